@@ -105,7 +105,7 @@ fn name_of(op: &Op) -> Option<&'static str> {
         (Op::List { .. }, _) => "list",
         (Op::Get { .. }, _) => "get",
         (Op::CompareAndSwap { .. }, _) => "compare_and_swap",
-        _ => return None,
+        (Op::Inspect | Op::End { .. } | Op::Watch { .. }, _) => return None,
     })
 }
 

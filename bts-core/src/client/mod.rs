@@ -6,25 +6,17 @@
 //! Replicas report one version of an entry, and a take removes that version. Where the difference does not matter, the comments of
 //! this module say "entry" for the reported version.
 
-mod batcher;
 mod candidates;
 mod contents;
-mod entry_reports;
-mod entry_view;
-mod fetch;
 mod op;
 mod operations;
-mod prefetch;
+mod optimizations;
 mod reconfigure;
 mod replies;
 mod requests;
-mod rtt;
 mod step;
-mod taken_entries;
-mod takes;
-mod thrifty;
+mod take_numbers;
 mod timer;
-mod writeback;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

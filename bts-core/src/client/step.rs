@@ -6,13 +6,13 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
-use super::batcher::{self, Batcher};
 use super::op::Op;
-use super::prefetch::Prefetch;
+use super::optimizations::batcher::{self, Batcher};
+use super::optimizations::prefetch::Prefetch;
+use super::optimizations::rtt::RttEstimates;
+use super::optimizations::taken_entries::TakenEntries;
 use super::requests::{Addressed, OperationId, Requests};
-use super::rtt::RttEstimates;
-use super::taken_entries::TakenEntries;
-use super::takes::TakeNumbers;
+use super::take_numbers::TakeNumbers;
 use super::{Options, Outputs};
 use crate::codec;
 use crate::configuration::Configuration;

@@ -13,7 +13,6 @@ use crate::content::HeldContent;
 use crate::counters;
 use crate::expiry::Expiry;
 use crate::ids::{ContentHash, PublicKey, ReplicaId, VersionId};
-use crate::message::PeerMessage;
 use crate::time::{Span, Time};
 
 /// Time after which a replica repeats that a content has expired, if the content is still present.
@@ -141,7 +140,6 @@ impl Expiries {
     ) {
         ctx.kernel.announce_expiry(id, hash);
         self.schedule(ctx, id, hash, ctx.now + REPEAT_AFTER);
-        ctx.send_peers(&ctx.peers(), &PeerMessage::Expired(id.clone(), hash));
         self.on_expired(ctx, instances, ctx.options.id, id, hash);
     }
 

@@ -18,7 +18,6 @@ mod handlers;
 mod instances;
 pub(crate) mod kernel;
 mod options;
-mod outcome;
 mod outputs;
 mod present;
 mod quota;

@@ -8,7 +8,6 @@ use super::Principal;
 use super::collections::usage::Usage;
 use super::collector::Collector;
 use super::context::{Context, EXPECT_WITHIN, FetchOutcome};
-use super::kernel::Kept;
 use super::timers::Timer;
 use crate::content::DecidedTake;
 use crate::counters;
@@ -177,19 +176,13 @@ impl Streams {
         let mut more = false;
         for peer in ctx.connected.iter() {
             let sent = self.sent.get(&peer).copied().unwrap_or_default();
-            let item = |(number, kept): (Lsn, &Kept)| {
-                (number.0, kept.decided.id().clone(), kept.decided.hash())
-            };
-            let unsent = ctx.state().kept_from(Lsn(sent.0 + 1)).map(item);
-            let items: Vec<_> = unsent.take(batch).collect();
-            let Some((last, _, _)) = items.last() else {
+            let unsent = ctx.state().kept_from(Lsn(sent.0 + 1)).take(batch);
+            let Some((count, (last, _))) = (1..).zip(unsent).last() else {
                 continue;
             };
-            more |= items.len() == batch;
-            self.sent.insert(peer, Lsn(*last));
-            let after = sent.0;
-            let message = applied_message(ctx, after, items);
-            ctx.send_peer(peer, message);
+            more |= count == batch;
+            self.sent.insert(peer, last);
+            ctx.kernel.send_applied(peer, sent, count);
         }
         if more {
             ctx.effects
@@ -211,9 +204,9 @@ impl Streams {
             return;
         };
         self.positions_left = left;
-        let message = applied_message(ctx, self.last.0, Vec::new());
-        let peers: Vec<_> = ctx.connected.iter().collect();
-        ctx.send_peers(&peers, &message);
+        for peer in ctx.connected.iter() {
+            ctx.kernel.send_applied(peer, self.last, 0);
+        }
         if left > 0 {
             let after = POSITION_AFTER.doubled(POSITION_TIMES - left);
             ctx.effects.arm(Timer::Position, ctx.now + after);
@@ -234,19 +227,5 @@ impl Streams {
             let is_new = early.insert(peer, hash).is_none();
             self.early_of.add(peer, usize::from(is_new));
         }
-    }
-}
-
-/// Returns the message with these items of this replica's stream. The items follow the number `after`.
-pub(super) fn applied_message(
-    ctx: &Context,
-    after: u64,
-    items: Vec<(u64, VersionId, TakeHash)>,
-) -> PeerMessage {
-    let durable = ctx.kernel.last_lsn();
-    PeerMessage::Applied {
-        after,
-        items,
-        durable,
     }
 }

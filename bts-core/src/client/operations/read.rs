@@ -4,13 +4,13 @@
 use std::sync::Arc;
 
 use super::absent::Absence;
+use super::thrifty::ThriftyQuorum;
 use super::{Cancelled, Operation};
 use crate::client::candidates::Candidates;
 use crate::client::op::Outcome;
+use crate::client::optimizations::rtt::straggler_wait;
 use crate::client::replies::{Answer, Answers, Refusals};
-use crate::client::rtt::straggler_wait;
 use crate::client::step::Step;
-use crate::client::thrifty::ThriftyQuorum;
 use crate::client::timer::{Backoff, Wake};
 use crate::hash::{Domain, Hasher};
 use crate::ids::{AbsenceCheckId, ReplicaId, RequestId, SpaceName};

@@ -1,11 +1,11 @@
 //! Lets a take begin with a prefetched entry, and request candidates for the next takes while the replicas vote (R-4.3c). This
-//! only saves time. The candidates are kept in `client/prefetch.rs`.
+//! only saves time. The candidates are kept in `client/optimizations/prefetch.rs`.
 
 use super::attempt::Attempt;
 use super::read::Reading;
 use crate::client::candidates::Candidates;
-use crate::client::entry_view::EntryView;
-use crate::client::prefetch::{Origin, Query, ReadyEntry};
+use crate::client::candidates::view::EntryView;
+use crate::client::optimizations::prefetch::{Origin, Query, ReadyEntry};
 use crate::client::step::Step;
 use crate::ids::{ReplicaId, RequestId, SpaceName, VersionId};
 use crate::message::{ReadMode, Reply};

@@ -1,12 +1,10 @@
 //! Answers the fetches of peers and clients, and handles the contents and take requests that this replica has fetched.
 
 use crate::content::TakeRequest;
-use crate::ids::{ClientId, ContentHash, ReplicaId, RequestId, VersionId};
+use crate::ids::{ClientId, ContentHash, Lsn, ReplicaId, RequestId, VersionId};
 use crate::message::{FetchReply, FetchTarget, PeerMessage, ReplyBody};
 use crate::replica::context::Context;
 use crate::replica::instances::Instances;
-use crate::replica::outcome::send_outcome;
-use crate::replica::streams::applied_message;
 use crate::replica::{Principal, Replica};
 use crate::verified::Verified;
 
@@ -21,7 +19,7 @@ pub(in crate::replica) fn on_client_fetch(
         return ctx.refuse_key(from, request, &id);
     }
     if ctx.state().is_removed(&id) {
-        return ctx.reply(from, request, ReplyBody::Removed { id });
+        return ctx.kernel.reply_removed((from, request), &id);
     }
     let content = ctx.state().content(&id, &hash);
     let content = content.and_then(|content| ctx.disclose_content(&from, &content));
@@ -45,13 +43,11 @@ pub(in crate::replica) fn on_peer_fetch(
         .filter(|kept| kept.applied.contains(from))
     {
         // The peer has the decision, and asks only whether it is still kept here.
-        let (lsn, hash) = (kept.lsn.0, kept.decided.hash());
-        let items = vec![(lsn, id, hash)];
-        let applied = applied_message(ctx, lsn.saturating_sub(1), items);
-        return ctx.send_peer(from, applied);
+        let before = Lsn(kept.lsn.0.saturating_sub(1));
+        return ctx.kernel.send_applied(from, before, 1);
     }
     if ctx.state().is_removed(&id) {
-        return send_outcome(ctx, from, &id);
+        return ctx.kernel.send_outcome(from, &id);
     }
     let answer = match fetch_reply(ctx, instances, &target) {
         Some(reply) => PeerMessage::FetchReply(reply),
@@ -110,7 +106,7 @@ impl Replica {
         if let FetchTarget::Decision(id) = &target
             && self.ctx.state().kept(id).is_some()
         {
-            send_outcome(&mut self.ctx, from, id);
+            self.ctx.kernel.send_outcome(from, id);
         }
         self.anti_entropy.on_not_held(from, target);
     }

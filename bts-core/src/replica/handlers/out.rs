@@ -6,7 +6,7 @@ use crate::counters;
 use crate::crypto::sign::{Kind, SignedBytes};
 use crate::ids::{ClientId, ContentHash, PublicKey, ReplicaId, RequestId, VersionId};
 use crate::limits::CONTENTS_PER_ID_MAX;
-use crate::message::{ClientBody, PeerMessage, Refused, ReplyBody};
+use crate::message::{ClientBody, PeerMessage, Refused};
 use crate::replica::context::{Context, Deferred, Need};
 use crate::replica::quota::Quota;
 use crate::replica::{Principal, Replica};
@@ -50,8 +50,9 @@ impl Replica {
                 return self.ctx.refuse(from, request, Refused::Limit(why));
             }
         }
+        let (id, hash) = (content.id.clone(), content.hash);
         self.insert(content, None);
-        self.ctx.reply(from, request, ReplyBody::Ack);
+        self.ctx.kernel.acknowledge((from, request), &id, &hash);
     }
 
     /// Stores a content that a reader found at fewer than `q` replicas (R-4.2b). If `out` wrote the content, relays it to the peers
@@ -99,11 +100,10 @@ impl Replica {
             }
         }
         if self.ctx.state().is_removed(id) {
-            let removed = ReplyBody::Removed { id: id.clone() };
-            return self.ctx.reply(from, request, removed);
+            return self.ctx.kernel.reply_removed((from, request), id);
         }
         if self.ctx.state().holds(id, &hash) && !self.ctx.state().is_contested(id) {
-            return self.ctx.reply(from, request, ReplyBody::Ack);
+            return self.ctx.kernel.acknowledge((from, request), id, &hash);
         }
         // The current version is contested, or it is an earlier one.
         let (id, content) = (id.clone(), wire);

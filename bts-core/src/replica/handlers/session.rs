@@ -29,7 +29,7 @@ pub(in crate::replica) fn on_end_session(
     if end_session(ctx, collector, &end) {
         ctx.send_peers(&ctx.peers(), &PeerMessage::EndSession(end.signed().clone()));
     }
-    ctx.reply(from, request, ReplyBody::Ack);
+    ctx.kernel.acknowledge_end((from, request), &end.session());
 }
 
 /// Ends a session by a signed statement that a peer has relayed.

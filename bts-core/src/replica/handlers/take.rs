@@ -60,12 +60,12 @@ impl Replica {
         match ctx.kernel.first_vote(&take) {
             FirstVoteOutcome::New => {
                 self.readers.note_answer_to_offer(ctx, &take.id, from);
-                ctx.kernel.reply_voted(from, request, &take);
+                ctx.kernel.reply_voted((from, request), &take);
             }
             FirstVoteOutcome::Repeated => {
                 // The client repeats the request, because it still waits.
                 ctx.mark_urgent(&take.id);
-                ctx.kernel.reply_voted(from, request, &take);
+                ctx.kernel.reply_voted((from, request), &take);
             }
             FirstVoteOutcome::Refused => {
                 // The client will be told the outcome.
@@ -150,7 +150,7 @@ fn answer_without_vote(ctx: &mut Context, from: ClientId, request: RequestId, wh
         NoVote::Refused(refused) => ctx.refuse(from, request, refused),
         NoVote::Removed(take) => ctx
             .kernel
-            .reply_outcome(from, request, &take.id, take.hash()),
+            .reply_outcome((from, request), &take.id, take.hash()),
         NoVote::NotHeld(take) => {
             let (id, hash) = (take.id.clone(), take.content);
             ctx.reply(from, request, ReplyBody::NotHeld { id, hash });

@@ -17,7 +17,6 @@ use crate::limits::TAKES_PER_INSTANCE_MAX;
 use crate::message::{PeerMessage, Proposal};
 use crate::replica::Principal;
 use crate::replica::context::{Context, Deferred, Need};
-use crate::replica::outcome::send_outcome;
 use crate::verified::Verified;
 
 impl Instances {
@@ -52,7 +51,7 @@ impl Instances {
         pending.repeat_at = Some(repeat_at);
         pending.proposal = None;
         let peers = ctx.peers();
-        repeat_promise(ctx, id, &peers);
+        ctx.kernel.send_promise(id, &peers);
         self.add_promise(ctx, signed, takes);
     }
 
@@ -88,7 +87,7 @@ impl Instances {
         };
         let id = signed.promise.id.clone();
         if ctx.state().is_removed(&id) {
-            return send_outcome(ctx, from, &id);
+            return ctx.kernel.send_outcome(from, &id);
         }
         let verified = verify_takes(ctx, by, &id, &takes, TAKES_PER_INSTANCE_MAX + 1);
         let is_valid = self.add_promise(ctx, signed, verified.clone());
@@ -234,18 +233,6 @@ impl Instances {
         let chosen = self.known_take(ctx.state(), id, &hash);
         takes.extend(chosen.map(|take| (hash, take)));
         takes
-    }
-}
-
-/// Resends the latest promise in an instance to peers, unchanged.
-pub(super) fn repeat_promise(ctx: &mut Context, id: &VersionId, to: &[ReplicaId]) {
-    let state = ctx.state().acceptor_state(id);
-    if let Some((promise, takes)) = state.and_then(|state| state.promise.as_ref()) {
-        let message = PeerMessage::Promise {
-            promise: promise.promise.signed().clone(),
-            takes: takes.iter().map(|take| take.signed().clone()).collect(),
-        };
-        ctx.send_peers(to, &message);
     }
 }
 

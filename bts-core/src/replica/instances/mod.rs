@@ -24,7 +24,6 @@ use crate::stragglers::StragglerDetector;
 use crate::time::{Estimate, Span};
 use crate::verified::Verified;
 
-use ballots::repeat_promise;
 use pending::{Opener, Pending};
 use votes::UnsentVotes;
 
@@ -154,7 +153,7 @@ impl Instances {
         for (client, waiting) in pending.clients() {
             if counted_by_client != Some(waiting.hash) || waiting.has_repeated {
                 ctx.kernel
-                    .reply_outcome(*client, waiting.request, id, waiting.hash);
+                    .reply_outcome((*client, waiting.request), id, waiting.hash);
             }
         }
     }
@@ -197,7 +196,7 @@ impl Instances {
 
     /// Resends this replica's promise, proposal and votes in an instance to peers.
     pub(super) fn repeat(&mut self, ctx: &mut Context, id: &VersionId, to: &[ReplicaId]) {
-        repeat_promise(ctx, id, to);
+        ctx.kernel.send_promise(id, to);
         self.repeat_proposal(ctx, id, to);
         ctx.kernel.repeat_votes(id, to);
     }

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::Instances;
-use super::ballots::{repeat_promise, verify_takes};
+use super::ballots::verify_takes;
 use crate::consensus::ballot::proposer;
 use crate::consensus::certificate::{Statement, VoteKind};
 use crate::consensus::choose::Choice;
@@ -18,7 +18,6 @@ use crate::message::{PeerMessage, Proposal};
 use crate::replica::Principal;
 use crate::replica::context::{Context, Deferred, Need};
 use crate::replica::kernel::VotableTake;
-use crate::replica::outcome::send_outcome;
 use crate::verified::Verified;
 
 type Takes = BTreeMap<TakeHash, Verified<TakeRequest>>;
@@ -56,10 +55,10 @@ impl Instances {
             return ctx.report_invalid(by, InvalidMessage::NotTheProposer);
         }
         if ctx.state().is_removed(id) {
-            return send_outcome(ctx, from, id);
+            return ctx.kernel.send_outcome(from, id);
         }
         if ballot < ctx.state().promised(id) {
-            return repeat_promise(ctx, id, &[from]);
+            return ctx.kernel.send_promise(id, &[from]);
         }
         let limit = ctx.size.all_but_f() * (TAKES_PER_PROMISE_MAX + 1) + 1;
         let takes = verify_takes(ctx, by, id, &proposal.takes, limit);

@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 
 use super::Kernel;
-use super::record::Mutation;
 use super::state::DurableState;
 use crate::content::TakeRequest;
 use crate::ids::{ContentHash, PublicKey, ReplicaId, ReplicaSet, VersionId};
@@ -21,13 +20,6 @@ pub(crate) enum ExpiryStep {
 }
 
 impl Kernel {
-    /// Logs that this replica announces an expiry. Peers count the announcement, so it must survive a restart.
-    pub(crate) fn announce_expiry(&mut self, id: &VersionId, hash: ContentHash) {
-        if !self.state.has_announced_expiry(id, &hash) {
-            self.log(&Mutation::Expired(id.clone(), hash));
-        }
-    }
-
     /// Counts a replica's announcement that a content has expired. Ignores it unless the content is present and has a TTL.
     pub(crate) fn count_expiry(
         &mut self,

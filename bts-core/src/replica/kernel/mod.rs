@@ -7,6 +7,7 @@
 //! | `expiry.rs` | An expiry gets a vote only after `q` replicas have announced it. |
 //! | `removal.rs` | A version is removed only by its decision, or after `f+1` peers have forgotten that decision. |
 //! | `collect.rs` | A decision is forgotten only when nobody needs it. |
+//! | `claims.rs` | The replica reports only votes, contents and removals that it has logged. |
 //! | `outbox.rs` | No message leaves before the records that it depends on are durable. |
 //! | `record.rs`, `restore.rs`, `state.rs` | A restart restores all that was logged. |
 //!
@@ -16,6 +17,7 @@
 //! The kernel counts all quorums itself. It trusts its callers to report correctly who sent an unsigned message, and which records
 //! are synced. It also trusts them to name an expiry in a promise only if `q` replicas have announced it or voted for it.
 
+mod claims;
 mod collect;
 mod expiry;
 mod observer;
@@ -48,7 +50,7 @@ pub use record::Record;
 pub(crate) use removal::DecisionOrder;
 use removal::ForgottenClaims;
 pub use restore::{BadRecord, Logged, Unreplayable, WalReader};
-pub(crate) use state::{DurableState, Kept, VerifiedRecord};
+pub(crate) use state::{DurableState, VerifiedRecord};
 pub(crate) use voting::{AllowedTake, FirstVoteOutcome, VotableTake};
 
 #[derive(Debug)]

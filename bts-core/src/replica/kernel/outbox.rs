@@ -129,15 +129,6 @@ impl Outbox {
 }
 
 impl Kernel {
-    /// Sends a message. If it must wait for the disk, it leaves when everything logged so far is durable.
-    pub(crate) fn send(&mut self, message: Outgoing) {
-        if let Outgoing::Client(_, reply) = &message {
-            let is_verdict = matches!(reply.body, ReplyBody::Voted | ReplyBody::Won);
-            assert!(!is_verdict, "only the kernel reports votes and wins");
-        }
-        self.outbox.send(message);
-    }
-
     /// Replies to a read with entries. If the client wants to take an entry, the reply is only a hint, and does not wait for the
     /// disk. `NewMatch` and `Found` are treated alike, so that they stay in order: the client would drop a new match if an
     /// older `Found` arrived after it.

@@ -5,11 +5,9 @@ use std::sync::Arc;
 
 use super::Kernel;
 use super::observer::Observer;
-use super::outbox::Outgoing;
 use super::record::Mutation;
 use crate::content::DecidedTake;
-use crate::ids::{ClientId, ReplicaId, RequestId, TakeHash, VersionId};
-use crate::message::{Reply, ReplyBody};
+use crate::ids::{ReplicaId, VersionId};
 use crate::quorum::reached_by;
 use crate::replica::ranges::CreatorSession;
 
@@ -88,22 +86,6 @@ impl Kernel {
         self.expiry_tallies.remove(&current);
         let (session, seq) = CreatorSession::of(&current);
         self.log_observed(&Mutation::Forgot(session, vec![(seq.0, seq.0)]), observer);
-    }
-
-    /// Tells a client whether its take request has won. The version must already be removed.
-    pub(crate) fn reply_outcome(
-        &mut self,
-        to: ClientId,
-        request: RequestId,
-        id: &VersionId,
-        hash: TakeHash,
-    ) {
-        let body = match self.state.decision(id) {
-            Some(decided) if decided.hash() == hash => ReplyBody::Won,
-            _ => ReplyBody::Removed { id: id.clone() },
-        };
-        self.outbox
-            .send(Outgoing::Client(to, Reply { request, body }));
     }
 
     /// Drops the votes and promises about versions that were skipped. This is not logged, because a restart drops them too.

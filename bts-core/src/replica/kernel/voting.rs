@@ -20,9 +20,9 @@ use crate::consensus::promise::{PromisePayload, SignedPromise};
 use crate::consensus::proposal::JustifiedProposal;
 use crate::content::{PreparedTake, TakeRequest};
 use crate::crypto::sign::Kind;
-use crate::ids::{Ballot, ClientId, ReplicaId, RequestId, VersionId};
+use crate::ids::{Ballot, ReplicaId, VersionId};
 use crate::limits::TAKES_PER_PROMISE_MAX;
-use crate::message::{PeerMessage, Reply, ReplyBody};
+use crate::message::PeerMessage;
 use crate::verified::Verified;
 
 /// A take request whose content the replica holds (A2). If it is an expiry, `q` replicas have announced the expiry. A
@@ -54,20 +54,6 @@ impl Kernel {
         }
         self.log(&Mutation::FirstVote(take.0.clone()));
         FirstVoteOutcome::New
-    }
-
-    /// Tells a client that its take request has this replica's first vote. The client counts such replies. They need no signature,
-    /// because the client never relays them.
-    pub(crate) fn reply_voted(&mut self, to: ClientId, request: RequestId, take: &AllowedTake) {
-        let first = self.state.acceptor(&take.id).first();
-        assert_eq!(
-            first,
-            Some(take.hash()),
-            "a replica reports only the vote that it gave"
-        );
-        let body = ReplyBody::Voted;
-        self.outbox
-            .send(Outgoing::Client(to, Reply { request, body }));
     }
 
     /// Enters a higher ballot, and returns the promise with the take requests that it names (R-5.1b). The promise reports the
@@ -129,6 +115,21 @@ impl Kernel {
             self.outbox.send_durable(Outgoing::Peer(peer, votes));
         }
         own
+    }
+
+    /// Sends peers the latest promise of this replica in an instance, unchanged.
+    pub(crate) fn send_promise(&mut self, id: &VersionId, to: &[ReplicaId]) {
+        let state = self.state.acceptor_state(id);
+        let Some((promise, takes)) = state.and_then(|state| state.promise.as_ref()) else {
+            return;
+        };
+        let message = PeerMessage::Promise {
+            promise: promise.promise.signed().clone(),
+            takes: takes.iter().map(|take| take.signed().clone()).collect(),
+        };
+        for peer in to.iter().filter(|peer| **peer != self.me) {
+            self.outbox.send(Outgoing::Peer(*peer, message.clone()));
+        }
     }
 
     /// Resends this replica's votes in an instance to peers.

@@ -8,9 +8,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::contents::UnverifiedContent;
-use super::replies::EntryReport;
 use super::taken_entries::TakenEntries;
+use crate::client::contents::UnverifiedContent;
+use crate::client::replies::EntryReport;
 use crate::content::NewTuple;
 use crate::ids::{ContentHash, PublicKey, ReplicaId, SpaceName, VersionId};
 use crate::limits::CANDIDATES_MAX;
@@ -27,11 +27,11 @@ const TEMPLATES_MAX: usize = 512;
 const CANDIDATES_KEPT_MAX: usize = 4 * CANDIDATES_MAX;
 
 /// The space and the template of a take.
-pub(super) type Query = (SpaceName, Template);
+pub(in crate::client) type Query = (SpaceName, Template);
 
 /// The source of new candidates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(in crate::client) enum Origin {
     /// Replicas have reported the candidates.
     Reported,
     /// The candidates are replacements of this client's own swaps.
@@ -40,16 +40,16 @@ pub(super) enum Origin {
 
 /// An entry that a take can use at once, because `q` replicas hold its content and report it as uncontested.
 #[derive(Debug)]
-pub(super) struct ReadyEntry {
-    pub(super) id: VersionId,
-    pub(super) hash: ContentHash,
-    pub(super) content: UnverifiedContent,
-    pub(super) reports: BTreeMap<ReplicaId, EntryReport>,
+pub(in crate::client) struct ReadyEntry {
+    pub(in crate::client) id: VersionId,
+    pub(in crate::client) hash: ContentHash,
+    pub(in crate::client) content: UnverifiedContent,
+    pub(in crate::client) reports: BTreeMap<ReplicaId, EntryReport>,
 }
 
 /// The prefetched candidates for each space and template.
 #[derive(Debug, Default)]
-pub(super) struct Prefetch {
+pub(in crate::client) struct Prefetch {
     by_query: BTreeMap<Query, Prefetched>,
 }
 
@@ -70,7 +70,7 @@ struct Prefetched {
 
 impl ReadyEntry {
     /// Returns the replacement of this client's own swap. Each replica holds it as soon as it has applied the swap.
-    pub(super) fn of_replacement(
+    pub(in crate::client) fn of_replacement(
         author: PublicKey,
         replacement: &NewTuple,
         id: VersionId,
@@ -109,7 +109,7 @@ impl Prefetched {
 impl Prefetch {
     /// Returns how many candidates to request now. Returns `None` if there are enough, or if new ones would probably be stale
     /// before the next take of this template.
-    pub(super) fn count_to_request(
+    pub(in crate::client) fn count_to_request(
         &mut self,
         query: &Query,
         now: Time,
@@ -126,7 +126,7 @@ impl Prefetch {
     }
 
     /// Removes and returns a candidate that is recent enough and that no operation of this client uses.
-    pub(super) fn pick(
+    pub(in crate::client) fn pick(
         &mut self,
         query: &Query,
         now: Time,
@@ -145,7 +145,7 @@ impl Prefetch {
     }
 
     /// Notes that a take of this template has won.
-    pub(super) fn on_won(&mut self, query: &Query, now: Time, was_prefetched: bool) {
+    pub(in crate::client) fn on_won(&mut self, query: &Query, now: Time, was_prefetched: bool) {
         let new = || Prefetched {
             won_at: now,
             candidates: VecDeque::new(),
@@ -170,7 +170,7 @@ impl Prefetch {
     }
 
     /// Notes that another client had taken a prefetched entry. Drops the other candidates.
-    pub(super) fn on_lost(&mut self, query: &Query) {
+    pub(in crate::client) fn on_lost(&mut self, query: &Query) {
         if let Some(prefetched) = self.by_query.get_mut(query) {
             prefetched.depth = 1;
             prefetched.candidates.clear();
@@ -178,7 +178,7 @@ impl Prefetch {
     }
 
     /// Adds the candidates that no operation of this client uses already. `asked_at` is the time when the client asked for them.
-    pub(super) fn add(
+    pub(in crate::client) fn add(
         &mut self,
         query: &Query,
         asked_at: Time,

@@ -4,13 +4,13 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::contents::UnverifiedContent;
 use super::fetch::Fetch;
-use super::prefetch::ReadyEntry;
-use super::replies::{EntryReport, Refusals};
-use super::step::Step;
-use super::timer::Wake;
 use super::writeback::WriteBack;
+use crate::client::contents::UnverifiedContent;
+use crate::client::optimizations::prefetch::ReadyEntry;
+use crate::client::replies::{EntryReport, Refusals};
+use crate::client::step::Step;
+use crate::client::timer::Wake;
 use crate::content::HeldContent;
 use crate::ids::{ContentHash, ReplicaId, ReplicaSet, RequestId, VersionId};
 use crate::quorum::ClusterSize;
@@ -18,28 +18,28 @@ use crate::time::Time;
 
 /// Everything that an operation knows about one version that replicas report.
 #[derive(Debug)]
-pub(super) struct EntryView {
-    pub(super) id: VersionId,
-    pub(super) reports: BTreeMap<ReplicaId, EntryReport>,
-    pub(super) contents: BTreeMap<ContentHash, UnverifiedContent>,
+pub(in crate::client) struct EntryView {
+    pub(in crate::client) id: VersionId,
+    pub(in crate::client) reports: BTreeMap<ReplicaId, EntryReport>,
+    pub(in crate::client) contents: BTreeMap<ContentHash, UnverifiedContent>,
     /// Contents that do not match, or that the client has no right to.
-    pub(super) non_matching: BTreeSet<ContentHash>,
+    pub(in crate::client) non_matching: BTreeSet<ContentHash>,
     /// Contents that arrived with an invalid proof, each with its sender.
-    pub(super) invalid_proofs: BTreeSet<(ContentHash, ReplicaId)>,
-    pub(super) first_seen: Time,
+    pub(in crate::client) invalid_proofs: BTreeSet<(ContentHash, ReplicaId)>,
+    pub(in crate::client) first_seen: Time,
     /// When the client begins to fetch the content or to write it back. Until then, it waits for other replicas to report the
     /// entry.
-    pub(super) resolve_at: Time,
+    pub(in crate::client) resolve_at: Time,
     /// The replicas that say that this version was removed.
-    pub(super) removed_by: ReplicaSet,
+    pub(in crate::client) removed_by: ReplicaSet,
     /// The replicas that refuse its write-back.
-    pub(super) refusals: Refusals,
+    pub(in crate::client) refusals: Refusals,
     pub(super) fetch: Fetch,
     pub(super) write_back: Option<WriteBack>,
 }
 
 impl EntryView {
-    pub(super) fn new(id: VersionId, now: Time, resolve_at: Time) -> Self {
+    pub(in crate::client) fn new(id: VersionId, now: Time, resolve_at: Time) -> Self {
         Self {
             id,
             reports: BTreeMap::new(),
@@ -56,7 +56,7 @@ impl EntryView {
     }
 
     /// Creates the view of a prefetched entry.
-    pub(super) fn of_ready(entry: ReadyEntry, now: Time) -> Self {
+    pub(in crate::client) fn of_ready(entry: ReadyEntry, now: Time) -> Self {
         let mut view = Self::new(entry.id, now, now);
         view.reports = entry.reports;
         view.contents.insert(entry.hash, entry.content);
@@ -64,7 +64,7 @@ impl EntryView {
     }
 
     /// Closes the requests about this entry. Returns the entry if a take can use it at once.
-    pub(super) fn into_ready(mut self, step: &mut Step<'_>) -> Option<ReadyEntry> {
+    pub(in crate::client) fn into_ready(mut self, step: &mut Step<'_>) -> Option<ReadyEntry> {
         self.close_requests(step);
         let size = step.size();
         let hash = self.best_content(size)?;
@@ -85,13 +85,13 @@ impl EntryView {
     }
 
     /// Returns whether this is an open fetch or write-back of the entry.
-    pub(super) fn owns(&self, request: RequestId) -> bool {
+    pub(in crate::client) fn owns(&self, request: RequestId) -> bool {
         let written = self.write_back.as_ref().and_then(|w| w.sent_by(request));
         written.is_some() || self.fetch.wanted_by(request).is_some()
     }
 
     /// Closes the requests about this entry. Another operation can then continue with it.
-    pub(super) fn close_requests(&mut self, step: &mut Step<'_>) {
+    pub(in crate::client) fn close_requests(&mut self, step: &mut Step<'_>) {
         std::mem::take(&mut self.fetch).close(step);
         if let Some(write_back) = self.write_back.take() {
             write_back.close(step);
@@ -101,7 +101,7 @@ impl EntryView {
     /// Returns the content to try next. Contents that `f+1` replicas report come first, because faulty replicas may have invented
     /// the others. Among the rest, the client prefers contents that it has received, and then those whose reporters it has asked
     /// least often.
-    pub(super) fn best_content(&self, size: ClusterSize) -> Option<ContentHash> {
+    pub(in crate::client) fn best_content(&self, size: ClusterSize) -> Option<ContentHash> {
         let all = self.reports.values().flat_map(|report| &report.contents);
         let wanted = all.filter(|hash| !self.non_matching.contains(hash));
         let ranked = wanted.filter_map(|hash| {
@@ -121,7 +121,7 @@ impl EntryView {
     }
 
     /// Returns the replicas that report this content, except those that sent it with an invalid proof.
-    pub(super) fn holders(&self, hash: ContentHash) -> impl Iterator<Item = ReplicaId> {
+    pub(in crate::client) fn holders(&self, hash: ContentHash) -> impl Iterator<Item = ReplicaId> {
         self.holdings(hash).map(|(replica, _)| replica)
     }
 
@@ -134,7 +134,7 @@ impl EntryView {
     }
 
     /// Drops contents that no replica reports any more.
-    pub(super) fn forget_unreported(&mut self) {
+    pub(in crate::client) fn forget_unreported(&mut self) {
         let all = self.reports.values().flat_map(|report| &report.contents);
         let reported: BTreeSet<_> = all.copied().collect();
         self.contents.retain(|hash, _| reported.contains(hash));
@@ -145,23 +145,26 @@ impl EntryView {
 
     /// Returns whether the client may return the entry with this content: `q` replicas hold it, and report the entry as
     /// uncontested (R-4.2a).
-    pub(super) fn is_present(&self, size: ClusterSize, hash: ContentHash) -> bool {
+    pub(in crate::client) fn is_present(&self, size: ClusterSize, hash: ContentHash) -> bool {
         self.uncontested_holders(hash).count() >= size.quorum()
     }
 
     /// Returns the replicas that hold this content, and report the entry as uncontested.
-    pub(super) fn uncontested_holders(&self, hash: ContentHash) -> impl Iterator<Item = ReplicaId> {
+    pub(in crate::client) fn uncontested_holders(
+        &self,
+        hash: ContentHash,
+    ) -> impl Iterator<Item = ReplicaId> {
         let uncontested = self.holdings(hash).filter(|(_, held)| !held.is_contested);
         uncontested.map(|(replica, _)| replica)
     }
 
     /// Returns whether `f+1` replicas have reserved the entry for another client.
-    pub(super) fn is_reserved(&self, size: ClusterSize) -> bool {
+    pub(in crate::client) fn is_reserved(&self, size: ClusterSize) -> bool {
         let reserved = self.reports.values().filter(|report| report.is_reserved);
         reserved.count() >= size.weak_quorum()
     }
 
-    pub(super) fn fetch_content(
+    pub(in crate::client) fn fetch_content(
         &mut self,
         step: &mut Step<'_>,
         hash: ContentHash,
@@ -173,7 +176,12 @@ impl EntryView {
 
     /// Writes the entry back (R-4.2b). The client sends it to the replicas that lack it, or that report it as contested. If between
     /// 1 and `f` replicas say that the entry was removed, the client sends it to all other replicas instead.
-    pub(super) fn write_back(&mut self, step: &mut Step<'_>, hash: ContentHash, wake: &mut Wake) {
+    pub(in crate::client) fn write_back(
+        &mut self,
+        step: &mut Step<'_>,
+        hash: ContentHash,
+        wake: &mut Wake,
+    ) {
         let holders: ReplicaSet = self.uncontested_holders(hash).collect();
         let may_be_removed = !self.removed_by.is_empty();
         let is_asked = |r: &ReplicaId| match may_be_removed {
@@ -194,7 +202,10 @@ impl EntryView {
     }
 
     /// Returns the content to try next. If fewer than `f+1` replicas report a received content, verifies it first.
-    pub(super) fn best_verified_content(&mut self, step: &mut Step<'_>) -> Option<ContentHash> {
+    pub(in crate::client) fn best_verified_content(
+        &mut self,
+        step: &mut Step<'_>,
+    ) -> Option<ContentHash> {
         loop {
             let hash = self.best_content(step.size())?;
             let is_unconfirmed = self.holders(hash).count() < step.size().weak_quorum();

@@ -1,9 +1,8 @@
 //! Batching. While replicas are busy, the client collects messages, signs them with one signature, and sends them together.
-//! Safety does not depend on this.
 
 use std::collections::BTreeSet;
 
-use super::requests::OperationId;
+use crate::client::requests::OperationId;
 use crate::crypto::sign::Kind;
 use crate::ids::RequestId;
 use crate::time::{Span, Time};
@@ -17,7 +16,7 @@ const DELAY_MAX: Span = Span::from_millis(20);
 
 /// The current batch.
 #[derive(Debug, Default)]
-pub(super) struct Batcher {
+pub(in crate::client) struct Batcher {
     unsigned: Vec<(OperationId, Kind, Vec<u8>)>,
     /// Operations with messages to be signed or sent.
     operations: BTreeSet<OperationId>,
@@ -31,7 +30,7 @@ pub(super) struct Batcher {
 
 impl Batcher {
     /// Notes that the batch contains a message of this operation.
-    pub(super) fn add(&mut self, op_id: OperationId, now: Time) {
+    pub(in crate::client) fn add(&mut self, op_id: OperationId, now: Time) {
         if self.operations.is_empty() {
             self.since = now;
         }
@@ -39,15 +38,15 @@ impl Batcher {
     }
 
     /// Notes a new request. Its RTT is measured from the time at which the batch is sent.
-    pub(super) fn add_new_request(&mut self, request: RequestId) {
+    pub(in crate::client) fn add_new_request(&mut self, request: RequestId) {
         self.new_requests.push(request);
     }
 
-    pub(super) fn take_new_requests(&mut self) -> Vec<RequestId> {
+    pub(in crate::client) fn take_new_requests(&mut self) -> Vec<RequestId> {
         std::mem::take(&mut self.new_requests)
     }
 
-    pub(super) fn add_unsigned(
+    pub(in crate::client) fn add_unsigned(
         &mut self,
         op_id: OperationId,
         now: Time,
@@ -58,28 +57,28 @@ impl Batcher {
         self.unsigned.push((op_id, kind, payload));
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(in crate::client) fn is_empty(&self) -> bool {
         self.operations.is_empty()
     }
 
-    pub(super) fn has_unsigned(&self) -> bool {
+    pub(in crate::client) fn has_unsigned(&self) -> bool {
         !self.unsigned.is_empty()
     }
 
-    pub(super) fn take_unsigned(&mut self) -> Vec<(OperationId, Kind, Vec<u8>)> {
+    pub(in crate::client) fn take_unsigned(&mut self) -> Vec<(OperationId, Kind, Vec<u8>)> {
         std::mem::take(&mut self.unsigned)
     }
 
     /// Clears the batch, and records the number of operations in progress. The recorded number falls by at most half with each
     /// batch, because callers often begin a new operation when one ends.
-    pub(super) fn clear(&mut self, busy: usize) {
+    pub(in crate::client) fn clear(&mut self, busy: usize) {
         self.operations.clear();
         self.busy = busy.max(usize::midpoint(self.busy, busy));
     }
 
     /// Returns the time until which the batch waits for more messages, or `None` if it is due now. `queueing` is the time that
     /// requests wait in the replicas' queues.
-    pub(super) fn until(&self, queueing: Span) -> Option<Time> {
+    pub(in crate::client) fn until(&self, queueing: Span) -> Option<Time> {
         let expects_more = !self.operations.is_empty() && self.operations.len() < self.busy;
         delay(queueing)
             .filter(|_| expects_more)
@@ -88,7 +87,7 @@ impl Batcher {
 }
 
 /// Returns the batching delay for this queueing time, or `None` if it would be too short.
-pub(super) fn delay(queueing: Span) -> Option<Span> {
+pub(in crate::client) fn delay(queueing: Span) -> Option<Span> {
     let delay = Span::from_micros(queueing.as_micros() / DELAY_FRACTION).min(DELAY_MAX);
     (delay >= DELAY_MIN).then_some(delay)
 }

@@ -1,10 +1,14 @@
 //! The entries that an operation may return or take, and the order in which it tries them.
 
+mod fetch;
+mod reports;
+pub(super) mod view;
+mod writeback;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
-use super::entry_view::EntryView;
-use super::prefetch::ReadyEntry;
+use super::optimizations::prefetch::ReadyEntry;
 use super::step::Step;
 use super::timer::Wake;
 use crate::codec;
@@ -13,6 +17,7 @@ use crate::ids::{ReplicaSet, RequestId, SpaceName, VersionId};
 use crate::message::{ClientBody, FoundEntry, Refused};
 use crate::template::Template;
 use crate::time::Span;
+use view::EntryView;
 
 /// Maximum number of dropped entries that an operation remembers.
 const DROPPED_MAX: usize = 1024;

@@ -1,10 +1,10 @@
 //! Applies replies to the candidates of an operation: reports of entries, contents, and removals.
 
-use super::candidates::{Candidates, Dropped};
-use super::contents::UnverifiedContent;
-use super::entry_view::EntryView;
-use super::replies::EntryReport;
-use super::step::Step;
+use super::view::EntryView;
+use super::{Candidates, Dropped};
+use crate::client::contents::UnverifiedContent;
+use crate::client::replies::EntryReport;
+use crate::client::step::Step;
 use crate::content::Content;
 use crate::ids::{ContentHash, ReplicaId, RequestId, VersionId};
 use crate::limits::CANDIDATES_MAX;
@@ -26,7 +26,7 @@ struct WellFormedReport {
 impl Candidates {
     /// Replaces the earlier reports of a replica with those of its answer to round 1. If a report is malformed, ignores the whole
     /// answer and returns `None`.
-    pub(super) fn replace_reports(
+    pub(in crate::client) fn replace_reports(
         &mut self,
         step: &mut Step<'_>,
         from: ReplicaId,
@@ -42,7 +42,7 @@ impl Candidates {
 
     /// Adds reports of a replica: a new match, or a page of a listing. If a report is malformed, ignores all of them and returns
     /// `None`.
-    pub(super) fn add_reports(
+    pub(in crate::client) fn add_reports(
         &mut self,
         step: &mut Step<'_>,
         from: ReplicaId,
@@ -56,19 +56,24 @@ impl Candidates {
     }
 
     /// Returns whether the client ignores further new matches from this replica.
-    pub(super) fn has_too_many_from(&self, from: ReplicaId) -> bool {
+    pub(in crate::client) fn has_too_many_from(&self, from: ReplicaId) -> bool {
         let reports = |view: &&EntryView| view.reports.contains_key(&from);
         self.views.values().filter(reports).count() >= CANDIDATES_PER_REPLICA_MAX
     }
 
-    pub(super) fn clear(&mut self, step: &mut Step<'_>) {
+    pub(in crate::client) fn clear(&mut self, step: &mut Step<'_>) {
         for view in std::mem::take(&mut self.views).values_mut() {
             view.close_requests(step);
         }
     }
 
     /// Handles a reply to a fetch or a write-back.
-    pub(super) fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) {
+    pub(in crate::client) fn on_reply(
+        &mut self,
+        step: &mut Step<'_>,
+        from: ReplicaId,
+        reply: Reply,
+    ) {
         let request = reply.request;
         match reply.body {
             ReplyBody::Ack => self.on_stored(from, request),

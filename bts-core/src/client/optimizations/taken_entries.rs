@@ -1,9 +1,8 @@
-//! Keeps the operations of one client from competing for the same version of an entry. This saves work. Safety does not depend on
-//! it.
+//! Keeps the operations of one client from competing for the same version of an entry.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::requests::OperationId;
+use crate::client::requests::OperationId;
 use crate::ids::VersionId;
 
 /// Maximum number of taken versions that the client remembers.
@@ -11,7 +10,7 @@ const TAKEN_MAX: usize = 1024;
 
 /// The versions that the operations of one client are taking or have taken.
 #[derive(Debug, Default)]
-pub(super) struct TakenEntries {
+pub(in crate::client) struct TakenEntries {
     in_flight: BTreeMap<VersionId, OperationId>,
     /// Operations that wait until the attempt of another operation has ended.
     waiting: BTreeMap<VersionId, BTreeSet<OperationId>>,
@@ -23,18 +22,18 @@ pub(super) struct TakenEntries {
 }
 
 impl TakenEntries {
-    pub(super) fn begin_attempt(&mut self, id: &VersionId, by: OperationId) {
+    pub(in crate::client) fn begin_attempt(&mut self, id: &VersionId, by: OperationId) {
         self.in_flight.insert(id.clone(), by);
     }
 
     /// Notes that the attempt to take a version has ended.
-    pub(super) fn end_attempt(&mut self, id: &VersionId) {
+    pub(in crate::client) fn end_attempt(&mut self, id: &VersionId) {
         self.in_flight.remove(id);
         self.unblocked
             .extend(self.waiting.remove(id).into_iter().flatten());
     }
 
-    pub(super) fn on_taken(&mut self, id: &VersionId) {
+    pub(in crate::client) fn on_taken(&mut self, id: &VersionId) {
         if self.taken.insert(id.clone()) {
             self.order.push_back(id.clone());
         }
@@ -46,7 +45,7 @@ impl TakenEntries {
     }
 
     /// Returns whether another operation is taking the version. If so, `asker` is woken when that attempt has ended.
-    pub(super) fn leave_to_other(&mut self, id: &VersionId, asker: OperationId) -> bool {
+    pub(in crate::client) fn leave_to_other(&mut self, id: &VersionId, asker: OperationId) -> bool {
         let is_other = self.in_flight.get(id).is_some_and(|by| *by != asker);
         if is_other {
             self.waiting.entry(id.clone()).or_default().insert(asker);
@@ -55,16 +54,16 @@ impl TakenEntries {
     }
 
     /// Returns whether an operation of this client is taking the version, or has taken it.
-    pub(super) fn is_used(&self, id: &VersionId) -> bool {
+    pub(in crate::client) fn is_used(&self, id: &VersionId) -> bool {
         self.in_flight.contains_key(id) || self.taken.contains(id)
     }
 
     /// Returns whether an operation of this client has taken the version.
-    pub(super) fn has_taken(&self, id: &VersionId) -> bool {
+    pub(in crate::client) fn has_taken(&self, id: &VersionId) -> bool {
         self.taken.contains(id)
     }
 
-    pub(super) fn next_unblocked(&mut self) -> Option<OperationId> {
+    pub(in crate::client) fn next_unblocked(&mut self) -> Option<OperationId> {
         self.unblocked.pop_first()
     }
 }

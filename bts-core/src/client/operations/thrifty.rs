@@ -1,9 +1,9 @@
 //! Thrifty quorums, as in EPaxos (R-4.2e). A client with many open requests sends an `rdp` to only `q` replicas first, and to the
 //! others if these do not suffice. Several reads use the same quorum, so that their requests can be batched.
 
-use super::replies::Answers;
-use super::rtt::LeftOut;
-use super::step::Step;
+use crate::client::optimizations::rtt::LeftOut;
+use crate::client::replies::Answers;
+use crate::client::step::Step;
 use crate::ids::ReplicaId;
 use crate::message::ReadMode;
 use crate::time::{Span, Time};

@@ -2,8 +2,8 @@
 //! it or it turns out to be gone. The replacement of a swap is sent with the whole decision, so that replicas also remove the old
 //! tuple (A7).
 
-use super::step::Step;
-use super::timer::{Backoff, Wake};
+use crate::client::step::Step;
+use crate::client::timer::{Backoff, Wake};
 use crate::content::Content;
 use crate::ids::{ContentHash, ReplicaSet, RequestId, VersionId};
 use crate::message::ClientBody;

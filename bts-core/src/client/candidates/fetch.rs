@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use super::step::Step;
-use super::timer::{Backoff, Wake};
+use crate::client::step::Step;
+use crate::client::timer::{Backoff, Wake};
 use crate::ids::{ContentHash, ReplicaId, RequestId, VersionId};
 use crate::message::ClientBody;
 use crate::time::{Span, Time};

@@ -1,9 +1,9 @@
 //! RTT estimates, and the timeouts that follow from them: how long the client waits for replicas, and which ones are too slow to
-//! wait for. Safety does not depend on this.
+//! wait for.
 
 use std::collections::BTreeMap;
 
-use super::requests::Asked;
+use crate::client::requests::Asked;
 use crate::ids::{ReplicaId, ReplicaSet};
 use crate::stragglers::StragglerDetector;
 use crate::time::{Estimate, Span, Time, WindowedMin};
@@ -20,7 +20,7 @@ const LATE_REPLIES_WINDOW: Span = Span::from_millis(10);
 
 /// The RTT estimates of all replicas, and which ones are slow.
 #[derive(Debug, Default)]
-pub(super) struct RttEstimates {
+pub(in crate::client) struct RttEstimates {
     connected: ReplicaSet,
     /// The replicas whose replies to reads are often late.
     stragglers: StragglerDetector,
@@ -56,27 +56,27 @@ const READS_PER_TURN: usize = 256;
 /// The replicas that a thrifty read leaves out at first, and the *turn* in which they were chosen: the run of reads that ask the
 /// same quorum.
 #[derive(Debug, Default)]
-pub(super) struct LeftOut {
-    pub(super) replicas: Vec<ReplicaId>,
-    pub(super) turn: usize,
+pub(in crate::client) struct LeftOut {
+    pub(in crate::client) replicas: Vec<ReplicaId>,
+    pub(in crate::client) turn: usize,
 }
 
 impl RttEstimates {
     /// Notes that a replica is connected. It no longer counts as slow.
-    pub(super) fn on_connected(&mut self, replica: ReplicaId) {
+    pub(in crate::client) fn on_connected(&mut self, replica: ReplicaId) {
         self.connected.insert(replica);
         self.stragglers.on_connected(replica);
     }
 
-    pub(super) fn on_disconnected(&mut self, replica: ReplicaId) {
+    pub(in crate::client) fn on_disconnected(&mut self, replica: ReplicaId) {
         self.connected.remove(replica);
     }
 
-    pub(super) fn is_connected(&self, replica: ReplicaId) -> bool {
+    pub(in crate::client) fn is_connected(&self, replica: ReplicaId) -> bool {
         self.connected.contains(replica)
     }
 
-    pub(super) fn on_late(&mut self, replica: ReplicaId, now: Time) {
+    pub(in crate::client) fn on_late(&mut self, replica: ReplicaId, now: Time) {
         let last = self.late_at.get(&replica);
         if last.is_none_or(|last| now.since(*last) >= LATE_REPLIES_WINDOW) {
             self.late_at.insert(replica, now);
@@ -84,11 +84,11 @@ impl RttEstimates {
         }
     }
 
-    pub(super) fn on_time(&mut self, replica: ReplicaId) {
+    pub(in crate::client) fn on_time(&mut self, replica: ReplicaId) {
         self.stragglers.on_time(replica);
     }
 
-    pub(super) fn on_answer(&mut self, replica: ReplicaId, asked: Asked, now: Time) {
+    pub(in crate::client) fn on_answer(&mut self, replica: ReplicaId, asked: Asked, now: Time) {
         let rtt = now.since(asked.at);
         let estimate = self.replicas.entry(replica).or_default();
         estimate.rtt.note(rtt.min(TIMEOUT_MAX));
@@ -103,13 +103,13 @@ impl RttEstimates {
     }
 
     /// Returns the time within which `count` replicas usually answer. Repeating a request earlier would only add load.
-    pub(super) fn timeout(&self, count: usize) -> Span {
+    pub(in crate::client) fn timeout(&self, count: usize) -> Span {
         let bound = self.nth(count, |estimate| estimate.rtt.bound());
         bound.min(TIMEOUT_MAX)
     }
 
     /// Returns how long a request waits in the queues until `count` replicas have answered.
-    pub(super) fn queueing(&self, count: usize) -> Span {
+    pub(in crate::client) fn queueing(&self, count: usize) -> Span {
         self.nth(count, |estimate| estimate.queueing)
     }
 
@@ -122,13 +122,18 @@ impl RttEstimates {
     }
 
     /// Returns whether a replica is slow or disconnected.
-    pub(super) fn is_slow(&self, replica: ReplicaId, now: Time) -> bool {
+    pub(in crate::client) fn is_slow(&self, replica: ReplicaId, now: Time) -> bool {
         !self.connected.contains(replica) || self.stragglers.is_straggler(replica, now)
     }
 
     /// Chooses the replicas that a thrifty read leaves out if `quorum` answers suffice: the slow ones, and the others in turn.
     /// Leaves out none if fewer than `quorum` are fast.
-    pub(super) fn leave_out(&mut self, all: Vec<ReplicaId>, quorum: usize, now: Time) -> LeftOut {
+    pub(in crate::client) fn leave_out(
+        &mut self,
+        all: Vec<ReplicaId>,
+        quorum: usize,
+        now: Time,
+    ) -> LeftOut {
         let (mut fast, mut replicas): (Vec<_>, Vec<_>) = all
             .into_iter()
             .partition(|replica| !self.is_slow(*replica, now));
@@ -144,14 +149,14 @@ impl RttEstimates {
     }
 
     /// Makes the next thrifty read ask another quorum, because the quorum of this turn did not suffice.
-    pub(super) fn end_turn(&mut self, turn: usize) {
+    pub(in crate::client) fn end_turn(&mut self, turn: usize) {
         if self.thrifty_reads / READS_PER_TURN == turn {
             self.thrifty_reads = (turn + 1).saturating_mul(READS_PER_TURN);
         }
     }
 
     /// Returns one of these replicas, round robin. Skips slow ones, unless all are slow.
-    pub(super) fn pick(
+    pub(in crate::client) fn pick(
         &mut self,
         among: impl IntoIterator<Item = ReplicaId>,
         now: Time,
@@ -167,6 +172,6 @@ impl RttEstimates {
 }
 
 /// Returns how long to wait for stragglers after a quorum has answered within the time `rtt`.
-pub(super) fn straggler_wait(rtt: Span) -> Span {
+pub(in crate::client) fn straggler_wait(rtt: Span) -> Span {
     Span::from_micros(rtt.as_micros() / 2).clamp(STRAGGLER_WAIT_MIN, STRAGGLER_WAIT_MAX)
 }
