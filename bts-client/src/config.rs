@@ -162,22 +162,22 @@ mod tests {
 
     use super::*;
 
-    fn deployment(folder: &Path) {
+    fn deployment(directory: &Path) {
         let plan = DeploymentPlan::temporary(4, vec!["alice".into()]).expect("free ports");
-        create_deployment(folder, &plan, Existing::Keep).expect("a new folder");
+        create_deployment(directory, &plan, Existing::Keep).expect("a new directory");
     }
 
-    fn load(folder: &Path, text: &str) -> Result<Config, ConfigError> {
-        let path = folder.join("test.toml");
-        std::fs::write(&path, text).expect("the folder can be written to");
+    fn load(directory: &Path, text: &str) -> Result<Config, ConfigError> {
+        let path = directory.join("test.toml");
+        std::fs::write(&path, text).expect("the directory can be written to");
         Config::load(path)
     }
 
     #[test]
     fn config_of_a_generated_deployment_loads() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        deployment(folder.path());
-        let path = settings_path(folder.path(), "alice");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        deployment(directory.path());
+        let path = settings_path(directory.path(), "alice");
         let config = Config::load(&path).expect("valid settings");
         assert_eq!(config.identity().name, "alice");
         assert_eq!(config.cluster().replicas().count(), 4);
@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(config.timeout, usual);
         let text = std::fs::read_to_string(path).expect("it is there");
         let timeouts = format!("{text}\n[timeouts]\noperation_ms = 5\n");
-        let config = load(folder.path(), &timeouts).expect("known settings");
+        let config = load(directory.path(), &timeouts).expect("known settings");
         let short = Timeout::ExceptWaiting(Duration::from_millis(5));
         assert_eq!(config.timeout, short);
         assert_eq!(config.connect_timeout, CONNECT_TIMEOUT);
@@ -193,9 +193,9 @@ mod tests {
 
     #[test]
     fn config_mistakes_are_refused_with_line_and_reason() {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        deployment(folder.path());
-        let path = settings_path(folder.path(), "alice");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        deployment(directory.path());
+        let path = settings_path(directory.path(), "alice");
         let good = std::fs::read_to_string(path).expect("it is there");
         for (from, to, message) in [
             ("cluster.toml", "no.toml", "cannot read"),
@@ -225,12 +225,12 @@ x = 1",
         ] {
             let changed = good.replace(from, to);
             assert_ne!(changed, good, "{from} is not in the file");
-            let found = load(folder.path(), &changed)
+            let found = load(directory.path(), &changed)
                 .expect_err(message)
                 .to_string();
             assert!(found.contains(message), "{found:?} should say {message:?}");
         }
-        let missing = directory::load_identity(folder.path(), "bob");
+        let missing = directory::load_identity(directory.path(), "bob");
         assert!(missing.is_err(), "the deployment has no client bob");
     }
 }

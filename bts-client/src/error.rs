@@ -213,7 +213,7 @@ pub enum Effect {
 impl fmt::Display for Effect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::None => "the operation had no effect",
+            Self::None => "the failed step had no effect",
             Self::Possible => "the operation may still take effect",
         })
     }

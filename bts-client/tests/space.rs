@@ -191,7 +191,7 @@ async fn space_blocked_take_times_out_only_without_quorum() {
         "{settings}\n[timeouts]\noperation_ms = {}\n",
         timeout.as_millis()
     );
-    std::fs::write(&path, timeouts).expect("the folder can be written to");
+    std::fs::write(&path, timeouts).expect("the directory can be written to");
     let config = Config::load(&path).expect("good settings");
     let client = Client::connect(config).await.expect("a quorum");
     let jobs = client.space("jobs").expect("a good name");

@@ -186,7 +186,6 @@ impl WalAcceptance {
         }
     }
 
-    /// Returns the current verdict.
     pub(crate) fn verdict(&self) -> WalVerdict {
         self.state
     }

@@ -92,7 +92,7 @@ impl ClusterSize {
         (self.quorum() + finished).saturating_sub(self.n + self.f)
     }
 
-    /// Returns how many of `heard` snapshots at least show a removal whose decision `n-f` replicas have stored. At most `f`
+    /// Returns the minimum number of snapshots, out of `heard`, that show a removal which `n-f` replicas have stored. At most `f`
     /// replicas lack the decision, and `f` more may deny it. The result is at least 1 for `P` replicas.
     pub fn removal_claims_min(self, heard: usize) -> usize {
         heard.saturating_sub(2 * self.f)

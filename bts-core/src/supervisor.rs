@@ -315,8 +315,7 @@ impl<H> Supervisor<H> {
         }
     }
 
-    /// Tells the replica which peers are connected. The replica has missed these inputs before its WAL was accepted, or was
-    /// restored.
+    /// Repeats `PeerConnected`. A replica misses this input before its WAL is accepted, and loses it when it is restored.
     fn announce_peers(&mut self) {
         for (peer, stream_next) in &self.connected {
             let connected = Input::PeerConnected(*peer, *stream_next);
@@ -324,7 +323,7 @@ impl<H> Supervisor<H> {
         }
     }
 
-    /// Tells the replica if the state of the disk has changed. A different reason is no change.
+    /// Tells the replica if the state of the disk has changed. Ignores changes of the text that gives the reason.
     fn on_disk_measured(&mut self, now: Time, disk: DiskState) {
         // Only `on_restored` makes the disk `Full`, because the replica must first drop the records that are not durable.
         debug_assert!(!disk.is_full(), "a job that succeeds finds free space");

@@ -184,7 +184,7 @@ where
 
     fn drop_client(&mut self, client: &ClientId) -> Option<Connection> {
         let connection = self.clients.remove(client)?;
-        self.log_client(EventKind::Left, client, &connection);
+        self.log_client(EventKind::Disconnected, client, &connection);
         self.handle(Input::ClientGone(*client));
         Some(connection)
     }
@@ -208,7 +208,7 @@ where
 
     fn drop_peer(&mut self, peer: ReplicaId) -> Option<Connection> {
         let connection = self.peers.remove(&peer)?;
-        self.log_peer(EventKind::Left, peer);
+        self.log_peer(EventKind::Disconnected, peer);
         self.handle(Input::PeerGone(peer));
         Some(connection)
     }

@@ -32,8 +32,7 @@ pub(crate) enum EventKind {
     Contradicted,
     /// Relayed something forged or altered.
     Forged,
-    /// Disconnected.
-    Left,
+    Disconnected,
     /// Sent a request that was refused.
     RequestRefused,
     /// Did not read its messages fast enough.
@@ -189,7 +188,7 @@ impl EventKind {
         Self::Connected,
         Self::Contradicted,
         Self::Forged,
-        Self::Left,
+        Self::Disconnected,
         Self::RequestRefused,
         Self::TooSlow,
         Self::ConnectionRefused,
@@ -204,7 +203,7 @@ impl EventKind {
             Self::Connected => "connected",
             Self::Contradicted => "contradicted itself",
             Self::Forged => "relayed a forged message",
-            Self::Left => "left",
+            Self::Disconnected => "left",
             Self::RequestRefused => "sent a request that was refused",
             Self::TooSlow => "was too slow",
             Self::ConnectionRefused => "was refused a connection",
@@ -220,7 +219,7 @@ impl EventKind {
             Self::Connected => "connected",
             Self::Contradicted => "contradicted",
             Self::Forged => "forged",
-            Self::Left => "left",
+            Self::Disconnected => "left",
             Self::RequestRefused => "request_refused",
             Self::TooSlow => "too_slow",
             Self::ConnectionRefused => "connection_refused",
@@ -231,7 +230,10 @@ impl EventKind {
 
     /// Returns whether the event is a part of normal operation.
     fn is_normal(self) -> bool {
-        matches!(self, Self::Connected | Self::Left | Self::Unreachable)
+        matches!(
+            self,
+            Self::Connected | Self::Disconnected | Self::Unreachable
+        )
     }
 }
 

@@ -7,8 +7,8 @@ use tempfile::TempDir;
 
 #[test]
 fn command_cluster_prints_names_roles_and_keys_and_show_agrees() {
-    let folder = folder();
-    let made = run(&folder, "cluster lab --replicas 2 --clients alice,bob");
+    let directory = directory();
+    let made = run(&directory, "cluster lab --replicas 2 --clients alice,bob");
     assert_eq!(made.status.code(), Some(0), "{made:?}");
     let lines: Vec<Vec<String>> = text(&made.stdout)
         .lines()
@@ -28,11 +28,11 @@ fn command_cluster_prints_names_roles_and_keys_and_show_agrees() {
     assert_eq!(names, expected);
     for line in lines {
         assert_eq!(line[2].len(), 64);
-        let shown = text(&run(&folder, &format!("show lab/{}.crt", line[0])).stdout);
+        let shown = text(&run(&directory, &format!("show lab/{}.crt", line[0])).stdout);
         assert!(shown.contains(&format!("key:    {}", line[2])), "{shown}");
         assert!(shown.contains(&format!("role:   {}", line[1])), "{shown}");
     }
-    let shown = text(&run(&folder, "show lab/replica-1.crt").stdout);
+    let shown = text(&run(&directory, "show lab/replica-1.crt").stdout);
     assert!(
         shown.contains("hosts:  replica-1, localhost, 127.0.0.1, ::1"),
         "{shown}"
@@ -41,7 +41,7 @@ fn command_cluster_prints_names_roles_and_keys_and_show_agrees() {
 
 #[test]
 fn command_issues_a_certificate_for_a_request() {
-    let folder = folder();
+    let directory = directory();
     for line in [
         "ca office",
         "replica office --index 0 --host 10.0.0.1,node0",
@@ -51,14 +51,14 @@ fn command_issues_a_certificate_for_a_request() {
         "request home --name bob",
         "sign-request office home/bob.csr --name bob",
     ] {
-        let done = run(&folder, line);
+        let done = run(&directory, line);
         assert_eq!(done.status.code(), Some(0), "{line}: {done:?}");
     }
-    assert!(!folder.path().join("office/replica-1.key").exists());
+    assert!(!directory.path().join("office/replica-1.key").exists());
     let local = bts_link::LocalIdentity::load(
-        &folder.path().join("office/replica-1.crt"),
-        &folder.path().join("node1/replica-1.key"),
-        &folder.path().join("office/ca.crt"),
+        &directory.path().join("office/replica-1.crt"),
+        &directory.path().join("node1/replica-1.key"),
+        &directory.path().join("office/ca.crt"),
     );
     assert_eq!(local.expect("the parts fit").identity().name, "replica-1");
 }
@@ -66,9 +66,9 @@ fn command_issues_a_certificate_for_a_request() {
 /// Replicas and clients keep their keys when the certificate of the authority expires.
 #[test]
 fn command_renews_certificates_with_a_new_authority() {
-    let folder = folder();
+    let directory = directory();
     let key = || {
-        let path = |file: &str| folder.path().join(file);
+        let path = |file: &str| directory.path().join(file);
         let files = [
             path("lab/alice.crt"),
             path("lab/alice.key"),
@@ -77,7 +77,7 @@ fn command_renews_certificates_with_a_new_authority() {
         let local = bts_link::LocalIdentity::load(&files[0], &files[1], &files[2]);
         local.map(|local| local.identity().key)
     };
-    let done = |line: &str| assert_eq!(run(&folder, line).status.code(), Some(0), "{line}");
+    let done = |line: &str| assert_eq!(run(&directory, line).status.code(), Some(0), "{line}");
     done("cluster lab --replicas 1 --clients alice");
     let old = key().expect("the parts fit");
     done("ca lab --force --days 3650");
@@ -90,9 +90,9 @@ fn command_renews_certificates_with_a_new_authority() {
 
 #[test]
 fn command_bad_input_exits_2_and_names_the_cause() {
-    let folder = folder();
-    assert_eq!(run(&folder, "ca office").status.code(), Some(0));
-    std::fs::write(folder.path().join("junk"), "junk").expect("written");
+    let directory = directory();
+    assert_eq!(run(&directory, "ca office").status.code(), Some(0));
+    std::fs::write(directory.path().join("junk"), "junk").expect("written");
     for (line, cause) in [
         ("ca office", "--force"),
         ("client office --name ../x", "not a usable name"),
@@ -109,7 +109,7 @@ fn command_bad_input_exits_2_and_names_the_cause() {
         ("client office --name w --days 0", "--days"),
         ("frobnicate", "frobnicate"),
     ] {
-        let done = run(&folder, line);
+        let done = run(&directory, line);
         assert_eq!(done.status.code(), Some(2), "{line}: {done:?}");
         assert!(
             text(&done.stderr).contains(cause),
@@ -122,14 +122,14 @@ fn command_bad_input_exits_2_and_names_the_cause() {
 
 #[test]
 fn command_failure_exits_1_and_names_the_file() {
-    let folder = folder();
-    std::fs::write(folder.path().join("file"), "").expect("written");
+    let directory = directory();
+    std::fs::write(directory.path().join("file"), "").expect("written");
     for (line, cause) in [
         ("client nowhere --name w1", "nowhere/ca.crt"),
         ("show nowhere.crt", "nowhere.crt"),
         ("ca file", "cannot write file"),
     ] {
-        let done = run(&folder, line);
+        let done = run(&directory, line);
         assert_eq!(done.status.code(), Some(1), "{line}: {done:?}");
         assert!(
             text(&done.stderr).contains(cause),
@@ -141,9 +141,9 @@ fn command_failure_exits_1_and_names_the_file() {
 
 #[test]
 fn command_show_warns_about_expiry() {
-    let folder = folder();
-    run(&folder, "cluster lab --replicas 1 --days 3");
-    let shown = run(&folder, "show lab/ca.crt");
+    let directory = directory();
+    run(&directory, "cluster lab --replicas 1 --days 3");
+    let shown = run(&directory, "show lab/ca.crt");
     assert_eq!(shown.status.code(), Some(0));
     assert!(text(&shown.stdout).contains("role:   authority"));
     assert!(
@@ -153,11 +153,11 @@ fn command_show_warns_about_expiry() {
     );
 }
 
-fn run(folder: &TempDir, line: &str) -> Output {
-    let folder: &Path = folder.path();
+fn run(directory: &TempDir, line: &str) -> Output {
+    let directory: &Path = directory.path();
     Command::new(env!("CARGO_BIN_EXE_bts-certs"))
         .args(line.split(' '))
-        .current_dir(folder)
+        .current_dir(directory)
         .output()
         .expect("the command runs")
 }
@@ -166,6 +166,6 @@ fn text(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-fn folder() -> TempDir {
-    tempfile::tempdir().expect("a temporary folder")
+fn directory() -> TempDir {
+    tempfile::tempdir().expect("a temporary directory")
 }

@@ -12,16 +12,16 @@ use tempfile::TempDir;
 
 const PARTIES: [&str; 5] = ["paris", "lima", "oslo", "kyoto", "alice"];
 
-/// Four replicas and a client that have joined, each in a folder of its own.
+/// Four replicas and a client that have joined, each in a directory of its own.
 struct Parties {
-    folder: TempDir,
+    directory: TempDir,
     codes: Vec<String>,
 }
 
 impl Parties {
     fn join() -> Self {
         let mut parties = Self {
-            folder: tempfile::tempdir().expect("a temporary folder"),
+            directory: tempfile::tempdir().expect("a temporary directory"),
             codes: Vec::new(),
         };
         for name in PARTIES {
@@ -36,7 +36,7 @@ impl Parties {
 
     fn run(&self, line: &str) -> Output {
         let mut command = Command::new(env!("CARGO_BIN_EXE_bts-certs"));
-        command.args(line.split(' ')).current_dir(&self.folder);
+        command.args(line.split(' ')).current_dir(&self.directory);
         command.output().expect("the command runs")
     }
 
@@ -47,7 +47,7 @@ impl Parties {
     }
 
     fn cluster_file(&self, party: &str) -> PathBuf {
-        self.folder.path().join(party).join("cluster.toml")
+        self.directory.path().join(party).join("cluster.toml")
     }
 
     fn combine(&self) -> String {
@@ -59,7 +59,7 @@ impl Parties {
     /// Gives the file to all parties, and returns those whose check fails.
     fn objectors(&self, file: &str) -> Vec<&'static str> {
         let objects = |party: &&str| {
-            fs::write(self.cluster_file(party), file).expect("a writable folder");
+            fs::write(self.cluster_file(party), file).expect("a writable directory");
             !self.run(&format!("check {party}")).status.success()
         };
         PARTIES.into_iter().filter(objects).collect()
@@ -148,7 +148,7 @@ fn join_everybody_notices_a_file_that_contradicts_its_codes() {
 fn join_refuses_bad_input_and_replaces_no_key() {
     let parties = Parties::join();
     let (paris, alice) = (&parties.codes[0], &parties.codes[4]);
-    let key = || fs::read(parties.folder.path().join("alice/alice.key")).expect("a key");
+    let key = || fs::read(parties.directory.path().join("alice/alice.key")).expect("a key");
     let before = key();
     for (line, message) in [
         ("join alice --name alice".into(), "exists already"),
@@ -178,8 +178,8 @@ fn join_refuses_bad_input_and_replaces_no_key() {
 
 #[test]
 fn join_file_that_lets_one_operator_decide_is_noticed() {
-    let folder = tempfile::tempdir().expect("a directory");
-    let dir = folder.path();
+    let directory = tempfile::tempdir().expect("a directory");
+    let dir = directory.path();
     let replica = ("paris", JoinRole::Replica("paris:7400".into()));
     let roles = [
         replica,

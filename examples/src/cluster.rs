@@ -31,8 +31,8 @@ pub type Machine = Box<dyn StateMachine>;
 pub enum ClusterError {
     /// Keys, certificates or settings could not be written.
     #[error("cannot create the embedded cluster: {0}")]
-    Folder(#[from] DirectoryError),
-    /// The operating system provided no folder or port.
+    Directory(#[from] DirectoryError),
+    /// The operating system provided no directory or port.
     #[error("cannot create the embedded cluster: {0}")]
     System(#[from] io::Error),
     /// The files of an earlier run are damaged.
@@ -52,14 +52,14 @@ pub async fn playground() -> Result<(Cluster, Space), Box<dyn std::error::Error>
 /// Replicas that run until this is dropped.
 #[derive(Debug)]
 pub struct Cluster {
-    folder: Folder,
+    directory: Directory,
     replicas: Vec<Running>,
 }
 
 #[derive(Debug)]
-enum Folder {
+enum Directory {
     Temporary(TempDir),
-    /// A folder that outlives the process. Only the process that has locked the file runs the replicas.
+    /// A directory that outlives the process. Only the process that has locked the file runs the replicas.
     Kept {
         path: PathBuf,
         _lock: File,
@@ -85,8 +85,8 @@ impl Cluster {
         faulty: u32,
         clients: &[&str],
     ) -> Result<Self, ClusterError> {
-        let folder = Folder::Temporary(create_files(replicas, clients)?);
-        Self::run(folder, replicas, last_ones_lie(replicas, faulty))
+        let directory = Directory::Temporary(create_files(replicas, clients)?);
+        Self::run(directory, replicas, last_ones_lie(replicas, faulty))
     }
 
     /// Starts replicas that store nothing, for the client [`CLIENT`]. `wrap` gets the index and the correct state machine of each
@@ -95,51 +95,51 @@ impl Cluster {
         replicas: u32,
         wrap: impl Fn(u32, Replica) -> Machine + Clone + Send + 'static,
     ) -> Result<Self, ClusterError> {
-        let folder = create_files(replicas, &[CLIENT])?;
-        Self::run(Folder::Temporary(folder), replicas, wrap)
+        let directory = create_files(replicas, &[CLIENT])?;
+        Self::run(Directory::Temporary(directory), replicas, wrap)
     }
 
-    /// Like [`start_with`](Self::start_with), but keeps the data in a folder, so that the next run continues with it. If another
+    /// Like [`start_with`](Self::start_with), but keeps the data in a directory, so that the next run continues with it. If another
     /// process runs this cluster already, starts no replicas.
     pub fn open_with(
-        folder: &Path,
+        directory: &Path,
         replicas: u32,
         wrap: impl Fn(u32, Replica) -> Machine + Clone + Send + 'static,
     ) -> Result<Self, ClusterError> {
-        fs::create_dir_all(folder)?;
-        let lock = File::create(folder.join("lock"))?;
+        fs::create_dir_all(directory)?;
+        let lock = File::create(directory.join("lock"))?;
         let replicas = match lock.try_lock() {
             Ok(()) => replicas,
             Err(TryLockError::WouldBlock) => 0,
             Err(TryLockError::Error(error)) => return Err(error.into()),
         };
-        if replicas > 0 && !settings_path(folder, CLIENT).exists() {
-            create_durable_files(folder, replicas)?;
+        if replicas > 0 && !settings_path(directory, CLIENT).exists() {
+            create_durable_files(directory, replicas)?;
         }
-        let path = folder.to_owned();
-        Self::run(Folder::Kept { path, _lock: lock }, replicas, wrap)
+        let path = directory.to_owned();
+        Self::run(Directory::Kept { path, _lock: lock }, replicas, wrap)
     }
 
     /// Like [`open_with`](Self::open_with), but the last `faulty` replicas lie to clients.
     pub fn open_with_faulty(
-        folder: &Path,
+        directory: &Path,
         replicas: u32,
         faulty: u32,
     ) -> Result<Self, ClusterError> {
-        Self::open_with(folder, replicas, last_ones_lie(replicas, faulty))
+        Self::open_with(directory, replicas, last_ones_lie(replicas, faulty))
     }
 
     fn run(
-        folder: Folder,
+        directory: Directory,
         replicas: u32,
         wrap: impl Fn(u32, Replica) -> Machine + Clone + Send + 'static,
     ) -> Result<Self, ClusterError> {
         let mut cluster = Self {
-            folder,
+            directory,
             replicas: Vec::new(),
         };
         for index in 0..replicas {
-            let (settings, wrap) = (replica_settings(cluster.folder(), index)?, wrap.clone());
+            let (settings, wrap) = (replica_settings(cluster.directory(), index)?, wrap.clone());
             let make = move |start: Start<'_>| Ok(wrap(index, bts_replica::replica(start)?));
             cluster.replicas.push(Running::start(settings, make));
         }
@@ -153,14 +153,14 @@ impl Cluster {
 
     /// Returns the path of the settings of a client.
     pub fn settings(&self, client: &str) -> PathBuf {
-        settings_path(self.folder(), client)
+        settings_path(self.directory(), client)
     }
 
-    /// Returns the folder with all settings. A temporary one is deleted when the cluster is dropped.
-    pub fn folder(&self) -> &Path {
-        match &self.folder {
-            Folder::Temporary(folder) => folder.path(),
-            Folder::Kept { path, .. } => path,
+    /// Returns the directory with all settings. A temporary one is deleted when the cluster is dropped.
+    pub fn directory(&self) -> &Path {
+        match &self.directory {
+            Directory::Temporary(directory) => directory.path(),
+            Directory::Kept { path, .. } => path,
         }
     }
 
@@ -232,25 +232,25 @@ fn run_replica<M: StateMachine>(
     ended.inspect_err(|error| eprintln!("a replica failed: {error}"))
 }
 
-/// Creates a CA, certificates and settings in a temporary folder, for replicas on loopback.
+/// Creates a CA, certificates and settings in a temporary directory, for replicas on loopback.
 pub fn create_files(replicas: u32, clients: &[&str]) -> Result<TempDir, ClusterError> {
-    let folder = tempfile::tempdir()?;
+    let directory = tempfile::tempdir()?;
     let clients = clients.iter().map(|name| (*name).into()).collect();
     let plan = DeploymentPlan::temporary(replicas, clients)?;
-    create_deployment(folder.path(), &plan, Existing::Keep)?;
-    Ok(folder)
+    create_deployment(directory.path(), &plan, Existing::Keep)?;
+    Ok(directory)
 }
 
 /// Creates the files of a cluster on loopback whose replicas keep their data, with the client [`CLIENT`].
-pub fn create_durable_files(folder: &Path, replicas: u32) -> Result<(), ClusterError> {
+pub fn create_durable_files(directory: &Path, replicas: u32) -> Result<(), ClusterError> {
     let plan = DeploymentPlan::durable(replicas, vec![CLIENT.into()])?;
-    create_deployment(folder, &plan, Existing::Keep)?;
+    create_deployment(directory, &plan, Existing::Keep)?;
     Ok(())
 }
 
 /// Loads the settings of a replica, and limits its disk space. Otherwise it would reserve up to 1 GiB.
-fn replica_settings(folder: &Path, index: u32) -> Result<Settings, ClusterError> {
-    let mut settings = Settings::load(&settings_path(folder, &format!("replica-{index}")))?;
+fn replica_settings(directory: &Path, index: u32) -> Result<Settings, ClusterError> {
+    let mut settings = Settings::load(&settings_path(directory, &format!("replica-{index}")))?;
     settings.storage.store_bytes = Some(STORE_BYTES);
     Ok(settings)
 }

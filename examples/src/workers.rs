@@ -49,16 +49,16 @@ impl Worker {
         Self::start_program(&env::current_exe()?, Path::new("."), settings, "")
     }
 
-    /// Starts a program in a folder, as a worker with these client settings. Spaces separate the arguments.
+    /// Starts a program in a directory, as a worker with these client settings. Spaces separate the arguments.
     pub fn start_program(
         program: &Path,
-        folder: &Path,
+        directory: &Path,
         settings: &Path,
         arguments: &str,
     ) -> Result<Self> {
         let mut child = Command::new(program)
             .args(arguments.split_whitespace())
-            .current_dir(folder)
+            .current_dir(directory)
             .env(SETTINGS, path::absolute(settings)?)
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())

@@ -80,8 +80,8 @@ pub async fn run(
 ) -> Result<Report, Failure> {
     let deployment = Deployment::new(REPLICAS, FAULTS, 1 + plan.workers);
     let mut cluster = Cluster::start(program, deployment, &[(LIES, Behavior::Liar)]).await;
-    let folder = cluster.deployment().path().to_owned();
-    let space = space(&settings_path(&folder, "c0")).await?;
+    let directory = cluster.deployment().path().to_owned();
+    let space = space(&settings_path(&directory, "c0")).await?;
     let queue: Squares = space.tasks(QUEUE).heartbeat_timeout(plan.heartbeat_timeout);
     let start = |number: usize| {
         let mut command = Command::new(program);
@@ -95,7 +95,7 @@ pub async fn run(
         Node::start(
             command,
             Role::Worker,
-            &settings_path(&folder, &format!("c{}", number + 1)),
+            &settings_path(&directory, &format!("c{}", number + 1)),
         )
     };
     let began = Instant::now();

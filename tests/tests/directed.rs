@@ -2,7 +2,7 @@
 
 use bts_tests::directed;
 use bts_tests::directed::restarts::DISK_LOST;
-use bts_tests::sim::batch::catch_panic;
+use bts_tests::sim::seeds::catch_panic;
 
 #[test]
 fn directed_schedules_hold() {

@@ -53,14 +53,14 @@ fn fuzz_corpora_replay() {
 /// Each target needs a binary, or nobody fuzzes it.
 #[test]
 fn fuzz_targets_have_binaries() {
-    let manifest = fs::read_to_string(folder().join("Cargo.toml")).expect("it exists");
+    let manifest = fs::read_to_string(directory().join("Cargo.toml")).expect("it exists");
     let manifest: toml::Table = manifest.parse().expect("it is TOML");
     let binaries = manifest["bin"].as_array().expect("a list");
     let named: Vec<_> = binaries.iter().map(|bin| bin["name"].as_str()).collect();
     let targets: Vec<_> = TARGETS.iter().map(|target| Some(target.name)).collect();
     assert_eq!(named, targets);
     for target in TARGETS {
-        let path = folder().join(format!("fuzz_targets/{}.rs", target.name));
+        let path = directory().join(format!("fuzz_targets/{}.rs", target.name));
         let text = fs::read_to_string(&path).expect("the binary of the target");
         let called = format!("::{}(bytes));", target.name);
         assert!(text.contains(&called), "{} calls {called}", path.display());
@@ -261,16 +261,16 @@ fn assert_little_memory(target: &str, bytes: &[u8]) {
     );
 }
 
-fn folder() -> PathBuf {
+fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz")
 }
 
 fn corpus(target: &Target) -> Vec<(PathBuf, Vec<u8>)> {
-    let folder = folder().join("corpus").join(target.name);
-    let entries = fs::read_dir(&folder);
-    let entries = entries.unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+    let directory = directory().join("corpus").join(target.name);
+    let entries = fs::read_dir(&directory);
+    let entries = entries.unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
     let mut files: Vec<_> = entries
-        .map(|entry| entry.expect("the folder is readable").path())
+        .map(|entry| entry.expect("the directory is readable").path())
         .map(|path| (path.clone(), fs::read(&path).expect("a file of the corpus")))
         .collect();
     files.sort();

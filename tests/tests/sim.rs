@@ -2,10 +2,10 @@
 //! --bin sim -- --seeds 100000`.
 
 use bts_tests::kit::rng::Rng;
-use bts_tests::sim::batch::{self, Batch, Ended};
 use bts_tests::sim::coverage::Coverage;
 use bts_tests::sim::params::RunParams;
 use bts_tests::sim::run::Run;
+use bts_tests::sim::seeds::{self, Batch, Ended};
 
 /// Number of seeds. They take a minute in a debug build on a slow machine.
 const SEEDS: u64 = 300;
@@ -20,7 +20,7 @@ fn sim_seeds_hold() {
     for seed in remembered().into_iter().chain(1..=SEEDS) {
         let ended = Ended::of(seed);
         batch.add(&ended);
-        assert!(!ended.failed(), "{}", batch::explain(seed, false));
+        assert!(!ended.failed(), "{}", seeds::explain(seed, false));
     }
     assert!(
         batch.undecided <= 3,

@@ -57,15 +57,15 @@ struct Counts {
 }
 
 impl Echo {
-    /// Starts the servers, with the identities in this folder.
+    /// Starts the servers, with the identities in this directory.
     pub(crate) fn start(
-        folder: &Path,
+        directory: &Path,
         client: LocalIdentity,
         size: ClusterSize,
     ) -> Result<Self, BenchError> {
         let server = |index: usize| {
             let name = replica_name(u32::try_from(index).unwrap_or(u32::MAX));
-            Server::start(identity(folder, &name)?).map_err(|error| failed(&error))
+            Server::start(identity(directory, &name)?).map_err(|error| failed(&error))
         };
         let servers = (0..size.replicas()).map(server).collect::<Result<_, _>>()?;
         Ok(Self {
@@ -206,8 +206,8 @@ pub(crate) fn failed(error: &dyn std::fmt::Display) -> BenchError {
     BenchError::failed(format!("cannot measure the minimum costs: {error}"))
 }
 
-pub(crate) fn identity(folder: &Path, name: &str) -> Result<LocalIdentity, BenchError> {
-    load_identity(folder, name).map_err(|error| failed(&error))
+pub(crate) fn identity(directory: &Path, name: &str) -> Result<LocalIdentity, BenchError> {
+    load_identity(directory, name).map_err(|error| failed(&error))
 }
 
 fn to_all(writers: &[FrameWriter], request: [u8; 8]) -> Result<(), BenchError> {

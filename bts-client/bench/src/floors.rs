@@ -48,21 +48,21 @@ const ALONE: Load = Load {
 };
 
 impl Floors {
-    /// Measures all costs. Uses the identities in `folder`, and its file system.
+    /// Measures all costs. Uses the identities in `directory`, and its file system.
     pub(crate) async fn measure(
-        folder: &Path,
+        directory: &Path,
         client: &str,
         size: ClusterSize,
         durability: Durability,
         loads: &[Load],
     ) -> Result<Self, BenchError> {
-        let client = identity(folder, client)?;
+        let client = identity(directory, client)?;
         let (sign, verify) = signatures(&client);
         let sync = match durability {
-            Durability::Sync => Some(sync(folder).map_err(|error| failed(&error))?),
+            Durability::Sync => Some(sync(directory).map_err(|error| failed(&error))?),
             Durability::Memory => None,
         };
-        let echo = Echo::start(folder, client, size)?;
+        let echo = Echo::start(directory, client, size)?;
         let mut loaded = Vec::new();
         for load in loads {
             loaded.push(echo.measure(*load).await?);
@@ -170,8 +170,8 @@ fn signatures(local: &LocalIdentity) -> (Duration, Duration) {
 }
 
 /// Measures a disk sync after a block of an existing file was overwritten. Other writes take longer on most file systems.
-fn sync(folder: &Path) -> io::Result<Duration> {
-    let path = folder.join("floor");
+fn sync(directory: &Path) -> io::Result<Duration> {
+    let path = directory.join("floor");
     let (mut file, mut next) = (File::create(&path)?, 0);
     for _ in 0..BLOCKS {
         file.write_all(&[1; BLOCK_BYTES])?;

@@ -72,8 +72,8 @@ pub async fn run(
     let floors = match environment.temporary() {
         Some(temporary) => {
             let name = temporary::client_name(0);
-            let (folder, loads) = (temporary.folder(), &options.clients);
-            let floors = Floors::measure(folder, &name, size, options.durability, loads);
+            let (directory, loads) = (temporary.directory(), &options.clients);
+            let floors = Floors::measure(directory, &name, size, options.durability, loads);
             Some(until(interrupted(), floors).await?)
         }
         None => None,

@@ -34,7 +34,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a program with these settings. The log file is in the same folder.
+    /// Starts a program with these settings. The log file is in the same directory.
     pub fn start(command: &mut Command, settings: &Path) -> io::Result<Self> {
         let log = settings.with_extension("log");
         let child = command

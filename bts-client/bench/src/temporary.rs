@@ -1,5 +1,5 @@
-//! A temporary cluster for the benchmark: a folder with certificates and settings, and a process for each replica. Dropping it
-//! ends the processes and deletes the folder.
+//! A temporary cluster for the benchmark: a directory with certificates and settings, and a process for each replica. Dropping it
+//! ends the processes and deletes the directory.
 
 use std::env;
 use std::path::Path;
@@ -25,16 +25,16 @@ pub(crate) struct TemporaryCluster {
     throttles: JoinSet<()>,
     /// Processes that use a processor all the time.
     busy: Vec<Process>,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl TemporaryCluster {
     pub(crate) fn start(options: &Bench) -> Result<Self, BenchError> {
-        let folder = match &options.dir {
+        let directory = match &options.dir {
             Some(dir) => TempDir::with_prefix_in("bts-bench-", dir),
             None => TempDir::with_prefix("bts-bench-"),
         };
-        let folder = folder.map_err(|error| {
+        let directory = directory.map_err(|error| {
             let dir = options.dir.clone().unwrap_or_else(env::temp_dir);
             let why = format!("cannot create a directory in {}: {error}", dir.display());
             BenchError::usage(why)
@@ -47,18 +47,19 @@ impl TemporaryCluster {
             in_memory: options.durability == Durability::Memory,
             ..plan.map_err(|error| failed(&error))?
         };
-        create_deployment(folder.path(), &plan, Existing::Keep).map_err(|error| failed(&error))?;
-        let cluster = Cluster::load(&settings_path(folder.path(), "cluster"));
+        create_deployment(directory.path(), &plan, Existing::Keep)
+            .map_err(|error| failed(&error))?;
+        let cluster = Cluster::load(&settings_path(directory.path(), "cluster"));
         let cluster = cluster.map_err(|error| failed(&error))?;
         let mut started = Self {
             nodes: Vec::new(),
             throttles: JoinSet::new(),
             busy: Vec::new(),
-            folder,
+            directory,
         };
         let is_alive = |(replica, _): &(ReplicaId, _)| !options.dead.contains(&replica.0);
         for (replica, info) in cluster.replicas().filter(is_alive) {
-            let settings = settings_path(started.folder.path(), &info.name);
+            let settings = settings_path(started.directory.path(), &info.name);
             let command = command_of(options, replica)?;
             let node = Node::start(Command::new(&command[0]).args(&command[1..]), &settings);
             let node = node.map_err(|error| {
@@ -86,12 +87,12 @@ impl TemporaryCluster {
     }
 
     pub(crate) fn config(&self, client: usize) -> Result<Config, BenchError> {
-        let path = settings_path(self.folder.path(), &client_name(client));
+        let path = settings_path(self.directory.path(), &client_name(client));
         Config::load(path).map_err(BenchError::failed)
     }
 
-    pub(crate) fn folder(&self) -> &Path {
-        self.folder.path()
+    pub(crate) fn directory(&self) -> &Path {
+        self.directory.path()
     }
 
     pub(crate) fn pids(&self) -> Vec<u32> {

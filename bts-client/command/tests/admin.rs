@@ -32,15 +32,15 @@ fn expect((code, text): (i32, String), expected: i32, parts: &[&str]) {
 
 #[tokio::test]
 async fn admin_changes_need_a_majority_of_the_operators() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let dir = folder.path().to_owned();
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let dir = directory.path().to_owned();
     let clients = ["ann", "ben", "eve"].map(String::from);
     let plan = DeploymentPlan {
         operators: clients[..2].to_vec(),
         in_memory: false,
         ..DeploymentPlan::temporary(4, clients.to_vec()).expect("free ports")
     };
-    let identities = create_deployment(&dir, &plan, Existing::Keep).expect("an empty folder");
+    let identities = create_deployment(&dir, &plan, Existing::Keep).expect("an empty directory");
     let start = |name: &str| {
         let settings = Settings::load(&settings_path(&dir, name)).expect("settings");
         tokio::spawn(run(settings, replica, std::future::pending()));
@@ -65,7 +65,7 @@ async fn admin_changes_need_a_majority_of_the_operators() {
         name: new.name,
         key: PublicKey(new.key),
     };
-    add_settings(&dir, &code).expect("the folder is ours");
+    add_settings(&dir, &code).expect("the directory is ours");
     start(&code.name);
     let script = spawn_blocking(move || script(&dir, &eve, &code));
     script.await.expect("the script passes");
@@ -108,7 +108,7 @@ fn script(dir: &Path, eve: &str, new: &JoinCode) {
     );
     let (_, current) = bts("ann", "admin show");
     let edited = current + "[policy.spaces.default]\ntake = []\n";
-    fs::write(dir.join("next.toml"), edited).expect("the folder is ours");
+    fs::write(dir.join("next.toml"), edited).expect("the directory is ours");
     let added = "+ space \"default\": take nobody";
     expect(bts("ann", "admin change --to next.toml"), 0, &[added]);
     expect(bts("ben", "admin change --to next.toml"), 0, &["done"]);
@@ -125,6 +125,6 @@ fn script(dir: &Path, eve: &str, new: &JoinCode) {
 
     // A client can also start from a later cluster file.
     let (_, current) = bts("ann", "admin show");
-    fs::write(dir.join("cluster.toml"), current).expect("the folder is ours");
+    fs::write(dir.join("cluster.toml"), current).expect("the directory is ours");
     expect(bts("ann", "rdp (1)"), 0, &["(1)"]);
 }

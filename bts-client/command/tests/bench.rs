@@ -72,10 +72,10 @@ fn stderr(output: &Output) -> String {
 /// Each workload has its figures, the history contains the operations, and no files are left.
 #[test]
 fn bench_measures_all_requested_workloads() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let path = |name: &str| folder.path().join(name).to_string_lossy().into_owned();
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let path = |name: &str| directory.path().join(name).to_string_lossy().into_owned();
     let (dir, history, plot) = (path("data"), path("history"), path("plot"));
-    std::fs::create_dir(&dir).expect("the folder is ours");
+    std::fs::create_dir(&dir).expect("the directory is ours");
     let output = bench(&[
         "--dir",
         &dir,

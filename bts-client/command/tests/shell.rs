@@ -209,7 +209,7 @@ fn shell_dumped_tuples_can_be_loaded() {
         &file,
         r#"[["a", 1, {"bytes": "00ff"}], ["b"], [], ["a", 1, {"bytes": "00ff"}]]"#,
     )
-    .expect("the folder can be written to");
+    .expect("the directory can be written to");
     let path = file.to_str().expect("a readable path");
     expect(&bts(&["load", path]), 0, "4 tuples loaded\n");
     let text = "()\n(\"a\", 1, x\"00ff\")\n(\"a\", 1, x\"00ff\")\n(\"b\")\n";
@@ -217,7 +217,7 @@ fn shell_dumped_tuples_can_be_loaded() {
     expect(&bts(&["dump", "(_)"]), 0, "(\"b\")\n");
     for json in [&[][..], &["--json"]] {
         let dumped = bts(&[&["dump"], json].concat());
-        std::fs::write(&file, &dumped.stdout).expect("the folder can be written to");
+        std::fs::write(&file, &dumped.stdout).expect("the directory can be written to");
         let space = format!("copy {}", json.len());
         expect(
             &bts(&["load", path, "--space", &space]),
@@ -226,7 +226,7 @@ fn shell_dumped_tuples_can_be_loaded() {
         );
         expect(&bts(&["dump", "--space", &space]), 0, text);
     }
-    std::fs::write(&file, "[[1], [2, null]]").expect("the folder can be written to");
+    std::fs::write(&file, "[[1], [2, null]]").expect("the directory can be written to");
     let wrong = bts(&["load", path]);
     expect(&wrong, 2, "");
     assert!(stderr(&wrong).ends_with("tuple 1: field 1: only templates can contain wildcards\n"));
@@ -287,7 +287,7 @@ fn shell_refused_client_is_told_why() {
     let text = std::fs::read_to_string(&path).expect("it was written");
     let (before, rest) = text.split_once("id = \"").expect("a cluster has an id");
     let other = format!("{before}id = \"{}{}", "0".repeat(8), &rest[8..]);
-    std::fs::write(&path, other).expect("the folder can be written to");
+    std::fs::write(&path, other).expect("the directory can be written to");
     let refused = bts(&cluster, &["rdp", "(1)", "--timeout", "30"]);
     expect(&refused, 4, "");
     let message = stderr(&refused);

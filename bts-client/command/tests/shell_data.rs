@@ -121,7 +121,7 @@ fn shell_sealed_space_follows_its_members() {
 fn shell_pieces_of_a_killed_writer_are_removed() {
     let cluster = Cluster::start();
     let file = cluster.file("large");
-    std::fs::write(&file, vec![0; 100_000_000]).expect("the folder can be written to");
+    std::fs::write(&file, vec![0; 100_000_000]).expect("the directory can be written to");
     let mut writer = command(&cluster, &["out", "(1)", "--file"])
         .arg(file)
         .spawn()
@@ -146,7 +146,7 @@ fn shell_evidence_is_checked_with_the_cluster_file_alone() {
     let check = |signer: &str, takes: [u8; 2]| {
         let path = cluster.file("evidence.txt");
         std::fs::write(&path, two_votes(&cluster, signer, takes))
-            .expect("the folder can be written to");
+            .expect("the directory can be written to");
         let mut check = command(&cluster, &["evidence", "check", "evidence.txt"]);
         check
             .env_remove("BTS_CONFIG")

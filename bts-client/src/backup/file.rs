@@ -55,7 +55,7 @@ impl Writer {
             return Err(BackupError::Exists(path.into()));
         }
         // The file gets the mode 0600.
-        let file = NamedTempFile::with_prefix_in(".bts-backup-", folder_of(path));
+        let file = NamedTempFile::with_prefix_in(".bts-backup-", directory_of(path));
         let mut writer = Self {
             path: path.into(),
             file: BufWriter::new(file.map_err(failed(path))?),
@@ -85,7 +85,7 @@ impl Writer {
             file.as_file().sync_all()?;
             file.persist_noclobber(&self.path)?;
             #[cfg(unix)]
-            File::open(folder_of(&self.path))?.sync_all()?;
+            File::open(directory_of(&self.path))?.sync_all()?;
             Ok(())
         };
         publish().map_err(failed(&self.path))
@@ -214,7 +214,7 @@ pub(super) fn failed(path: &Path) -> impl Fn(io::Error) -> BackupError {
     }
 }
 
-fn folder_of(path: &Path) -> &Path {
+fn directory_of(path: &Path) -> &Path {
     let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
     parent.unwrap_or(Path::new("."))
 }
@@ -256,8 +256,8 @@ mod tests {
     /// Old backups must stay readable. If this hash changes, the first line needs a new number.
     #[test]
     fn backup_file_keeps_its_format() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("backup");
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("backup");
         write(&path);
         let (mut reader, _) = Reader::open(&path).expect("it is intact");
         assert_eq!(bts_link::hex(&reader.checksum[..8]), "b61de9c51c786cfe");
@@ -267,8 +267,8 @@ mod tests {
 
     #[test]
     fn backup_file_with_any_byte_changed_or_cut_off_is_refused() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("backup");
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("backup");
         let intact = write(&path);
         for at in 0..intact.len() {
             let mut changed = intact.clone();
@@ -283,14 +283,14 @@ mod tests {
 
     #[test]
     fn backup_file_appears_only_when_it_is_finished_and_replaces_nothing() {
-        let folder = tempfile::tempdir().expect("a folder");
-        let path = folder.path().join("backup");
+        let directory = tempfile::tempdir().expect("a directory");
+        let path = directory.path().join("backup");
         let slower = begin(&path).expect("a new file");
         assert!(!path.exists());
         let first = write(&path);
         assert!(slower.finish(true).is_err());
         assert!(matches!(begin(&path), Err(BackupError::Exists(_))));
         assert_eq!(std::fs::read(&path).ok(), Some(first));
-        assert_eq!(folder.path().read_dir().expect("a folder").count(), 1);
+        assert_eq!(directory.path().read_dir().expect("a directory").count(), 1);
     }
 }

@@ -19,7 +19,7 @@ impl Cluster {
 
     /// Returns a path for a file of the test.
     pub(crate) fn file(&self, name: &str) -> PathBuf {
-        self.0.folder().join(name)
+        self.0.directory().join(name)
     }
 
     pub(crate) fn config(&self, name: &str) -> Config {

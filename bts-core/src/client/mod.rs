@@ -16,6 +16,7 @@ mod replies;
 mod requests;
 mod step;
 mod take_numbers;
+mod taken_versions;
 mod timer;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -10,9 +10,9 @@ use super::op::Op;
 use super::optimizations::batcher::{self, Batcher};
 use super::optimizations::prefetch::Prefetch;
 use super::optimizations::rtt::RttEstimates;
-use super::optimizations::taken_entries::TakenEntries;
 use super::requests::{Addressed, OperationId, Requests};
 use super::take_numbers::TakeNumbers;
+use super::taken_versions::TakenVersions;
 use super::{Options, Outputs};
 use crate::codec;
 use crate::configuration::Configuration;
@@ -38,7 +38,7 @@ pub(super) struct Shared {
     pub(super) rtt: RttEstimates,
     /// The replicas whose votes are often late. `rtt` tracks late replies to reads.
     pub(super) late_voters: StragglerDetector,
-    pub(super) taken_entries: TakenEntries,
+    pub(super) taken_entries: TakenVersions,
     pub(super) prefetch: Prefetch,
     /// Operations to begin in the background.
     pub(super) background: Vec<Op>,
@@ -66,7 +66,7 @@ impl Shared {
             takes: TakeNumbers::default(),
             rtt: RttEstimates::default(),
             late_voters: StragglerDetector::default(),
-            taken_entries: TakenEntries::default(),
+            taken_entries: TakenVersions::default(),
             prefetch: Prefetch::default(),
             background: Vec::new(),
             is_ending_sessions: false,
@@ -167,7 +167,6 @@ impl Step<'_> {
         self.shared.rtt.timeout(self.size().quorum())
     }
 
-    /// Returns all replicas.
     pub(super) fn everyone(&self) -> impl Iterator<Item = ReplicaId> + use<> {
         self.shared.options.configuration.replicas()
     }
@@ -256,7 +255,7 @@ impl Step<'_> {
     }
 
     /// Adds a new entry to the messages to be signed. Returns the id of its version 0.
-    pub(super) fn sign_entry(
+    pub(super) fn queue_entry(
         &mut self,
         space: SpaceName,
         new: NewTuple,
@@ -269,7 +268,7 @@ impl Step<'_> {
         };
         payload.well_formed(&me.key)?;
         self.shared.written += 1;
-        self.sign(Kind::Entry, codec::encode(&payload));
+        self.queue_for_signing(Kind::Entry, codec::encode(&payload));
         Ok(payload.id)
     }
 
@@ -292,7 +291,7 @@ impl Step<'_> {
         };
         take.well_formed(&me.key)
             .inspect_err(|_| self.shared.takes.settle(number))?;
-        self.sign(Kind::Take, codec::encode(&take));
+        self.queue_for_signing(Kind::Take, codec::encode(&take));
         self.shared
             .taken_entries
             .begin_attempt(&take.id, self.op_id);
@@ -306,9 +305,9 @@ impl Step<'_> {
     }
 
     /// Adds the end of a session to the messages to be signed.
-    pub(super) fn sign_end(&mut self, session: Session) {
+    pub(super) fn queue_end(&mut self, session: Session) {
         let key = self.shared.me.key;
-        self.sign(
+        self.queue_for_signing(
             Kind::EndSession,
             codec::encode(&EndPayload { key, session }),
         );
@@ -321,7 +320,7 @@ impl Step<'_> {
         }
     }
 
-    fn sign(&mut self, kind: Kind, payload: Vec<u8>) {
+    fn queue_for_signing(&mut self, kind: Kind, payload: Vec<u8>) {
         self.shared
             .batcher
             .add_unsigned(self.op_id, self.now, kind, payload);

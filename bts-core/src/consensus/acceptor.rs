@@ -35,7 +35,6 @@ impl Acceptor {
         self.promised
     }
 
-    /// Returns the first vote.
     pub fn first(&self) -> Option<TakeHash> {
         self.first
     }

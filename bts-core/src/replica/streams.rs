@@ -19,7 +19,7 @@ use crate::time::Span;
 /// Delay before the replica announces its position: the last numbers of its stream and of its write-ahead log. Peers use them to
 /// detect lost messages, and rollbacks of this log.
 const POSITION_AFTER: Span = Span::from_millis(500);
-/// How often the replica announces a position, at growing intervals.
+/// Number of announcements of each position. The intervals between them grow.
 const POSITION_TIMES: u32 = 3;
 /// Time between two full batches. A peer that missed all of these decisions needs time to ask for them.
 const ANNOUNCE_MORE_AFTER: Span = Span::from_millis(10);

@@ -1,22 +1,22 @@
-//! Start-time fair queueing: shares time evenly among the keys that have items waiting. A key is a sender, or a class of senders.
+//! Start-time fair queueing: shares time evenly among the flows that have items waiting. A *flow* is a sender, or a class of senders.
 //!
-//! The key that has used the least time is next. After an idle period, a key continues at the virtual time, so it earns no credit
-//! while it is idle. A key that is ahead of the virtual time keeps this debt, even if it disconnects.
+//! The flow that has used the least time is next. After an idle period, a flow continues at the virtual time, so it earns no credit
+//! while it is idle. A flow that is ahead of the virtual time keeps this debt, even if it disconnects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// Minimum charge. Without it a key whose items take no measurable time would always be next.
+/// Minimum charge. Without it a flow whose items take no measurable time would always be next.
 const CHARGE_MIN: Duration = Duration::from_micros(1);
 
-/// The time that each key has used.
+/// The time that each flow has used.
 #[derive(Debug)]
 pub(super) struct Schedule<K> {
-    /// The keys that have items waiting, by the time that they have used.
+    /// The flows that have items waiting, by the time that they have used.
     waiting: BTreeSet<(Duration, K)>,
-    /// A key without an entry has used `virtual_time`.
+    /// A flow without an entry has used `virtual_time`.
     used: BTreeMap<K, Duration>,
-    /// The virtual time: the time that the last served key had used when its turn began. No waiting key has used less.
+    /// The virtual time: the time that the last served flow had used when its turn began. No waiting flow has used less.
     virtual_time: Duration,
 }
 
@@ -29,32 +29,32 @@ impl<K: Copy + Ord> Schedule<K> {
         }
     }
 
-    /// Notes that the key has items waiting.
-    pub(super) fn add(&mut self, key: K) {
-        let used = self.used_by(key);
-        self.used.insert(key, used);
-        self.waiting.insert((used, key));
+    /// Notes that the flow has items waiting.
+    pub(super) fn add(&mut self, flow: K) {
+        let used = self.used_by(flow);
+        self.used.insert(flow, used);
+        self.waiting.insert((used, flow));
     }
 
-    /// Notes that the key has nothing waiting any more.
-    pub(super) fn remove(&mut self, key: K) {
-        self.waiting.remove(&(self.used_by(key), key));
+    /// Notes that the flow has nothing waiting any more.
+    pub(super) fn remove(&mut self, flow: K) {
+        self.waiting.remove(&(self.used_by(flow), flow));
     }
 
-    /// Returns the key to serve next.
+    /// Returns the flow to serve next.
     pub(super) fn next(&mut self) -> Option<K> {
-        let (used, key) = self.waiting.first().copied()?;
+        let (used, flow) = self.waiting.first().copied()?;
         self.virtual_time = used;
-        Some(key)
+        Some(flow)
     }
 
-    /// Adds to the time that the key has used.
-    pub(super) fn charge(&mut self, key: K, time: Duration) {
-        let before = self.used_by(key);
+    /// Adds to the time that the flow has used.
+    pub(super) fn charge(&mut self, flow: K, time: Duration) {
+        let before = self.used_by(flow);
         let used = before + time.max(CHARGE_MIN);
-        self.used.insert(key, used);
-        if self.waiting.remove(&(before, key)) {
-            self.waiting.insert((used, key));
+        self.used.insert(flow, used);
+        if self.waiting.remove(&(before, flow)) {
+            self.waiting.insert((used, flow));
         }
     }
 
@@ -63,14 +63,14 @@ impl<K: Copy + Ord> Schedule<K> {
         self.waiting.is_empty()
     }
 
-    /// Removes the keys that have used at most `virtual_time`, because this is the default.
+    /// Removes the flows that have used at most `virtual_time`, because this is the default.
     pub(super) fn shrink(&mut self) {
         self.used.retain(|_, used| *used > self.virtual_time);
     }
 
-    fn used_by(&self, key: K) -> Duration {
+    fn used_by(&self, flow: K) -> Duration {
         self.used
-            .get(&key)
+            .get(&flow)
             .map_or(self.virtual_time, |used| self.virtual_time.max(*used))
     }
 }
@@ -81,17 +81,17 @@ mod tests {
 
     const MS: Duration = Duration::from_millis(1);
 
-    /// All keys get the same share of the time, even if the items of one are expensive.
+    /// All flows get the same share of the time, even if the items of one are expensive.
     #[test]
     fn schedule_shares_time_and_not_turns() {
         let mut schedule = Schedule::new();
         ["cheap", "expensive", "fair"]
             .into_iter()
-            .for_each(|key| schedule.add(key));
-        let served = serve(&mut schedule, 110, |key| {
-            if key == "expensive" { 10 * MS } else { MS }
+            .for_each(|flow| schedule.add(flow));
+        let served = serve(&mut schedule, 110, |flow| {
+            if flow == "expensive" { 10 * MS } else { MS }
         });
-        let count = |of| served.iter().filter(|key| **key == of).count();
+        let count = |of| served.iter().filter(|flow| **flow == of).count();
         assert!((50..=60).contains(&count("cheap")), "{served:?}");
         assert!((50..=60).contains(&count("fair")), "{served:?}");
         assert!((5..=6).contains(&count("expensive")), "{served:?}");
@@ -104,7 +104,7 @@ mod tests {
         serve(&mut schedule, 1000, |_| MS);
         schedule.add("new");
         let served = serve(&mut schedule, 10, |_| MS);
-        let new = served.iter().filter(|key| **key == "new").count();
+        let new = served.iter().filter(|flow| **flow == "new").count();
         assert!((5..=6).contains(&new), "{served:?}");
     }
 
@@ -113,7 +113,7 @@ mod tests {
         let mut schedule = Schedule::new();
         ["expensive", "other"]
             .into_iter()
-            .for_each(|key| schedule.add(key));
+            .for_each(|flow| schedule.add(flow));
         assert_eq!(schedule.next(), Some("expensive"));
         schedule.remove("expensive");
         schedule.charge("expensive", 100 * MS);
@@ -123,26 +123,26 @@ mod tests {
         schedule.remove("expensive");
         serve(&mut schedule, 2, |_| MS);
         schedule.shrink();
-        assert_eq!(schedule.used.len(), 1, "a key without debt is removed");
+        assert_eq!(schedule.used.len(), 1, "a flow without debt is removed");
     }
 
     #[test]
     fn schedule_keys_without_measurable_time_take_turns() {
         let mut schedule = Schedule::new();
-        [1, 2].into_iter().for_each(|key| schedule.add(key));
+        [1, 2].into_iter().for_each(|flow| schedule.add(flow));
         assert_eq!(serve(&mut schedule, 4, |_| Duration::ZERO), [1, 2, 1, 2]);
     }
 
-    /// Serves this many items. Every key always has another one.
+    /// Serves this many items. Every flow always has another one.
     fn serve<K: Copy + Ord>(
         schedule: &mut Schedule<K>,
         items: usize,
         time: impl Fn(K) -> Duration,
     ) -> Vec<K> {
         let serve_one = |_| {
-            let key = schedule.next().expect("every key has something");
-            schedule.charge(key, time(key));
-            key
+            let flow = schedule.next().expect("every flow has something");
+            schedule.charge(flow, time(flow));
+            flow
         };
         (0..items).map(serve_one).collect()
     }

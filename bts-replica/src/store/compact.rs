@@ -4,7 +4,7 @@
 //! batch loses nothing.
 
 use super::StoreError;
-use super::directory::{Blob, OpenMode};
+use super::directory::{OpenFile, OpenMode};
 use super::format::{
     self, CompleteFile, FileId, FrameHash, Kind, SEGMENT_BYTES, State, split_record,
 };
@@ -40,7 +40,7 @@ pub(super) struct Compaction {
 #[derive(Debug)]
 struct Output {
     file: FileId,
-    blob: Box<dyn Blob>,
+    blob: Box<dyn OpenFile>,
     /// The next frame: a placeholder for its header, and its records.
     pending: Vec<u8>,
     end: u64,

@@ -11,9 +11,9 @@ pub(super) trait Directory: Debug + Send + Sync {
     /// Returns the names of all files.
     fn names(&self) -> io::Result<Vec<String>>;
     /// Opens an existing file.
-    fn open(&self, name: &str, mode: OpenMode) -> io::Result<Box<dyn Blob>>;
+    fn open(&self, name: &str, mode: OpenMode) -> io::Result<Box<dyn OpenFile>>;
     /// Creates an empty file, which replaces an existing one of this name.
-    fn create(&self, name: &str) -> io::Result<Box<dyn Blob>>;
+    fn create(&self, name: &str) -> io::Result<Box<dyn OpenFile>>;
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
     fn remove(&self, name: &str) -> io::Result<()>;
     /// Makes created, renamed and removed names durable.
@@ -28,8 +28,7 @@ pub(super) enum OpenMode {
     Write,
 }
 
-/// An open file.
-pub(super) trait Blob: Debug + Send + Sync {
+pub(super) trait OpenFile: Debug + Send + Sync {
     fn length(&self) -> io::Result<u64>;
     /// Reads until the buffer is full or the file ends. Returns the number of bytes.
     fn read(&self, at: u64, buffer: &mut [u8]) -> io::Result<usize>;
@@ -58,12 +57,12 @@ impl Directory for OsDirectory {
         names.collect()
     }
 
-    fn open(&self, name: &str, mode: OpenMode) -> io::Result<Box<dyn Blob>> {
+    fn open(&self, name: &str, mode: OpenMode) -> io::Result<Box<dyn OpenFile>> {
         let writes = mode == OpenMode::Write;
         open(&self.path(name), File::options().read(true).write(writes))
     }
 
-    fn create(&self, name: &str) -> io::Result<Box<dyn Blob>> {
+    fn create(&self, name: &str) -> io::Result<Box<dyn OpenFile>> {
         let mut options = File::options();
         let options = options.read(true).write(true).create(true).truncate(true);
         open(&self.path(name), options)
@@ -94,11 +93,11 @@ impl Directory for OsDirectory {
     }
 }
 
-fn open(path: &Path, options: &fs::OpenOptions) -> io::Result<Box<dyn Blob>> {
+fn open(path: &Path, options: &fs::OpenOptions) -> io::Result<Box<dyn OpenFile>> {
     Ok(Box::new(options.open(path)?))
 }
 
-impl Blob for File {
+impl OpenFile for File {
     fn length(&self) -> io::Result<u64> {
         Ok(self.metadata()?.len())
     }

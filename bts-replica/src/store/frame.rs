@@ -19,7 +19,7 @@ use std::ops::Range;
 
 use sha2::{Digest as _, Sha256};
 
-use super::directory::Blob;
+use super::directory::OpenFile;
 use super::format::{FORMAT, FileId, FrameHash, Kind};
 
 /// A random secret of the store, at the beginning of all its files.
@@ -155,7 +155,7 @@ pub(super) fn digest(parts: &[&[u8]]) -> [u8; 16] {
 /// Reads the frames of a file one after the other.
 #[derive(Debug)]
 pub(super) struct FrameReader {
-    blob: Box<dyn Blob>,
+    blob: Box<dyn OpenFile>,
     binding: Binding,
     at: u64,
     /// A part of the file, and where it begins.
@@ -165,7 +165,7 @@ pub(super) struct FrameReader {
 
 impl FrameReader {
     /// Creates a reader that begins at the first frame.
-    pub(super) fn new(blob: Box<dyn Blob>, binding: Binding) -> Self {
+    pub(super) fn new(blob: Box<dyn OpenFile>, binding: Binding) -> Self {
         Self {
             blob,
             binding,

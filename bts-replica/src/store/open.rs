@@ -9,7 +9,7 @@ use bts_core::peer_wals::Peers;
 
 use super::StoreError;
 use super::compact::set_records_length;
-use super::directory::{Blob, OpenMode};
+use super::directory::{OpenFile, OpenMode};
 use super::format::{
     self, ANY_FORMAT, Changes, CompleteFile, FORMAT, FileId, FrameHash, Kind, State, StoreIdentity,
     Tail,
@@ -147,7 +147,7 @@ fn is_of_log(name: &str) -> bool {
     name.starts_with(RECYCLED_PREFIX) || FileId::of_name(name).is_some()
 }
 
-fn open(log_dir: &WalDir, file: FileId) -> Result<Box<dyn Blob>, StoreError> {
+fn open(log_dir: &WalDir, file: FileId) -> Result<Box<dyn OpenFile>, StoreError> {
     let opened = log_dir.dir.open(&file.to_string(), OpenMode::Read);
     opened.map_err(log_dir.error(file, "open"))
 }

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::StoreError;
-use super::directory::{Blob, Directory, OpenMode};
+use super::directory::{Directory, OpenFile, OpenMode};
 use super::format::{FileId, Kind, SEGMENT_BYTES, State, Tail};
 use super::frame::{Binding, FILE_HEADER_BYTES, Salt, header};
 use super::locked_dir::io_error;
@@ -38,7 +38,7 @@ pub(super) struct WalDir {
 #[derive(Debug)]
 struct Segment {
     file: FileId,
-    blob: Box<dyn Blob>,
+    blob: Box<dyn OpenFile>,
     /// Where the next batch goes.
     end: u64,
     /// How long the file is.

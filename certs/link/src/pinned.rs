@@ -195,9 +195,9 @@ mod tests {
         server: (&str, &str),
         change: impl FnOnce(&mut PinnedKeys),
     ) -> Result<(), Error> {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        let dir = folder.path();
-        let joined = |name, role| join(dir, name, role).expect("an empty folder");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let dir = directory.path();
+        let joined = |name, role| join(dir, name, role).expect("an empty directory");
         let paris = joined("paris", JoinRole::Replica("127.0.0.1:7400".into()));
         let codes = [paris, joined("alice", JoinRole::Client)];
         joined("mallory", JoinRole::Client);

@@ -28,7 +28,7 @@ pub(crate) enum Command {
     Ca {
         /// Directory for the files. Created if it does not exist.
         #[arg(value_name = "DIR")]
-        folder: PathBuf,
+        directory: PathBuf,
         /// Days until the certificate expires.
         #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u16).range(1..))]
         days: u16,
@@ -40,7 +40,7 @@ pub(crate) enum Command {
     Replica {
         /// Directory of the authority.
         #[arg(value_name = "DIR")]
-        folder: PathBuf,
+        directory: PathBuf,
         #[command(flatten)]
         replica: ReplicaArgs,
         #[command(flatten)]
@@ -50,7 +50,7 @@ pub(crate) enum Command {
     Client {
         /// Directory of the authority.
         #[arg(value_name = "DIR")]
-        folder: PathBuf,
+        directory: PathBuf,
         /// Name of the client.
         #[arg(long)]
         name: String,
@@ -67,7 +67,7 @@ pub(crate) enum Command {
     Cluster {
         /// Directory for the files. Created if it does not exist.
         #[arg(value_name = "DIR")]
-        folder: PathBuf,
+        directory: PathBuf,
         /// Number of replicas.
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
         replicas: u32,
@@ -100,7 +100,7 @@ pub(crate) enum Command {
     Request {
         /// Directory for the files. Created if it does not exist.
         #[arg(value_name = "DIR")]
-        folder: PathBuf,
+        directory: PathBuf,
         /// Name of the replica or client.
         #[arg(long)]
         name: String,
@@ -112,7 +112,7 @@ pub(crate) enum Command {
     SignRequest {
         /// Directory of the authority.
         #[arg(value_name = "DIR")]
-        folder: PathBuf,
+        directory: PathBuf,
         /// The request in PEM.
         request: PathBuf,
         #[command(flatten)]
@@ -124,7 +124,7 @@ pub(crate) enum Command {
     Renew {
         /// Directory of the authority.
         #[arg(value_name = "DIR")]
-        folder: PathBuf,
+        directory: PathBuf,
         /// Days until the new certificates expire.
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u16).range(1..))]
         days: u16,

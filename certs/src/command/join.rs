@@ -13,7 +13,7 @@ pub(crate) enum Command {
     Join {
         /// Directory for the files. Created if it does not exist.
         #[arg(value_name = "DIR")]
-        folder: PathBuf,
+        directory: PathBuf,
         /// Name of the replica or client. It must be unique in the cluster.
         #[arg(long)]
         name: String,
@@ -28,7 +28,7 @@ pub(crate) enum Command {
     Combine {
         /// Directory for the file. Created if it does not exist.
         #[arg(value_name = "DIR")]
-        folder: PathBuf,
+        directory: PathBuf,
         /// The codes that `join` has printed.
         #[arg(value_name = "CODE", required = true)]
         codes: Vec<JoinCode>,
@@ -40,7 +40,7 @@ pub(crate) enum Command {
     Check {
         /// The directory of `join`, with a copy of cluster.toml.
         #[arg(value_name = "DIR")]
-        folder: PathBuf,
+        directory: PathBuf,
         /// Number of faulty replicas that the cluster must tolerate [default: the maximum, (n-1)/3].
         #[arg(long, value_name = "F")]
         faults: Option<usize>,
@@ -50,7 +50,7 @@ pub(crate) enum Command {
 pub(crate) fn run(command: Command) -> Result<(), JoinError> {
     match command {
         Command::Join {
-            folder,
+            directory,
             name,
             replica,
             operator,
@@ -60,30 +60,30 @@ pub(crate) fn run(command: Command) -> Result<(), JoinError> {
                 (None, true) => JoinRole::Operator,
                 (None, false) => JoinRole::Client,
             };
-            println!("{}", join::join(&folder, &name, role)?);
+            println!("{}", join::join(&directory, &name, role)?);
             eprintln!(
                 "send this join code to the owner who runs `bts-certs combine`; keep {name}.key secret"
             );
         }
         Command::Combine {
-            folder,
+            directory,
             codes,
             faults,
         } => {
-            let path = join::combine(&folder, &codes, faults)?;
+            let path = join::combine(&directory, &codes, faults)?;
             print_codes(&codes);
             eprintln!(
                 "made {}; send it to all owners, who then run `bts-certs check`",
                 path.display()
             );
         }
-        Command::Check { folder, faults } => check(&folder, faults)?,
+        Command::Check { directory, faults } => check(&directory, faults)?,
     }
     Ok(())
 }
 
-fn check(folder: &Path, faults: Option<usize>) -> Result<(), JoinError> {
-    let checked = join::check(folder, faults)?;
+fn check(directory: &Path, faults: Option<usize>) -> Result<(), JoinError> {
+    let checked = join::check(directory, faults)?;
     print_codes(&checked.codes);
     if !checked
         .codes

@@ -30,7 +30,7 @@ use args::{Cli, Command, Options};
 #[derive(Debug, thiserror::Error)]
 enum Failure {
     #[error(transparent)]
-    Folder(#[from] DirectoryError),
+    Directory(#[from] DirectoryError),
     #[error(transparent)]
     Subject(#[from] SubjectError),
     #[error(transparent)]
@@ -60,25 +60,25 @@ pub fn main(name: &str, arguments: impl IntoIterator<Item = OsString>) -> ExitCo
 fn run(command: Command) -> Result<(), Failure> {
     match command {
         Command::Ca {
-            folder,
+            directory,
             days,
             force,
-        } => authority(&folder, days, existing(force)),
+        } => authority(&directory, days, existing(force)),
         Command::Replica {
-            folder,
+            directory,
             replica,
             options,
         } => {
             let subject = Subject::replica(replica.index, &replica.hosts)?;
             add(
-                &folder,
+                &directory,
                 &subject,
                 replica.address.map(JoinRole::Replica),
                 &options,
             )
         }
         Command::Client {
-            folder,
+            directory,
             name,
             operator,
             options,
@@ -88,10 +88,10 @@ fn run(command: Command) -> Result<(), Failure> {
             } else {
                 JoinRole::Client
             };
-            add(&folder, &Subject::client(&name)?, Some(role), &options)
+            add(&directory, &Subject::client(&name)?, Some(role), &options)
         }
         Command::Cluster {
-            folder,
+            directory,
             replicas,
             clients,
             mut operators,
@@ -109,20 +109,20 @@ fn run(command: Command) -> Result<(), Failure> {
                 validity,
             };
             let plan = topology.plan(certificates, operators);
-            cluster(&folder, plan, existing(options.force))
+            cluster(&directory, plan, existing(options.force))
         }
         Command::Request {
-            folder,
+            directory,
             name,
             force,
-        } => request(&folder, &name, existing(force)),
+        } => request(&directory, &name, existing(force)),
         Command::SignRequest {
-            folder,
+            directory,
             request,
             subject,
             options,
-        } => sign_request(&folder, &request, &subject.subject()?, &options),
-        Command::Renew { folder, days } => renew(&folder, days),
+        } => sign_request(&directory, &request, &subject.subject()?, &options),
+        Command::Renew { directory, days } => renew(&directory, days),
         Command::Show { file } => show(&file),
         Command::Join(command) => Ok(join::run(command)?),
     }
@@ -135,11 +135,11 @@ fn with_operators(mut clients: Vec<String>, operators: &[String]) -> Vec<String>
     clients
 }
 
-fn authority(folder: &Path, days: u16, existing: Existing) -> Result<(), Failure> {
-    directory::create_authority(folder, Validity::days(days), existing)?;
+fn authority(directory: &Path, days: u16, existing: Existing) -> Result<(), Failure> {
+    directory::create_authority(directory, Validity::days(days), existing)?;
     eprintln!(
         "made the authority in {}; keep ca.key secret",
-        folder.display()
+        directory.display()
     );
     Ok(())
 }
@@ -147,19 +147,19 @@ fn authority(folder: &Path, days: u16, existing: Existing) -> Result<(), Failure
 /// Issues a certificate. If the role is known, also writes the settings, and says how to add the replica or client to a running
 /// cluster.
 fn add(
-    folder: &Path,
+    directory: &Path,
     subject: &Subject,
     role: Option<JoinRole>,
     options: &Options,
 ) -> Result<(), Failure> {
-    let authority = directory::open_authority(folder)?;
+    let authority = directory::open_authority(directory)?;
     let (validity, existing) = (options.validity(), existing(options.force));
-    let identity = directory::add_identity(folder, &authority, subject, validity, existing)?;
+    let identity = directory::add_identity(directory, &authority, subject, validity, existing)?;
     print(&identity);
     if let Some(role) = role {
         let (name, key) = (identity.name, PublicKey(identity.key));
         let code = JoinCode { role, name, key };
-        add_settings(folder, &code)?;
+        add_settings(directory, &code)?;
         eprintln!("its certificate is valid for at most {} days", options.days);
         eprintln!(
             "to add it to a running cluster, the operators run\n    bts admin change --add {code}"
@@ -168,22 +168,22 @@ fn add(
     Ok(())
 }
 
-fn cluster(folder: &Path, plan: DeploymentPlan, existing: Existing) -> Result<(), Failure> {
-    create_deployment(folder, &plan, existing)?
+fn cluster(directory: &Path, plan: DeploymentPlan, existing: Existing) -> Result<(), Failure> {
+    create_deployment(directory, &plan, existing)?
         .iter()
         .for_each(print);
-    let folder = folder.display();
+    let directory = directory.display();
     eprintln!(
-        "made a cluster of {} replicas in {folder}, of which {} may be faulty; start each with\n\
-         \x20   bts replica --config {folder}/replica-<index>.toml\n\
+        "made a cluster of {} replicas in {directory}, of which {} may be faulty; start each with\n\
+         \x20   bts replica --config {directory}/replica-<index>.toml\n\
          keep ca.key secret, and do not copy it to the hosts",
         plan.certificates.replicas, plan.faults,
     );
     Ok(())
 }
 
-fn renew(folder: &Path, days: u16) -> Result<(), Failure> {
-    crate::renew(folder, Validity::days(days))?
+fn renew(directory: &Path, days: u16) -> Result<(), Failure> {
+    crate::renew(directory, Validity::days(days))?
         .iter()
         .for_each(print);
     eprintln!(
@@ -192,8 +192,8 @@ fn renew(folder: &Path, days: u16) -> Result<(), Failure> {
     Ok(())
 }
 
-fn request(folder: &Path, name: &str, existing: Existing) -> Result<(), Failure> {
-    let path = directory::add_request(folder, name, existing)?;
+fn request(directory: &Path, name: &str, existing: Existing) -> Result<(), Failure> {
+    let path = directory::add_request(directory, name, existing)?;
     eprintln!(
         "made {}; now run `bts-certs sign-request` on the host that has ca.key",
         path.display()
@@ -202,15 +202,15 @@ fn request(folder: &Path, name: &str, existing: Existing) -> Result<(), Failure>
 }
 
 fn sign_request(
-    folder: &Path,
+    directory: &Path,
     request: &Path,
     subject: &Subject,
     options: &Options,
 ) -> Result<(), Failure> {
-    let authority: Authority = directory::open_authority(folder)?;
+    let authority: Authority = directory::open_authority(directory)?;
     let existing = existing(options.force);
     let path = directory::sign_request(
-        folder,
+        directory,
         &authority,
         request,
         subject,
@@ -261,7 +261,7 @@ fn existing(force: bool) -> Existing {
 
 fn hint(failure: &Failure) -> &'static str {
     match failure {
-        Failure::Folder(DirectoryError::Exists(_)) => " (--force replaces it)",
+        Failure::Directory(DirectoryError::Exists(_)) => " (--force replaces it)",
         _ => "",
     }
 }
@@ -270,20 +270,22 @@ impl Failure {
     fn exit_code(&self) -> u8 {
         match self {
             Self::Subject(_) | Self::NoCertificate(_) | Self::Certificate { .. } => 2,
-            Self::Folder(
+            Self::Directory(
                 DirectoryError::Subject(_)
                 | DirectoryError::Twice(_)
                 | DirectoryError::Exists(_)
                 | DirectoryError::Addresses { .. }
                 | DirectoryError::Cluster(_),
             ) => 2,
-            Self::Folder(DirectoryError::Issue(IssueError::Request(_) | IssueError::Key(_))) => 2,
+            Self::Directory(DirectoryError::Issue(IssueError::Request(_) | IssueError::Key(_))) => {
+                2
+            }
             Self::Join(JoinError::Directory(DirectoryError::Exists(_))) => 2,
             Self::Join(
                 JoinError::Directory(_) | JoinError::Altered(_) | JoinError::Faults { .. },
             ) => 1,
             Self::Join(_) => 2,
-            Self::Folder(_) => 1,
+            Self::Directory(_) => 1,
         }
     }
 }

@@ -11,13 +11,13 @@ use crate::support::{RealCluster, run, succeed, text};
 
 #[test]
 fn render_is_exact_although_replicas_lie_and_workers_fail() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let output = run(Command::new(env!("CARGO_BIN_EXE_render")).current_dir(folder.path()));
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let output = run(Command::new(env!("CARGO_BIN_EXE_render")).current_dir(directory.path()));
     assert!(output.status.success(), "{}", text(&output.stderr));
     let shown = text(&output.stdout);
     assert!(shown.starts_with("48 tiles in "), "{shown}");
 
-    let file = File::open(folder.path().join("render.png")).expect("the picture");
+    let file = File::open(directory.path().join("render.png")).expect("the picture");
     let mut reader = png::Decoder::new(BufReader::new(file))
         .read_info()
         .expect("a PNG file");
@@ -95,7 +95,7 @@ fn hello_and_lock_run_on_a_real_cluster_with_a_liar() {
 fn list_has_one_line_for_each_program() {
     let shown = succeed(&mut Command::new(env!("CARGO_BIN_EXE_bts-examples")));
     let programs = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/src/bin"));
-    for program in programs.expect("the folder of the programs") {
+    for program in programs.expect("the directory of the programs") {
         let path = program.expect("a program").path();
         let name = path.file_stem().expect("a name").to_string_lossy();
         let lines = shown

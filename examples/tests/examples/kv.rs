@@ -7,22 +7,25 @@ use std::process::Command;
 use crate::support::{RealCluster, run, succeed, text};
 
 /// Returns the command with a timeout that a busy machine does not reach.
-fn kv(folder: &Path) -> Command {
+fn kv(directory: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kv"));
-    command.current_dir(folder).args(["--timeout", "60000"]);
+    command.current_dir(directory).args(["--timeout", "60000"]);
     command
 }
 
 #[test]
 fn kv_commands_keep_their_data_between_runs() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     for (command, answer) in [
         ("get k", "GET_OK k = (no value), timestamp 0\n"),
         ("put k one", "PUT_OK k = one, timestamp 1\n"),
         ("put k two --delay 600000", "PUT_OK k = two, timestamp 2\n"),
         ("get k", "GET_OK k = two, timestamp 2\n"),
     ] {
-        assert_eq!(succeed(kv(folder.path()).args(command.split(' '))), answer);
+        assert_eq!(
+            succeed(kv(directory.path()).args(command.split(' '))),
+            answer
+        );
     }
 }
 
@@ -43,14 +46,14 @@ fn kv_demo_reads_the_newest_value_or_refuses() {
 /// The program itself asserts that no read goes back in time.
 #[test]
 fn kv_menu_gives_each_concurrent_put_its_own_timestamp_on_a_real_cluster() {
-    let (mut cluster, folder) = (
+    let (mut cluster, directory) = (
         RealCluster::start(4, 1),
-        tempfile::tempdir().expect("a folder"),
+        tempfile::tempdir().expect("a directory"),
     );
-    let input = folder.path().join("input");
+    let input = directory.path().join("input");
     let requests: String = (1..=8).map(|n| format!("put k {n} &\nget k &\n")).collect();
-    fs::write(&input, requests + "wait\nget k\n").expect("a writable folder");
-    let mut menu = kv(folder.path());
+    fs::write(&input, requests + "wait\nget k\n").expect("a writable directory");
+    let mut menu = kv(directory.path());
     menu.arg("--config").arg(cluster.config());
     let shown = succeed(menu.stdin(File::open(input).expect("the input")));
     let puts = shown.lines().filter(|line| line.starts_with("PUT_OK"));
@@ -64,7 +67,7 @@ fn kv_menu_gives_each_concurrent_put_its_own_timestamp_on_a_real_cluster() {
     assert!(shown.ends_with("timestamp 8\n"), "{shown}");
 
     cluster.kill(0);
-    let mut get = kv(folder.path());
+    let mut get = kv(directory.path());
     get.args(["get", "k", "--config"]).arg(cluster.config());
     assert!(succeed(&mut get).ends_with("timestamp 8\n"));
 }

@@ -94,15 +94,18 @@ fn mail_refuses_bad_requests_and_keeps_exact_messages_when_killed() {
     if installed(&["python3"]).is_none() {
         return;
     }
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let start = |arguments: &[&str]| Server::start(mail().current_dir(&folder).args(arguments));
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let start = |arguments: &[&str]| Server::start(mail().current_dir(&directory).args(arguments));
     let server = start(&[]);
     succeed(&mut server.check("before_restart"));
     // A delivery that fails midway leaves such tuples. POP3 must not list them.
-    with_space(&folder.path().join("mail-data/alice.toml"), async |space| {
-        space.out(("message", "unfinished", b"text\r\n")).await?;
-        space.out(("mailbox", "bob", "unfinished")).await
-    });
+    with_space(
+        &directory.path().join("mail-data/alice.toml"),
+        async |space| {
+            space.out(("message", "unfinished", b"text\r\n")).await?;
+            space.out(("mailbox", "bob", "unfinished")).await
+        },
+    );
     drop(server);
 
     let server = start(&["--users", "alice:new secret"]);

@@ -37,16 +37,17 @@ fn peers_demo_runs_twice_on_a_real_cluster_with_a_liar() {
 
 #[tokio::test]
 async fn peers_receiver_completes_a_torn_line_and_refuses_a_foreign_file() -> Result {
-    let folder = tempfile::tempdir()?;
+    let directory = tempfile::tempdir()?;
     let cluster = RealCluster::start(4, 1);
-    let (folder, settings) = (folder.path(), cluster.config());
-    let start = |arguments| Worker::start_program(Path::new(PEERS), folder, &settings, arguments);
+    let (directory, settings) = (directory.path(), cluster.config());
+    let start =
+        |arguments| Worker::start_program(Path::new(PEERS), directory, &settings, arguments);
     let mut sender = start("send m --messages 3")?;
     sender.wait_for("waiting for 1").await?;
     start("receive r --count 3")?.finish().await?;
     sender.finish().await?;
 
-    let file = folder.join("r.txt");
+    let file = directory.join("r.txt");
     fs::write(&file, "0 \"m-1\"\n1 \"m")?;
     start("receive r --count 3")?.finish().await?;
     assert_eq!(
@@ -58,7 +59,7 @@ async fn peers_receiver_completes_a_torn_line_and_refuses_a_foreign_file() -> Re
         fs::write(&file, foreign)?;
         let mut receive = Command::new(PEERS);
         receive.args(["receive", "r", "--count", "3", "--config"]);
-        let output = run(receive.arg(&settings).current_dir(folder));
+        let output = run(receive.arg(&settings).current_dir(directory));
         assert_eq!(output.status.code(), Some(1));
         assert!(text(&output.stderr).contains("r.txt: its last line is not from this group"));
         assert_eq!(fs::read_to_string(&file)?, foreign);
@@ -68,8 +69,10 @@ async fn peers_receiver_completes_a_torn_line_and_refuses_a_foreign_file() -> Re
 
 #[test]
 fn peers_roles_say_how_to_get_a_cluster() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let output = run(Command::new(PEERS).arg("echo").current_dir(folder.path()));
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let output = run(Command::new(PEERS)
+        .arg("echo")
+        .current_dir(directory.path()));
     assert_eq!(output.status.code(), Some(1));
     assert!(text(&output.stderr).contains("start `peers cluster`"));
 }

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 /// A cluster in which each replica is a process with a disk. The processes are killed when this is dropped.
 pub(crate) struct RealCluster {
     replicas: Vec<Process>,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 /// A process that is killed when this is dropped.
@@ -19,10 +19,10 @@ pub(crate) struct Process(pub(crate) Child);
 impl RealCluster {
     /// Starts replicas, the last `liars` of which lie.
     pub(crate) fn start(replicas: u32, liars: u32) -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        create_durable_files(folder.path(), replicas).expect("the files of a cluster");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        create_durable_files(directory.path(), replicas).expect("the files of a cluster");
         let start = |index| {
-            let settings = settings_path(folder.path(), &format!("replica-{index}"));
+            let settings = settings_path(directory.path(), &format!("replica-{index}"));
             // Without a limit, each replica reserves up to 1 GiB of the disk.
             let text = std::fs::read_to_string(&settings).expect("the settings");
             let text = text + "[limits]\nstore_bytes = 268435456\n";
@@ -33,12 +33,15 @@ impl RealCluster {
             Process::start(&mut command)
         };
         let replicas = (0..replicas).map(start).collect();
-        Self { replicas, folder }
+        Self {
+            replicas,
+            directory,
+        }
     }
 
     /// Returns the path of the settings of the client.
     pub(crate) fn config(&self) -> PathBuf {
-        settings_path(self.folder.path(), CLIENT)
+        settings_path(self.directory.path(), CLIENT)
     }
 
     /// Kills a replica, as `kill -9` does.

@@ -10,24 +10,24 @@ use bts_client::{Client, Config, template, to_tuple};
 use crate::support::{RealCluster, run, succeed, text};
 
 /// Returns the command with short files.
-fn thesis(folder: &Path) -> Command {
+fn thesis(directory: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_thesis"));
     for (name, tuples) in [
         ("correct", "[[1, 2], [2, 3], [3, 4]]"),
         ("faulty", "[[7, 8], [8, 9]]"),
     ] {
-        fs::write(folder.join(name), tuples).expect("a writable folder");
+        fs::write(directory.join(name), tuples).expect("a writable directory");
         command.args([&format!("--{name}"), name]);
     }
-    command.current_dir(folder);
+    command.current_dir(directory);
     command
 }
 
 /// The short timeout applies only to reads with 2 to 4 faulty replicas. No assertion needs them to end.
 #[test]
 fn thesis_is_right_with_one_faulty_replica_and_shows_the_losses_with_more() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let shown = succeed(thesis(folder.path()).args(["--timeout", "500"]));
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let shown = succeed(thesis(directory.path()).args(["--timeout", "500"]));
     for part in [
         "0      |   ?   ?   ?   ? | 100 100 100 100 | 100 100 100 100 | 100 100 100 100\n",
         "1      | 100 100 100   ? | 100 100 100 100 | 100 100 100 100 | 100 100 100 100\n",
@@ -46,7 +46,7 @@ fn thesis_is_right_with_one_faulty_replica_and_shows_the_losses_with_more() {
     assert!(has_line("all lose    4 faulty", "3 lost"), "{shown}");
 
     // The figure has the six recorded points of the thesis, and one in the legend.
-    let svg = fs::read_to_string(folder.path().join("thesis.svg")).expect("the figure");
+    let svg = fs::read_to_string(directory.path().join("thesis.svg")).expect("the figure");
     assert_eq!(svg.matches("<circle").count(), 7);
 }
 
@@ -59,9 +59,13 @@ async fn thesis_measures_a_real_cluster_despite_leftovers_and_cleans_up() {
     for leftover in [(1, 2), (1, 2), (7, 8)] {
         space.out(leftover).await.expect("a quorum");
     }
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     assert_eq!(
-        succeed(thesis(folder.path()).arg("--config").arg(cluster.config())),
+        succeed(
+            thesis(directory.path())
+                .arg("--config")
+                .arg(cluster.config())
+        ),
         "out     100 %  3 right\nrd      100 %  3 right\nin      100 %  3 right\nabsent  100 %  2 right\n"
     );
     let left = space.rdp(template![_, _]).await.expect("a quorum");
@@ -82,14 +86,14 @@ fn thesis_default_files_are_those_of_the_thesis() {
 
 #[test]
 fn thesis_refuses_bad_files() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     for (tuples, error) in [
         ("[[1, 2]", "error: faulty: "),
         ("[]", "error: faulty: the file has no tuples"),
         ("[[1, 2]]", "error: all tuples must differ"),
     ] {
-        let mut command = thesis(folder.path());
-        fs::write(folder.path().join("faulty"), tuples).expect("a writable folder");
+        let mut command = thesis(directory.path());
+        fs::write(directory.path().join("faulty"), tuples).expect("a writable directory");
         let output = run(&mut command);
         assert_eq!(output.status.code(), Some(1));
         assert!(text(&output.stderr).starts_with(error), "{output:?}");

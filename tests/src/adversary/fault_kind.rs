@@ -6,7 +6,7 @@ use super::knowledge::Adversaries;
 use super::liar::Liar;
 use super::misbehavior::Misbehavior;
 use super::scripted_replica::ScriptedReplica;
-use super::two_faced::TwoFaced;
+use super::twins::Twins;
 use crate::kit::machine::ReplicaMachine;
 use crate::kit::rng::Rng;
 
@@ -15,8 +15,8 @@ use crate::kit::rng::Rng;
 pub enum FaultKind {
     /// Sends nothing.
     Mute,
-    /// Runs [two replicas with one key](super::two_faced). This many of 1000 messages reach both.
-    TwoFaced(u64),
+    /// Runs [two replicas with one key](super::twins). This many of 1000 messages reach both.
+    Twins(u64),
     /// Shows these misbehaviors, each with its probability in 1000.
     Liar(Vec<(Misbehavior, u64)>),
 }
@@ -25,7 +25,7 @@ impl FaultKind {
     pub fn draw(rng: &mut Rng) -> Self {
         match rng.below(12) {
             0 => Self::Mute,
-            1 | 2 => Self::TwoFaced(rng.below(300)),
+            1 | 2 => Self::Twins(rng.below(300)),
             _ => {
                 let count = 1 + rng.index(4);
                 let misbehaviors = (0..count).map(|_| {
@@ -69,7 +69,7 @@ impl FaultKind {
     ) -> Box<dyn ReplicaMachine> {
         match self {
             Self::Mute => Box::new(ScriptedReplica::mute().0),
-            Self::TwoFaced(both) => Box::new(TwoFaced::new(options, adversaries, *both, rng)),
+            Self::Twins(both) => Box::new(Twins::new(options, adversaries, *both, rng)),
             Self::Liar(misbehaviors) => {
                 Box::new(Liar::new(options, adversaries, misbehaviors.clone(), rng))
             }

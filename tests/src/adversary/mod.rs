@@ -1,7 +1,7 @@
 //! Faulty replicas and malicious clients. A faulty replica implements the same interface as a correct one
 //! ([`ReplicaMachine`](crate::kit::machine::ReplicaMachine)). So the simulator can run it, and a real process too.
 //!
-//! * [`fault_kind`] draws the kind of a faulty replica: mute, [two-faced](two_faced), or a [`liar`] that
+//! * [`fault_kind`] draws the kind of a faulty replica: mute, [`twins`], or a [`liar`] that
 //!   [misbehaves](misbehavior) in some ways.
 //! * A [`change_liar`] attacks changes of the configuration, for example with [`false_snapshots`].
 //! * A [`scripted_replica`] is a replica that a test controls.
@@ -26,7 +26,7 @@ pub mod misbehavior;
 pub(crate) mod random_messages;
 pub mod scripted_replica;
 pub mod stale_client;
-pub mod two_faced;
+pub mod twins;
 mod votes;
 
 pub use bts_test_signing::forge;

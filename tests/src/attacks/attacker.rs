@@ -34,9 +34,9 @@ pub(super) struct Attacker {
 }
 
 impl Attacker {
-    /// Loads the attacker's certificate from the folder of a deployment.
-    pub(super) fn load(folder: &Path) -> Self {
-        let (cluster, identity) = load(folder, NUMBER);
+    /// Loads the attacker's certificate from the directory of a deployment.
+    pub(super) fn load(directory: &Path) -> Self {
+        let (cluster, identity) = load(directory, NUMBER);
         Self { cluster, identity }
     }
 

@@ -30,8 +30,8 @@ pub enum Role {
     Attacker {
         /// The attack to run.
         attack: Attack,
-        /// The folder of the deployment.
-        folder: PathBuf,
+        /// The directory of the deployment.
+        directory: PathBuf,
     },
     /// A busy loop.
     #[command(hide = true)]
@@ -47,9 +47,9 @@ impl Role {
         match role {
             None => ProcessRole::run_or(None, work),
             Some(Self::Replica(role)) => ProcessRole::run_or(Some(role), work),
-            Some(Self::Attacker { attack, folder }) => {
+            Some(Self::Attacker { attack, directory }) => {
                 thread::spawn(end_with_stdin);
-                let attacker = Attacker::load(folder);
+                let attacker = Attacker::load(directory);
                 ProcessRole::run_or(None, async |_| {
                     attack.run(&attacker).await;
                     ExitCode::SUCCESS
@@ -90,10 +90,10 @@ impl BackgroundProcess {
     pub(super) async fn attack(
         program: &Path,
         attack: Attack,
-        folder: &Path,
+        directory: &Path,
     ) -> Result<Self, String> {
         let mut command = Command::new(program);
-        command.arg("attacker").arg(attack.name()).arg(folder);
+        command.arg("attacker").arg(attack.name()).arg(directory);
         Self::start(command).await
     }
 

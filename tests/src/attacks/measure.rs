@@ -58,7 +58,7 @@ async fn run(
         }
     }
     let mut cluster = Cluster::start(program, deployment, &[]).await;
-    // The disks must be unmounted before the folder is removed.
+    // The disks must be unmounted before the directory is removed.
     let _disks = disks;
     let correct = CorrectClient::connect(cluster.deployment(), conditions).await?;
     correct.write_stock(conditions.stock).await?;

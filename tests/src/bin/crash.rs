@@ -36,9 +36,9 @@ async fn work(program: &Path, plan: &Plan) -> Tally {
         }
     })
     .await;
-    if let Some((why, folder)) = &tally.failure {
+    if let Some((why, directory)) = &tally.failure {
         println!("{why}");
-        println!("the replicas' files are in {}", folder.display());
+        println!("the replicas' files are in {}", directory.display());
     }
     let seconds = began.elapsed().as_secs_f64();
     println!(

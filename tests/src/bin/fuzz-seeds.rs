@@ -1,4 +1,4 @@
-//! Writes the seeds for fuzzing: `cargo run -p bts-tests --bin fuzz-seeds -- tests/fuzz/corpus`. Other files in the folder stay.
+//! Writes the seeds for fuzzing: `cargo run -p bts-tests --bin fuzz-seeds -- tests/fuzz/corpus`. Other files in the directory stay.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,16 +9,16 @@ use clap::Parser;
 /// Writes seeds for all fuzz targets.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// The folder of the corpus, with one folder for each target.
-    folder: PathBuf,
+    /// The directory of the corpus, with one directory for each target.
+    directory: PathBuf,
 }
 
 fn main() -> std::io::Result<()> {
     let arguments = Arguments::parse();
     for (target, name, bytes) in seeds::all() {
-        let folder = arguments.folder.join(target);
-        fs::create_dir_all(&folder)?;
-        fs::write(folder.join(name), bytes)?;
+        let directory = arguments.directory.join(target);
+        fs::create_dir_all(&directory)?;
+        fs::write(directory.join(name), bytes)?;
     }
     Ok(())
 }

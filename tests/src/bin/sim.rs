@@ -12,7 +12,7 @@ use std::thread;
 use std::time::Instant;
 
 use bts_tests::process::exit_code;
-use bts_tests::sim::batch::{self, Ended};
+use bts_tests::sim::seeds::{self, Ended};
 use clap::Parser;
 
 /// Simulates clusters under attack, one run per seed.
@@ -79,14 +79,14 @@ fn main() -> io::Result<ExitCode> {
     let writer = file.map(|file| Mutex::new(HistoryWriter::new(file, arguments.from)));
     let seeds = arguments.from..arguments.from + arguments.seeds;
     for seed in seeds.clone().filter(|_| arguments.trace) {
-        println!("{}", batch::explain(seed, true));
+        println!("{}", seeds::explain(seed, true));
     }
-    let batch = batch::run(seeds, jobs, arguments.first, |ended| {
+    let batch = seeds::run(seeds, jobs, arguments.first, |ended| {
         if let Some(writer) = &writer {
             writer.lock().expect("not poisoned").note(ended);
         }
         if ended.failed() {
-            println!("{}", batch::explain(ended.seed, false));
+            println!("{}", seeds::explain(ended.seed, false));
         }
     });
     if let Some(writer) = writer {

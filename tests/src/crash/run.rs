@@ -89,7 +89,7 @@ impl fmt::Display for Tally {
 pub async fn run(program: &Path, plan: &Plan, mut on_progress: impl FnMut(&Tally)) -> Tally {
     let deployment = Deployment::new(u32::from(REPLICAS), 1, plan.clients + 1);
     let deployment = deployment.durable().keep_files();
-    let folder = deployment.path().to_owned();
+    let directory = deployment.path().to_owned();
     let mut run = Run {
         cluster: Cluster::start(program, deployment, &[]).await,
         tally: Tally::default(),
@@ -99,9 +99,9 @@ pub async fn run(program: &Path, plan: &Plan, mut on_progress: impl FnMut(&Tally
         Ok(()) => {
             drop(run.cluster);
             // Files that cannot be removed are left to the operating system.
-            let _ = fs::remove_dir_all(folder);
+            let _ = fs::remove_dir_all(directory);
         }
-        Err(why) => run.tally.failure = Some((why, folder)),
+        Err(why) => run.tally.failure = Some((why, directory)),
     }
     run.tally
 }

@@ -28,7 +28,7 @@ pub enum Behavior {
     /// Ignores many messages. So it names entries that are gone, and misses new ones.
     Stale,
     /// Behaves as two replicas, each towards one half of the cluster.
-    TwoFaced,
+    Twins,
     /// Votes for all competing take requests, and sends false promises.
     TwoVotes,
     /// Sends certificates of real votes that do not prove what it claims.
@@ -96,7 +96,7 @@ impl Behavior {
                 (Misbehavior::Propose, 500),
             ],
             Self::WrongCertificates => vec![(Misbehavior::FalseCertificate, 1000)],
-            Self::TwoFaced => return FaultKind::TwoFaced(200),
+            Self::Twins => return FaultKind::Twins(200),
             Self::Endless | Self::Garbage | Self::Silent | Self::Slow => Vec::new(),
         };
         FaultKind::Liar(misbehaviors)

@@ -73,8 +73,8 @@ pub fn settings(bytes: &[u8]) {
     let mut rng = Rng::from_input(bytes);
     let is_client = rng.once_in(2);
     let text = rng.rest();
-    DEPLOYMENT.with(|folder| {
-        let path = folder.path().join("settings.toml");
+    DEPLOYMENT.with(|directory| {
+        let path = directory.path().join("settings.toml");
         let Ok(said) = str::from_utf8(&text) else {
             return;
         };
@@ -118,8 +118,8 @@ fn toml(bytes: &[u8], name: &str) -> Option<TomlFile> {
 
 /// Creates a deployment of four replicas and a client.
 pub(super) fn deployment() -> TempDir {
-    let folder = tempfile::tempdir().expect("a temporary folder");
+    let directory = tempfile::tempdir().expect("a temporary directory");
     let plan = DeploymentPlan::temporary(4, vec!["alice".into()]).expect("free ports");
-    create_deployment(folder.path(), &plan, Existing::Keep).expect("a new folder");
-    folder
+    create_deployment(directory.path(), &plan, Existing::Keep).expect("a new directory");
+    directory
 }

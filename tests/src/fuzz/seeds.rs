@@ -277,9 +277,9 @@ fn texts() -> Seeds {
 
 /// Returns the files of a deployment, with keys that are used nowhere else.
 fn deployment() -> Seeds {
-    let folder = files::deployment();
+    let directory = files::deployment();
     let read = |name: &str| {
-        let read = std::fs::read(folder.path().join(name));
+        let read = std::fs::read(directory.path().join(name));
         read.expect("a file of the deployment")
     };
     let settings = |kind: u8, name: &str| [&[kind], read(name).as_slice()].concat();

@@ -8,9 +8,9 @@ use crate::model::forget::{self, ForgetBounds, Replacement};
 use crate::model::instance::{self, Bounds};
 use crate::model::merge::{self, MergeBounds};
 use crate::model::search::Verdict;
-use crate::sim::batch::catch_panic;
 use crate::sim::params::RunParams;
 use crate::sim::run::Run;
+use crate::sim::seeds::catch_panic;
 
 #[derive(Clone, Copy, Debug)]
 pub struct SearchBudget {

@@ -25,7 +25,7 @@ const COPIED: [&str; 9] = [
     "tests",
 ];
 
-/// Marks the folder as a cache, so that backup programs skip it.
+/// Marks the directory as a cache, so that backup programs skip it.
 const CACHE_MARK: &[u8] = b"Signature: 8a477f597d28d172789f06886806bc55\n";
 
 /// Time between two polls of a child process.
@@ -138,7 +138,7 @@ impl Mutated {
     }
 }
 
-/// Writes the copy with the changed bts-core, and returns the folder in which it is built.
+/// Writes the copy with the changed bts-core, and returns the directory in which it is built.
 fn copy_workspace() -> Result<PathBuf, Failure> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
@@ -162,7 +162,7 @@ fn copy_workspace() -> Result<PathBuf, Failure> {
     Ok(target)
 }
 
-/// Copies a file or a folder, with the texts of `changed` in place of the originals. Does not write files that are already the
+/// Copies a file or a directory, with the texts of `changed` in place of the originals. Does not write files that are already the
 /// same, so that cargo does not build them again.
 fn copy(from: &Path, to: &Path, changed: &BTreeMap<PathBuf, String>) -> io::Result<()> {
     if let Some(text) = changed.get(from) {

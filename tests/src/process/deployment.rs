@@ -1,4 +1,4 @@
-//! A temporary deployment: authority, certificates, cluster file and settings in a folder that is removed with it.
+//! A temporary deployment: authority, certificates, cluster file and settings in a directory that is removed with it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,7 +18,7 @@ use tempfile::TempDir;
 /// nothing, and the files are removed when the deployment is dropped.
 #[derive(Debug)]
 pub struct Deployment {
-    folder: TempDir,
+    directory: TempDir,
     cluster: Cluster,
 }
 
@@ -46,11 +46,11 @@ impl Deployment {
     }
 
     fn create(plan: &DeploymentPlan) -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
-        create_deployment(folder.path(), plan, Existing::Keep).expect("an empty folder");
-        let file = settings_path(folder.path(), "cluster");
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        create_deployment(directory.path(), plan, Existing::Keep).expect("an empty directory");
+        let file = settings_path(directory.path(), "cluster");
         let cluster = Cluster::load(&file).expect("the cluster file was just written");
-        Self { folder, cluster }
+        Self { directory, cluster }
     }
 
     /// Makes the replicas store their logs, each in [`Deployment::data_of`].
@@ -60,7 +60,7 @@ impl Deployment {
             let file = self.settings_of(replica);
             let text = fs::read_to_string(&file).expect("every replica has settings");
             let changed = text.replace("durability = \"memory\"", "durability = \"sync\"");
-            fs::write(&file, changed).expect("a writable folder");
+            fs::write(&file, changed).expect("a writable directory");
         }
         self
     }
@@ -68,7 +68,7 @@ impl Deployment {
     /// Keeps the files when the deployment is dropped.
     #[must_use]
     pub fn keep_files(mut self) -> Self {
-        self.folder.disable_cleanup(true);
+        self.directory.disable_cleanup(true);
         self
     }
 
@@ -78,7 +78,7 @@ impl Deployment {
     }
 
     pub fn path(&self) -> &Path {
-        self.folder.path()
+        self.directory.path()
     }
 
     pub fn cluster(&self) -> &Cluster {
@@ -106,7 +106,7 @@ impl Deployment {
             let file = self.settings_of(replica);
             let mut text = fs::read_to_string(&file).expect("every replica has settings");
             text.push_str(&format!("\n[{section}]\n{lines}\n"));
-            fs::write(&file, text).expect("a writable folder");
+            fs::write(&file, text).expect("a writable directory");
         }
         self
     }
@@ -139,7 +139,7 @@ impl Deployment {
         let Identity { name, key, .. } = self.issue(&subject);
         let (role, key) = (JoinRole::Replica(address.clone()), PublicKey(key));
         let code = JoinCode { role, name, key };
-        add_settings(self.path(), &code).expect("a writable folder");
+        add_settings(self.path(), &code).expect("a writable directory");
         ReplicaInfo {
             name: code.name,
             address,
@@ -187,10 +187,10 @@ impl Deployment {
     }
 }
 
-/// Loads the cluster file and the key and certificate of a client from the folder of a deployment.
-pub(crate) fn load(folder: &Path, number: usize) -> (Cluster, LocalIdentity) {
-    let cluster = Cluster::load(&settings_path(folder, "cluster"));
-    let client = load_identity(folder, &client_name(number));
+/// Loads the cluster file and the key and certificate of a client from the directory of a deployment.
+pub(crate) fn load(directory: &Path, number: usize) -> (Cluster, LocalIdentity) {
+    let cluster = Cluster::load(&settings_path(directory, "cluster"));
+    let client = load_identity(directory, &client_name(number));
     let cluster = cluster.expect("the cluster file was written with the deployment");
     (cluster, client.expect("as many clients were made"))
 }

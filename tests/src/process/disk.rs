@@ -11,7 +11,7 @@ pub struct SmallDisk(PathBuf);
 impl SmallDisk {
     /// Mounts a disk of this many MiB. Returns `None` if this process may not mount.
     pub fn mount(at: &Path, mib: u32) -> Option<Self> {
-        fs::create_dir_all(at).expect("a writable folder");
+        fs::create_dir_all(at).expect("a writable directory");
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={mib}m"), "bts-test"])
             .arg(at)

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread;
 
-/// The folder in which `ip` keeps named namespaces.
+/// The directory in which `ip` keeps named namespaces.
 const NAMES: &str = "/run/netns";
 /// The first part of the names of all namespaces. The process id and a number follow.
 const PREFIX: &str = "bts";

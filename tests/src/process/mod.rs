@@ -1,7 +1,7 @@
 //! Tests with real processes: temporary deployments on loopback or in network namespaces, replicas that are killed, paused or
 //! malicious, unreliable networks, and malicious clients.
 //!
-//! * [`Deployment`] creates an authority, certificates and settings in a temporary folder.
+//! * [`Deployment`] creates an authority, certificates and settings in a temporary directory.
 //! * [`Cluster`] runs one process per replica, and kills all of them when the test ends.
 //! * [`SmallDisk`] is a disk that a replica fills soon.
 //! * [`Proxies`] drop and delay datagrams between a client and the replicas.

@@ -16,9 +16,9 @@ pub(crate) fn memory(pid: u32) -> Memory {
     memory_of(pid).unwrap_or_default()
 }
 
-/// Returns the size of all files in a folder.
-pub(crate) fn disk_kib(folder: &Path) -> u64 {
-    let files = fs::read_dir(folder).into_iter().flatten().flatten();
+/// Returns the size of all files in a directory.
+pub(crate) fn disk_kib(directory: &Path) -> u64 {
+    let files = fs::read_dir(directory).into_iter().flatten().flatten();
     let files = files.filter_map(|file| file.metadata().ok());
     files.map(|file| file.len()).sum::<u64>() / 1024
 }

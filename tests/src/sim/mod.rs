@@ -7,7 +7,6 @@
 //! * [`run`], [`params`], [`workload`]: random runs, each determined by a seed.
 //! * [`observer`], [`coverage`]: check and count all messages.
 
-pub mod batch;
 pub mod batching_client;
 pub mod clock;
 pub mod cluster;
@@ -20,13 +19,13 @@ pub mod observer;
 pub mod params;
 pub mod rights;
 pub mod run;
+pub mod seeds;
 pub mod setup;
 pub mod trace;
 pub mod watch_check;
 pub mod workload;
 pub mod world;
 
-mod batches;
 mod change_check;
 mod change_state;
 mod changes;
@@ -50,6 +49,7 @@ mod secrets;
 mod session_ends;
 mod timing;
 mod trace_format;
+mod wal_writes;
 mod watches;
 mod work_limits;
 

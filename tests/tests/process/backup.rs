@@ -8,8 +8,8 @@ use crate::large::{Outcome, random, with_faulty_replica};
 
 #[tokio::test]
 async fn backup_has_exactly_the_data_beside_a_forging_replica() -> Outcome {
-    let folder = tempfile::tempdir()?;
-    let (path, large) = (folder.path().join("backup"), random(100_000));
+    let directory = tempfile::tempdir()?;
+    let (path, large) = (directory.path().join("backup"), random(100_000));
     let (old, [writer, maker, _]) = with_faulty_replica(Behavior::Liar).await;
     let space = writer.space("jobs")?;
     space.out_all((0..50).map(|it| ("job", it))).await?;

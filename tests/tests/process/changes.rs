@@ -202,7 +202,7 @@ async fn changes_survive_crashed_operators_and_a_replica_that_shows_the_old_conf
     let deployment = deployment();
     let settings = deployment.settings_of(ReplicaId(LIAR));
     let text = fs::read_to_string(&settings).expect("the settings");
-    fs::write(settings, text.replace("= \"sync\"", "= \"memory\"")).expect("a writable folder");
+    fs::write(settings, text.replace("= \"sync\"", "= \"memory\"")).expect("a writable directory");
     let mut cluster = Cluster::start(NODE, deployment, &[]).await;
     let workers = start_work(&cluster).await;
     let first = cluster.deployment().cluster().clone();
@@ -265,7 +265,7 @@ async fn changes_a8_bring_back_replicas_that_were_down_or_lost_their_data() {
     workers.operations(20).await;
 
     let data = cluster.deployment().data_of(ReplicaId(2));
-    fs::remove_dir_all(&data).expect("a writable folder");
+    fs::remove_dir_all(&data).expect("a writable directory");
     cluster.restart(2);
     cluster.wait_for_log(2, "lost records").await;
     change(&cluster, |_| {}).await;

@@ -30,7 +30,7 @@ async fn stop_and_start(cluster: &mut Cluster, replica: u16) {
     cluster.wait_ready(replica).await;
 }
 
-/// Stops replica 3, copies its store, and starts it again. Returns the folders of the store and of the copy.
+/// Stops replica 3, copies its store, and starts it again. Returns the directories of the store and of the copy.
 async fn copy_store(cluster: &mut Cluster) -> (PathBuf, PathBuf) {
     let data = cluster.deployment().data_of(ReplicaId(3));
     let copy = data.with_extension("copy");
@@ -176,7 +176,7 @@ async fn durable_a8_replica_without_the_last_entries_is_excluded() {
 }
 
 fn copy_dir(from: &Path, to: &Path) {
-    fs::create_dir_all(to).expect("a folder");
+    fs::create_dir_all(to).expect("a directory");
     for file in fs::read_dir(from).expect("it exists") {
         let file = file.expect("it can be read");
         fs::copy(file.path(), to.join(file.file_name())).expect("copied");
@@ -220,7 +220,7 @@ async fn durable_directory_of_another_replica_is_refused() {
         let mut bytes = fs::read(&log).expect("it can be read");
         if bytes.starts_with(b"bts log") {
             bytes.iter_mut().skip(40).for_each(|byte| *byte ^= 0x55);
-            fs::write(&log, bytes).expect("a writable folder");
+            fs::write(&log, bytes).expect("a writable directory");
         }
     }
     let said = second();

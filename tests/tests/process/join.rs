@@ -27,8 +27,8 @@ fn config(dir: &Path, name: &str) -> Config {
 
 #[tokio::test]
 async fn join_cluster_serves_listed_clients_refuses_others_and_replaces_a_replica() {
-    let folder = tempfile::tempdir().expect("a temporary folder");
-    let dir = |party: &str| folder.path().join(party);
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let dir = |party: &str| directory.path().join(party);
     let addresses = DeploymentPlan::temporary(5, Vec::new())
         .expect("ports")
         .addresses;
@@ -37,7 +37,7 @@ async fn join_cluster_serves_listed_clients_refuses_others_and_replaces_a_replic
         .into_iter()
         .zip(roles)
         .chain([("alice", JoinRole::Operator)]);
-    let codes = roles.map(|(name, role)| join(&dir(name), name, role).expect("a new folder"));
+    let codes = roles.map(|(name, role)| join(&dir(name), name, role).expect("a new directory"));
     let file = combine(&dir("office"), &codes.collect::<Vec<_>>(), None).expect("good codes");
     let hand_out = |file: &Path, party| fs::copy(file, dir(party).join("cluster.toml"));
     for party in REPLICAS.into_iter().chain(["alice"]) {
@@ -49,7 +49,7 @@ async fn join_cluster_serves_listed_clients_refuses_others_and_replaces_a_replic
     let space = client.expect("a quorum").space("jobs").expect("a name");
     space.out(("n", 1u64)).await.expect("a quorum");
 
-    join(&dir("mallory"), "alice", JoinRole::Operator).expect("a new folder");
+    join(&dir("mallory"), "alice", JoinRole::Operator).expect("a new directory");
     hand_out(&file, "mallory").expect("a copy");
     match Client::connect(config(&dir("mallory"), "alice")).await {
         Err(error @ ConnectError::Refused(_)) => {
@@ -60,7 +60,7 @@ async fn join_cluster_serves_listed_clients_refuses_others_and_replaces_a_replic
 
     nodes[2].kill();
     let role = JoinRole::Replica(addresses[4].clone());
-    let new = join(&dir("new"), "oslo", role).expect("a new folder");
+    let new = join(&dir("new"), "oslo", role).expect("a new directory");
     hand_out(&file, "new").expect("a copy");
     nodes[2] = start(&dir("new"), "oslo");
     let operator = Operator::connect(&config(&dir("alice"), "alice")).await;

@@ -158,7 +158,7 @@ async fn tuples_and_keys_expire_despite_a_liar_and_a_power_failure() -> Result<(
 
 #[tokio::test]
 async fn locks_exclude_and_barriers_wait_despite_a_liar_and_a_restart() -> Result<(), Error> {
-    let mut cluster = start(&[(1, Behavior::TwoFaced)]).await;
+    let mut cluster = start(&[(1, Behavior::Twins)]).await;
     let shared = Arc::new([const { AtomicU64::new(0) }; 4]);
     let clients = each_client(&cluster, |_, space| {
         let (space, shared) = (space.with_lease_ttl(LONG), Arc::clone(&shared));

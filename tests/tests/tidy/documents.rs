@@ -109,11 +109,11 @@ const LINKS: &str = "# A b, c
 ";
 
 fn broken_links(file: &Source) -> Vec<String> {
-    let folder = Path::new(&file.path).parent().unwrap_or(Path::new(""));
+    let directory = Path::new(&file.path).parent().unwrap_or(Path::new(""));
     let mut findings = Vec::new();
     for (number, line) in prose(file) {
         for target in link_targets(&line) {
-            if !is_elsewhere(target) && !resolves(file, folder, target) {
+            if !is_elsewhere(target) && !resolves(file, directory, target) {
                 findings.push(format!("{}:{number}: {target}", file.path));
             }
         }
@@ -125,17 +125,17 @@ fn is_elsewhere(target: &str) -> bool {
     target.contains("://") || target.starts_with("mailto:")
 }
 
-fn resolves(file: &Source, folder: &Path, target: &str) -> bool {
+fn resolves(file: &Source, directory: &Path, target: &str) -> bool {
     let (path, heading) = target
         .split_once('#')
         .map_or((target, None), |(path, heading)| (path, Some(heading)));
     let Some(heading) = heading else {
-        return tree::root().join(folder).join(path).exists();
+        return tree::root().join(directory).join(path).exists();
     };
     if path.is_empty() {
         return headings(file).contains(heading);
     }
-    let other = folder.join(path);
+    let other = directory.join(path);
     tree::root().join(&other).is_file()
         && headings(&tree::read(&other.to_string_lossy())).contains(heading)
 }

@@ -1,5 +1,5 @@
 //! Checks that the modules of a package do not import each other in cycles, so that they can be read from the bottom up. A module
-//! and its parent may import each other. The top-level folders of a package must not form cycles either.
+//! and its parent may import each other. The top-level directories of a package must not form cycles either.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,10 +27,10 @@ fn imports_have_no_cycle() {
     let files = tree::files("rs");
     let findings = PACKAGES.iter().flat_map(|package| {
         let modules = imports(&files, package);
-        let folders = cyclic(by_folder(&modules));
+        let directories = cyclic(by_directory(&modules));
         cyclic(modules)
             .into_iter()
-            .chain(folders)
+            .chain(directories)
             .map(move |(module, imports)| {
                 let imports: Vec<_> = imports.into_iter().collect();
                 format!("{package}: {module} imports {}", imports.join(", "))
@@ -77,7 +77,7 @@ fn imports_in_a_cycle_are_found() {
 }
 
 #[test]
-fn imports_between_folders_can_form_a_cycle_without_a_cycle_of_files() {
+fn imports_between_directories_can_form_a_cycle_without_a_cycle_of_files() {
     let source = |name: &str, text: &str| Source::new(&format!("{CORE}{name}.rs"), text);
     let files = [
         source("a/high", "use crate::b::low::B;"),
@@ -86,7 +86,7 @@ fn imports_between_folders_can_form_a_cycle_without_a_cycle_of_files() {
         source("b/low", ""),
     ];
     let modules = imports(&files, CORE);
-    let found = cyclic(by_folder(&modules));
+    let found = cyclic(by_directory(&modules));
     assert_eq!(found.into_keys().collect::<Vec<_>>(), ["a", "b"]);
     assert!(cyclic(modules).is_empty());
 }
@@ -110,15 +110,18 @@ fn imports(files: &[Source], package: &str) -> Imports {
 }
 
 /// Merges each top-level module with all modules within it.
-fn by_folder(modules: &Imports) -> Imports {
+fn by_directory(modules: &Imports) -> Imports {
     let top = |module: &String| module.split("::").next().unwrap_or_default().to_owned();
-    let mut folders = Imports::new();
+    let mut directories = Imports::new();
     for (module, used) in modules {
-        let folder = top(module);
-        let others = used.iter().map(top).filter(|other| *other != folder);
-        folders.entry(folder.clone()).or_default().extend(others);
+        let directory = top(module);
+        let others = used.iter().map(top).filter(|other| *other != directory);
+        directories
+            .entry(directory.clone())
+            .or_default()
+            .extend(others);
     }
-    folders
+    directories
 }
 
 fn is_within(inner: &str, outer: &str) -> bool {

@@ -111,7 +111,7 @@ fn named_in_repository() -> (BTreeSet<String>, BTreeSet<String>) {
     (code, tests)
 }
 
-/// Returns whether this is a test file of any package. The checks in this folder name rules without testing them.
+/// Returns whether this is a test file of any package. The checks in this directory name rules without testing them.
 fn is_of_test_package(path: &str) -> bool {
     let is_test = path.starts_with("tests/") || path.contains("/tests/");
     is_test && !path.starts_with("tests/tests/tidy/")

@@ -27,12 +27,12 @@ impl Source {
     }
 }
 
-/// Returns the folder with the Cargo.toml of the workspace.
+/// Returns the directory with the Cargo.toml of the workspace.
 pub(crate) fn root() -> PathBuf {
     let package = Path::new(env!("CARGO_MANIFEST_DIR"));
     package
         .parent()
-        .expect("the package lies in a folder of the workspace")
+        .expect("the package lies in a directory of the workspace")
         .to_owned()
 }
 
@@ -61,15 +61,15 @@ fn read_from(root: &Path, path: &Path) -> Source {
     }
 }
 
-/// Adds the files of a folder. Skips hidden folders, and those that cargo fills, which contain a CACHEDIR.TAG.
-fn collect(folder: &Path, paths: &mut Vec<PathBuf>) {
-    if folder.join("CACHEDIR.TAG").exists() {
+/// Adds the files of a directory. Skips hidden directories, and those that cargo fills, which contain a CACHEDIR.TAG.
+fn collect(directory: &Path, paths: &mut Vec<PathBuf>) {
+    if directory.join("CACHEDIR.TAG").exists() {
         return;
     }
     let entries =
-        fs::read_dir(folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+        fs::read_dir(directory).unwrap_or_else(|error| panic!("{}: {error}", directory.display()));
     for entry in entries {
-        let path = entry.expect("the folder is readable").path();
+        let path = entry.expect("the directory is readable").path();
         let is_hidden = path
             .file_name()
             .is_some_and(|name| name.to_string_lossy().starts_with('.'));

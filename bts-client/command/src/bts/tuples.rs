@@ -92,7 +92,7 @@ impl Printer<'_> {
         wait: bool,
     ) -> Result<Exit, Failure> {
         let print = |found| match self.found(read, &[found]) {
-            // The error message cannot contain a large field, so this error makes the client write the tuple again.
+            // If printing fails, the client puts the tuple back, because the field may be too large for the error message.
             Err(failure) if read.field.is_some() => Err(failure),
             printed => Ok(printed),
         };

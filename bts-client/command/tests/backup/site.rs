@@ -18,7 +18,7 @@ use tempfile::TempDir;
 
 pub(crate) struct Site {
     replicas: Vec<Running>,
-    folder: TempDir,
+    directory: TempDir,
     /// The directory in which `bts` runs.
     files: PathBuf,
 }
@@ -26,15 +26,15 @@ pub(crate) struct Site {
 impl Site {
     /// Starts a cluster. `rights` is added to the cluster file.
     pub(crate) fn start(files: &Path, rights: &str) -> Self {
-        let folder = tempfile::tempdir().expect("a temporary folder");
+        let directory = tempfile::tempdir().expect("a temporary directory");
         let clients = ["ann", "bob", "eve"].map(String::from).to_vec();
         let plan = DeploymentPlan::temporary(4, clients).expect("free ports");
-        create_deployment(folder.path(), &plan, Existing::Keep).expect("an empty folder");
-        let cluster = settings_path(folder.path(), "cluster");
+        create_deployment(directory.path(), &plan, Existing::Keep).expect("an empty directory");
+        let cluster = settings_path(directory.path(), "cluster");
         let text = fs::read_to_string(&cluster).expect("it was just written");
-        fs::write(cluster, format!("{text}\n{rights}\n")).expect("the folder is ours");
+        fs::write(cluster, format!("{text}\n{rights}\n")).expect("the directory is ours");
         let start = |index: u32| {
-            let settings = settings_path(folder.path(), &format!("replica-{index}"));
+            let settings = settings_path(directory.path(), &format!("replica-{index}"));
             let settings = Settings::load(&settings).expect("settings");
             Running::start(settings, move |start: Start<'_>| {
                 Ok::<Machine, _>(match (index, replica(start)?) {
@@ -45,7 +45,7 @@ impl Site {
         };
         Self {
             replicas: (0..4).map(start).collect(),
-            folder,
+            directory,
             files: files.into(),
         }
     }
@@ -56,18 +56,18 @@ impl Site {
 
     /// Returns the path of a file of the deployment.
     pub(crate) fn file(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     pub(crate) async fn client(&self, name: &str) -> Client {
-        let config = Config::load(settings_path(self.folder.path(), name)).expect("settings");
+        let config = Config::load(settings_path(self.directory.path(), name)).expect("settings");
         Client::connect(config).await.expect("a quorum")
     }
 
     pub(crate) fn command(&self, client: &str, arguments: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_bts"));
         command.current_dir(&self.files).args(arguments.split(' '));
-        command.env("BTS_CONFIG", settings_path(self.folder.path(), client));
+        command.env("BTS_CONFIG", settings_path(self.directory.path(), client));
         command
     }
 

@@ -38,7 +38,7 @@ impl EndSessions {
     /// Requests the sessions of this client key. With `own`, also ends the client's own session.
     pub(super) fn begin(step: &mut Step<'_>, own: bool) -> Self {
         if own {
-            step.sign_end(step.shared.me.session);
+            step.queue_end(step.shared.me.session);
         }
         Self {
             own,
@@ -56,7 +56,7 @@ impl EndSessions {
         let crashed = self.crashed(step);
         self.close_query(step);
         self.unsigned += crashed.len();
-        crashed.into_iter().for_each(|id| step.sign_end(id));
+        crashed.into_iter().for_each(|id| step.queue_end(id));
     }
 
     /// Returns the sessions for which `f+1` replicas keep decisions, and which `q` replicas have not seen for a minute.

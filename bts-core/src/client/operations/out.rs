@@ -28,7 +28,7 @@ impl Out {
         new: NewTuple,
     ) -> Result<Self, Malformed> {
         Ok(Self {
-            id: step.sign_entry(space, new)?,
+            id: step.queue_entry(space, new)?,
             signed: None,
             acknowledged: ReplicaSet::default(),
             refusals: Refusals::default(),

@@ -3,4 +3,3 @@
 pub(super) mod batcher;
 pub(super) mod prefetch;
 pub(super) mod rtt;
-pub(super) mod taken_entries;

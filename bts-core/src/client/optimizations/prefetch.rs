@@ -8,9 +8,9 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::taken_entries::TakenEntries;
 use crate::client::contents::UnverifiedContent;
 use crate::client::replies::EntryReport;
+use crate::client::taken_versions::TakenVersions;
 use crate::content::NewTuple;
 use crate::ids::{ContentHash, PublicKey, ReplicaId, SpaceName, VersionId};
 use crate::limits::CANDIDATES_MAX;
@@ -131,7 +131,7 @@ impl Prefetch {
         query: &Query,
         now: Time,
         timeout: Span,
-        taken_entries: &TakenEntries,
+        taken_entries: &TakenVersions,
     ) -> Option<ReadyEntry> {
         let prefetched = self.by_query.get_mut(query)?;
         let fresh_for = prefetched.fresh_for(timeout);
@@ -184,7 +184,7 @@ impl Prefetch {
         asked_at: Time,
         mut entries: Vec<ReadyEntry>,
         origin: Origin,
-        taken_entries: &TakenEntries,
+        taken_entries: &TakenVersions,
     ) {
         let Some(prefetched) = self.by_query.get_mut(query) else {
             return;

@@ -53,8 +53,7 @@ struct KindRtt {
 /// Number of thrifty reads in a row that ask the same quorum, so that their requests can be batched.
 const READS_PER_TURN: usize = 256;
 
-/// The replicas that a thrifty read leaves out at first, and the *turn* in which they were chosen: the run of reads that ask the
-/// same quorum.
+/// The replicas that a thrifty read leaves out at first. The set changes with each *turn* of `READS_PER_TURN` reads.
 #[derive(Debug, Default)]
 pub(in crate::client) struct LeftOut {
     pub(in crate::client) replicas: Vec<ReplicaId>,

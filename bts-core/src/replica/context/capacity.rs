@@ -128,7 +128,8 @@ impl Context {
         if self.stores_more_than_it_removes(take) {
             return self.check_fits(own, stored);
         }
-        // A swap moves the charge to its client. Without this check, two clients could store any amount.
+        // A swap moves the charge to the swapping client. Without this check, one client could keep writing while another one
+        // takes over the charges.
         let taken = self.state().find(&take.id, &take.content);
         let quotas = &self.derived.quotas;
         let frees_own = taken.is_some_and(|it| quotas.quota_of(it.author(), &take.content) == own);

@@ -191,7 +191,7 @@ impl Journal {
 
     /// Notes that a record removes a version whose own decision it does not contain. If the replay lacks earlier records, this
     /// record may have removed another version before the restart. So the journal is complete only after it.
-    pub(super) fn on_irregular_removal(&mut self, lsn: Lsn) {
+    pub(super) fn on_indirect_removal(&mut self, lsn: Lsn) {
         if self.is_replay_incomplete {
             self.replay_watermark = lsn;
         }

@@ -1,5 +1,5 @@
-//! The derived state: views that follow from the durable state, and that no vote depends on. The kernel reports each mutation to
-//! them. A restart rebuilds them while it replays the write-ahead log.
+//! The derived state: indexes, the journal and the used quotas. They follow from the durable state, whose mutations the kernel
+//! reports. An error here can make a replica withhold a vote or answer a read wrongly, but cannot make it give an unsafe vote.
 
 pub(super) mod index;
 mod journal;
@@ -27,7 +27,7 @@ pub(super) struct Derived {
 }
 
 impl Derived {
-    /// Creates the views of an empty state.
+    /// Creates the derived state of an empty replica.
     pub(super) fn new(limits: &Limits) -> Self {
         Self {
             indexes: Indexes::default(),
@@ -90,7 +90,7 @@ impl Observer for Derived {
         self.journal.on_missing_record(lsn);
     }
 
-    fn on_irregular_removal(&mut self, lsn: Lsn) {
-        self.journal.on_irregular_removal(lsn);
+    fn on_indirect_removal(&mut self, lsn: Lsn) {
+        self.journal.on_indirect_removal(lsn);
     }
 }

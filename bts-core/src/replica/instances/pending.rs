@@ -191,7 +191,7 @@ impl Pending {
 
 /// Ranks the take requests among which a recovery is free to choose; the lowest rank is best. A request whose client is connected
 /// comes first, because somebody waits for the entry. Next comes a request that stores no more than it removes, because replicas
-/// with full disks refuse the others. If this replica's disk is full, requests that store more come last.
+/// with low disks refuse the others. If this replica's disk is low, requests that store more come last.
 pub(super) fn rank(ctx: &Context, take: &TakeRequest) -> (bool, bool, bool) {
     let is_connected = ctx.sessions.connected().contains(&take.taker());
     (

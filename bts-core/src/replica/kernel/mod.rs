@@ -7,17 +7,17 @@
 //! | `expiry.rs` | An expiry gets a vote only after `q` replicas have announced it. |
 //! | `removal.rs` | A version is removed only by its decision, or after `f+1` peers have forgotten that decision. |
 //! | `collect.rs` | A decision is forgotten only when nobody needs it. |
-//! | `claims.rs` | The replica reports only votes, contents and removals that it has logged. |
+//! | `attestations.rs` | Acknowledgements and reports of votes and removals are true. Replies to reads are not checked here. |
 //! | `outbox.rs` | No message leaves before the records that it depends on are durable. |
 //! | `record.rs`, `restore.rs`, `state.rs` | A restart restores all that was logged. |
 //!
-//! The kernel deletes three things without a record: forgotten swaps, unused watermarks, and votes about skipped versions. If a
+//! The kernel deletes three things without a record: forgotten swaps, unused watermarks, and votes about versions removed without a decision. If a
 //! replay restores them, the replica deletes them again.
 //!
 //! The kernel counts all quorums itself. It trusts its callers to report correctly who sent an unsigned message, and which records
-//! are synced. It also trusts them to name an expiry in a promise only if `q` replicas have announced it or voted for it.
+//! are synced. [`Kernel::promise`] has one further precondition.
 
-mod claims;
+mod attestations;
 mod collect;
 mod expiry;
 mod observer;

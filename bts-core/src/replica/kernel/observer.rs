@@ -20,14 +20,14 @@ pub(crate) trait Observer {
     /// The replica no longer keeps the decision for this take request.
     fn on_decision_forgotten(&mut self, _take: &TakeRequest) {}
 
-    /// The number of ranges that the forgotten entries of one of this creator's sessions form has changed.
+    /// A session of `creator` now has `after` ranges of forgotten entries, instead of `before`.
     fn on_ranges_changed(&mut self, _creator: PublicKey, _before: u64, _after: u64) {}
 
     /// A replay lacks this record, which was deleted as obsolete.
     fn on_missing_record(&mut self, _lsn: Lsn) {}
 
     /// This record may remove a version whose own decision it does not contain.
-    fn on_irregular_removal(&mut self, _lsn: Lsn) {}
+    fn on_indirect_removal(&mut self, _lsn: Lsn) {}
 }
 
 /// Ignores all mutations.

@@ -11,8 +11,7 @@ use crate::ids::{ReplicaId, VersionId};
 use crate::quorum::reached_by;
 use crate::replica::ranges::CreatorSession;
 
-/// For each version whose decision the replica is fetching: the peers that say they have forgotten this decision, each with the
-/// first later version whose decision it has not forgotten.
+/// The `until` of each `Forgotten` message received, by version and peer.
 pub(super) type ForgottenClaims = BTreeMap<VersionId, BTreeMap<ReplicaId, u64>>;
 
 /// The place of a decision in the order of its entry's versions (R-4.5a).

@@ -323,7 +323,7 @@ impl DurableState {
             "an entry is decided once: {id}"
         );
         if !self.present.has(id) && !key::is_unwritten(id) {
-            observer.on_irregular_removal(lsn);
+            observer.on_indirect_removal(lsn);
         }
         self.remove_present(lsn, id, observer);
         self.keep(decided, lsn);

@@ -57,8 +57,8 @@ impl Kernel {
     }
 
     /// Enters a higher ballot, and returns the promise with the take requests that it names (R-5.1b). The promise reports the
-    /// first vote and the prepared certificate. Pass an expiry request only after `q` replicas have announced it: a restart
-    /// treats every logged one as agreed.
+    /// first vote and the prepared certificate. The caller may pass an expiry request only after `q` replicas have announced it
+    /// or voted for it, because a restart treats every logged expiry request as agreed.
     pub(crate) fn promise(
         &mut self,
         id: &VersionId,

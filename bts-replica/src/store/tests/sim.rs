@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::store::directory::{Blob, Directory, OpenMode};
+use crate::store::directory::{Directory, OpenFile, OpenMode};
 
 const SECTOR_BYTES: usize = 512;
 
@@ -131,7 +131,7 @@ impl Sim {
         self.0.lock().expect("nobody panicked")
     }
 
-    fn handle(&self, file: usize) -> Box<dyn Blob> {
+    fn handle(&self, file: usize) -> Box<dyn OpenFile> {
         let sim = self.clone();
         Box::new(Handle { sim, file })
     }
@@ -205,12 +205,12 @@ impl Directory for Sim {
         Ok(self.world().names.keys().cloned().collect())
     }
 
-    fn open(&self, name: &str, _mode: OpenMode) -> io::Result<Box<dyn Blob>> {
+    fn open(&self, name: &str, _mode: OpenMode) -> io::Result<Box<dyn OpenFile>> {
         let file = self.world().find(name)?;
         Ok(self.handle(file))
     }
 
-    fn create(&self, name: &str) -> io::Result<Box<dyn Blob>> {
+    fn create(&self, name: &str) -> io::Result<Box<dyn OpenFile>> {
         let mut world = self.world();
         let file = world.files.len();
         world.change_names(|names| {
@@ -251,7 +251,7 @@ impl Directory for Sim {
     }
 }
 
-impl Blob for Handle {
+impl OpenFile for Handle {
     fn length(&self) -> io::Result<u64> {
         Ok(self.sim.world().files[self.file].now.len() as u64)
     }

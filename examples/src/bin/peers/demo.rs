@@ -16,20 +16,20 @@ const RECEIVERS: [&str; 3] = ["r1", "r2", "r3"];
 
 struct Demo<'a> {
     lab: Lab,
-    folder: &'a Path,
+    directory: &'a Path,
 }
 
 pub(crate) async fn run(target: &Target, messages: u32) -> Result {
     let temporary = tempfile::tempdir()?;
-    let folder = temporary.path();
-    let lab = target.open(|| open_cluster(folder))?;
+    let directory = temporary.path();
+    let lab = target.open(|| open_cluster(directory))?;
     lab.client().await?.close().await; // Reports wrong settings once, and not in each process.
-    let mut demo = Demo { lab, folder };
+    let mut demo = Demo { lab, directory };
     let parts = async {
         demo.echo().await?;
         demo.peers().await?;
         demo.multicast(messages).await?;
-        verify(folder, messages)
+        verify(directory, messages)
     };
     tokio::select! {
         done = parts => done,
@@ -41,7 +41,7 @@ impl Demo<'_> {
     fn start(&self, arguments: &str) -> Result<Worker> {
         Worker::start_program(
             &env::current_exe()?,
-            self.folder,
+            self.directory,
             &self.lab.settings,
             arguments,
         )
@@ -68,7 +68,7 @@ impl Demo<'_> {
         if let Some(cluster) = self.lab.embedded.take() {
             println!("-- restart all replicas");
             drop(cluster);
-            self.lab.embedded = Some(open_cluster(self.folder)?);
+            self.lab.embedded = Some(open_cluster(self.directory)?);
             println!("-- start eve");
             let mut eve = self.start("peer eve")?;
             show("eve", &mut eve, "ann acknowledged").await?;
@@ -104,7 +104,7 @@ impl Demo<'_> {
         show("r2", &mut r2, &format!("{middle} \"")).await?;
         println!("-- Ctrl-C for r2");
         r2.interrupt().await?;
-        if fs::read_to_string(self.folder.join("r2.txt"))?.contains("c-1") {
+        if fs::read_to_string(self.directory.join("r2.txt"))?.contains("c-1") {
             return Err("sender c did not wait for the third receiver".into());
         }
         println!("-- r1 and r2 return, and r3 joins");
@@ -126,8 +126,8 @@ async fn show(name: &str, process: &mut Worker, text: &str) -> Result {
 }
 
 /// Verifies that all files are equal, and have each message once, in the order of its sender.
-fn verify(folder: &Path, messages: u32) -> Result {
-    let read = |name| fs::read_to_string(folder.join(format!("{name}.txt")));
+fn verify(directory: &Path, messages: u32) -> Result {
+    let read = |name| fs::read_to_string(directory.join(format!("{name}.txt")));
     let first = read(RECEIVERS[0])?;
     for name in RECEIVERS {
         let file = read(name)?;

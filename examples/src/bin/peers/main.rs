@@ -144,6 +144,6 @@ async fn host(target: &Target) -> Result {
     Ok(ctrl_c().await?)
 }
 
-fn open_cluster(folder: &Path) -> std::result::Result<Cluster, ClusterError> {
-    Cluster::open_with_faulty(folder, 4, 1)
+fn open_cluster(directory: &Path) -> std::result::Result<Cluster, ClusterError> {
+    Cluster::open_with_faulty(directory, 4, 1)
 }

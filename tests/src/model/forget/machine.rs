@@ -10,7 +10,7 @@ use bts_core::time::{Span, Time};
 use super::messages::{Action, Entry, Messages};
 use crate::model::automaton::{Machine, strip};
 use crate::model::cluster::{BEGIN, handle, sync};
-use crate::sim::batch::catch_panic;
+use crate::sim::seeds::catch_panic;
 
 /// Long enough for a replica to forget decisions.
 const A_MOMENT: Span = Span::from_millis(200);

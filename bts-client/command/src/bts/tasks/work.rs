@@ -84,7 +84,7 @@ fn check(program: &[String]) -> Result<(), Failure> {
     let name = Path::new(&program[0]);
     let path = env::var_os("PATH").unwrap_or_default();
     let is_found = match name.components().count() {
-        1 => env::split_paths(&path).any(|folder| folder.join(name).is_file()),
+        1 => env::split_paths(&path).any(|directory| directory.join(name).is_file()),
         _ => name.is_file(),
     };
     // Windows adds an extension to the name.

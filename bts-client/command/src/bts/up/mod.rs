@@ -98,12 +98,12 @@ fn welcome(directory: &Directory, console: &str, as_json: bool) -> String {
         return json!({ "console": console, "config": config.to_string_lossy() }).to_string();
     }
     let command = bts_bench::program::command().unwrap_or_default();
-    let folder = command.first().and_then(|it| Path::new(it).parent());
-    let folder = folder.unwrap_or(Path::new("."));
+    let directory = command.first().and_then(|it| Path::new(it).parent());
+    let directory = directory.unwrap_or(Path::new("."));
     let path = std::env::var_os("PATH").unwrap_or_default();
-    let add_to_path = match std::env::split_paths(&path).any(|it| it == folder) {
+    let add_to_path = match std::env::split_paths(&path).any(|it| it == directory) {
         true => String::new(),
-        false => format!("\n  export PATH={}:\"$PATH\"", quoted(folder)),
+        false => format!("\n  export PATH={}:\"$PATH\"", quoted(directory)),
     };
     format!(
         r#"Four replicas are running, with {} data in {}.

@@ -156,7 +156,7 @@ impl DurableState {
             .filter(|id| self.final_decision(id).is_some())
             .count();
         if ended as u64 <= last - first {
-            observer.on_irregular_removal(lsn);
+            observer.on_indirect_removal(lsn);
         }
         for id in known {
             self.remove_present(lsn, &id, observer);

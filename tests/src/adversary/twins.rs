@@ -1,5 +1,5 @@
-//! Two correct replicas with one key. Each of them communicates with a different subset of the nodes. Each message of either
-//! *face* is plausible, but together they equivocate (the "Twins" method of Bano et al. 2020).
+//! Two correct replicas with one key, the *twins* (Bano et al. 2020). Each of them communicates with a different subset of the
+//! nodes. Each of their messages is plausible, but together they equivocate.
 
 use bts_core::ids::{ClientId, ReplicaId};
 use bts_core::replica::{Input, Options, Outgoing, Outputs};
@@ -13,18 +13,18 @@ use crate::kit::machine::ReplicaMachine;
 use crate::kit::rng::Rng;
 
 #[derive(Debug)]
-pub struct TwoFaced {
-    faces: [Core; 2],
+pub struct Twins {
+    twins: [Core; 2],
     adversaries: Adversaries,
-    /// The salt of the hash that determines which nodes see which face.
+    /// The salt of the hash that determines which nodes see which twin.
     salt: u64,
-    /// How many of a thousand messages both faces receive.
+    /// How many of a thousand messages both twins receive.
     both_per_mille: u64,
     rng: Rng,
 }
 
-impl TwoFaced {
-    /// Creates a replica whose faces both receive `both_per_mille` of 1000 messages.
+impl Twins {
+    /// Creates a replica whose twins both receive `both_per_mille` of 1000 messages.
     pub fn new(
         options: Options,
         adversaries: Adversaries,
@@ -34,7 +34,7 @@ impl TwoFaced {
         let forge = ReplicaForge::new(&options.configuration, options.id, options.key.clone());
         adversaries.knowledge().replicas.push(forge);
         Self {
-            faces: [Core::new(options.clone()), Core::new(options)],
+            twins: [Core::new(options.clone()), Core::new(options)],
             adversaries,
             salt: rng.number(),
             both_per_mille,
@@ -51,35 +51,35 @@ impl TwoFaced {
         self.face_for(&client.key.0)
     }
 
-    fn face_for_replica(&self, replica: ReplicaId) -> usize {
+    fn twin_for_replica(&self, replica: ReplicaId) -> usize {
         self.face_for(&replica.0.to_le_bytes())
     }
 
-    /// Returns which faces receive an input.
+    /// Returns which twins receive an input.
     fn receivers(&mut self, input: &Input) -> [bool; 2] {
-        let face = match input {
+        let twin = match input {
             Input::Client(client, _) => self.face_for_client(client),
-            Input::Peer(replica, _) => self.face_for_replica(*replica),
+            Input::Peer(replica, _) => self.twin_for_replica(*replica),
             _ => return [true, true],
         };
         let both = self.rng.chance(self.both_per_mille);
-        [face == 0 || both, face == 1 || both]
+        [twin == 0 || both, twin == 1 || both]
     }
 }
 
-impl ReplicaMachine for TwoFaced {}
+impl ReplicaMachine for Twins {}
 
-impl StateMachine for TwoFaced {
+impl StateMachine for Twins {
     fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
         self.adversaries.learn_input(&input);
         let receivers = self.receivers(&input);
-        for face in (0..2).filter(|face| receivers[*face]) {
-            for outgoing in self.faces[face].drive(now, input.clone()) {
+        for twin in (0..2).filter(|twin| receivers[*twin]) {
+            for outgoing in self.twins[twin].drive(now, input.clone()) {
                 let seen_by = match &outgoing {
                     Outgoing::Client(client, _) => self.face_for_client(client),
-                    Outgoing::Peer(replica, _) => self.face_for_replica(*replica),
+                    Outgoing::Peer(replica, _) => self.twin_for_replica(*replica),
                 };
-                if seen_by == face {
+                if seen_by == twin {
                     out.send.push(outgoing);
                 }
             }
@@ -87,11 +87,11 @@ impl StateMachine for TwoFaced {
     }
 
     fn deadline(&self) -> Option<(Time, &'static str)> {
-        let deadlines = self.faces.iter().filter_map(Core::deadline);
+        let deadlines = self.twins.iter().filter_map(Core::deadline);
         deadlines.min_by_key(|(at, _)| *at)
     }
 
     fn stream_next(&self, peer: ReplicaId) -> u64 {
-        self.faces[self.face_for_replica(peer)].stream_next(peer)
+        self.twins[self.twin_for_replica(peer)].stream_next(peer)
     }
 }

@@ -1,6 +1,6 @@
-//! The claims of a replica: unsigned messages about its durable state, which receivers count towards a quorum. A false claim by all
-//! correct replicas could lose an entry or remove it twice. So the kernel builds each claim from its state, and [`Kernel::send`]
-//! refuses claims that other code has built.
+//! The unsigned messages on which others rely when they finish a write, or remove an entry: `Ack`, `Voted`, `Won`, `Removed`,
+//! `Decide`, `Applied`, `Forgotten` and `Expired`. A bug in one of them would affect every replica, and could lose an entry or
+//! remove it twice. So the kernel builds them from its own state, and [`Kernel::send`] refuses them.
 
 use super::Kernel;
 use super::outbox::Outgoing;
@@ -20,27 +20,27 @@ impl Kernel {
             is_stored,
             "only stored or removed contents are acknowledged"
         );
-        self.claim_to_client(to, ReplyBody::Ack);
+        self.reply(to, ReplyBody::Ack);
     }
 
     /// Acknowledges the end of a session.
     pub(crate) fn acknowledge_end(&mut self, to: ReplyTo, session: &ClientId) {
         let has_ended = self.state.has_ended(session);
         assert!(has_ended, "only a stored end is acknowledged");
-        self.claim_to_client(to, ReplyBody::Ack);
+        self.reply(to, ReplyBody::Ack);
     }
 
     /// Tells a client that its take request has this replica's first vote (R-4.3b).
     pub(crate) fn reply_voted(&mut self, to: ReplyTo, take: &AllowedTake) {
         let has_voted = self.state.acceptor(&take.id).first() == Some(take.hash());
         assert!(has_voted, "a replica reports only the vote that it gave");
-        self.claim_to_client(to, ReplyBody::Voted);
+        self.reply(to, ReplyBody::Voted);
     }
 
     /// Tells a client whether its take request has won a removed version (R-4.3b).
     pub(crate) fn reply_outcome(&mut self, to: ReplyTo, id: &VersionId, hash: TakeHash) {
         match self.state.decision(id) {
-            Some(decided) if decided.hash() == hash => self.claim_to_client(to, ReplyBody::Won),
+            Some(decided) if decided.hash() == hash => self.reply(to, ReplyBody::Won),
             _ => self.reply_removed(to, id),
         }
     }
@@ -49,9 +49,9 @@ impl Kernel {
     pub(crate) fn reply_removed(&mut self, to: ReplyTo, id: &VersionId) {
         assert!(
             self.state.is_removed(id),
-            "{id} is reported as removed only if it is"
+            "cannot report {id} as removed: it is not"
         );
-        self.claim_to_client(to, ReplyBody::Removed { id: id.clone() });
+        self.reply(to, ReplyBody::Removed { id: id.clone() });
     }
 
     /// Tells a peer how a version was removed (R-5.1d). If that decision is forgotten, sends `Forgotten` and the next kept
@@ -59,7 +59,7 @@ impl Kernel {
     pub(crate) fn send_outcome(&mut self, to: ReplicaId, id: &VersionId) {
         assert!(
             self.state.is_removed(id),
-            "{id} is reported as removed only if it is"
+            "cannot report {id} as removed: it is not"
         );
         if to == self.me {
             return;
@@ -108,20 +108,22 @@ impl Kernel {
         }
     }
 
-    /// Sends a message that is not a claim. If it must wait for the disk, it leaves when everything logged so far is durable.
+    /// Sends any other message. If it must wait for the disk, it leaves when everything logged so far is durable.
     pub(crate) fn send(&mut self, message: Outgoing) {
-        assert!(!is_claim(&message), "only the kernel builds claims");
+        assert!(
+            !is_attestation(&message),
+            "only the kernel attests to its state"
+        );
         self.outbox.send(message);
     }
 
-    fn claim_to_client(&mut self, (to, request): ReplyTo, body: ReplyBody) {
+    fn reply(&mut self, (to, request): ReplyTo, body: ReplyBody) {
         self.outbox
             .send(Outgoing::Client(to, Reply { request, body }));
     }
 }
 
-/// Returns whether a message is a claim. Replies to reads are not: a false one could give a wrong answer, but removes nothing.
-fn is_claim(message: &Outgoing) -> bool {
+fn is_attestation(message: &Outgoing) -> bool {
     match message {
         Outgoing::Client(_, reply) => matches!(
             reply.body,

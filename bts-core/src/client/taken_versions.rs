@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::client::requests::OperationId;
+use super::requests::OperationId;
 use crate::ids::VersionId;
 
 /// Maximum number of taken versions that the client remembers.
@@ -10,7 +10,7 @@ const TAKEN_MAX: usize = 1024;
 
 /// The versions that the operations of one client are taking or have taken.
 #[derive(Debug, Default)]
-pub(in crate::client) struct TakenEntries {
+pub(super) struct TakenVersions {
     in_flight: BTreeMap<VersionId, OperationId>,
     /// Operations that wait until the attempt of another operation has ended.
     waiting: BTreeMap<VersionId, BTreeSet<OperationId>>,
@@ -21,19 +21,19 @@ pub(in crate::client) struct TakenEntries {
     order: VecDeque<VersionId>,
 }
 
-impl TakenEntries {
-    pub(in crate::client) fn begin_attempt(&mut self, id: &VersionId, by: OperationId) {
+impl TakenVersions {
+    pub(super) fn begin_attempt(&mut self, id: &VersionId, by: OperationId) {
         self.in_flight.insert(id.clone(), by);
     }
 
     /// Notes that the attempt to take a version has ended.
-    pub(in crate::client) fn end_attempt(&mut self, id: &VersionId) {
+    pub(super) fn end_attempt(&mut self, id: &VersionId) {
         self.in_flight.remove(id);
         self.unblocked
             .extend(self.waiting.remove(id).into_iter().flatten());
     }
 
-    pub(in crate::client) fn on_taken(&mut self, id: &VersionId) {
+    pub(super) fn on_taken(&mut self, id: &VersionId) {
         if self.taken.insert(id.clone()) {
             self.order.push_back(id.clone());
         }
@@ -45,7 +45,7 @@ impl TakenEntries {
     }
 
     /// Returns whether another operation is taking the version. If so, `asker` is woken when that attempt has ended.
-    pub(in crate::client) fn leave_to_other(&mut self, id: &VersionId, asker: OperationId) -> bool {
+    pub(super) fn leave_to_other(&mut self, id: &VersionId, asker: OperationId) -> bool {
         let is_other = self.in_flight.get(id).is_some_and(|by| *by != asker);
         if is_other {
             self.waiting.entry(id.clone()).or_default().insert(asker);
@@ -54,16 +54,16 @@ impl TakenEntries {
     }
 
     /// Returns whether an operation of this client is taking the version, or has taken it.
-    pub(in crate::client) fn is_used(&self, id: &VersionId) -> bool {
+    pub(super) fn is_used(&self, id: &VersionId) -> bool {
         self.in_flight.contains_key(id) || self.taken.contains(id)
     }
 
     /// Returns whether an operation of this client has taken the version.
-    pub(in crate::client) fn has_taken(&self, id: &VersionId) -> bool {
+    pub(super) fn has_taken(&self, id: &VersionId) -> bool {
         self.taken.contains(id)
     }
 
-    pub(in crate::client) fn next_unblocked(&mut self) -> Option<OperationId> {
+    pub(super) fn next_unblocked(&mut self) -> Option<OperationId> {
         self.unblocked.pop_first()
     }
 }
