@@ -1,4 +1,4 @@
-//! The access lists and the time to live that a handle gives to everything that it writes.
+//! The access lists and the time to live (TTL) that a handle gives to everything that it writes.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -12,7 +12,7 @@ use bts_core::tuple::Tuple;
 pub struct Access {
     /// The clients that may read the tuple. A [`Key`](crate::keys::Key) cannot have this list.
     pub read: Option<Vec<PublicKey>>,
-    /// The clients that may take or swap the tuple, or change the key.
+    /// The clients that may take or swap the tuple. For a key, the clients that may change its value.
     pub take: Option<Vec<PublicKey>>,
 }
 

@@ -41,7 +41,7 @@ use crate::driver::connection::printable;
 
 /// Pause between two requests to a replica.
 const POLL_PAUSE: Duration = Duration::from_millis(50);
-/// How long the operator waits for further replies once there are enough. The remaining replicas may have newer information.
+/// How long the operator waits for further replies once it has enough. The remaining replicas may have newer information.
 const STRAGGLER_WAIT: Duration = Duration::from_millis(300);
 
 /// An operator of a cluster. Its methods need a tokio runtime.
@@ -215,8 +215,8 @@ impl Operator {
         }
     }
 
-    /// Checks that all new or moved replicas answer, and that `n-f` replicas of the new configuration do. Returns the hash of the
-    /// decided change if the configuration has ended meanwhile.
+    /// Checks that all new or moved replicas answer, and at least `n-f` replicas of the new configuration. Returns the hash of
+    /// the decided change if the configuration has ended meanwhile.
     async fn probe_next_replicas(
         &mut self,
         change: &ConfigurationChange,

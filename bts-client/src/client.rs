@@ -32,7 +32,7 @@ const THRIFTY_FROM: usize = 4;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a closing client waits until the tuples of cancelled takes are back in the space.
 const PUT_BACK_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum number of entries in one answer of a replica.
+/// Maximum number of matching entries that the client asks each replica to name in one reply.
 const CANDIDATES: u8 = 4;
 /// Number of random low bits in a session number, so that clients that start at the same time get different numbers.
 const SESSION_RANDOM_BITS: u32 = 12;
@@ -62,7 +62,7 @@ pub(crate) struct Shared {
     runtime: runtime::Handle,
     /// Becomes true when the client closes. Each lease holds a receiver until it is released, so `close` can wait for all leases.
     pub(crate) closing: watch::Sender<bool>,
-    /// Lets `close` wait for taken tuples. Each holds a receiver until the caller gets the tuple, or the tuple is back in the
+    /// Lets `close` wait for taken tuples. Each tuple holds a receiver until the caller gets it, or until it is back in the
     /// space.
     pub(crate) undelivered: watch::Sender<()>,
 }
@@ -231,9 +231,10 @@ impl Client {
     /// Closes the client and all its clones. Operations in progress end with [`Error::Closed`] or
     /// [`Error::ClosedDuringOperation`], and new ones fail.
     ///
-    /// The client first puts back the tuples of cancelled takes, and releases dropped leases. It then ends its own session and
-    /// the sessions of crashed processes with the same client key, so that the replicas can delete the state of these sessions.
-    /// Putting tuples back takes at most 60 seconds, and the other steps about 8 seconds.
+    /// The client first puts back the tuples of cancelled takes, and releases dropped leases. Other leases expire after their
+    /// TTL. If the client has sent a take or a swap, it then ends its own session and the sessions of crashed processes with the
+    /// same client key, so that the replicas can delete the state of these sessions. Putting tuples back takes at most 60
+    /// seconds, and the other steps about 8 seconds.
     pub async fn close(&self) {
         let closing = self.shared.closing.clone();
         let undelivered = self.shared.undelivered.clone();
@@ -343,13 +344,13 @@ impl Shared {
     }
 }
 
-/// Does the lookup of [`Client::name_of`] in the names of any cluster file.
+/// Returns the name of a client, like [`Client::name_of`], but from these names.
 pub(crate) fn name_in(names: &BTreeMap<String, PublicKey>, key: PublicKey) -> Option<String> {
     let (name, _) = names.iter().find(|(_, named)| **named == key)?;
     Some(name.clone())
 }
 
-/// Does the lookup of [`Client::public_key_of`] in the names of any cluster file.
+/// Returns the public key of a client, like [`Client::public_key_of`], but from these names.
 pub(crate) fn public_key_in(names: &BTreeMap<String, PublicKey>, text: &str) -> Option<PublicKey> {
     let named = names.get(text).copied();
     bts_link::from_hex(text).map(PublicKey).or(named)
@@ -367,7 +368,7 @@ fn refusal_error(refused: &Refused) -> Error {
 }
 
 /// Returns the number of a new session: the time in microseconds, and random low bits. So later sessions of a client key have
-/// greater numbers.
+/// greater numbers, unless clocks disagree or go back.
 fn new_session() -> Session {
     let now = SystemTime::now().duration_since(UNIX_EPOCH);
     let micros = u64::try_from(now.unwrap_or_default().as_micros()).unwrap_or(u64::MAX);

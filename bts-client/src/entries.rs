@@ -37,7 +37,7 @@ pub(crate) enum TakeOutcome {
     Absent,
     /// The client has taken or replaced this entry.
     Won(FoundEntry),
-    /// The callback has declined this entry.
+    /// The callback has declined this entry, so the client has not taken it.
     Declined(FoundEntry),
 }
 
@@ -191,8 +191,8 @@ impl Entries {
     }
 }
 
-/// Returns the temporary tuple that the client later swaps for a large one. Only the writer may read this tuple. It has
-/// the maximum number of fields, so ordinary templates do not match it.
+/// Returns the temporary tuple that the client later swaps for a large or restored one. Only the writer may read this tuple. It
+/// has the maximum number of fields, so ordinary templates do not match it.
 pub(crate) fn placeholder() -> Tuple {
     let mut fields = vec!["bts-placeholder".into()];
     fields.resize(FIELDS_MAX, false.into());

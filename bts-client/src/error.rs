@@ -51,7 +51,7 @@ pub enum Error {
         answers: ReplicaAnswers,
         effect: Effect,
     },
-    /// The policy of the space forbids the operation.
+    /// The client lacks a right that the operation needs.
     #[error("refused by the policy of the space: {reason}")]
     Refused { reason: String },
     /// The replicas had not seen this client for a minute, so another process with the same client key ended its session. Create
@@ -106,7 +106,8 @@ pub enum Error {
     /// The replicas answered each attempt in time, but another client was faster each time. The operation had no effect.
     #[error("other clients kept changing {name} for {after:?}: try again, or use fewer writers")]
     Contended { name: String, after: Duration },
-    /// A [`Lease`](crate::Lease) was not renewed in time, so another client may hold it now.
+    /// A [`Lease`](crate::Lease) was not renewed in time, or a process with the same client key replaced it. Another client may
+    /// hold it now.
     #[error(
         "the lease is lost: it was not renewed in time, or a process with the same client key replaced it"
     )]
@@ -148,7 +149,8 @@ impl Error {
         }
     }
 
-    /// Marks the error with [`Effect::Possible`], because earlier steps of the operation may have written something.
+    /// Marks a timeout or a closed client with [`Effect::Possible`], because earlier steps of the operation may have written
+    /// something. Other errors stay unchanged.
     pub(crate) fn after_write(mut self) -> Self {
         match &mut self {
             Self::NoQuorum { effect, .. }

@@ -21,13 +21,14 @@ use crate::error::Error;
 
 /// Number of renewals within one TTL.
 const RENEWALS: u32 = 4;
-/// The tolerated drift between the clocks of the holder and the replicas. The holder does not rely on this fraction of the TTL.
+/// The tolerated drift between the clocks of the holder and the replicas. The holder considers the lease lost this fraction of
+/// the TTL before it expires.
 const CLOCK_DRIFT_MAX: f64 = 0.1;
 /// Timers stop while the computer is suspended, so the renewal also reads the clock at this interval.
 const CLOCK_CHECK: Duration = Duration::from_millis(500);
 
-/// A lock, key or tuple that this client holds. The client renews it in the background, and no client with another certificate
-/// can remove it. If the process dies or loses the connection, the replicas remove it after its time to live (TTL).
+/// A lock, key or tuple that this client holds. The client renews it in the background, and no client with another client key can
+/// remove it. If the process dies or loses the connection, the replicas remove it after its time to live (TTL).
 ///
 /// [`Space::with_lease_ttl`](crate::Space::with_lease_ttl) changes the TTL. Dropping a lease releases it in the background, and
 /// [`Client::close`](crate::Client::close) waits for that.

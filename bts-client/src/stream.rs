@@ -1,4 +1,4 @@
-//! The stream that watches and logs return.
+//! The stream that watches, listings and logs return.
 
 use std::fmt;
 use std::pin::Pin;

@@ -107,7 +107,7 @@ impl Policy {
         }
     }
 
-    /// Returns whether this client may use the cluster. All other rights require this one, because a faulty replica may show
+    /// Returns whether this client may use the cluster. All other rights require this one, because a faulty replica may relay
     /// entries and take requests of clients that never connected.
     pub fn admits(&self, client: &PublicKey) -> bool {
         self.clients.includes(client)
@@ -174,7 +174,7 @@ impl Policy {
     }
 
     fn of(&self, space: &SpaceName) -> &SpacePolicy {
-        // Keys and pieces have the rights of their space, unless the policy gives them others.
+        // The spaces `s#keys` and `s#pieces` have the rights of `s`, unless the policy gives them their own.
         let own = self.spaces.get(space);
         own.or_else(|| self.spaces.get(space.base()))
             .unwrap_or(&self.others)
@@ -208,7 +208,7 @@ pub struct ReplicaInfo {
 pub struct Genesis {
     /// Root of the Merkle tree over the decisions of earlier configurations.
     pub decisions_root: Digest,
-    /// The records with which each replica begins its write-ahead log.
+    /// The file of the initial state: the records with which each replica begins its write-ahead log.
     pub state: FileId,
 }
 

@@ -24,10 +24,10 @@ pub const READ_DEFERRED: &str = "read deferred";
 /// Counts ended sessions.
 pub const SESSION_ENDED: &str = "session ended";
 
-/// Counts items that anti-entropy has fetched.
+/// Counts contents that anti-entropy has fetched.
 pub const FETCHED_BY_ANTI_ENTROPY: &str = "fetched by anti-entropy";
 
-/// Counts the requests of clients, except those for a report. The server adds this counter and the next two.
+/// Counts the requests of clients, except those for a report. The driver in `bts-replica` adds this counter and the next two.
 pub const REQUESTS: &str = "requests";
 
 /// The current length of the write-ahead log, which the setting `store_bytes` limits.
@@ -82,17 +82,17 @@ pub(crate) const NEW_MATCHES_SENT: &str = "new matches sent";
 
 /// Counts repetitions of fetches.
 pub(crate) const FETCH_REPEATED: &str = "fetch repeated";
-/// Counts gaps in the streams of peers.
+/// Counts gaps in the streams of decisions that peers announce.
 pub(crate) const STREAM_GAP: &str = "stream gap";
 /// Counts streams that were paused at the limit on fetches.
 pub(crate) const STREAM_PAUSED: &str = "stream paused";
-/// Counts announcements that contradict a kept decision.
+/// Counts decisions that a peer announced, and that contradict one that the replica keeps.
 pub(crate) const OTHER_DECISION_APPLIED: &str = "peer applied another decision";
 /// Counts ranges that anti-entropy has compared.
 pub(crate) const RANGES_COMPARED: &str = "ranges compared";
 /// Counts the compared ranges that differed.
 pub(crate) const RANGES_DIFFERED: &str = "ranges that differed";
-/// Counts digests that exceeded a peer's request rate.
+/// Counts digests that the replica ignored, because their peer sent digests too often.
 pub(crate) const DIGEST_TOO_OFTEN: &str = "anti-entropy: asked too often";
 /// Counts ranges that a peer sent without a matching request.
 pub(crate) const RANGE_NOT_ASKED: &str = "anti-entropy: not what was asked";
@@ -117,5 +117,5 @@ pub(crate) const DISK_LOW: &str = "disk: low";
 pub(crate) const DISK_FULL: &str = "disk: full";
 /// Counts messages of peers that were dropped while the disk was full.
 pub(crate) const DROPPED_DISK_FULL: &str = "dropped, disk full";
-/// Counts copies of entries that were refused because they did not fit on the disk or in a quota.
+/// Counts entries from write-backs or peers that were refused because they did not fit on the disk or in a quota.
 pub(crate) const COPY_DOES_NOT_FIT: &str = "copy does not fit";

@@ -50,7 +50,7 @@ number!(
 );
 number!(
     /// Identifies one client, from its creation until its session ends. A process can have several clients. The number is the start
-    /// time in microseconds, with random low bits, so the sessions of a client key are ordered by time.
+    /// time in microseconds, followed by random bits, so later sessions of a client key have higher numbers unless clocks differ.
     Session(u64), "{:x}"
 );
 number!(
@@ -127,13 +127,13 @@ macro_rules! digest {
 }
 
 digest!(
-    /// The hash of a whole signed take request. Votes name a request by this hash. It also identifies a decision, because each
-    /// version of an entry is taken at most once.
+    /// The hash of a whole take request, without its signature. Votes name a request by this hash. It also identifies a decision,
+    /// because each version of an entry is taken at most once.
     TakeHash
 );
 digest!(
-    /// The hash of a content. For version 0, it is the hash of the signed entry. For a replacement, it is the hash of the swap's
-    /// take request.
+    /// The hash of a content. For version 0, it is the hash of the entry without its signature. For a replacement, it is the hash
+    /// of the swap's take request.
     ContentHash
 );
 
@@ -151,7 +151,8 @@ impl fmt::Display for ClientId {
     }
 }
 
-/// Name of a tuple space: 1 to [`SPACE_NAME_BYTES_MAX`] bytes of UTF-8 without control characters.
+/// Name of a tuple space: 1 to [`SPACE_NAME_BYTES_MAX`] bytes of UTF-8 without control characters. The suffixes `#keys` and
+/// `#pieces` do not count toward the length.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SpaceName(Arc<str>);
 

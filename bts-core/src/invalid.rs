@@ -48,8 +48,8 @@ pub enum InvalidMessage {
     NotTheProposer,
 }
 
-/// The reason why a signed message is malformed. All replicas apply the same rules, so they agree about which take requests
-/// are valid.
+/// The reason why a signed message is malformed. All replicas apply the same rules, so they agree about which messages are
+/// well-formed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Malformed {
     #[error("the signer is not the client that the message names")]

@@ -2,7 +2,7 @@
 
 /// Maximum number of replicas in a cluster.
 pub const REPLICAS_MAX: usize = 40;
-/// Maximum length of a space's name, in bytes.
+/// Maximum length of a space's name, in bytes. The suffixes `#keys` and `#pieces` do not count.
 pub const SPACE_NAME_BYTES_MAX: usize = 64;
 /// Maximum number of fields in a tuple or template.
 pub const FIELDS_MAX: usize = 64;
@@ -43,11 +43,11 @@ pub const WATCH_EVENTS_MAX: usize = 128 * 1024;
 /// Maximum number of entries in a page of a listing or a journal.
 pub const PAGE_ENTRIES_MAX: usize = 256;
 
-/// Maximum number of undecided first votes for take requests of one client key.
+/// Maximum number of first votes that a replica gives to one client key in instances that are still undecided.
 pub const OPEN_VOTES_PER_CLIENT_MAX: usize = 1024;
 /// Maximum number of undecided instances that a replica opens because of the votes of one peer.
 pub const VOTED_INSTANCES_PER_REPLICA_MAX: usize = 16 * 1024;
-/// Maximum number of unsettled take requests of a session.
+/// Maximum number of take requests of a session, counted from its oldest unsettled one.
 pub const UNSETTLED_TAKES_MAX: u64 = 4096;
 /// Maximum memory for the blocked operations and absence checks of one client key, in bytes. Each counts its template and
 /// [`WAITER_OVERHEAD_BYTES`], so about 5,000 operations with small templates fit.
@@ -79,8 +79,8 @@ pub const ACCESS_KEY_OVERHEAD_BYTES: u32 = 256;
 /// Bytes charged to the client of a take request while the decision is kept. Every content costs at least as much, so a client
 /// can always take what it wrote.
 pub const DECISION_BYTES: u64 = CONTENT_OVERHEAD_BYTES as u64;
-/// Bytes charged permanently to the creator for each range of forgotten entries. A session needs only one range if it writes into
-/// one space and all its entries are taken.
+/// Bytes charged to the creator for each range of forgotten entries, until the range merges with another one. A session needs only
+/// one range if it writes into one space and all its entries are taken.
 pub const FORGOTTEN_RANGE_BYTES: u64 = 512;
 /// Maximum number of ranges of forgotten entries in a record of the write-ahead log.
 pub const RANGES_PER_RECORD_MAX: usize = 64 * 1024;
@@ -114,23 +114,23 @@ pub const SESSION_LINGERS_MS: u64 = 60_000;
 pub const ENDED_SESSIONS_PER_CLIENT_MAX: usize = 64;
 /// Maximum number of sessions that a client ends in one operation.
 pub const SESSIONS_ENDED_AT_ONCE_MAX: usize = 64;
-/// Maximum number of decisions in a message of the stream to a peer.
+/// Maximum number of decisions that one `Applied` message announces to a peer.
 pub const APPLIED_BATCH_MAX: usize = 512;
-/// Maximum number of contents in a range of anti-entropy.
+/// Maximum number of contents in one range of ids that anti-entropy compares.
 pub const RANGE_CONTENTS_MAX: usize = 1024;
 /// Maximum number of contents of one entry that anti-entropy includes. These are the ones with the lowest hashes. Only faulty
 /// creators sign more than one.
 pub const RANGE_CONTENTS_PER_ENTRY_MAX: usize = 64;
 /// Maximum number of operators.
 pub const OPERATORS_MAX: usize = 64;
-/// Maximum length of an encoded change of the configuration. A key in the policy takes 33 bytes.
+/// Maximum length of an encoded change of the configuration. A public key in the policy takes 33 bytes.
 pub const CHANGE_BYTES_MAX: usize = 256 * 1024;
 /// Maximum length of a reconfiguration request, and of a value that stopped replicas vote on. Both add signatures to a change.
 pub const SIGNED_CHANGE_BYTES_MAX: usize = CHANGE_BYTES_MAX + 160 * 1024;
 /// Maximum length of a reconfiguration reply: four changes, and the promises of all replicas with their certificates.
 pub const CHANGE_REPLY_BYTES_MAX: usize =
     4 * SIGNED_CHANGE_BYTES_MAX + REPLICAS_MAX * REPLICAS_MAX * 1400;
-/// Maximum number of verified signatures that a process remembers.
+/// Maximum number of verified signatures in one cache.
 pub const VERIFIED_ROOTS_MAX: usize = 16 * 1024;
 
 const _: () = assert!(REPLY_BYTES_MAX + 4 * TUPLE_BYTES_MAX + 256 * 1024 < CLIENT_FRAME_BYTES_MAX);

@@ -143,7 +143,7 @@ pub struct ReadRequest {
     pub start: u64,
     /// Maximum number of entries in the reply.
     pub candidates: u8,
-    /// The replica that sends whole tuples. The others send hashes.
+    /// The replica that is to send whole contents. The others send hashes.
     pub full: ReplicaId,
 }
 
@@ -189,7 +189,7 @@ pub enum FetchTarget {
     Decision(VersionId),
 }
 
-/// The reply to a [`FetchTarget`]. Decisions are sent as [`PeerMessage::Decide`] instead.
+/// The item that a [`FetchTarget`] names. Decisions are sent as [`PeerMessage::Decide`] instead.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FetchReply {
     Content(VersionId, Content),
@@ -229,7 +229,7 @@ pub enum ReplyBody {
     Won,
     /// An entry that matches a blocked `rd` or `in`.
     NewMatch(Box<Candidate>),
-    /// The version is gone, and this client's take request did not take it.
+    /// The version is gone. In reply to a take request: another request has won, or the replica has forgotten the decision.
     Removed {
         id: VersionId,
     },
@@ -388,7 +388,8 @@ pub enum PeerMessage {
     Decide(Decision),
     /// A part of the stream of decisions that the sender has applied.
     Applied {
-        /// The record after which this part begins. The sender keeps no decision between this record and the first item.
+        /// The number of the record in the sender's write-ahead log after which this part begins. The sender keeps no decision
+        /// between this record and the first item.
         after: u64,
         /// The record number, version and take request of each decision, in the order of the sender's write-ahead log.
         items: Vec<(u64, VersionId, TakeHash)>,

@@ -1,6 +1,7 @@
 //! Detects replicas that have lost all or a part of their write-ahead log (WAL), and so may have lost votes and promises (R-1.2,
-//! A8). Replicas remember the identity and the length of their peers' WALs, and reject a peer that returns with another or a
-//! shorter one. A replica takes part only when enough peers have accepted its WAL.
+//! A8). Replicas remember the id and the length of their peers' WALs, and reject a peer that returns with another or a shorter
+//! one. A replica takes part only when enough peers have accepted its WAL. Peers cannot detect the loss of the latest records,
+//! which the replica has not yet reported to them.
 
 use std::collections::BTreeMap;
 
@@ -14,19 +15,19 @@ use crate::replica::Input;
 /// The last known state of a peer's WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KnownWal {
-    /// The random identity of the WAL.
+    /// The random id of the WAL.
     pub incarnation: Incarnation,
     /// The last record that is known to have been durable.
     pub position: Lsn,
 }
 
-/// The WALs of all peers that have ever connected.
+/// The WALs of all peers that have connected in this configuration.
 pub type Peers = BTreeMap<ReplicaId, KnownWal>;
 
 /// The state of a peer's WAL, as the peer reports it in the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReportedWal {
-    /// The random identity of the WAL.
+    /// The random id of the WAL.
     pub incarnation: Incarnation,
     /// The last durable record.
     pub position: Lsn,
@@ -144,9 +145,10 @@ pub(crate) struct WalAcceptance {
 /// Whether the peers accept the WAL of this replica, according to their answers so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WalVerdict {
-    /// Too few peers have answered since the replica started.
+    /// Too few peers have answered since the replica started, or the first acceptance is not stored yet.
     Pending,
-    /// `n-f` replicas accept the WAL, including this one. If the WAL had lost records, enough correct peers would reject it.
+    /// `n-f` replicas accept the WAL, including this one. So none of them knows of a record that the WAL has lost, unless that
+    /// peer is faulty.
     Accepted,
     /// `f+1` peers reject the WAL. One of them is correct, so the WAL has lost records. This is final.
     Rejected,
@@ -190,7 +192,7 @@ impl WalAcceptance {
         self.state
     }
 
-    /// Notes that a peer has accepted the WAL, and has stored its identity.
+    /// Notes that a peer has accepted the WAL, and has stored its id.
     pub(crate) fn on_accepted(&mut self, peer: ReplicaId) {
         self.accepted_by.insert(peer);
         self.rejected_by.remove(peer);
@@ -294,8 +296,8 @@ mod tests {
     fn peer_wals_a8_lost_wal_is_never_accepted() {
         for (n, f) in [(3, 0), (4, 1), (5, 1), (7, 2), (10, 3)] {
             let size = ClusterSize::new(n, f).expect("a legal size");
-            // When the WAL was accepted, `n-1-f` peers stored its identity. At most `f-1` of them are faulty, because the replica
-            // that lost its WAL counts as faulty too.
+            // When the WAL was accepted, `n-1-f` peers stored its id. At most `f-1` of them are faulty, because the replica that
+            // lost its WAL counts as faulty too.
             let faulty = f.saturating_sub(1);
             let remember = n - 1 - f - faulty;
             let mut acceptance = WalAcceptance::new(size, true);

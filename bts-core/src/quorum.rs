@@ -1,4 +1,4 @@
-//! The quorum sizes of a cluster, with tests of the lemmas that they rest on. No other file computes with `n` and `f`.
+//! The quorum sizes of a cluster, with tests of the lemmas that they rest on.
 
 use thiserror::Error;
 

@@ -11,7 +11,7 @@ use crate::time::{Span, Time};
 const LATE_MESSAGE: u32 = 5;
 /// The score at which a replica is a straggler. Three late messages in a row reach it.
 const STRAGGLER_SCORE: u32 = 3 * LATE_MESSAGE;
-/// How long a replica then counts as a straggler. After this time, one late message makes it a straggler again.
+/// How long a replica then counts as a straggler. The score stays, so one late message can then make it a straggler again.
 const STRAGGLER_TIME: Span = Span::from_millis(1_000);
 
 /// Scores each replica by how often its messages are late.

@@ -3,7 +3,8 @@
 //! - **Group commit.** The disk writes one batch at a time. The records that arrive meanwhile form the next one.
 //! - **Lost records** (R-1.2). The replica takes part only after its peers have accepted its WAL. The replica in turn stores the
 //!   id and length of a peer's WAL before it accepts that peer.
-//! - **A full disk** (R-3.3). The supervisor tells the replica the [`DiskState`], and checks for free space every second.
+//! - **A full disk** (R-3.3). The supervisor tells the replica the [`DiskState`], and checks for free space every second while the
+//!   disk is low or full.
 //!
 //! The driver reports each event to the supervisor, and then executes each [`Supervisor::next_action`]. The replica gets inputs
 //! only from these actions, and its outputs go through [`Supervisor::append`]. The driver passes each [`Supervisor::next_job`] to
@@ -21,8 +22,8 @@ use crate::time::{Span, Time};
 
 /// How often the supervisor checks for free space while the disk is low or full.
 const SPACE_CHECK_INTERVAL: Span = Span::from_millis(1000);
-/// Limits on the records in the next batch, above which the driver stops receiving. These limits also bound how much of the disk's
-/// reserve new entries can use before the replica refuses them.
+/// Limits on the number and the bytes of the records in the next batch. At either limit, the driver stops receiving. These limits
+/// also bound how much of the disk's reserve new entries can use before the replica refuses them.
 const BACKLOG_RECORDS_MAX: usize = 16_384;
 const BACKLOG_BYTES_MAX: usize = 4 << 20;
 
@@ -84,7 +85,7 @@ pub struct WriteBatch {
     pub peers: Option<Peers>,
     /// Whether to store that enough peers have accepted this WAL.
     pub accepted: bool,
-    /// Whether the disk is low, and the batch is written to free space even if it has no records.
+    /// Whether the write also serves to free space on a low disk. Such a batch is written even if it has no records.
     pub frees_space: bool,
 }
 
@@ -235,8 +236,8 @@ impl<H> Supervisor<H> {
         self.update_acceptance(|acceptance| acceptance.on_rejected(peer));
     }
 
-    /// Stores how far the peers' WALs are durable, at most once per `interval`. The replica then recognizes an older copy of a
-    /// peer's WAL even after its own restart (A8).
+    /// Adds the durable positions of the peers' WALs to the next batch, at most once per `interval`. The replica then recognizes
+    /// an older copy of a peer's WAL even after its own restart (A8).
     pub fn save_peers(&mut self, now: Time, interval: Span) {
         if now >= self.peers_saved_at + interval {
             self.peers_saved_at = now;
@@ -284,7 +285,7 @@ impl<H> Supervisor<H> {
     fn end_job(&mut self, now: Time) -> RunningJob<H> {
         let job = self.running.take().expect("a job is running");
         if job.checks_space {
-            // The interval begins now. Otherwise a slow disk would never be idle, and the replica could not stop.
+            // The interval begins now. Otherwise a slow disk would never be idle, and the driver could never shut down.
             self.check_space_at = now + SPACE_CHECK_INTERVAL;
         }
         job

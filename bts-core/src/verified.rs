@@ -100,7 +100,7 @@ enum Trust {
 }
 
 impl Verifier {
-    /// Creates a verifier for this configuration.
+    /// Creates a verifier with its own cache of verified signatures.
     pub fn new(configuration: Arc<Configuration>) -> Self {
         Self::sharing(configuration, VerifiedRoots::default())
     }
@@ -163,7 +163,7 @@ impl Verifier {
         self.of_replica(Kind::Promise, signed)
     }
 
-    /// Verifies the signature and encoding of a snapshot, and that its signer is a replica.
+    /// Verifies the signature and encoding of a snapshot's header, and that its signer is a replica.
     pub fn snapshot<T: codec::Payload>(
         &self,
         signed: SignedBytes,

@@ -27,8 +27,8 @@ pub struct StoreSummary {
     report: Option<Box<StatusReport>>,
 }
 
-/// Verifies the store in a data directory, without changing it. If `settings` is given, also replays the write-ahead log as at
-/// startup. The replica must not be running.
+/// Verifies the store in a data directory, without changing its write-ahead log. If `settings` is given, also replays the
+/// write-ahead log as at startup. The replica must not be running.
 pub fn check(dir: &Path, settings: Option<&Settings>) -> Result<StoreSummary, StoreError> {
     let data_dir = DataDir(dir.to_owned());
     let stored = data_dir.stored()?;

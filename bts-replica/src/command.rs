@@ -2,7 +2,7 @@
 //! health.
 //!
 //! Diagnostic output goes to standard error. `RUST_LOG` sets the level, which is `info` by default. Exit codes: 0 after a normal
-//! stop, 1 if the replica failed, 2 for wrong usage or settings.
+//! stop, 1 if the replica failed or was ended by `--end-with-stdin`, 2 for wrong usage or settings.
 
 use std::ffi::OsString;
 use std::io::{IsTerminal, Read};

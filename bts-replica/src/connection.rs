@@ -1,6 +1,7 @@
 //! Serves an incoming connection, from its Hello to its end.
 //!
-//! Each connection decodes its own frames. An invalid frame ends the connection, and counts against the public key.
+//! Each connection decodes its own frames. An invalid frame ends the connection, and the event log counts it for the sender's
+//! public key.
 
 use std::time::Duration;
 
@@ -26,7 +27,7 @@ pub(crate) const HELLO_BYTES_MAX: usize = 1024;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum time that a client waits for this replica to become ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(4);
-/// How long a refusal may take to be read before the connection is closed.
+/// Time that the other side has to read the last reply, before the replica closes the connection.
 const LAST_REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// Time that a frame may take to arrive. The check runs at this interval, so a slow frame ends the connection after one to two
 /// minutes.
@@ -69,7 +70,7 @@ async fn serve_client(
     let ready = timeout(READY_TIMEOUT, shared.ready()).await;
     let not_ready = "this replica is not ready: too few of its peers have accepted it so far";
     if let Err(why) = ready.unwrap_or(Err(not_ready)) {
-        // This does not count as a refusal, because the client tries again and may then be served.
+        // The event log does not count this as a refusal, because the client tries again and may then be served.
         tracing::debug!("{identity} has to wait: {why}");
         return reply_and_close(link, &HelloReply::Refused(why.into()), why).await;
     }
@@ -137,8 +138,8 @@ pub(crate) async fn check_wal(
     answered.await.ok()
 }
 
-/// Returns the positions for a Hello, once the states of all peers' write-ahead logs are durable. Returns `None` if the replica
-/// stops or its disk is full.
+/// Returns the positions for a Hello, once this replica has durably stored what it knows about its peers' write-ahead logs.
+/// Returns `None` if the replica stops, or if the disk is too full to store this.
 pub(crate) async fn wal_positions(lane: &Lane<Arrival>, peer: ReplicaId) -> Option<WalPositions> {
     let (answer, answered) = oneshot::channel();
     lane.send_now(Arrival::PositionsRequest(PositionsRequest { peer, answer }));
@@ -166,7 +167,7 @@ async fn read(
         let decoded = decode_arrived(reader, &decode, &mut batch);
         frame_timer.on_frames(batch.len());
         if batch.len() > 0 {
-            // Messages before an invalid one are handled.
+            // The driver also gets the messages that preceded an invalid one.
             lane.send(&mut batch).await;
             long_frame = None;
         }

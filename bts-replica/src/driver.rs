@@ -37,7 +37,7 @@ pub(crate) use storing::{MachineFactory, Opened};
 
 /// Maximum time for handling inputs before their outputs are sent.
 const HANDLING_TIME_MAX: Duration = Duration::from_millis(2);
-/// Maximum number of outgoing messages for which the buffer stays allocated.
+/// Capacity, in messages, that the buffer of outgoing messages keeps after they are sent.
 const SEND_BUFFER_CAPACITY: usize = 1024;
 /// Maximum time to sleep, so that adding times cannot overflow.
 const SLEEP_MAX: Duration = Duration::from_secs(3600);
@@ -120,7 +120,7 @@ where
         }
     }
 
-    /// Handles the events in the inbox, and charges the time of each input to its sender.
+    /// Handles items from the inbox until `HANDLING_TIME_MAX` has passed, and charges the time of each input to its sender.
     fn on_arrivals(&mut self) {
         let began = (self.clock)();
         let mut now = began;
@@ -241,7 +241,8 @@ where
         self.supervisor.wal_verdict() == WalVerdict::Accepted
     }
 
-    /// Passes an input to the machine. The supervisor drops it if the replica may have lost records (A8).
+    /// Passes an input to the machine. The supervisor withholds inputs while the peers do not accept the write-ahead log, because
+    /// a replica that has lost records could vote twice (A8).
     fn handle(&mut self, input: Input) {
         self.supervisor.on_input(input);
         self.execute_actions();

@@ -1,4 +1,5 @@
-//! Accepts connections for the whole life of the process, and passes each to the replica or to the reconfigurer.
+//! Accepts connections for the whole life of the process, and passes each to the replica or to the reconfigurer, the thread that
+//! handles changes of the configuration.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,7 +24,7 @@ use crate::session_registry::SessionRegistry;
 use crate::settings::Settings;
 use crate::shared::Shared;
 
-/// How long a Hello waits for the end of a change, before its sender is told to try again.
+/// How long a Hello waits for a change of the configuration to finish, before its sender is told to try again.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The configurations that the process knows, and the replica that it currently runs.
@@ -38,7 +39,7 @@ pub(crate) struct ServerState {
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoint {
     pub(crate) state: watch::Receiver<ServerState>,
-    /// Counts connections until they are served.
+    /// Counts the connections that are not admitted yet.
     pub(crate) handshakes: SessionRegistry,
     pub(crate) throttle: Arc<Throttle>,
     /// `None` if the replica stores nothing.

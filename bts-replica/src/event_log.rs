@@ -1,8 +1,8 @@
 //! Counts the events that clients and peers cause, and logs them at a limited rate.
 //!
 //! An invalid packet costs its sender nothing, so one line for each packet would let the sender fill the disk. Therefore, lines
-//! are limited for each kind of event and key, and in total. The next line that is printed contains the number of suppressed
-//! ones.
+//! are limited for each kind of event and public key, and in total. The next line of the same kind and public key contains the
+//! number of suppressed ones.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -30,7 +30,7 @@ pub(crate) enum EventKind {
     Connected,
     /// Signed two statements that contradict each other.
     Contradicted,
-    /// Relayed something forged or altered.
+    /// Sent or relayed a message that failed verification.
     Forged,
     Disconnected,
     /// Sent a request that was refused.

@@ -3,9 +3,10 @@
 //! Each client key and each peer has its own queue, its *lane*, which is bounded in bytes. If a lane is full, its connections
 //! wait, and flow control makes their senders wait too. No other connection waits.
 //!
-//! The driver measures the time that each item takes and charges it to the item's lane. The next item comes from the lane that has
-//! used the least time, so a sender with expensive requests mostly delays itself. The class of all replicas and the class of all
-//! clients share the time in the same way. So many clients cannot starve the peers, and a faulty peer cannot starve the clients.
+//! The driver measures the time that each item takes and charges it to the item's lane. The next item comes from the lane that
+//! has used the least time, so a sender with expensive requests mostly delays itself. The class of all replicas and the class of
+//! all clients share the time in the same way. Therefore, a large number of clients cannot starve the peers, and a faulty peer
+//! cannot starve the clients.
 
 mod schedule;
 
@@ -48,7 +49,7 @@ pub(crate) struct Lane<T> {
     long_frames: Arc<Semaphore>,
 }
 
-/// Items that are queued together.
+/// Items of one connection that are queued together. This is unrelated to a batch of the write-ahead log.
 #[derive(Debug)]
 pub(crate) struct Batch<T> {
     /// The items, each with its counted bytes.
@@ -156,7 +157,8 @@ impl<T> Clone for Inbox<T> {
 }
 
 impl<T> Lane<T> {
-    /// Reserves memory for a long frame from this sender, and waits if none is free. Dropping the permit frees the memory.
+    /// Reserves memory for a frame of this sender that is longer than `BATCH_BYTES`, and waits if none is free. Dropping the
+    /// permit frees the memory.
     ///
     /// Incomplete long frames have a separate limit. So a connection that leaves a frame unfinished does not block the short frames
     /// of other connections with the same public key.
@@ -416,7 +418,7 @@ mod tests {
         assert_eq!(take(&inbox, 100).await, ["crowd"; 48]);
     }
 
-    /// Small items count more than their bytes, in a batch too. Each item frees its own bytes.
+    /// Small items count as `ITEM_BYTES_MIN`, in a batch too. Each item frees its own bytes.
     #[tokio::test]
     async fn inbox_batches_fill_a_lane_as_single_items_do() {
         let inbox = Inbox::new();

@@ -1,4 +1,5 @@
-//! A replica that lies, for demonstrations and tests. It changes only its messages, so its store stays correct.
+//! A replica that lies, for demonstrations and tests. It wraps a correct replica, and only drops, alters or adds messages. So its
+//! store stays valid.
 
 use bts_core::codec;
 use bts_core::consensus::certificate::{Statement, VoteBatch};
@@ -21,7 +22,7 @@ pub struct Liar {
 }
 
 impl Liar {
-    /// Returns a liar that also withholds first votes, and tells each taker that it lost.
+    /// Returns a liar that also ignores the take requests that clients send, and answers that the entry was removed.
     pub fn new(replica: Replica) -> Self {
         Self {
             replica,

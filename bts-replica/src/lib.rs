@@ -4,9 +4,10 @@
 //! replica ([`StateMachine`]). Each incoming connection has its own task, and each peer has one that keeps a connection to it.
 //! Invariants:
 //!
-//! 1. No connection delays the others. A connection that sends too fast has to wait, and a client that reads too slowly is
-//!    disconnected.
-//! 2. The other side of each connection has proved its public key, and the configuration admits this public key in its role.
+//! 1. The task that owns the replica never waits for a connection. A connection that sends too fast has to wait, and a client that
+//!    reads too slowly is disconnected.
+//! 2. A message reaches the replica only if its sender has proved that it owns a public key, and the configuration admits this
+//!    public key in its role. Requests about changes of the configuration do not go to the replica, and need no admission.
 //!
 //! This program runs one replica:
 //!

@@ -25,7 +25,7 @@ use crate::shared::{Arrival, Connection, Shared};
 /// Minimum and maximum backoff before dialing again.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
-/// How long an attempt may still take after the peer has connected to this replica. Then a new attempt begins.
+/// When the peer connects to this replica, a dial in progress may take this much longer. Then the replica dials again.
 const RESTART_DIAL_AFTER: Duration = Duration::from_millis(200);
 /// After a connection that lasted this long, the backoff returns to its minimum.
 const STABLE_AFTER: Duration = Duration::from_secs(10);

@@ -1,5 +1,5 @@
-//! Replays a large write-ahead log on several cores: this thread reads the store, others decode the records, and one applies them
-//! in order.
+//! Replays the write-ahead log on several cores: this thread reads the store, others decode the records, and one applies them in
+//! order.
 
 use std::num::NonZero;
 use std::panic::resume_unwind;
@@ -33,8 +33,8 @@ pub fn replica(start: Start<'_>) -> Result<Replica, Unreplayable> {
     thread::scope(|scope| {
         let lane = |_| reader(scope, WalReader::new(options.configuration.clone()));
         let (lanes, read): (Vec<_>, Vec<_>) = (0..readers).map(lane).unzip();
-        // Batches go to the readers round-robin, and come back in the same order. So the log ends when the first reader closes its
-        // channel. If the reader ended because of a panic, this scope panics too.
+        // Batches go to the readers round-robin, and come back in the same order. So the log ends at the first closed channel. If
+        // the reader ended because of a panic, this scope panics too.
         let read = (0..readers)
             .cycle()
             .map_while(move |lane| read.get(lane)?.recv().ok());

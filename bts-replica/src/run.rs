@@ -34,9 +34,9 @@ const CLIENT_FRACTION: u64 = 4;
 
 /// Runs a replica until `shutdown` completes. Then it closes the store and, within a second, all connections.
 ///
-/// The replica follows the changes of its cluster. `make` creates the machine from its write-ahead log, and is called again
-/// whenever a store was opened. Pass [`crate::replica`], or another machine for tests. Call this function within a tokio runtime,
-/// preferably one with a single thread.
+/// The replica follows the changes of its cluster. `make` creates the machine from its write-ahead log, and is called again in
+/// each new configuration and after the disk was full. Pass [`crate::replica`], or another machine for tests. Call this function
+/// within a tokio runtime, preferably one with a single thread.
 pub async fn run<M: StateMachine>(
     settings: Settings,
     make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,

@@ -24,7 +24,7 @@ use crate::store::StoreIdentity;
 const STORE_BYTES_MIN: u64 = 48 << 20;
 /// The default for `store_bytes` is at most the host's memory divided by this, because all stored data is also in memory.
 const MEMORY_FRACTION: u64 = 3;
-/// Minimum for `stored_bytes_per_client`: the largest swap.
+/// Minimum for `stored_bytes_per_client`: enough for the largest swap.
 const CLIENT_BYTES_MIN: u64 = 1 << 20;
 
 /// The settings of one replica, from a file or built in code.
@@ -65,7 +65,7 @@ pub struct Settings {
     pub http: Option<SocketAddr>,
     /// Where the replica stores its write-ahead log.
     pub durability: Durability,
-    /// Limits of the protocol. A replica with a disk sets `stored_bytes_per_client` when it opens its store.
+    /// Limits of the protocol. A replica with a disk ignores `stored_bytes_per_client` here, and uses the one in `storage`.
     pub limits: Limits,
     /// Limits of the store.
     pub storage: StorageLimits,
@@ -98,7 +98,7 @@ pub struct StorageLimits {
 /// Limits on connections, and on their queues of unsent messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionLimits {
-    /// Maximum number of client sessions.
+    /// Maximum number of client sessions. The first session of each client key is allowed even above this limit.
     pub sessions: usize,
     /// Maximum number of sessions of one client key.
     pub sessions_per_client: usize,
@@ -149,8 +149,8 @@ pub enum IdentityError {
 }
 
 impl Settings {
-    /// Returns the default settings for the replica to which `identity` belongs. A replica that the cluster does not contain waits
-    /// until operators add it.
+    /// Returns the default settings for the replica to which `identity` belongs. A replica that the cluster does not contain
+    /// waits until operators add it. With `Durability::Memory`, such a replica is an error.
     pub fn new(
         cluster: Cluster,
         identity: LocalIdentity,

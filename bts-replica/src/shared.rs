@@ -31,7 +31,7 @@ pub(crate) enum Arrival {
     PeerOpened(ReplicaId, Connection, u64),
     /// This connection to a peer ended.
     PeerClosed(ReplicaId, ConnectionId),
-    /// A peer sent a message on its own connection.
+    /// A peer sent a message, on the connection that the peer has dialed.
     Peer(ReplicaId, PeerMessage),
     /// A peer reported the state of its write-ahead log in a handshake. The driver checks that no records are missing.
     WalReported(ReplicaId, ReportedWal, oneshot::Sender<Result<(), WalLoss>>),
@@ -41,7 +41,8 @@ pub(crate) enum Arrival {
     WalRejected(ReplicaId),
 }
 
-/// A handshake with a peer. The driver answers once the states of all peers' write-ahead logs are durable.
+/// A request for the positions in a Hello to a peer. The driver answers once it has durably stored what it knows about the peers'
+/// write-ahead logs.
 #[derive(Debug)]
 pub(crate) struct PositionsRequest {
     pub(crate) peer: ReplicaId,
@@ -137,7 +138,7 @@ impl Shared {
         self.event_log.record(kind, key, who, &why);
     }
 
-    /// Logs the end of a connection, and counts it if the other side broke the protocol.
+    /// Logs the end of a connection. If an invalid frame was the cause, the event log also counts it.
     pub(crate) fn on_ended(&self, key: PublicKey, who: &str, error: &LinkError) {
         match error {
             LinkError::Frame(why) => {

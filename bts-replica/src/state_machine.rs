@@ -32,7 +32,7 @@ pub trait StateMachine {
     }
 }
 
-/// The arguments for creating a machine, at the start of the process and after the disk was full.
+/// The arguments for creating a machine, at the start of the process, in each new configuration, and after the disk was full.
 #[allow(missing_docs)]
 pub struct Start<'a> {
     /// Identity, configuration and limits.

@@ -27,7 +27,7 @@ type Results = mpsc::UnboundedSender<Done>;
 
 /// The result of a job.
 pub(crate) enum Done {
-    /// The batch is durable. Contains the last record of the write-ahead log, and the state of the disk.
+    /// The batch is durable. Contains the number of the last record in the write-ahead log, and the state of the disk.
     Synced(Option<Lsn>, DiskState, Usage),
     /// The result of [`Job::ProbeDisk`].
     Probed(Result<DiskState, StoreError>),

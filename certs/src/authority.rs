@@ -151,7 +151,8 @@ impl Authority {
         &self.certificate_pem
     }
 
-    /// Returns the authority's private key. With this key, anybody can impersonate every replica and client.
+    /// Returns the authority's private key. Anybody with this key can issue certificates that all replicas and clients trust.
+    /// Such a certificate cannot impersonate them, because the protocol identifies them by their public keys.
     pub fn key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }

@@ -1,4 +1,4 @@
-//! The code with which a replica or client joins a cluster: its role, name, address and public key, in one word.
+//! The code with which a replica or client joins a cluster: its role, name, address and public key, in one string without spaces.
 
 use std::fmt;
 use std::str::FromStr;

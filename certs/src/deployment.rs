@@ -2,7 +2,7 @@
 //!
 //! In addition to the files of [`crate::directory`], the directory contains `cluster.toml`, `replica-<index>.toml` for each
 //! replica and `<client>.toml` for each client. Their paths are relative, so the directory can be moved. A host needs only
-//! `ca.crt`, `cluster.toml` and the three files of its replica or client.
+//! `ca.crt`, `cluster.toml` and the `.crt`, `.key` and `.toml` files of its replica or client.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,7 +30,8 @@ pub struct DeploymentPlan {
     pub faults: usize,
     /// Addresses of the replicas in order, `host:port`.
     pub addresses: Vec<String>,
-    /// Names of the clients that approve changes of the cluster. If there are any, the cluster file lists its clients.
+    /// Names of the clients that approve changes of the cluster. If there are any, only the clients that the cluster file lists
+    /// may connect. Otherwise every client with a certificate may.
     pub operators: Vec<String>,
     /// Whether the replicas store nothing, so that they cannot restart. This is only for tests.
     pub in_memory: bool,

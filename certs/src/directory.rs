@@ -1,7 +1,7 @@
 //! The files of a deployment: `ca.crt`, `ca.key`, and `<name>.crt`, `<name>.key` of each replica and client.
 //!
-//! Private keys are created with mode 0600, and new directories with 0700. Existing files are replaced only with
-//! [`Existing::Replace`], each of them atomically.
+//! Private keys are created with mode 0600, and new directories with 0700. Existing private keys and certificates are replaced
+//! only with [`Existing::Replace`], each of them atomically.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -18,7 +18,7 @@ pub(crate) const AUTHORITY: &str = "ca";
 /// What to do if a file already exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Existing {
-    /// Keep them. The call fails before it writes anything.
+    /// Keep the file. The call fails before it writes anything. `add_request` is an exception.
     Keep,
     Replace,
 }
@@ -100,8 +100,9 @@ pub fn add_identity(
     Ok(identity)
 }
 
-/// Makes the request `<name>.csr` for a certificate, and the private key `<name>.key` if it does not exist. So a host can keep
-/// its private key, and renew its certificate. Returns the path of the request.
+/// Makes the request `<name>.csr` for a certificate, and the private key `<name>.key` if it does not exist. With
+/// `Existing::Keep`, it reuses an existing private key and replaces the old request, so that a host can renew its certificate.
+/// With `Existing::Replace`, it always makes a new private key. Returns the path of the request.
 pub fn add_request(dir: &Path, name: &str, existing: Existing) -> Result<PathBuf, DirectoryError> {
     // The authority decides later whether this is a replica or a client, so both kinds of names are allowed.
     if !is_usable_name(name) || name.eq_ignore_ascii_case(AUTHORITY) {

@@ -15,8 +15,8 @@ use crate::directory::{AUTHORITY, DirectoryError, Existing, Kind};
 use crate::directory::{certificate_path, open_authority, write_files};
 use crate::subject::Subject;
 
-/// Renews the authority in a directory, and each certificate there that it has issued. Needs only the authority's private key.
-/// Returns the holders of the renewed certificates.
+/// Renews the authority in a directory, and each certificate there that it has issued. The authority keeps its certificate if
+/// that is valid for longer. Needs only the authority's private key. Returns the holders of the renewed certificates.
 pub fn renew(dir: &Path, validity: Validity) -> Result<Vec<Identity>, DirectoryError> {
     let authority = open_authority(dir)?.renewed(validity)?;
     let pem = authority.certificate_pem();

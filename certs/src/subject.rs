@@ -1,7 +1,7 @@
 //! The subject of a certificate: role, name, and the hosts of a replica.
 //!
-//! Names are also used for files and in logs, so only a few characters are allowed. A client must not have the name of a replica,
-//! nor `ca` or `cluster`, because these are names of other files.
+//! Names are also used for files and in logs, so only a few characters are allowed. The name of a client must not be `ca` or
+//! `cluster`, or begin with `replica-`, because other files have these names.
 
 use std::net::IpAddr;
 

@@ -59,7 +59,7 @@ pub struct Cluster {
 #[derive(Debug)]
 enum Directory {
     Temporary(TempDir),
-    /// A directory that outlives the process. Only the process that has locked the file runs the replicas.
+    /// A directory that outlives the process. Only the process that holds its lock file runs the replicas.
     Kept {
         path: PathBuf,
         _lock: File,
@@ -74,7 +74,7 @@ pub struct Running {
 }
 
 impl Cluster {
-    /// Starts `replicas` replicas that store nothing, and makes certificates for these clients.
+    /// Starts `replicas` replicas that keep their data only in memory, and makes certificates for these clients.
     pub fn start(replicas: u32, clients: &[&str]) -> Result<Self, ClusterError> {
         Self::start_with_faulty(replicas, 0, clients)
     }
@@ -89,8 +89,8 @@ impl Cluster {
         Self::run(directory, replicas, last_ones_lie(replicas, faulty))
     }
 
-    /// Starts replicas that store nothing, for the client [`CLIENT`]. `wrap` gets the index and the correct state machine of each
-    /// replica, and can add faults.
+    /// Starts replicas that keep their data only in memory, for the client [`CLIENT`]. `wrap` gets the index and the correct state
+    /// machine of each replica, and can add faults.
     pub fn start_with(
         replicas: u32,
         wrap: impl Fn(u32, Replica) -> Machine + Clone + Send + 'static,
@@ -226,7 +226,7 @@ fn run_replica<M: StateMachine>(
         .enable_all()
         .build();
     let runtime = runtime.expect("the operating system lets a thread wait for sockets and timers");
-    // The sender sends nothing: it is dropped.
+    // Dropping the sender is the signal to stop.
     let stopped = async { drop(stopped.await) };
     let ended = runtime.block_on(bts_replica::run(settings, make, stopped));
     ended.inspect_err(|error| eprintln!("a replica failed: {error}"))
@@ -248,7 +248,7 @@ pub fn create_durable_files(directory: &Path, replicas: u32) -> Result<(), Clust
     Ok(())
 }
 
-/// Loads the settings of a replica, and limits its disk space. Otherwise it would reserve up to 1 GiB.
+/// Loads the settings of a replica, and limits its disk space. Without a limit, the replica would reserve up to 1 GiB.
 fn replica_settings(directory: &Path, index: u32) -> Result<Settings, ClusterError> {
     let mut settings = Settings::load(&settings_path(directory, &format!("replica-{index}")))?;
     settings.storage.store_bytes = Some(STORE_BYTES);

@@ -18,7 +18,7 @@ const ITERATIONS_MAX: u32 = 4_000;
 /// Centre and width of the picture in the complex plane.
 const CENTRE: (f64, f64) = (-0.743_64, 0.131_83);
 const SPAN: f64 = 0.006;
-/// In a terminal, half a character shows a square of this width in pixels.
+/// The terminal shows a square of `CELL * CELL` pixels as the upper or lower half of a character.
 const CELL: usize = 12;
 
 /// A task: the tile with this upper left pixel.
@@ -58,7 +58,7 @@ fn colour(x: usize, y: usize) -> [u8; 3] {
     sum.map(|sum| (sum * 255.0 / (SAMPLES * SAMPLES) as f64) as u8)
 }
 
-/// Returns after how many iterations a point escapes; `None` if it does not.
+/// Returns the smoothed number of iterations after which a point escapes, or `None` if it does not.
 fn escape(re: f64, im: f64) -> Option<f64> {
     let (mut x, mut y) = (0.0, 0.0);
     for iteration in 0..ITERATIONS_MAX {

@@ -27,7 +27,7 @@ pub fn settings_of_worker() -> Option<PathBuf> {
     Some(settings.into())
 }
 
-/// The main process holds the other end of stdin, so stdin ends with it.
+/// Exits when stdin closes. The main process holds the other end, so this happens when the main process ends.
 fn exit_with_main_process() {
     let _ = io::stdin().read_to_end(&mut Vec::new());
     std::process::exit(1);

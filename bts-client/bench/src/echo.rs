@@ -57,7 +57,7 @@ struct Counts {
 }
 
 impl Echo {
-    /// Starts the servers, with the identities in this directory.
+    /// Starts the servers, with the certificates of the replicas in `directory`.
     pub(crate) fn start(
         directory: &Path,
         client: LocalIdentity,

@@ -41,7 +41,7 @@ pub(crate) struct Environment {
     options: Bench,
     clients: Vec<Client>,
     common: Arc<Common>,
-    /// Number of workers whose queues still contain all jobs that `out` has written.
+    /// Number of workers for which the workload `out` has left tuples that the workload `inp` can take.
     pub(crate) stocked: usize,
 }
 
@@ -74,8 +74,8 @@ impl Environment {
         })
     }
 
-    /// Connects the first client, and waits until it is connected to all replicas. If the benchmark has started them, a missing
-    /// replica is an error.
+    /// Connects the first client, and waits until it is connected to all replicas that must answer. If the benchmark has started
+    /// the cluster, a missing replica is an error.
     pub(crate) async fn open(&mut self) -> Result<(), BenchError> {
         let all_seen = async {
             loop {
@@ -272,7 +272,7 @@ impl Environment {
         Ok(replicas.into_iter().filter_map(|one| one.report).collect())
     }
 
-    /// Returns the settings of the first client, which describe the cluster.
+    /// Returns the settings of the first client, which include the cluster file.
     pub(crate) fn cluster_config(&self) -> Result<Config, BenchError> {
         self.config(0)
     }

@@ -34,7 +34,7 @@ pub(crate) struct Floors {
     pub(crate) echo: Duration,
     pub(crate) sign: Duration,
     pub(crate) verify: Duration,
-    /// `None` if replicas store nothing.
+    /// `None` if replicas keep their data only in memory.
     pub(crate) sync: Option<Duration>,
     /// The round trip under each load.
     pub(crate) loaded: Vec<Echoed>,
@@ -48,7 +48,7 @@ const ALONE: Load = Load {
 };
 
 impl Floors {
-    /// Measures all costs. Uses the identities in `directory`, and its file system.
+    /// Measures all costs. Loads the certificates from `directory`, and measures the disk sync there.
     pub(crate) async fn measure(
         directory: &Path,
         client: &str,
@@ -88,10 +88,10 @@ impl Floors {
         let sync = self.sync.unwrap_or_default();
         // The writer signs the entry. A replica checks the signature, and stores the entry.
         let out = self.echo + self.sign + self.verify + sync;
-        // A take needs the same. The replicas sign their votes in batches, after the client has its answer.
+        // A take has the same costs. The client need not wait for signed votes: replicas sign them later, in batches.
         let take = out;
-        // The client of a swap waits until the new tuple is present. So each replica signs its vote at once, and checks those of
-        // `F - 1` others, which arrive one message delay later.
+        // The workload swaps in a loop, and a replica needs the decision of one swap before it can vote for the next. So each
+        // replica signs its vote at once, and checks those of `F - 1` others, which arrive one message delay later.
         let votes = u32::try_from(self.size.fast_quorum() - 1).unwrap_or(u32::MAX);
         let swap = take + self.echo / 2 + self.sign + self.verify * votes;
         match workload {
@@ -169,7 +169,7 @@ fn signatures(local: &LocalIdentity) -> (Duration, Duration) {
     (sign.unwrap_or_default(), verify.unwrap_or_default())
 }
 
-/// Measures a disk sync after a block of an existing file was overwritten. Other writes take longer on most file systems.
+/// Measures the time to overwrite and sync a block of an existing file. Other writes take longer on most file systems.
 fn sync(directory: &Path) -> io::Result<Duration> {
     let path = directory.join("floor");
     let (mut file, mut next) = (File::create(&path)?, 0);

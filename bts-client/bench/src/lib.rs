@@ -42,7 +42,7 @@ pub use options::Bench;
 /// The global options that `bench` uses.
 #[expect(missing_debug_implementations, reason = "it contains a closure")]
 pub struct Context {
-    /// The settings of a client, for `--cluster`.
+    /// The file with the settings of a client, for `--cluster`.
     pub config: PathBuf,
     pub space: SpaceName,
     /// Applies the timeout of the command line to settings.
@@ -53,8 +53,8 @@ pub struct Context {
     pub json: bool,
 }
 
-/// Measures the workloads, and prints the figures of each when it has ended. After an interrupt, removes the tuples from a
-/// running cluster (`--cluster`). A second interrupt leaves them there.
+/// Measures the workloads, and prints their figures. Then removes its tuples from a running cluster (`--cluster`), even after an
+/// interrupt. An interrupt during this removal leaves the remaining tuples there.
 ///
 /// `print` prints a line, and `interrupted` waits for the next interrupt.
 pub async fn run(

@@ -52,7 +52,7 @@ impl Figures {
         (total > 0 && self.workload != Workload::Connect).then(|| self.bytes as f64 / total as f64)
     }
 
-    /// Returns the share of decisions that took the fast path, or `None` if there were no decisions.
+    /// Estimates the share of decisions that needed no commit votes (the fast path). Returns `None` if there were no decisions.
     pub(crate) fn fast_share(&self) -> Option<f64> {
         let count = |name| self.counters.get(name).copied().unwrap_or(0) as f64;
         let (decided, commit_votes) = (count(counters::DECIDED), count(counters::COMMIT_VOTES));

@@ -34,7 +34,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a program with these settings. The log file is in the same directory.
+    /// Starts a program with the option `--config SETTINGS`. Its stderr goes to a log file beside the settings.
     pub fn start(command: &mut Command, settings: &Path) -> io::Result<Self> {
         let log = settings.with_extension("log");
         let child = command
@@ -75,7 +75,7 @@ impl Node {
         String::from_utf8_lossy(&bytes).into_owned()
     }
 
-    /// Truncates the log file. Otherwise a long run could fill the disk.
+    /// Truncates the log file, so that a long run does not fill the disk.
     pub fn clear_log(&self) {
         // This fails only if there is no log file yet.
         let _ = File::options().write(true).truncate(true).open(&self.log);

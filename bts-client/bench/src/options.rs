@@ -75,7 +75,8 @@ pub struct Bench {
     /// Write a plot of the latencies as SVG
     #[arg(long, value_name = "FILE")]
     pub(crate) plot: Option<PathBuf>,
-    /// Write the history of all operations, for the program `check-history`
+    /// Write the history of the operations on tuples, for the program `check-history`. Tasks, counters, logs and mutexes are left
+    /// out
     #[arg(long, value_name = "FILE")]
     pub(crate) history: Option<PathBuf>,
 }
@@ -84,7 +85,7 @@ pub struct Bench {
 pub(crate) enum Durability {
     /// Replicas sync their records to disk before they answer
     Sync,
-    /// Replicas store nothing
+    /// Replicas keep their data only in memory
     Memory,
 }
 

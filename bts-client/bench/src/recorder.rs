@@ -1,7 +1,7 @@
 //! Records the operations of the benchmark's clients as a [history](crate::history).
 //!
-//! A history needs the ids of entries, but clients receive only tuples. So each tuple has a unique number, which identifies its
-//! entry.
+//! A history needs the ids of entries, but reads and takes return only tuples. So each tuple has a unique number, which identifies
+//! its entry.
 
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
@@ -183,7 +183,7 @@ impl<'a> Index<'a> {
         known.unwrap_or_else(|| self.placeholder_id(number))
     }
 
-    /// Returns an invented id for an entry whose `out` has failed, so that its real id is unknown.
+    /// Invents an id for an entry whose real id is unknown, because its `out` has failed.
     fn placeholder_id(&self, number: u64) -> VersionId {
         VersionId::written(
             self.space.clone(),

@@ -126,7 +126,7 @@ impl Report {
         floors.cpu_of(figures.workload, figures.load)
     }
 
-    /// Returns the median latency, divided by the floor.
+    /// Returns the median latency, divided by the minimum latency on this machine (the floor).
     fn ratio(&self, figures: &Figures) -> Option<f64> {
         Some(figures.us(500)? / micros(self.floor(figures)?))
     }

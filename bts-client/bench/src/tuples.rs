@@ -9,7 +9,7 @@ use bts_core::codec;
 /// Minimum size of tuples, in encoded bytes. Every tuple without padding is shorter.
 pub(crate) const SIZE_MIN: u32 = 48;
 
-/// The workload to which a tuple belongs, so that workloads do not take each other's tuples.
+/// The purpose of a tuple. Workloads use different tags, so that they do not take each other's tuples by accident.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Tag {
     /// Stays in the space all the time.
@@ -18,7 +18,7 @@ pub(crate) enum Tag {
     Job,
     /// Written for a waiting worker.
     Worker,
-    /// Replaced again and again.
+    /// Replaced by the workload `swap`.
     Count,
     /// The single tuple for which all workers compete.
     Hot,
@@ -95,7 +95,7 @@ pub(crate) fn everything() -> Template {
     Template(vec![Pattern::Any; 4])
 }
 
-/// Returns whether the benchmark wrote this tuple.
+/// Returns whether the first field looks like a tag of the benchmark.
 pub(crate) fn is_ours(tuple: &Tuple) -> bool {
     matches!(tuple.fields().first(), Some(Field::Text(tag)) if tag.starts_with("bench-"))
 }

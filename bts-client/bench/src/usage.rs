@@ -10,7 +10,7 @@ const TICK: Duration = Duration::from_millis(10);
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Memory {
     pub resident_kib: u64,
-    /// The highest value so far.
+    /// The highest value of `resident_kib` so far.
     pub peak_kib: u64,
 }
 
@@ -34,7 +34,7 @@ pub(crate) fn cpu_of_this() -> Option<Duration> {
     cpu_of(std::process::id())
 }
 
-/// Returns the memory of all these processes together, in bytes.
+/// Returns the resident memory of all these processes together, in bytes.
 pub(crate) fn memory_of_all(pids: &[u32]) -> Option<u64> {
     let of_process = |pid: &u32| memory_of(*pid)?.resident_kib.checked_mul(1024);
     let all: Option<Vec<u64>> = pids.iter().map(of_process).collect();

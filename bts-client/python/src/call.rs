@@ -117,7 +117,8 @@ impl Runtime {
 
 #[pymethods]
 impl Call {
-    /// Waits for the result without holding the GIL. Raises the exception of a signal handler, such as `KeyboardInterrupt`.
+    /// Waits for the result, and releases the GIL while it sleeps. Raises the exception of a signal handler, such as
+    /// `KeyboardInterrupt`.
     fn wait(&self, py: Python<'_>) -> PyResult<Output> {
         let waker = Arc::new(Poller::Thread(thread::current())).into();
         loop {
@@ -134,7 +135,8 @@ impl Call {
         }
     }
 
-    /// Returns the result in a tuple, or `None`. In that case, `wakeups` reports `number` when it is time to poll again.
+    /// Returns the result in a Python tuple, or `None` if the operation has not ended. `wakeups` then reports `number` when it is
+    /// time to poll again.
     fn poll(&self, py: Python<'_>, wakeups: &Wakeups, number: u64) -> PyResult<Option<(Output,)>> {
         let waker = Arc::new(Poller::EventLoop(wakeups.0.clone(), number)).into();
         Ok(py.detach(|| self.poll_with(&waker))?.map(|it| (it,)))

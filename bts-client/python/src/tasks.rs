@@ -66,7 +66,7 @@ impl Queue {
             .call(async move { Ok(tasks.push_all_with(values, options).await?) }))
     }
 
-    /// The result is the id, the task and the claim, or `None` if the queue is closed and all tasks are done.
+    /// Claims a task. The call returns the id, the task and the claim, or `None` if the queue is closed and all tasks are done.
     fn claim(&self) -> Call {
         let (tasks, runtime) = (self.tasks.clone(), self.runtime);
         runtime.call(async move {
@@ -172,7 +172,7 @@ impl Claim {
 
 #[pymethods]
 impl Results {
-    /// The result is the id, the task, its result and its errors, or `None` at the end.
+    /// Reads the next result. The call returns the id, the task, its result and its errors, or `None` at the end.
     fn next(&self) -> Call {
         let results = self.results.clone();
         self.runtime.call(async move {

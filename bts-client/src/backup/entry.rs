@@ -13,7 +13,7 @@ use crate::lease::Lease;
 use crate::tasks::{backup as tasks, now_ms};
 use crate::tuple::{Field, Tuple};
 
-/// The prefixes of the keys that describe running processes.
+/// The name prefixes of the keys that coordinate running processes. Backups leave these keys out.
 const COORDINATION: [&str; 4] = ["lock/", "semaphore/", "election/", "barrier/"];
 
 /// The hash by which a restore recognizes an entry that exists already.
@@ -27,7 +27,7 @@ pub(super) struct Entry {
     pub(super) author: PublicKey,
     /// The tuple, with its large values instead of references.
     pub(super) tuple: Tuple,
-    /// The positions of the fields that were stored in pieces.
+    /// The positions of the large values: the fields that the cluster stored in pieces.
     pub(super) large: Vec<usize>,
     pub(super) read: Option<Vec<PublicKey>>,
     pub(super) take: Option<Vec<PublicKey>>,
@@ -146,7 +146,7 @@ impl Entry {
     }
 }
 
-/// Returns an empty field of the same type for a text or bytes, and otherwise the field.
+/// Returns a copy of a field in which text or bytes are empty. Numbers and booleans keep their values.
 pub(super) fn without_bytes(field: &Field) -> Field {
     match field {
         Field::Text(_) => Field::Text(String::new()),

@@ -76,7 +76,7 @@ impl Writer {
         values.iter().try_for_each(|it| self.block(bytes_of(it)))
     }
 
-    /// Makes the file durable, and then gives it its name.
+    /// Makes the file durable, and then gives it its final name.
     pub(super) fn finish(mut self, is_complete: bool) -> Result<(), BackupError> {
         self.block(&codec::encode(&Record::End { is_complete }))?;
         self.bytes(&self.hash.clone().finalize())?;
@@ -107,7 +107,7 @@ pub(super) struct Reader {
     path: PathBuf,
     file: BufReader<File>,
     pub(super) checksum: [u8; 32],
-    /// Whether the backup has all data. Valid after the last entry was read.
+    /// Whether the backup was made without problems. Valid only after `next` has returned `None`.
     pub(super) is_complete: bool,
 }
 

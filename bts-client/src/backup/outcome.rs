@@ -87,8 +87,8 @@ impl Summary {
         *self.problems.entry(text).or_default() += 1;
     }
 
-    /// Records an error that concerns only one space, so that a malicious client cannot stop the backup or restore of other
-    /// spaces. Returns all other errors.
+    /// Records an error as a problem of one space, so that a malicious client cannot stop the backup or restore of other spaces.
+    /// Returns the error instead if it may concern all spaces, for example because no quorum is connected.
     pub(super) fn tolerate(
         &mut self,
         client: &Client,
@@ -114,7 +114,7 @@ impl Summary {
     }
 }
 
-/// Returns the name of a space without the suffix `#keys`, which users never see.
+/// Returns the name of a space without the internal suffix `#keys`.
 pub(super) fn name_for_users(space: &SpaceName) -> &str {
     let name = space.as_str();
     name.strip_suffix("#keys").unwrap_or(name)

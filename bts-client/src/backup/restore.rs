@@ -26,7 +26,7 @@ use crate::seal::SealingKey;
 use crate::space::{SIZE_LIMIT, Space};
 use crate::tuple::{Field, Tuple};
 
-/// The space of the markers. Backups leave it out, like all spaces with this suffix.
+/// The space of the markers. Backups leave it out, like all spaces whose names end in `#pieces`.
 const MARKER_SPACE: &str = "bts-restore#pieces";
 const BEGUN: &str = "begun";
 const DONE: &str = "done";
@@ -42,14 +42,15 @@ const UNREADABLE_PROBLEM: &str = "the access list of a tuple excludes this clien
 pub struct RestoreOptions {
     /// The spaces to restore. Empty means all.
     pub spaces: Vec<SpaceName>,
-    /// Whether to add the missing entries to spaces that have data, or that were restored before. Keys keep their values.
+    /// Whether to add the missing entries to spaces that have data, or that were restored before. Keys that have a value in the
+    /// cluster keep it.
     pub merge: bool,
     /// How to treat sealed tuples.
     pub sealed: SealedTuples,
 }
 
 /// Writes the data of a backup into the cluster, with this client as the author. Writes nothing if the file is damaged, or if a
-/// space has other data. Run only one restore at a time, and run it again if it was interrupted.
+/// space has other data and `options.merge` is not set. Run only one restore at a time, and run it again if it was interrupted.
 ///
 /// Data that cannot be written does not stop the restore, so check [`Summary::problems`].
 pub async fn restore(
@@ -254,7 +255,7 @@ impl Restore<'_> {
         for key in entry.read.iter_mut().chain(&mut entry.take).flatten() {
             *key = *self.clients.get(key).unwrap_or(key);
         }
-        // The client could not see such a tuple after an interruption, and would write it twice.
+        // If this client may not read the tuple, a restore that is run again would not see it, and would write it twice.
         let me = self.client.public_key();
         if entry.read.as_ref().is_some_and(|it| !it.contains(&me)) {
             return Err(UNREADABLE_PROBLEM.into());
@@ -265,13 +266,14 @@ impl Restore<'_> {
         }
     }
 
-    /// Returns whether a marker exists. Ignores the markers of untrusted clients, which could write one to prevent the restore.
+    /// Returns whether this client has written a marker, or an operator a `done` marker. Ignores all other markers, because a
+    /// malicious client could write one to prevent the restore.
     async fn has_marker(&self, name: &SpaceName, state: &str) -> Result<bool, Error> {
         let ((space, marker), cluster) = (self.marker(name, state), self.client.cluster());
         let operators = &cluster.configuration().policy().operators;
         let mut markers = pin!(space.list(marker.into()));
         while let Some(found) = markers.try_next().await? {
-            // Only the client that began a restore can cancel its writes.
+            // An operator's `begun` marker does not count: only the client that began a restore can cancel its writes.
             let is_trusted = state == DONE && operators.contains(&found.author);
             if is_trusted || found.author == self.client.public_key() {
                 return Ok(true);
@@ -326,7 +328,8 @@ fn map_clients_by_name(
             None => unknown.push(name.as_str()),
         }
     }
-    // Every read list contains the client that made the backup. Mapping that client to this one keeps those tuples restorable.
+    // Every read list in the file contains the client that made the backup. Mapping that client to this one keeps those tuples
+    // restorable.
     if !is_known(&header.creator) {
         clients.entry(header.creator).or_insert(client.public_key());
     }

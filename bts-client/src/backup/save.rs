@@ -104,8 +104,8 @@ fn check_counts(
     }
 }
 
-/// Returns the spaces to read, as replicas name them. The order puts the keys of a space after its tuples, so the backup has the
-/// sealing key of each sealed tuple.
+/// Returns the spaces to read, including each `NAME#keys`. `NAME#keys` sorts after `NAME`, so the backup has the sealing key of
+/// each sealed tuple even if a member replaces the key meanwhile.
 fn spaces_to_save(client: &Client, named: &[SpaceName], sizes: &SpaceSizes) -> BTreeSet<SpaceName> {
     let mut spaces: BTreeSet<_> = named.iter().cloned().collect();
     if named.is_empty() {

@@ -165,7 +165,8 @@ struct Visitor<'a> {
     /// The entries that were visited. A listing may return two versions of one entry.
     seen: HashSet<[u8; 16]>,
     /// The large values that were read. Each is identified by the creator and the author of its tuple, and by the author and the
-    /// name of its pieces. The authors keep a malicious client's copy of a reference from displacing the original.
+    /// name of its pieces. Without the creator and the author of the tuple, a malicious client could copy a reference, and the
+    /// original would then count as a repetition.
     uploads: HashSet<([PublicKey; 3], [u8; 16])>,
 }
 
@@ -198,7 +199,8 @@ impl Visitor<'_> {
         entry.large = (0..fields.len())
             .filter(|position| is_reference(&fields[*position]))
             .collect();
-        // Otherwise a malicious client could fill the disk with short tuples that all refer to one large value.
+        // Saves each large value only once. Otherwise a malicious client could fill the disk with short tuples that all refer to
+        // one large value.
         for it in fields.iter().filter_map(Reference::parse) {
             if !self
                 .uploads

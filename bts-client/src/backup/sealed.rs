@@ -1,4 +1,4 @@
-//! Sealed spaces in a backup. The file has the sealed tuples and the records of their keys, as the replicas stored them.
+//! Sealed spaces in a backup. The file has the sealed tuples and the records of their sealing keys, as the replicas stored them.
 //!
 //! A sealed tuple is bound to its author, and a record to its cluster. So neither can be copied: a member opens each tuple in
 //! memory, and seals it again.
@@ -27,19 +27,19 @@ pub enum SealedTuples {
     /// Restores all other data, and reports the sealed spaces as problems.
     #[default]
     Report,
-    /// Restores only the sealed tuples of one space, sealed by this client. If the space has no key, this client creates one
-    /// without other members.
+    /// Restores only the sealed tuples of one space, sealed by this client. If the space has no sealing key, this client creates
+    /// one without other members.
     Reseal {
-        /// The founder of the old key: its name in the old cluster file, or its public key.
+        /// The client that created the old sealing key: its name in the old cluster file, or its public key.
         founder: String,
-        /// The file with the private key of a member in the old cluster. The default is the key of this client.
+        /// The file with the private key of a member in the old cluster. The default is the private key of this client.
         old_key: Option<PathBuf>,
     },
     /// Restores only the tuples that look sealed, unchanged. Members can open only those that this client had sealed.
     Raw,
 }
 
-/// The key of a sealed space in the old cluster.
+/// The sealing key of a space in the old cluster.
 pub(super) struct OldKey {
     keyring: Keyring,
     /// The name of the log with the records of the key.
@@ -129,7 +129,8 @@ impl OldKey {
             }
         }
         let key = match space.create_sealing_key(&self.keyring.layout(), &[]).await {
-            // The last two errors concern only the key `bts-sealed`, which any client can make read-only.
+            // After each of these errors, the sealing key exists. The last two mean that another client has made the marker
+            // `bts-sealed` read-only.
             Err(
                 Error::SealingKey(SealingKeyError::AlreadyCreated { .. })
                 | Error::Permanent { .. }
@@ -150,7 +151,7 @@ pub(super) fn looks_sealed(entry: &Entry) -> bool {
     entry.kind == EntryKind::Tuple && has_envelope(&entry.tuple)
 }
 
-/// Returns whether an entry is in the log of the key of a sealed space.
+/// Returns whether an entry is in the log that stores the records of a sealing key.
 pub(super) fn is_key_record(entry: &Entry) -> bool {
     let name = entry.key().and_then(|(name, _)| name.strip_prefix("log/"));
     matches!(entry.kind, EntryKind::Log(_)) && name.is_some_and(|it| it.starts_with(KEY_LOG))

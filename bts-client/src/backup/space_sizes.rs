@@ -16,11 +16,11 @@ const WAITS: [Duration; 2] = [Duration::from_secs(7), Duration::from_secs(30)];
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct SpaceSizes {
-    /// The spaces, each with a number of entries that at least one correct replica has.
+    /// The spaces and their sizes. Some correct replica has at least this many entries in the space.
     pub(super) sizes: BTreeMap<SpaceName, u64>,
-    /// Whether a correct replica may have further spaces: the client may not read them, or the report was full.
+    /// Whether `f+1` reports may omit spaces, because the client has no right to read them, or because the report was full.
     pub(super) is_partial: bool,
-    /// Whether the report of a correct replica was full.
+    /// Whether `f+1` reports were full: they list the maximum number of spaces.
     pub(super) is_full: bool,
 }
 

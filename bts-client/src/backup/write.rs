@@ -1,7 +1,8 @@
 //! Writes the entries of a backup into one space.
 //!
-//! Each tuple is written by a swap. The `out` of a killed process can take effect at any later time, because a faulty replica can
-//! hold it back. A delayed swap has no effect, because the next restore first removes its placeholder.
+//! The client writes each tuple in two steps: it writes a placeholder, and swaps the placeholder for the tuple. A plain `out` of
+//! a killed restore could take effect at any later time, because a faulty replica can hold it back. The tuple would then exist
+//! twice. A delayed swap has no effect, because the next restore first removes the placeholders.
 
 use std::pin::pin;
 
@@ -97,7 +98,7 @@ impl<'a> Writes<'a> {
     }
 }
 
-/// Removes the placeholders of this client. Afterwards, no write of an interrupted restore can take effect in the space.
+/// Removes the placeholders of this client. Afterwards, no swap of its interrupted restores can take effect in the space.
 pub(super) async fn cancel_earlier_writes(space: &Entries) -> Result<(), Error> {
     let mut placeholders = pin!(space.list_with_placeholders(placeholder().into()));
     while let Some(found) = placeholders.try_next().await? {
@@ -129,7 +130,7 @@ impl Target<'_> {
             large::write_by_swap(&sealed.entries, new, uploads).await?;
             return Ok(Written::New(EntryKind::Tuple));
         }
-        // The same fields go into pieces as before. So the notes of a task still fit into its tuple.
+        // Moves the same fields into pieces as in the old cluster, so that a task keeps room for the notes of its workers.
         let mut uploads = Vec::new();
         for position in positions {
             let field = &mut new.tuple.0[position];

@@ -102,7 +102,7 @@ impl Commands {
         &self,
         answer: &mut oneshot::Receiver<T>,
     ) -> Result<Option<T>, Forked> {
-        // The process may be forked while an operation is under way.
+        // Checks at each poll, because the process may be forked while an operation is in progress.
         poll_fn(|context| match self.check_process() {
             Ok(()) => Pin::new(&mut *answer)
                 .poll(context)

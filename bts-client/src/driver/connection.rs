@@ -25,7 +25,7 @@ const EVENTS_MAX: usize = 64;
 const HELLO_TIMEOUT: Duration = Duration::from_secs(5);
 /// The first pause before a reconnect.
 const PAUSE_MIN: Duration = Duration::from_millis(50);
-/// The longest pause before a reconnect. A connection that lasts longer than this resets the backoff.
+/// The longest pause before a reconnect, without jitter. A connection that lasts longer than this resets the backoff.
 const PAUSE_MAX: Duration = Duration::from_secs(5);
 /// Replies are passed to the driver in batches of about this size.
 const BATCH_BYTES: usize = 64 << 10;
@@ -146,7 +146,7 @@ impl Connection {
         }
     }
 
-    /// Waits for this pause, or until another replica accepts the client. Returns the next pause.
+    /// Waits for 0.5 to 1.5 times this pause, or until another replica accepts the client. Returns the next pause.
     async fn back_off(&self, pause: Duration) -> Duration {
         tokio::select! {
             () = sleep(pause.mul_f64(rand::random_range(0.5..1.5))) => (pause * 2).min(PAUSE_MAX),

@@ -38,7 +38,7 @@ use spans::Spans;
 
 /// Maximum number of commands, and of events, that the driver handles before it sends the outputs.
 const BATCH_MAX: usize = 64;
-/// How long the background work may take after the client was closed.
+/// How long a closing client waits for operations that continue in the background, such as cancelled takes.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum time between two log lines about faults of one replica, because a faulty replica could flood the log output.
 const FAULT_LOG_INTERVAL: Duration = Duration::from_secs(10);
@@ -311,7 +311,7 @@ impl Driver {
     }
 
     /// Ends the session when the client closes and its background work is done. The replicas can then delete what they
-    /// store for the session. Does nothing without a quorum.
+    /// store for the session. Does nothing if the session has sent no take request, or if no quorum is connected.
     fn end_session(&mut self) {
         let now = self.now();
         let is_wanted = !self.ending && self.machine.has_sent_take();
@@ -440,7 +440,7 @@ impl Driver {
             };
         }
         dialer.close(CLOSE_REASON);
-        // Yields to the tasks that send the last packets. They are queued before this one on the same thread.
+        // Yields to the tasks that send the last packets. They are queued before this task on the same thread.
         yield_now().await;
         if let Some(spans) = self.spans {
             spans.tracer.close().await;
@@ -448,7 +448,7 @@ impl Driver {
         for closed in self.closing.into_iter().flat_map(|(_, waiting)| waiting) {
             let _ = closed.send(());
         }
-        // QUIC keeps a closed connection for three timeouts, to answer late packets. The caller need not wait for that.
+        // QUIC keeps a closed connection for three probe timeouts, to answer late packets. The caller need not wait for that.
         dialer.shutdown(CLOSE_REASON).await;
     }
 

@@ -51,8 +51,8 @@ impl Threads {
         Self(Mutex::new(Vec::new()))
     }
 
-    /// Assigns a client to the thread with the fewest clients. First starts a new thread if there is less than one for every two
-    /// processors. The other processors are left to the program.
+    /// Assigns a client to the thread with the fewest clients. First starts a new thread if there are fewer threads than half the
+    /// number of processors. The other processors are left to the program.
     pub(crate) fn slot(&'static self) -> io::Result<ThreadSlot> {
         self.slot_among(available_parallelism().map_or(1, usize::from).div_ceil(2))
     }

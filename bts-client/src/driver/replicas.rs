@@ -11,7 +11,8 @@ use tokio::sync::Notify;
 
 use crate::error::{LinkState, MissingAnswer, ReplicaAnswers};
 
-/// Number of refusals in a row after which they count as persistent. A replica that is starting may refuse once.
+/// Number of consecutive refusals after which the client considers a replica's refusal persistent. A replica that is starting may
+/// refuse once.
 const PERSISTENT_REFUSALS_MIN: u32 = 2;
 
 /// The state of all connections.
@@ -113,8 +114,8 @@ impl ConnectionTable {
         self.closing.load(Ordering::Relaxed)
     }
 
-    /// Returns how many replicas have refused the client, or had the wrong identity, at least twice in a row. More attempts are
-    /// useless until an operator changes something.
+    /// Returns how many replicas have refused the client, or had the wrong identity, at least twice in a row. Further attempts
+    /// are probably useless until an operator changes something.
     pub(crate) fn persistent_refusals(&self) -> usize {
         let links = self.lock();
         links

@@ -38,8 +38,8 @@ impl Driver {
         self.writers.len() >= self.size.quorum()
     }
 
-    /// Extends the deadline of an operation that only waits for a match. Returns false if a quorum did not answer the operation,
-    /// or could not be reached for the whole timeout.
+    /// Extends the deadline of an operation that only waits for a match. Returns false if the timeout also limits this wait, if
+    /// no quorum has answered the operation, or if no quorum was connected for the whole timeout.
     fn extend_deadline(&mut self, handle: Handle) -> bool {
         let is_answered = self.machine.answered(handle).len() >= self.size.quorum();
         let now = self.now();

@@ -1,4 +1,4 @@
-//! Barriers. Each party adds 1 to a counter, and waits until the count is the next multiple of the number of parties.
+//! Barriers. Each party adds 1 to a counter, and waits until the count reaches the next multiple of the number of parties.
 
 use super::counter::Counter;
 use super::group::KeyGroup;

@@ -20,7 +20,7 @@ use crate::template::Authored;
 use crate::value::{from_field, to_field};
 use crate::watch::{Observed, Watch, WatchOptions};
 
-/// Maximum length of the contention window.
+/// Maximum length of the contention window, which bounds the pauses of `Backoff`.
 const WINDOW_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
@@ -237,9 +237,9 @@ impl Changes {
 /// Random pauses between attempts to write a key. Without these pauses, competing clients would split the replicas' votes in
 /// every attempt.
 ///
-/// Each pause lies within a contention window. The window grows with each lost attempt, and shrinks by an eighth with each write.
-/// A client also pauses after a successful write. If only the losers paused, as in exponential backoff, a client that writes in a
-/// loop would starve the others.
+/// The length of a pause is random, between zero and the *contention window*. The window grows with each lost attempt, and
+/// shrinks by an eighth with each write. A client also pauses between two successful writes. If only the losers paused, as in
+/// exponential backoff, a client that writes in a loop would starve the others.
 pub(super) struct Backoff<'a> {
     keys: &'a KeyGroup,
     began: Instant,

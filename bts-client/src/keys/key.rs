@@ -71,7 +71,8 @@ impl Key {
         })
     }
 
-    /// Sets the value, and returns the new version. The value expires if the space has a [TTL](crate::Space::with_ttl).
+    /// Sets the value, and returns the new version. The value expires if the handle of the space has a
+    /// [TTL](crate::Space::with_ttl).
     pub async fn set(&self, value: impl Serialize) -> Result<u64, Error> {
         let value = self.0.encode(&value)?;
         self.update(|current| Ok((Some(self.content(value.clone())), current.id.version() + 1)))
@@ -97,8 +98,8 @@ impl Key {
     pub async fn once<T: Serialize + DeserializeOwned>(&self, value: T) -> Result<T, Error> {
         let own = self.0.encode(&value)?;
         let first = self.update(|current| {
-            // The client never makes the value of another client permanent, because that value would use this client's quota
-            // forever.
+            // The client overwrites a value that is not permanent. Making the value of another client permanent would use this
+            // client's quota forever.
             if let Some(first) = current.value().filter(|_| current.is_permanent()) {
                 return Ok((None, first.clone()));
             }

@@ -13,7 +13,8 @@ use crate::entries::Entries;
 use crate::error::Error;
 use crate::lease::Lease;
 
-/// The indexes of a lock's keys. Readers and holders of permits use the first free one from `SHARED` on.
+/// The indexes of a lock's keys. `hold_in_turn` explains the turnstile. Readers and holders of permits use the first free index
+/// from `SHARED` on.
 const TURNSTILE: u64 = 0;
 const WRITER: u64 = 1;
 const SHARED: u64 = 2;

@@ -18,7 +18,7 @@ use crate::template::Authored;
 /// Number of values that a reader requests at the same time.
 const READ_AHEAD: usize = 32;
 /// Number of indexes that an append tries after one search for the end. Other clients append during the search. If this client
-/// searched again after each lost index, it would never catch up with them.
+/// searched again after each lost index, it might never catch up with them.
 const INDEXES_PER_ATTEMPT: u64 = 4;
 
 /// A list of values that only grows, returned by [`Space::log`](crate::Space::log). Its indexes start at 0 and have no gaps.

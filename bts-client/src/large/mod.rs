@@ -1,9 +1,9 @@
 //! Large values. The client stores such a value as signed pieces in the space `NAME#pieces`, and leaves a reference in
 //! the tuple.
 //!
-//! No client has to clean up, because the replicas remove an entry after its *parent* entry is gone. The parent of the pieces is
-//! an *anchor*. During the upload, the anchor is a lease, which expires if the writer dies. Afterwards, the parent of the anchor
-//! is the tuple with the reference.
+//! No client has to clean up, because the TTL of an entry can start when another entry, its *parent*, is removed. The parent of
+//! the pieces is a small tuple, the *anchor*. During the upload, the anchor is a lease, which expires if the writer dies.
+//! Afterwards, the parent of the anchor is the tuple with the reference.
 
 pub(crate) mod reference;
 
@@ -41,7 +41,7 @@ pub(crate) struct Upload {
     lease: Lease,
 }
 
-/// An upload whose pieces stay until its parent is removed.
+/// An upload whose anchor has a parent. The pieces stay until this parent is removed.
 pub(crate) struct Attached {
     space: Entries,
     anchor: Tuple,
@@ -270,7 +270,8 @@ impl Attached {
     }
 }
 
-/// Returns the position of the longest field that must still be stored in pieces. Skips the positions in `moved`.
+/// Returns the position of the next field to store in pieces: the longest field while the tuple is too large, and then those that
+/// look like references. Skips the positions in `moved`.
 pub(crate) fn next_field_to_move(tuple: &Tuple, moved: &[usize]) -> Option<usize> {
     let others = tuple
         .fields()
@@ -284,7 +285,7 @@ pub(crate) fn next_field_to_move(tuple: &Tuple, moved: &[usize]) -> Option<usize
         .map(|(position, _)| position)
 }
 
-/// Returns the size of a tuple if it is large, and otherwise 0.
+/// Returns the size of a tuple if it exceeds the 64 KiB that replicas accept, and otherwise 0.
 pub(crate) fn large_bytes(tuple: &Tuple) -> u64 {
     match tuple.check() {
         Err(TupleError::TooLong { bytes }) => bytes as u64,

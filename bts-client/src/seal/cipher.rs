@@ -162,7 +162,8 @@ pub(crate) fn key_number(stored: &Tuple) -> Option<usize> {
 
 /// Returns whether the last field of a tuple has the form of an envelope.
 pub(crate) fn has_envelope(stored: &Tuple) -> bool {
-    // The shortest envelope has the number of the key, a nonce and a tag. The keys of a space fit into one record of 64 KiB.
+    // The shortest envelope has the number of the key, a nonce and an authentication tag. The number is below 2048, because one
+    // record of at most 64 KiB contains all keys, with 32 bytes each.
     matches!(stored.fields().last(), Some(Field::Bytes(it)) if it.len() >= 8 + 24 + 16)
         && key_number(stored).is_some_and(|number| number < 64 * 1024 / 32)
 }

@@ -1,4 +1,4 @@
-//! The keys of a sealed space, and the signed records by which members share them.
+//! The current and earlier sealing keys of a space, and the signed records by which members share them.
 //!
 //! The records are in a log. Each one contains a new key, encrypted for each member with HPKE (RFC 9180), and all earlier keys.
 //! A record counts only if it names the previous one, and a member of the previous one has signed it. The founder signs the first.
@@ -23,7 +23,7 @@ use crate::error::{Error, SealingKeyError};
 use crate::template::Template;
 use crate::tuple::Tuple;
 
-/// The prefix of the signed bytes. It separates records from everything else that the key of a certificate signs.
+/// The prefix of the signed bytes. It separates records from everything else that a client signs.
 const SIGNATURE_PREFIX: &[u8] = b"BTS space key 1 ";
 /// The associated data of the earlier keys. The associated data of a tuple has a different prefix.
 const EARLIER_KEYS: &[u8] = b"earlier keys";
@@ -48,7 +48,7 @@ struct State {
     layout: Vec<Protection>,
     /// The keys that this client could decrypt, the oldest first.
     keys: Vec<SymmetricKey>,
-    /// Whether the last of `keys` is that of the last record.
+    /// Whether this client could decrypt the key of the last valid record.
     is_member: bool,
 }
 
@@ -294,7 +294,7 @@ impl fmt::Debug for Keyring {
     }
 }
 
-/// Encrypts a key for the owner of a certificate. Converts its Ed25519 key to an X25519 key, as libsodium and age do.
+/// Encrypts a sealing key for a member. Converts the member's Ed25519 key to an X25519 key, as libsodium and age do.
 fn encrypt_for(member: &PublicKey, info: &[u8], key: &SymmetricKey) -> Option<(Vec<u8>, Vec<u8>)> {
     let member = VerifyingKey::from_bytes(&member.0).ok()?.to_montgomery();
     let member = <X25519 as Kem>::PublicKey::from_bytes(member.as_bytes()).ok()?;

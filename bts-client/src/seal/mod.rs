@@ -47,7 +47,7 @@ use crate::tuple::Field;
 pub use cipher::Protection;
 use keyring::Keyring;
 
-/// The name of the key that marks a space as sealed.
+/// The name of the `Key` whose value marks a space as sealed.
 pub(crate) const SEALED_MARKER: &str = "bts-sealed";
 /// The prefix of the name of the log with the records of a sealing key. The public key of the founder follows.
 pub(crate) const KEY_LOG: &str = "bts-space-key/";
@@ -55,8 +55,8 @@ pub(crate) const KEY_LOG: &str = "bts-space-key/";
 /// The key that the members of a sealed space share. Cheap to clone. If another member replaces the key, this handle switches to
 /// the new key.
 ///
-/// The key is stored in its space, encrypted for the certificate of each member. So a member needs no file besides its
-/// certificate and its private key.
+/// The key is stored in its space, encrypted for the public key of each member. So a member needs no file besides its certificate
+/// and its private key.
 #[derive(Clone, Debug)]
 pub struct SealingKey {
     entries: Entries,

@@ -131,9 +131,9 @@ impl<M: Mode> Space<M> {
         )
     }
 
-    /// Counts the tuples that [`rd_all`](Self::rd_all) would return, including those that this client cannot convert or decode.
-    /// Faulty replicas cannot change the result, because the client checks each tuple. The call therefore takes time in
-    /// proportion to the count.
+    /// Counts the tuples that [`rd_all`](Self::rd_all) would return, and also the matches that this client cannot convert or
+    /// decode. The client checks each tuple, so faulty replicas can neither invent tuples nor hide those that are present
+    /// throughout the call. The call therefore takes time in proportion to the count.
     pub async fn count<Q: Query>(&self, query: Q) -> Result<u64, Error> {
         let mut all = pin!(self.entries.list(self.encode_template(&query.template())?));
         let mut count = 0;

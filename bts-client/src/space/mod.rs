@@ -50,12 +50,13 @@ pub const SIZE_LIMIT: u64 = 1 << 30;
 ///
 /// Linda's `in` is called `take`, because `in` is a keyword in Rust.
 ///
-/// **Waiting.** [`rd`](Self::rd), [`take`](Self::take) and [`swap`](Self::swap) wait for a match for as long as a quorum can be
-/// reached. Other operations fail after the timeout in the client's settings. [`with_timeout`] also limits the wait for a match,
-/// and [`without_timeout`] removes all limits.
+/// **Waiting.** [`rd`](Self::rd), [`take`](Self::take), [`swap`](Self::swap) and watches wait for a match for as long as a quorum
+/// can be reached. The other operations in the table fail after the timeout in the client's settings. [`with_timeout`] also
+/// limits the wait for a match, and [`without_timeout`] removes all limits.
 ///
-/// **Large tuples.** Texts and bytes may have any size. If a tuple exceeds 64 KiB, the client stores its longest fields in pieces.
-/// Templates then match these fields only by type, and the timeout applies to each piece.
+/// **Large tuples.** Texts and bytes may have any size, but readers refuse more than 1 GiB per tuple by default. If a tuple
+/// exceeds 64 KiB, the client stores its longest fields in pieces. Templates then match these fields only by type, and the
+/// timeout applies to each piece.
 ///
 /// **Dropping a future** cancels its operation. An `out` or a swap may still take effect. If a cancelled take still removes a
 /// tuple, the client puts the tuple back, which needs the right to insert.
@@ -190,7 +191,8 @@ impl<M: Mode> Space<M> {
         self.entries.name.as_str()
     }
 
-    /// Writes a tuple, and returns its id. Once this returns, every reader finds the tuple until a client takes it.
+    /// Writes a tuple, and returns its id. Once this returns, every client that may read the tuple can find it, until it is taken
+    /// or expires.
     ///
     /// ```no_run
     /// # async fn f(jobs: bts_client::Space) -> Result<(), bts_client::Error> {
@@ -244,7 +246,7 @@ impl<M: Mode> Space<M> {
     }
 
     /// Replaces a matching tuple by another one in a single atomic step, waiting for a match. Returns the old tuple. For example,
-    /// a worker can mark a task as taken, so that the task stays in the space if the worker crashes.
+    /// a worker can mark a task as claimed, so that the task stays in the space if the worker crashes.
     ///
     /// The function gets the matching tuple and returns the tuple that replaces it. If another client takes the tuple first, the
     /// function is called again with another match. The function may also be called twice for one tuple. If the function panics

@@ -43,8 +43,8 @@ pub(super) struct Taken<M: Mode> {
     undelivered: watch::Receiver<()>,
 }
 
-/// The attempts of one take or swap. Another attempt follows if the callback declines a tuple, and another client takes this
-/// tuple first.
+/// The attempts of one take or swap. A further attempt is needed if the callback declines a tuple, and another client takes this
+/// tuple before the caller's task does.
 struct Attempts<'a, M: Mode> {
     space: &'a Space<M>,
     template: Template,
@@ -199,7 +199,7 @@ impl<M: Mode> Space<M> {
     /// Takes exactly this version of an entry. Returns `None` if another client was faster. If the caller stops waiting and the
     /// take still wins, the client puts the tuple back.
     async fn take_version(&self, found: FoundEntry) -> Result<Option<Taken<M>>, Error> {
-        // A former member can open an old tuple, but could not put it back.
+        // A former member of a sealed space can open an old tuple, but could not seal it again to put it back.
         self.check_member().await?;
         let space = self.clone();
         self.finish_in_background(async move {

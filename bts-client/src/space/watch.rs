@@ -23,9 +23,10 @@ pub enum Event<T> {
 impl<M: Mode> Space<M> {
     /// Returns a stream of the matching tuples that clients write from now on, even if others take them at once.
     ///
-    /// The stream delivers each tuple once, also across lost connections and restarts of replicas. If the stream may have skipped
-    /// events, it delivers [`Event::Missed`]. While the program does not read the stream, the client stops fetching events. The
-    /// stream fails under the same conditions as [`rd`](Self::rd). `docs/guide/watches.md` has the exact guarantees.
+    /// With rare exceptions, the stream delivers each tuple only once, even across lost connections and restarts of replicas. If
+    /// the stream may have skipped events, it delivers [`Event::Missed`]. While the program does not read the stream, the client
+    /// stops fetching events. The stream fails under the same conditions as [`rd`](Self::rd). `docs/guide/watches.md` has the
+    /// exact guarantees.
     pub async fn watch<Q: Query + 'static>(
         &self,
         query: Q,

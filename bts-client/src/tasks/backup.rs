@@ -7,7 +7,7 @@ use crate::tuple::{Field, Tuple, from_tuple, to_tuple};
 
 /// Number of fields in the tuple of a task.
 pub(crate) const FIELDS: usize = 10;
-/// Maximum length of the queue's name and the id in [`template_of`]. A malicious client can write much longer texts.
+/// Maximum total length of the queue's name and the id in [`template_of`]. A malicious client can write much longer texts.
 const NAMES_BYTES_MAX: usize = 512;
 
 /// Returns the queue, the id and the input, if the tuple is a task. These fields are the same in all states of the task.

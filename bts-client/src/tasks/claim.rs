@@ -20,10 +20,10 @@ use crate::tuple::Field;
 use crate::value::{from_field, to_field};
 
 const TOO_LARGE: &str = "the result does not fit into the tuple of the task";
-/// How long a worker waits before it returns a task that it cannot read.
+/// How long a worker waits before it reports a failed attempt for a task that it cannot read.
 const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
-/// With [`Order::Oldest`], a worker remembers this many tasks. It chooses at random among the first `CHOICES`, so that workers
-/// seldom compete for one task.
+/// With [`Order::Oldest`], a worker remembers this many of the oldest waiting tasks. It chooses at random among the first
+/// `CHOICES`, so that workers seldom compete for one task.
 const REMEMBERED_MAX: usize = 1000;
 const CHOICES: usize = 8;
 /// How many remembered tasks a worker tries to claim before it waits for any task.

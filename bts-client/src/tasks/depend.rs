@@ -1,7 +1,7 @@
 //! Tasks that wait for other tasks.
 //!
 //! A blocked task names one unfinished task for which it waits. The process that ends a task looks for the tasks that wait for
-//! it. A task's tuple exists until a reader confirms the result, so a task without a tuple has finished.
+//! it. A task's tuple exists until a reader confirms the result, so a dependency that has no tuple counts as finished.
 
 use super::find;
 use super::queue::Queue;
@@ -58,7 +58,8 @@ impl Queue {
         Ok(())
     }
 
-    /// Replaces a blocked task if its blocker has finished. Returns the new version, or `None` if the task was not replaced.
+    /// Replaces a blocked task if the task that it waits for has ended. Returns the new version, or `None` if the task was not
+    /// replaced.
     async fn unblock_one(&self, blocked: TaskTuple) -> Result<Option<TaskTuple>, Error> {
         let next = self.resolve(blocked.clone()).await?;
         let is_released =

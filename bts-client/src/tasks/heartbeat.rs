@@ -28,14 +28,14 @@ const HEARTBEATS_PER_TIMEOUT: u32 = 4;
 /// Minimum time between two writes of the progress of a task.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Number of consecutive scans before a reaper pauses. The first and the last are at least one heartbeat timeout apart. Otherwise
-/// no scan could see that a claim has expired.
+/// Number of consecutive scans before a reaper pauses. The first and the last are at least one heartbeat timeout apart. So these
+/// scans suffice to see that a claim has expired.
 const SCANS_IN_A_ROW: u32 = 3;
 /// About this many reapers scan at the same time. Each scan reads all tasks that are held or blocked, so the workers of a large
 /// queue would otherwise keep the replicas busy.
 const CONCURRENT_SCANNERS: u32 = 8;
-/// Maximum pause of a reaper, as a multiple of the scan interval. If most workers crash at once, lost tasks may wait for this
-/// time.
+/// Maximum pause of a reaper, as a multiple of the scan interval. If most workers crash at once, their tasks may stay claimed
+/// this much longer.
 const PAUSE_SCANS_MAX: u32 = 20;
 
 /// A task that this process holds. Dropping this value ends the heartbeats.
@@ -88,8 +88,8 @@ impl HeldTask {
         self.queue.store_result(&task, result).await
     }
 
-    /// Replaces the task by the result of `step`, or removes the task if the result is `None`. Ends the claim. Fails if the claim
-    /// is already lost.
+    /// Replaces the task by the version that `step` returns, or removes the task if `step` returns `None`. Ends the claim. Fails
+    /// if the claim is already lost.
     pub(crate) async fn end(
         self,
         step: impl FnOnce(TaskTuple) -> Option<TaskTuple>,
@@ -113,7 +113,7 @@ impl HeldTask {
         if tuple.state == State::Running
             && let Err(error) = self.queue.unblock_dependents(&ended).await
         {
-            // The reapers of all workers try again.
+            // A reaper unblocks these tasks later.
             tracing::warn!(task = tuple.id, %error, "tasks that wait for this one stay blocked");
         }
         Ok(())

@@ -26,7 +26,7 @@ pub struct TaskInfo {
     /// The task itself. A value that cannot be a field of a tuple is JSON text. A large task is shown as a reference.
     pub task: Field,
     pub state: TaskState,
-    /// The errors of the attempts so far.
+    /// The latest errors of the task, at most 10, the oldest first.
     pub errors: Vec<String>,
     /// How many workers stopped responding during this task.
     pub lost_claims: u32,
@@ -42,7 +42,7 @@ pub enum TaskState {
     Waiting,
     /// A worker is executing the task.
     Running {
-        /// The worker: identity, host, process.
+        /// The worker: the name of its client, its host, its process id, and a random suffix.
         worker: String,
         /// When the attempt began, by the clock of the worker.
         since: SystemTime,
@@ -161,7 +161,8 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Cancels an unfinished task. The task fails with the error "cancelled", and its worker notices the cancellation at the next
-    /// heartbeat. Returns false if the task has already finished, or if it changed during each attempt to cancel it.
+    /// heartbeat. Returns false if the task is not in the queue, if it has already ended, or if it changed during each attempt to
+    /// cancel it.
     pub async fn cancel(&self, id: &str) -> Result<bool, TaskError> {
         for _ in 0..CANCEL_TRIES {
             let found = self

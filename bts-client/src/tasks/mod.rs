@@ -37,8 +37,8 @@
 //!
 //! - Each task has exactly one result, but may run more than once: make its side effects idempotent.
 //! - If a worker process stops responding, its task returns to the queue after the [heartbeat timeout](Tasks::heartbeat_timeout).
-//!   Other workers detect the timeout, so no coordinator is needed. Clocks need not agree, but should run at about the same speed. A task that
-//!   never returns stays claimed: give long tasks a time limit of their own.
+//!   Other workers detect the timeout, so no coordinator is needed. Clocks need not agree, but should run at about the same
+//!   speed. A task that hangs in a running worker stays claimed, so give long tasks their own time limit.
 //! - A worker that has lost its claim cannot deliver a result ([`TaskError::ClaimLost`]).
 //! - Each result is delivered to one reader. If that reader crashes before it confirms the result, the result
 //!   is delivered again, with the same id.
@@ -103,7 +103,7 @@ pub struct Tasks<T, R> {
     attempts: u32,
     order: Order,
     keeps_results: bool,
-    /// Returns lost tasks to the queue, for programs that use [`Tasks::claim`].
+    /// Returns tasks without heartbeats to the queue, for programs that use [`Tasks::claim`] or `claim_result`.
     reaper: LazyReaper,
     types: PhantomData<fn(T) -> R>,
 }
@@ -138,7 +138,7 @@ impl Space {
 
 impl<T, R> Tasks<T, R> {
     /// Sets how long a worker or reader may send no heartbeat before it loses its task. The default is 30 seconds. Another worker
-    /// gets the task after one to about two timeouts. This can take up to twelve timeouts if most workers of a large queue stop
+    /// gets the task after one to about two timeouts. This can take about twelve timeouts if most workers of a large queue stop
     /// at once. Workers send heartbeats while a task runs, so long tasks need no long timeout.
     #[must_use]
     pub fn heartbeat_timeout(mut self, timeout: Duration) -> Self {

@@ -57,7 +57,7 @@ impl Push {
 }
 
 impl<T: Serialize, R> Tasks<T, R> {
-    /// Adds a task. Returns its id. Once this returns, the task is executed as soon as there is a worker.
+    /// Adds a task, and returns its id. Once this returns, workers can claim the task.
     ///
     /// After a [`TaskError::Space`] whose [`effect`](Error::effect) is `Possible`, the task may be in the queue.
     pub async fn push(&self, task: T) -> Result<String, TaskError> {
@@ -129,7 +129,7 @@ impl<T: Serialize, R> Tasks<T, R> {
         };
         let input = to_field(task).map_err(refused)?;
         let (id, priority) = (Uuid::now_v7().to_string(), options.priority as i64);
-        // Reserves 256 bytes for the input, which is enough for a reference.
+        // Checks the size with 256 bytes in place of the input. That is enough for the reference that replaces a large input.
         let mut tuple = TaskTuple::new(&self.queue.name, id, priority, Field::Bytes(vec![0; 256]));
         tuple.notes.after = options.after;
         if !tuple.fits_with_notes() {

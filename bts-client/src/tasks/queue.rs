@@ -65,7 +65,7 @@ impl Queue {
         Ok(TaskTuple::from_row(claiming(holder)(taken)))
     }
 
-    /// Returns all tasks that match, as they were at some time during the call.
+    /// Returns the tasks that match. A task that changes during the call may be missing, or appear in several versions.
     pub(crate) async fn list(&self, template: TypedTemplate<Row>) -> Result<Vec<TaskTuple>, Error> {
         let rows = self.space.rd_all(template).await?;
         Ok(rows.into_iter().filter_map(TaskTuple::from_row).collect())
@@ -87,7 +87,7 @@ impl Queue {
             let template = find::of_kind(kind, &self.name);
             self.space.rdp(template).await.map(|found| found.is_some())
         };
-        // A result may have become a task again between the two reads.
+        // Looks for tasks twice, because a retry may turn a result into a task between the first two reads.
         let has_tasks =
             has(TASK).await? || (including_results && (has(RESULT).await? || has(TASK).await?));
         Ok(!has_tasks)
@@ -152,14 +152,14 @@ impl Queue {
         Ok(removed)
     }
 
-    /// Takes a task from a holder that has exceeded its heartbeat timeout. Returns whether the task was unchanged.
+    /// Takes a task from a holder that has exceeded its heartbeat timeout. Returns false if the task has changed meanwhile.
     pub(crate) async fn expire(&self, task: TaskTuple) -> Result<bool, Error> {
         let next = task.clone().expired();
         self.replace(&task, Some(&next)).await
     }
 
     /// Removes these new tasks if the queue was closed while the client wrote them, because all workers may have ended already.
-    /// Claimed tasks stay.
+    /// Claimed tasks stay. Fails with `TaskError::Closed` if it has removed a task.
     pub(crate) async fn withdraw_if_closed(&self, new: &[String]) -> Result<(), TaskError> {
         // A worker ends only after it has seen first that the queue is closed, and then that it is empty. So a task that a worker
         // missed was written after the queue was closed, and this check detects that.

@@ -42,7 +42,7 @@ pub struct Finished<T, R> {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{}", errors.last().map_or("unknown error", String::as_str))]
 pub struct Failed {
-    /// The errors of all attempts, in their order.
+    /// The latest errors of the task, at most 10, the oldest first.
     pub errors: Vec<String>,
 }
 

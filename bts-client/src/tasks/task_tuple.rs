@@ -17,14 +17,14 @@ use crate::value::shortened;
 
 /// Bytes that a pushed task must leave free in its tuple, for the notes of its workers.
 const NOTES_BYTES: usize = 8 * 1024;
-/// Minimum length of state, version, holder and notes together. The padding keeps a claim from making the tuple longer, so
-/// replicas with full disks accept it.
+/// The length to which state, version, holder and notes together are padded. A claim that stays within this length does not make
+/// the tuple longer, so replicas with full disks accept it.
 const PADDED_BYTES: usize = 300;
 /// Maximum number of errors that are stored. The latest are kept.
 const ERRORS_MAX: usize = 10;
 /// A task fails after this many lost claims, because it may have crashed its workers.
 const LOST_CLAIMS_MAX: u32 = 10;
-/// Bounds on the heartbeat timeout in a tuple. A malicious client can write any value, so readers clamp it.
+/// Bounds on the heartbeat timeout in a tuple. A malicious client can write any value, so the client clamps it.
 const HEARTBEAT_TIMEOUTS: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(50)..=Duration::from_secs(24 * 60 * 60);
 
@@ -307,7 +307,7 @@ impl TaskTuple {
         next.fail_if_too_large()
     }
 
-    /// Removes a task whose result was confirmed. A failed task stays, so that it can be retried.
+    /// Returns `None`, which removes a task whose result was confirmed. A failed task stays instead, so that it can be retried.
     pub(crate) fn confirmed(self) -> Option<Self> {
         self.notes.has_failed.then(|| self.next(State::Failed, ""))
     }
@@ -349,7 +349,7 @@ impl TaskTuple {
     fn next(mut self, state: State, holder: &str) -> Self {
         self.state = state;
         self.holder = holder.into();
-        // A malicious client can write any version. Wrapping is safe, because versions are only compared for equality.
+        // A malicious client can write any version. Wrapping is safe, because each step names the exact version that it replaces.
         self.version = self.version.wrapping_add(1);
         self
     }

@@ -71,7 +71,7 @@ struct Counts {
     lost: AtomicU64,
     /// Failures since the last task that finished.
     failures_in_a_row: AtomicU32,
-    /// Locked for reading by each slot that executes a task.
+    /// Locked for reading while a task runs, so that the worker can wait for all running tasks.
     busy: RwLock<()>,
 }
 
@@ -144,8 +144,8 @@ where
     {
         let (run, counts) = (Arc::new(run), Arc::new(Counts::default()));
         let mut is_interrupted = false;
-        // A push can race with `close`. If a slot claims that task just before the slot stops, the pushing client cannot withdraw
-        // the task. So the worker checks the queue again.
+        // A push can race with `close`. If this worker claims the new task just before it stops, the pushing client cannot
+        // withdraw the task. So the worker checks the queue again.
         while !is_interrupted && !self.is_done().await? {
             is_interrupted = self.work_until_done(at_once, &run, &counts).await?;
         }

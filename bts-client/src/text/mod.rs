@@ -65,7 +65,7 @@ pub enum ParseError {
         index: usize,
         source: Box<ParseError>,
     },
-    /// Too many fields or bytes.
+    /// The tuple or template has too many fields, or the template has too many bytes.
     #[error("too large: {0}")]
     TooLarge(#[from] TupleError),
 }

@@ -41,7 +41,7 @@ pub enum ToTupleError {
     /// A struct skips one of its fields, so the fields after it would get other positions.
     #[error("the struct skips its field {0}, but fields are identified only by their position")]
     LeftOut(&'static str),
-    /// Too many fields or bytes.
+    /// The tuple has too many fields.
     #[error("the tuple is too large: {0}")]
     TooLarge(#[from] TupleError),
     /// The value's own `Serialize` failed.

@@ -1,7 +1,7 @@
 //! The client, a state machine. This file passes each input to the operation that it concerns.
 //!
-//! The client sends requests to all replicas, except for some reads (R-4.2e). It repeats them until they are answered or no longer
-//! needed. `step.rs` has the methods that operations use for this.
+//! The client repeats its requests until they are answered or no longer needed. `step.rs` has the methods that operations use for
+//! this.
 //!
 //! Replicas report one version of an entry, and a take removes that version. Where the difference does not matter, the comments of
 //! this module say "entry" for the reported version.
@@ -72,7 +72,7 @@ pub struct Outputs {
     pub send: Vec<(ReplicaId, Arc<ClientRequest>)>,
     /// The results of operations that have ended.
     pub done: Vec<(Handle, Outcome)>,
-    /// The events of watches. A watch pauses while too many of its events lack an [`Input::Consumed`].
+    /// The events of watches. A watch pauses if too many of its events are not yet acknowledged by [`Input::Consumed`].
     pub watched: Vec<(Handle, WatchEvent)>,
     /// Faults of replicas, to be logged.
     pub faults: Vec<(ReplicaId, String)>,
@@ -108,7 +108,8 @@ pub struct Client {
     accepted_by: ReplicaSet,
     /// Whether a correct replica of an earlier configuration has accepted the client.
     was_admitted: bool,
-    /// Whether a change has excluded the client. This is final, because the replicas forget the outcomes of its take requests.
+    /// Whether a change of the policy has excluded the client. This is final, because the replicas forget the outcomes of its take
+    /// requests.
     is_excluded: bool,
 }
 

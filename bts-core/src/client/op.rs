@@ -15,8 +15,9 @@ use crate::tuple::Field;
 /// Returns the replacement of a tuple, or `None` to leave the tuple in the space.
 pub type Replace = Box<dyn FnMut(&FoundEntry) -> Option<NewTuple> + Send>;
 
-/// A function that sees a tuple before it is taken. It may be called several times, once per attempt.
-/// If it declines the tuple, the operation ends with [`Outcome::Declined`] and takes nothing.
+/// A function that sees a tuple before it is taken. It may be called several times, once per attempt. If it declines the tuple, the
+/// operation takes nothing and ends with [`Outcome::Declined`]. If no such tuple is present any more, the operation looks for
+/// another match instead.
 pub enum TakeCallback {
     /// Returns whether the caller can use the tuple.
     Check(Box<dyn FnMut(&FoundEntry) -> bool + Send>),
@@ -65,7 +66,7 @@ pub enum Op {
         /// Where the previous part ended, or `None` for the first part.
         after: Option<Digest>,
     },
-    /// Requests a report from every replica. Ends when all have answered, or when it is cancelled.
+    /// Requests a status report from every replica. Ends when all have answered, or when it is cancelled.
     Inspect,
     /// Ends the sessions of crashed clients with the same client key. With `own`, also ends the client's own session.
     /// The caller must not begin other operations after that.
@@ -160,24 +161,24 @@ pub enum Outcome {
     Taken(FoundEntry),
     /// The tuple that a swap has replaced.
     Swapped(FoundEntry),
-    /// The tuple that the [`TakeCallback`] has declined. It was present at some instant during the operation.
+    /// The tuple that the [`TakeCallback`] has declined, or an equal one. It was present at some instant during the operation.
     Declined(FoundEntry),
-    /// Nothing matched at some instant during the operation.
+    /// Nothing matched at some instant during the operation. For a compare-and-swap: the version is gone.
     None,
     /// One part of the entries that match, and where this part ends. `None` means that it is the last part.
     Listed(Vec<FoundEntry>, Option<Digest>),
     /// The version that a key had at some instant during the operation.
     Current(KeyVersion),
-    /// A compare-and-swap has won. Its replacement has this hash.
+    /// A compare-and-swap has won. Its replacement, if there is one, has this hash.
     Replaced(ContentHash),
     /// The reports of the replicas that have answered, and how long each answer took.
     Inspected(BTreeMap<ReplicaId, (StatusReport, Span)>),
     /// The sessions have ended. `q` replicas have acknowledged each end.
     Ended,
-    /// `f+1` replicas refuse the operation permanently. If the reason is `SessionEnded` or `Excluded`, the operation may still have
-    /// had an effect.
+    /// `f+1` replicas refuse the operation permanently, the session may have ended, or a new policy excludes the client. If the
+    /// reason is `SessionEnded` or `Excluded`, the operation may still have had an effect.
     Refused(Refused),
-    /// The tuple or template exceeds the limits. Nothing was sent.
+    /// The tuple, template or replacement is malformed, for example too long. The operation had no effect.
     Malformed(String),
     /// The operation was cancelled before it had an effect that others can see.
     Cancelled,

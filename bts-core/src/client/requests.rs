@@ -13,7 +13,8 @@ use crate::time::{Span, Time};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct OperationId(pub(super) u64);
 
-/// Maximum number of requests that [`Requests::operations_waiting`] looks at. More would not change the batching delay.
+/// Maximum number of requests that [`Requests::operations_waiting`] looks at. So a batch waits for the messages of at most this
+/// many operations.
 const COUNTED_MAX: usize = 512;
 
 /// A message to one replica.

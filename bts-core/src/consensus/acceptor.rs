@@ -11,7 +11,7 @@
 use crate::consensus::certificate::{Statement, ValidQuorumCertificate, VoteKind};
 use crate::ids::{Ballot, TakeHash, VersionId};
 
-/// The state of an acceptor. Every mutation is durable before a message reveals it.
+/// The state of an acceptor. The caller must make each vote and promise durable before it sends it.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Acceptor {
     promised: Ballot,

@@ -60,7 +60,7 @@ pub enum VoteKind {
     First,
     /// For a proposal, in a higher ballot.
     Prepare,
-    /// For a prepared certificate, which the sender names in all its later promises.
+    /// For a prepared certificate. The voter's later promises contain this certificate, or one of a higher ballot.
     Commit,
 }
 
@@ -204,7 +204,7 @@ impl QuorumCertificate {
     }
 
     /// Returns what the certificate proves. `F` first votes or `q` commit votes are a decision, and so is a proof from an earlier
-    /// configuration. Everything else is a prepared certificate.
+    /// configuration. Everything else counts as a prepared certificate. This function does not verify the certificate.
     pub fn meaning(&self, size: ClusterSize) -> CertificateKind {
         if self.inherited.is_some() {
             return CertificateKind::Decision;
@@ -334,7 +334,8 @@ impl Verifier {
         })
     }
 
-    /// Verifies a certificate: each vote, and that at least `q` different replicas have voted.
+    /// Verifies a certificate: each vote, and that at least `q` different replicas have voted. For a decision of an earlier
+    /// configuration, verifies the Merkle path instead.
     pub fn certificate(
         &self,
         certificate: QuorumCertificate,

@@ -33,8 +33,8 @@ impl Votes {
         None
     }
 
-    /// Returns pairs of conflicting votes: one from the certificate, and one that was counted here. Only this check detects a
-    /// replica that sends different votes to different peers.
+    /// Returns pairs of conflicting votes: one from the certificate, and one that was counted here. This check detects a replica
+    /// that sends different votes to different peers.
     pub fn conflicts_in(&self, valid: &ValidQuorumCertificate) -> Vec<[SignedVote; 2]> {
         let QuorumCertificate {
             kind,

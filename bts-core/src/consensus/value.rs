@@ -2,7 +2,7 @@
 
 use crate::ids::{PublicKey, TakeHash, VersionId};
 
-/// A value that was proposed and signed. Each instance decides one value.
+/// A proposed value, such as a take request. Each instance decides one value.
 pub trait Value: Clone {
     /// Returns the instance for which it was proposed.
     fn instance(&self) -> &VersionId;

@@ -1,4 +1,4 @@
-//! Merkle batches and signatures. Only [`crate::verified`] checks signatures.
+//! Merkle batches and signatures. In this crate, only [`crate::verified`] checks signatures.
 
 pub mod batch;
 pub(crate) mod roots;

@@ -42,8 +42,8 @@ pub enum Kind {
     Approval = 9,
 }
 
-/// The cluster and the configuration that signatures cover. Signatures of clients cover only the cluster, so that entries remain
-/// valid when replicas are replaced (C7).
+/// The cluster and the configuration that signatures cover. Signatures of clients cover the cluster but not the configuration, so
+/// that entries remain valid when replicas are replaced (C7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SigningContext {
     pub cluster: ClusterId,
@@ -91,7 +91,7 @@ pub struct BatchSignature {
     pub path: Vec<PathStep>,
 }
 
-/// A signed message in wire format. It has not been verified. The payload is never encoded again.
+/// A signed message in wire format. It has not been verified. Processes relay the payload unchanged, and never encode it again.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SignedBytes {
     #[serde(with = "serde_bytes")]
@@ -150,7 +150,6 @@ impl fmt::Debug for Signer {
 }
 
 impl Signer {
-    /// Creates a signer with this private key.
     pub fn new(key: SigningKey, context: SigningContext) -> Self {
         let public = PublicKey(key.verifying_key().to_bytes());
         Self {

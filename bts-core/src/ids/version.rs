@@ -117,7 +117,7 @@ impl VersionId {
         self.session
     }
 
-    /// Returns the number of the entry within the session that created it.
+    /// Returns the number of the entry within the session that created it. For a key, returns its index.
     pub fn seq(&self) -> Seq {
         self.seq
     }

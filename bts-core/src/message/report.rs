@@ -51,7 +51,8 @@ pub struct StatusReport {
 }
 
 impl StatusReport {
-    /// Returns whether the replica has caught up with `quorum - 1` connected peers. It then has all acknowledged entries.
+    /// Returns whether the replica has caught up with `quorum - 1` connected peers. Together they form a quorum, so a correct one
+    /// of them has stored each entry that was acknowledged before they connected.
     pub fn is_caught_up(&self, quorum: usize) -> bool {
         let peers = self.anti_entropy.iter().filter(|peer| peer.is_caught_up);
         peers.count() + 1 >= quorum

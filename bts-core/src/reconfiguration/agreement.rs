@@ -155,7 +155,7 @@ impl Agreement {
         (replica == self.proposer() && !is_forced).then_some(successor)
     }
 
-    /// Returns how many times the ballot timeout has doubled.
+    /// Returns how many times the ballot timeout has doubled: once every `f+1` ballots.
     pub(super) fn doublings(&self) -> u32 {
         let doublings = self.ballot().0.saturating_sub(1) / self.size().weak_quorum() as u32;
         doublings.min(DOUBLINGS_MAX)

@@ -102,7 +102,7 @@ impl ConfigurationChange {
         }
     }
 
-    /// Signs the change as an operator. The signer must belong to the configuration that ends.
+    /// Signs the change as an operator. `operator` must have the signing context of the configuration that ends.
     pub fn approve(self, operator: &Signer) -> SignedChange {
         let approval = operator.sign(Kind::Approval, codec::encode(&self.hash()));
         SignedChange {

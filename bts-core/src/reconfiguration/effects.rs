@@ -1,7 +1,7 @@
 //! The messages, inputs and outputs of the [`Reconfigurer`](super::Reconfigurer).
 //!
-//! Replicas and operators poll. Each request has one reply, and no reply depends on an earlier one. So a lost or repeated
-//! message is harmless.
+//! Replicas and operators poll. Each request has one reply, and the sender may repeat any request. So a lost or duplicated message
+//! is harmless.
 
 use serde::{Deserialize, Serialize};
 

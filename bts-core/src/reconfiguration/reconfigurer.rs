@@ -26,7 +26,7 @@ use crate::ids::{PublicKey, ReplicaId};
 use crate::time::{Span, Time};
 use crate::verified::Verifier;
 
-/// Pause between a reply and the next request, while clients wait for the change.
+/// Pause between a reply and the next request. It is short, because clients wait until the change is complete.
 const POLL_PAUSE: Span = Span::from_millis(20);
 /// Time after which an unanswered request is repeated. A replica on standby also polls at this interval.
 const REPEAT_AFTER: Span = Span::from_millis(250);
@@ -51,7 +51,7 @@ pub struct Stored {
     /// The transitions, in the order of their numbers.
     pub transitions: Vec<Transition>,
     pub status: Option<StoppedStatus>,
-    /// Number of the configuration of the newest write-ahead log. The first configuration can start without one.
+    /// The number of the newest configuration for which a write-ahead log exists. Configuration 0 can start without a log.
     pub newest_log: u64,
 }
 
@@ -66,7 +66,7 @@ enum Phase {
     /// The replica fetches the initial state.
     Fetching {
         state: FileId,
-        /// Whether its own disk lacks the file, so that it must ask other replicas.
+        /// Whether the replica's own disk lacks the file, so that it must ask other replicas.
         is_remote: bool,
     },
     /// The replica does not belong to the configuration. It passes on transitions and files.
@@ -125,7 +125,8 @@ impl Reconfigurer {
         Ok(machine)
     }
 
-    /// Sets an upper bound for the limit on the size of fetched snapshots. Without it, the limit grows with the ballot timeout.
+    /// Caps the limit on the size of fetched snapshots, which grows with the ballot timeout. The cap never lowers the limit below
+    /// its value in the first ballot.
     #[must_use]
     pub fn with_snapshot_limit(mut self, bytes: u64) -> Self {
         self.snapshot_bytes_max = bytes;

@@ -111,8 +111,8 @@ impl Snapshots {
         }
     }
 
-    /// Returns the length of the largest snapshot to fetch. Faulty replicas cannot raise it, because it depends on the length that
-    /// `f+1` replicas announce.
+    /// Returns the length of the largest snapshot to fetch. It depends on the `(f+1)`-th largest announced length, so faulty
+    /// replicas cannot raise it arbitrarily.
     pub(super) fn limit(&self, doublings: u32) -> u64 {
         let lengths = self.announced.values().map(|(file, _)| file.length);
         let weak_quorum = self.verifier.configuration().size().weak_quorum();

@@ -13,7 +13,7 @@ use crate::ids::{ClientId, ReplicaId, TakeNumber, VersionId};
 use crate::message::{FetchTarget, PeerMessage};
 use crate::time::{Span, Time};
 
-/// Delay for checking decisions in batches.
+/// Batching delay before the replica checks whether decisions can be forgotten.
 const COLLECT_AFTER: Span = Span::from_millis(100);
 /// Maximum number of decisions that are checked at once.
 const COLLECT_BATCH_MAX: usize = 4096;
@@ -43,7 +43,7 @@ impl Collector {
         }
     }
 
-    /// Checks the decisions that a client won by take requests with these numbers.
+    /// Calls `check` for each kept decision that a client has won by a take request with one of these numbers.
     pub(super) fn check_won(
         &mut self,
         ctx: &mut Context,
@@ -60,7 +60,7 @@ impl Collector {
         ctx.effects.arm(Timer::Collect, ctx.now + COLLECT_AFTER);
     }
 
-    /// Checks a decision after its state or its replacement has changed.
+    /// Schedules the next step for a decision whose state or replacement has changed: a check, or a request to peers.
     pub(super) fn check(&mut self, ctx: &mut Context, id: VersionId) {
         match ctx.kernel.waits_for(&id) {
             Some(WaitsFor::Nothing(_) | WaitsFor::Disk) => self.check_soon(ctx, id),
@@ -132,7 +132,7 @@ impl Collector {
         }
     }
 
-    /// Asks peers about old decisions. A peer answers that it has applied the decision, or that it has forgotten it.
+    /// Asks peers about old decisions. A peer answers that it has applied the decision, has forgotten it, or lacks it.
     fn ask_due(&mut self, ctx: &mut Context) {
         for _ in 0..ASK_BATCH_MAX {
             let due = self.due.first().filter(|(at, _)| *at <= ctx.now);

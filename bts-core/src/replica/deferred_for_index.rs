@@ -96,7 +96,8 @@ impl DeferredForIndex {
         true
     }
 
-    /// Returns whether the next index has to wait. It could evict an index whose reads are not answered yet.
+    /// Returns whether an index is being built, or its reads are not answered yet. The next index must then wait, because it could
+    /// evict this one.
     fn is_busy(&self) -> bool {
         self.current.is_some() || !self.ready.is_empty()
     }
@@ -149,8 +150,8 @@ impl DeferredForIndex {
         (!is_idle).then_some((self.due, "an index that is being built"))
     }
 
-    /// Notes that the current index is complete. If it has evicted another index, the client uses more template shapes than there
-    /// may be indexes. Such a client could keep the replica busy with building, so its next index has to wait.
+    /// Notes that the current index is complete. If it has evicted another index, the client key must wait before its next one.
+    /// Otherwise a client with many template shapes could keep the replica busy building indexes.
     fn on_complete(&mut self, now: Time, has_evicted: bool) {
         if let Some(key) = self.last_client.filter(|_| has_evicted) {
             let took = (now + PAUSE).since(self.began);

@@ -6,8 +6,9 @@ use crate::ids::{ClientId, RequestId, VersionId};
 use crate::message::{Disclosed, Refused};
 
 impl Context {
-    /// Returns whether this is a key that the client may not read. Such a client must not even learn which versions are removed. It
-    /// can compute the id of any key, and the version may reveal the value of a counter.
+    /// Returns whether `id` is a version of a key (a named entry, R-8.1) that the client may not read. Such a client must not even
+    /// learn which versions are removed. Any client can compute the id of a key, and the version number may reveal the value of a
+    /// counter that the key stores.
     pub(super) fn hides_key(&self, to: &ClientId, id: &VersionId) -> bool {
         id.is_key()
             && !self

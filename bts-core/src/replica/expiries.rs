@@ -17,10 +17,10 @@ use crate::time::{Span, Time};
 
 /// Time after which a replica repeats that a content has expired, if the content is still present.
 const REPEAT_AFTER: Span = Span::from_millis(1_000);
-/// Maximum number of one author's contents that a replica announces at once. The author's undecided take requests reduce the
-/// number, so that expiries slow down when the cluster is busy.
+/// Maximum number of one author's contents that a replica announces at once. Each undecided take request of the author reduces the
+/// number, down to 1, so that expiries slow down when the cluster is busy.
 const BATCH_MAX: usize = 128;
-/// Minimum time between two batches of one author.
+/// Pause after a batch, if the author has more expired contents.
 const BATCH_PAUSE: Span = Span::from_millis(20);
 
 /// The timers of all present contents that expire.
@@ -30,7 +30,8 @@ pub(super) struct Expiries {
     of_entry: BTreeMap<VersionId, Vec<ExpiryState>>,
     /// Each author has its own queue, so that many expiring contents do not delay those of other authors.
     queues: BTreeMap<PublicKey, BTreeSet<(Time, VersionId, ContentHash)>>,
-    /// The contents whose timers have not started, by their parents.
+    /// The contents whose timers have not started, by parent. A *parent* is a version of another entry that must be removed before
+    /// the timer starts.
     children: BTreeMap<VersionId, BTreeSet<(VersionId, ContentHash)>>,
 }
 

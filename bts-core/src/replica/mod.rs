@@ -53,7 +53,7 @@ use timers::Timer;
 /// Maximum number of timers that run after one input.
 const TIMERS_AT_ONCE: usize = 256;
 
-/// An event that a replica handles.
+/// An input that a replica handles.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// A client session connected, and its Hello was accepted.
@@ -62,7 +62,8 @@ pub enum Input {
     ClientGone(ClientId),
     /// A request of a connected client.
     Client(ClientId, ClientRequest),
-    /// The connection to a peer is up. The number is `stream_next` in the peer's answer to the Hello.
+    /// The connection to a peer is up. The number says where the peer expects this replica's stream of decisions to continue. It
+    /// is `stream_next` in the peer's answer to the Hello.
     PeerConnected(ReplicaId, u64),
     /// The connection to a peer is down.
     PeerGone(ReplicaId),
@@ -83,7 +84,7 @@ pub struct Replica {
     instances: Instances,
     /// Reads and blocked operations.
     readers: Readers,
-    /// Which decisions the peers have applied.
+    /// The streams in which replicas announce the decisions that they have applied.
     streams: Streams,
     collector: Collector,
     expiries: Expiries,
@@ -341,8 +342,8 @@ impl Replica {
         self.deferred_for_index.begin_next(self.ctx.now);
     }
 
-    /// Runs timers that are due, at most `TIMERS_AT_ONCE`. If a handler arms a timer for the current instant, the timer runs
-    /// after the next input.
+    /// Runs timers that are due, at most `TIMERS_AT_ONCE`. If one of their handlers arms a timer for the current instant, that
+    /// timer runs after the next input.
     fn on_timers(&mut self) {
         let mut due = Vec::new();
         while due.len() < TIMERS_AT_ONCE

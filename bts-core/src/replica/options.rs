@@ -13,20 +13,22 @@ use crate::verified::VerifiedRoots;
 /// The options with which a replica starts.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Its number in the configuration.
+    /// The replica's number in the configuration.
     pub id: ReplicaId,
     pub configuration: Arc<Configuration>,
-    /// Its private key. The configuration contains the public key.
+    /// The replica's private key. The configuration contains the public key.
     pub key: SigningKey,
-    /// The random identity of its write-ahead log.
+    /// The random id of the replica's write-ahead log.
     pub incarnation: Incarnation,
     /// A random number for each start, so that absence checks of earlier runs are not mistaken for those of this one (B3).
     pub run: u64,
     /// The wall clock at `Time::ZERO`, as the time since 1970. Only long TTLs depend on it.
     pub started_at: Span,
-    /// How long an instance may stay in ballot 0 before its recovery begins (R-5.1a). It should be about ten round trips.
+    /// How long an instance may stay in ballot 0 before its recovery begins (R-5.1a). This timeout should be about ten round
+    /// trips. The replica lengthens it while decisions are slow.
     pub ballot_timeout: Span,
-    /// How long an entry stays reserved for the client to which the replica offered it.
+    /// How long an entry stays reserved for the client to which the replica offered it. Offers to blocked `in`s last longer while
+    /// clients answer slowly.
     pub reservation: Span,
     /// Limits on what clients and peers may use.
     pub limits: Limits,
@@ -74,13 +76,13 @@ pub struct Limits {
     pub session_lingers: Span,
     /// Number of contents that are added to a new index in one step.
     pub index_chunk: usize,
-    /// Maximum number of matching entries that the replica examines for one read.
+    /// Maximum number of matching entries that the replica examines for one read. Contested entries do not count.
     pub scanned_entries: usize,
-    /// Maximum number of entries in a page of a listing.
+    /// Maximum number of entries in a page of a listing, or of events in a page of the journal.
     pub page_entries: usize,
     /// Maximum number of contents that a reply lists for one entry.
     pub contents_per_status: usize,
-    /// Maximum number of bytes of contents in a reply.
+    /// Maximum number of bytes of contents in a reply. The last content may exceed the limit.
     pub reply_bytes: usize,
     /// Maximum total size of the take requests in one peer's promises, over all pending instances.
     pub promised_bytes_per_replica: usize,

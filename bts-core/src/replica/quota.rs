@@ -8,12 +8,13 @@ use crate::ids::{ContentHash, PublicKey};
 use crate::limits::{ACCESS_KEY_OVERHEAD_BYTES, CONTENT_OVERHEAD_BYTES, FURTHER_CONTENT_BYTES};
 use crate::tuple::Tuple;
 
-/// The counter that a new entry is charged to.
+/// One of the two quotas of a client key. Both have the same limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Quota {
-    /// Bytes that the client key stored by its own operations.
+    /// The client key's own contents, the kept decisions that it has won, and the ranges of its forgotten entries.
     Own(PublicKey),
-    /// Copies of entries whose creators had full quotas.
+    /// Entries that did not fit into their creator's `Own` quota. A reader pays for an entry that it sends, and the creator pays
+    /// for one that comes from a peer.
     Copies(PublicKey),
 }
 
@@ -44,7 +45,8 @@ impl Quotas {
         }
     }
 
-    /// Counts a content that became present. Charges it to `copied_for` if that is set, and otherwise to its author.
+    /// Counts a content that became present. Charges it to the `Copies` quota of `copied_for` if that is set, and otherwise to the
+    /// `Own` quota of its author.
     pub(super) fn add(
         &mut self,
         author: PublicKey,

@@ -18,7 +18,7 @@ impl Replica {
         contents.map(|held| (held.id(), held.hash()))
     }
 
-    /// Returns the entries whose decisions are kept, and their winners.
+    /// Returns the versions whose decisions are kept, and their winners.
     pub fn kept(&self) -> impl Iterator<Item = (VersionId, ClientId)> {
         let kept = self.ctx.state().kept_from(Lsn(0));
         kept.map(|(_, kept)| (kept.decided.id().clone(), kept.decided.take().taker()))
@@ -58,7 +58,8 @@ impl Replica {
     }
 
     /// Returns the part of this replica's state that the client may see. An operator sees everything. Other clients see the names
-    /// of the spaces that they may read, and accusations against replicas and against themselves.
+    /// of the spaces that they may read, the blocked operations of their own client key, and accusations against replicas and
+    /// against themselves.
     pub(super) fn report(&self, to: &ClientId) -> StatusReport {
         let configuration = &self.ctx.options.configuration;
         let policy = configuration.policy();

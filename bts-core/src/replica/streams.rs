@@ -1,5 +1,6 @@
 //! Streams of applied decisions. Each replica sends its peers a numbered list of the decisions that it has applied, in
-//! batches. A peer that missed a decision then requests it.
+//! batches. A peer that missed a decision then requests it. The number of a decision is that of its record in the write-ahead log,
+//! so numbers are not consecutive.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -66,7 +67,8 @@ impl Streams {
         }
     }
 
-    /// Notes that this replica will not apply decisions about these versions of an entry.
+    /// Drops the early announcements about the versions from `from` to before `until`. This replica will never apply their
+    /// decisions.
     pub(super) fn on_skipped(&mut self, from: &VersionId, until: u64) {
         let early = self.early.range(from..&from.at(until));
         let early: Vec<_> = early.map(|(id, _)| id.clone()).collect();
@@ -143,7 +145,8 @@ impl Streams {
         true
     }
 
-    /// Tells the garbage collector that a peer has applied a kept decision. Returns whether a decision about the entry is kept.
+    /// Tells the garbage collector that a peer has applied a kept decision. Returns whether this replica keeps a decision about
+    /// the version.
     fn note_if_kept(
         &mut self,
         ctx: &mut Context,

@@ -1,4 +1,4 @@
-//! Timers. A timer that fires too early or twice does no harm, because its handler looks at the state first.
+//! The timers of a replica. They cannot be cancelled, so each handler must tolerate a timer that fires too early or needlessly.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,9 +23,9 @@ pub(super) enum Timer {
     Instance(HashedId),
     /// Offers an entry to further blocked `in`s.
     Offer(HashedId),
-    /// Announces the end of this replica's stream.
+    /// Announces the last numbers of this replica's stream of decisions and of its write-ahead log.
     Position,
-    /// Closes the instances of skipped versions.
+    /// Closes the instances of versions that the replica has removed without their decisions.
     Skipped,
     /// Continues the anti-entropy pass with a peer.
     Pass(ReplicaId),

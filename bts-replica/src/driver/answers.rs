@@ -23,7 +23,8 @@ use crate::state_machine::{Start, StateMachine};
 /// at least `LONG_ANSWER_BYTES`.
 const SENDING_TIME_PER_KIB: Duration = Duration::from_micros(4);
 const LONG_ANSWER_BYTES: usize = 4 << 10;
-/// The driver checks the queue limits whenever it has queued this many bytes. So the queues can exceed the limits by this amount.
+/// The driver checks the queue limits whenever it has queued this many bytes. So the queues can exceed the limits by about this
+/// amount.
 const CHECK_BYTES: usize = 4 << 20;
 
 impl<M: StateMachine, F> Driver<M, F>

@@ -17,7 +17,7 @@ use crate::writer::{Done, Writer};
 /// wakes the driver more often.
 const SAVE_PEERS_INTERVAL: Span = Span::from_millis(1000);
 
-/// An open store, and what it contains besides records.
+/// An open store, and the metadata that it contains besides records.
 pub(crate) struct Opened {
     pub(crate) store: Box<dyn Store>,
     pub(crate) incarnation: Incarnation,
@@ -45,7 +45,8 @@ impl<F> MachineFactory<F> {
         F: FnMut(Start<'_>) -> Result<M, Unreplayable>,
     {
         let Self { options, make } = self;
-        // Absence checks are lost in a restart. The new run number distinguishes those of different runs (B3).
+        // Absence checks are lost in a restart. A new run number ensures that an earlier check is not mistaken for a new one
+        // (B3).
         options.run = rand::random();
         let (mut made, mut last) = (None, Lsn(0));
         let began = Instant::now();

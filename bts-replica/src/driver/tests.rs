@@ -81,8 +81,8 @@ async fn driver_stops_without_acknowledging_if_the_store_fails() {
     assert_eq!(*trace.lock().expect("nobody panicked"), ["input"]);
 }
 
-/// the driver restores the machine from the durable records, tells it that nothing can be stored, and tells it when space
-/// was freed.
+/// when the disk is full, the driver restores the machine from the durable records. It tells the machine that nothing can
+/// be stored, and later that space was freed.
 #[tokio::test]
 async fn driver_freezes_while_the_store_is_full_and_then_resumes() {
     let (mut driver, trace) = driver(StoreFault::Full);
@@ -125,7 +125,7 @@ async fn driver_frees_space_when_the_store_uses_its_reserve() {
     assert_eq!(*trace.lock().expect("nobody panicked"), expected);
 }
 
-/// The driver stores within a second how far a peer's write-ahead log is durable, even if the replica itself logs nothing.
+/// The driver stores how far a peer's write-ahead log is durable, even if the replica itself logs nothing.
 #[tokio::test]
 async fn driver_a8_stores_how_far_the_log_of_a_peer_is_durable() {
     let known = KnownWal {

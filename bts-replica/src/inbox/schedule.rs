@@ -1,7 +1,8 @@
 //! Start-time fair queueing: shares time evenly among the flows that have items waiting. A *flow* is a sender, or a class of senders.
 //!
-//! The flow that has used the least time is next. After an idle period, a flow continues at the virtual time, so it earns no credit
-//! while it is idle. A flow that is ahead of the virtual time keeps this debt, even if it disconnects.
+//! The flow that has used the least time is next. The *virtual time* is the time that the last served flow had used when its turn
+//! began. After an idle period, a flow counts as having used at least the virtual time, so it earns no credit while it is idle. A
+//! flow that has used more keeps this debt, even if it disconnects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,7 +17,7 @@ pub(super) struct Schedule<K> {
     waiting: BTreeSet<(Duration, K)>,
     /// A flow without an entry has used `virtual_time`.
     used: BTreeMap<K, Duration>,
-    /// The virtual time: the time that the last served flow had used when its turn began. No waiting flow has used less.
+    /// No waiting flow has used less time than this.
     virtual_time: Duration,
 }
 
@@ -63,7 +64,7 @@ impl<K: Copy + Ord> Schedule<K> {
         self.waiting.is_empty()
     }
 
-    /// Removes the flows that have used at most `virtual_time`, because this is the default.
+    /// Frees the entries of `used` that are at most `virtual_time`. A missing entry has the same meaning.
     pub(super) fn shrink(&mut self) {
         self.used.retain(|_, used| *used > self.virtual_time);
     }

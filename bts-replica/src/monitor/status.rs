@@ -13,7 +13,7 @@ use tokio::time::Instant;
 use crate::shared::WAL_REJECTED;
 use crate::store::Usage;
 
-/// Maximum age of the last sample, and maximum time to write and sync a batch.
+/// The driver counts as stuck if its last sample is older than this. The disk counts as stalled if a batch takes longer.
 const STUCK_AFTER: Duration = Duration::from_secs(10);
 
 /// The current phase of the replica's process.
@@ -21,7 +21,7 @@ const STUCK_AFTER: Duration = Duration::from_secs(10);
 pub(crate) enum Phase {
     /// It reads its write-ahead log, which may take minutes.
     Replaying,
-    /// It waits for a change of the cluster to end, or for one that adds this replica.
+    /// It waits for a change of the configuration to finish, or is on standby until a change adds this replica.
     Waiting,
     Running(Box<Sample>),
     /// It closes its store.

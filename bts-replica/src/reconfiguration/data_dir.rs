@@ -20,7 +20,7 @@ use bts_core::supervisor::WriteBatch;
 
 use crate::store::{DiskStore, Store, StoreError, StoreIdentity, delete_files, io_error, sync_dir};
 
-/// Maximum number of bytes in one batch of an initial state.
+/// An initial state is written to the store in batches of about this many bytes.
 const BATCH_BYTES: usize = 1 << 20;
 const STORE_PREFIX: &str = "configuration-";
 
@@ -130,7 +130,7 @@ impl DataDir {
         let new = self.changes().join("unfinished");
         let mut file = File::create(&new)?;
         file.write_all(bytes)?;
-        // The name of a snapshot or an initial state is its checksum.
+        // Snapshots and initial states need no checksum at the end, because their file names contain their hash.
         if !matches!(name, FileName::Records(_)) {
             file.write_all(&FileId::of(bytes).hash.0)?;
         }

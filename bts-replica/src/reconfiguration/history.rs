@@ -35,7 +35,8 @@ impl History {
         }
     }
 
-    /// Applies the stored transitions to the settings. The newer of the two configurations becomes the current one.
+    /// Applies the stored transitions to the settings. The current configuration is that of the cluster file or that of the last
+    /// transition, whichever is newer.
     pub(crate) fn restore(
         settings: Settings,
         dir: &DataDir,
@@ -59,8 +60,8 @@ impl History {
         }
     }
 
-    /// Returns whether the data is too large for a change. The replica would hold the snapshots of all replicas, the merged state,
-    /// and the new store.
+    /// Returns whether the data is too large for a change, given the free disk space and the memory. During a change, the replica
+    /// holds the snapshots of all replicas, the merged state, and the new store.
     pub(crate) fn lacks_capacity(&self) -> bool {
         let Durability::Sync(dir) = &self.settings.durability else {
             return false;

@@ -22,7 +22,7 @@ pub(super) struct Pollers {
 }
 
 impl Pollers {
-    /// Must be called within a tokio runtime. Later calls may come from any thread.
+    /// Creates an empty set of connections. Must be called within a tokio runtime. The other methods work on any thread.
     pub(super) fn new(replies: Handle) -> Self {
         Self {
             runtime: runtime::Handle::current(),

@@ -1,5 +1,5 @@
-//! Answers requests about changes of the configuration, at a limited rate. Anybody with a certificate may ask, because excluded
-//! clients and future replicas must learn of changes too.
+//! Answers requests about changes of the configuration, at a limited rate. Anybody whose certificate TLS accepts may ask, because
+//! excluded clients and future replicas must learn of changes too.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Minimum pause between a reply and the next request.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
-/// A request is followed by a pause of this many times its CPU time.
+/// The pause grows by this multiple of the time spent on decoding the request and encoding the reply.
 const PAUSE_FACTOR: u32 = 10;
 
 /// Handles one request of each public key at a time, and pauses after each. Keys that belong to neither a replica nor an operator

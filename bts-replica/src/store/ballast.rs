@@ -1,5 +1,5 @@
 //! The ballast: a file that the store deletes when the disk is full, so that the replica can continue. Other programs cannot use
-//! up this part of the reserve. The replica accepts new entries again when the store has restored the file.
+//! up this part of the reserve. The replica refuses new entries at least until the store has restored the file.
 
 use std::fs::{self, File};
 use std::io::{self, Write};
@@ -24,7 +24,7 @@ impl Ballast {
         }
     }
 
-    /// Writes the file, unless it exists.
+    /// Writes the file, unless it exists with its full length.
     pub(super) fn create(&mut self) -> io::Result<()> {
         let length = fs::metadata(&self.path).map(|data| data.len());
         if !length.is_ok_and(|length| length == BALLAST_BYTES as u64) {

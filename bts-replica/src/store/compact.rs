@@ -1,4 +1,5 @@
-//! Compaction: copies the live records of several old files to a new one, in small steps, so that no batch waits for it.
+//! Compaction: copies the live records of several old files to a new one. It runs in small steps, so that a batch waits for at
+//! most one step.
 //!
 //! The new file does not belong to the write-ahead log until a batch lists it in place of the old files. So a crash before this
 //! batch loses nothing.

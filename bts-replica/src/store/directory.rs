@@ -152,7 +152,8 @@ pub(crate) fn sync_dir(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Does nothing. Other systems cannot open directories, and make names durable by themselves.
+/// Does nothing, because `File::open` cannot open a directory on Windows. The store relies on the file system to make names
+/// durable.
 #[cfg(not(unix))]
 pub(crate) fn sync_dir(_path: &Path) -> io::Result<()> {
     Ok(())

@@ -26,7 +26,7 @@ use super::space::DiskSpace;
 use super::wal_files::{Totals, WalFiles};
 use super::{Log, Store, StoreError, Usage, WriteBatch};
 
-/// Maximum number of bytes of records in one batch. Longer batches are split.
+/// A batch is split after the record with which it exceeds this many bytes. Each part is written and synced separately.
 const BATCH_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 64 << 20 };
 /// Maximum capacity of the buffer that is kept for the next batch.
 const BUFFER_BYTES_MAX: usize = 1 << 20;
@@ -71,7 +71,7 @@ pub(crate) enum StateAtOpen {
     Created,
     /// The store had been closed.
     Clean,
-    /// The store had not been closed, because the process crashed. Records that were not synced are lost.
+    /// The store had not been closed, for example after a crash or with a full disk. Records that were not synced are lost.
     Unclean,
 }
 

@@ -18,7 +18,8 @@ pub(super) const ANY_FORMAT: &str = "bts log ";
 /// Maximum length of a segment, unless its first batch is longer.
 pub(super) const SEGMENT_BYTES: u64 = if cfg!(test) { 32 << 10 } else { 8 << 20 };
 
-/// The hash of a frame, truncated to 16 bytes. It covers all earlier frames.
+/// The hash of a frame, truncated to 16 bytes. It covers the hash of the previous frame, so the hashes form a chain (see
+/// `frame.rs`).
 pub(super) type FrameHash = u128;
 
 /// The replica to which a store belongs.
@@ -58,7 +59,7 @@ pub(super) struct Tail {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CompleteFile {
     pub(super) file: FileId,
-    /// Where the file ends, and the hash of its last frame. This hash covers all earlier frames.
+    /// Where the file ends, and the hash of its last frame. This hash covers all earlier frames of the file.
     pub(super) end: u64,
     pub(super) hash: FrameHash,
     pub(super) records: u64,

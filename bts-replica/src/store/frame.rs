@@ -11,8 +11,8 @@
 //! | 16 | hash of the frame: covers the store's salt, the file, the position in the file, and all fields above |
 //! | | body, and zeros up to a multiple of 8 |
 //!
-//! A frame from an earlier use of the file, or from another position, has a different hash. Only the store knows the salt, so no
-//! record can imitate a frame.
+//! A frame from an earlier use of the file, or from another position, has a different hash. Clients and peers do not know the
+//! salt, so they cannot craft a record that imitates a frame.
 
 use std::io;
 use std::ops::Range;
@@ -238,7 +238,7 @@ impl FrameReader {
     }
 
     /// Searches the rest of the file for a batch with a number above `number`, and returns its position. If there is one, the
-    /// batch at the current position is damaged, not incomplete: no write begins before the previous one is durable.
+    /// batch at the current position is damaged, not incomplete: the store writes a batch only when the previous one is durable.
     pub(super) fn find_later_batch(&mut self, number: u64) -> io::Result<Option<u64>> {
         let mut at = self.at.next_multiple_of(ALIGNMENT as u64);
         let length = self.blob.length()?;

@@ -5,8 +5,8 @@ use bts_core::replica::Unreplayable;
 
 use super::{Log, Store, StoreError, WriteBatch};
 
-/// Discards all records. This is safe because a restart creates a new incarnation, which the peers refuse (A8). So the replica
-/// cannot return without its votes.
+/// Discards all records. A restart creates a new incarnation, which the peers refuse if they remember the old one. This keeps the
+/// replica from returning without its votes (A8).
 #[derive(Debug, Default)]
 pub(crate) struct MemoryStore {
     last: Option<Lsn>,

@@ -1,7 +1,7 @@
 //! Examines a write-ahead log at the start without changing it, and creates new logs.
 //!
-//! An incomplete batch at the end of the log is cut off, because it was not durable when the process or the host stopped. But if a
-//! later batch follows, the invalid one was durable, and has been damaged since.
+//! An invalid batch at the end of the log is cut off: the store assumes that a crash interrupted its write. Damage to the last
+//! batch can look the same. If a later batch follows, the invalid one was durable, and has been damaged since.
 
 use bts_core::codec;
 use bts_core::ids::{Incarnation, Lsn};
@@ -46,13 +46,13 @@ struct NewestFile {
     first: Frame,
 }
 
-/// The end of a segment: the file that its last batch names as the next one, and its records.
+/// A finished segment: its records, and the next file, which its last batch names.
 struct Rotation {
     next: FileId,
     records: Records,
 }
 
-/// The number of records in a file, the first and the last.
+/// How many records a file has, and the numbers of the first and the last one.
 #[derive(Default)]
 struct Records {
     count: u64,

@@ -13,7 +13,8 @@ use super::format::{SEGMENT_BYTES, State};
 const RESERVE_FRACTION: u64 = 8;
 const RESERVE_MIN: u64 = 4 * SEGMENT_BYTES;
 const RESERVE_MAX: u64 = 128 * SEGMENT_BYTES;
-/// Hysteresis: after a shortage, writes resume when the free space exceeds `reserve + reserve / MARGIN_FRACTION`.
+/// Hysteresis: after the disk was low, the replica accepts new entries again when the free space reaches `reserve + reserve /
+/// MARGIN_FRACTION`.
 const MARGIN_FRACTION: u64 = 4;
 
 /// The total and the free disk space of one store.

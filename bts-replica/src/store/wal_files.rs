@@ -30,7 +30,7 @@ pub(super) struct WalFiles {
     active_bytes: u64,
     /// The files that are being compacted. They are removed when the compaction ends.
     compacting: Vec<FileId>,
-    /// Whether records of complete files became obsolete since the last check.
+    /// Whether the complete files may have gained obsolete records since the last call of `choose`.
     has_new_obsolete: bool,
 }
 
@@ -62,8 +62,8 @@ impl WalFiles {
         self.active.push(lsn, length)
     }
 
-    /// Returns whether the current segment can take a record with this number. The number must be above all others, and not too far
-    /// from the first one.
+    /// Returns whether the current segment can take a record with this number. The number must be above all others in the
+    /// segment, and less than 2^32 above the first one.
     pub(super) fn admits(&self, lsn: u64) -> bool {
         self.active.admits(lsn)
     }
@@ -127,7 +127,7 @@ impl WalFiles {
         }
     }
 
-    /// Returns whether records became obsolete since the last check.
+    /// Returns whether a new compaction may be worthwhile.
     pub(super) fn has_new_obsolete(&self) -> bool {
         self.has_new_obsolete
     }
@@ -153,8 +153,8 @@ impl WalFiles {
         self.has_new_obsolete = true;
     }
 
-    /// Chooses neighbouring files for compaction, the oldest first. Excludes the newest file, because its records may soon be
-    /// obsolete.
+    /// Chooses neighbouring files for compaction, the oldest first. Excludes the newest complete file, because its records may
+    /// soon be obsolete.
     pub(super) fn choose(&mut self, is_low: bool) -> Vec<CompleteFile> {
         self.has_new_obsolete = false;
         let mut chosen = Candidates::default();

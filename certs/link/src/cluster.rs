@@ -50,8 +50,8 @@ impl Cluster {
         render(None, None, faults, replicas, policy)
     }
 
-    /// Returns whether the id is the hash of the replicas' keys, `f` and the policy. Signatures are valid in every cluster with the
-    /// same id, so a party that could choose the id could replay the entries of another cluster.
+    /// Returns whether the id is the hash of the replicas' keys, `f` and the policy. Signatures are valid in every cluster with
+    /// the same id, so anybody who chooses the id can replay the entries of another cluster. A derived id cannot be chosen.
     pub fn has_derived_id(&self) -> bool {
         let keys: Vec<_> = self.replicas.iter().map(|replica| replica.key).collect();
         let configuration = &self.configuration;

@@ -1,8 +1,8 @@
 //! Connects to replicas.
 //!
-//! After the TLS handshake, the dialer sends a greeting of four bytes, and the listener sends the same bytes back. In TLS 1.3, a
-//! client does not know after the handshake whether the server accepts its certificate. So [`Dialer::connect`] waits for the
-//! greeting, and returns a refusal as its error.
+//! After the TLS handshake, the dialer sends a greeting of four bytes, and the listener sends the same bytes back. In TLS 1.3,
+//! the dialer does not know after the handshake whether the listener accepts its certificate. So [`Dialer::connect`] waits for
+//! the greeting, and returns a refusal as its error.
 
 use std::net::SocketAddr;
 use std::sync::{PoisonError, RwLock};

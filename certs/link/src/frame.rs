@@ -44,8 +44,8 @@ impl FrameDecoder {
         }
     }
 
-    /// Consumes `input` until a frame is complete, and returns this frame. Returns `None` if all of `input` is consumed before. A
-    /// frame that is completely in `input` is not copied.
+    /// Consumes `input` until a frame is complete, and returns this frame. Returns `None` if `input` ends first. A frame that is
+    /// completely in `input` is not copied.
     pub fn decode<'a, 'i: 'a>(
         &'a mut self,
         input: &mut &'i [u8],

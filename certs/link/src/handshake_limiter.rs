@@ -2,12 +2,12 @@
 //!
 //! Anybody can start a handshake and never finish it. Each handshake occupies one of a limited number of slots until the link is
 //! open. When all slots are taken, a newcomer can take over a slot from the network with the most slots, or from the address with
-//! the most slots in the newcomer's network. A takeover must make the shares more even, so attackers cannot use takeovers to
-//! start more handshakes. An IPv6 host can use every address of its /64 network, so these addresses share the slots of one
-//! network.
+//! the most slots in the newcomer's network. Such a takeover is allowed only if it distributes the slots more evenly, so
+//! attackers cannot win their slots back. An IPv6 host can use every address of its /64 network, so these addresses share the
+//! slots of one network.
 //!
-//! If attackers have as many networks as there are slots, the shares are even. A newcomer from another network then takes over
-//! the oldest slot. It keeps this slot until 256 further newcomers have arrived.
+//! If attackers have as many networks as there are slots, each network may hold exactly one slot. A newcomer from another network
+//! then takes over the oldest slot. It keeps this slot until 256 further newcomers have arrived.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv6Addr};

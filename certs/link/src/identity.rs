@@ -1,7 +1,8 @@
 //! The holder of a certificate: role, name and key.
 //!
 //! [`Identity::from_der`] checks the content of a certificate, but not the signature of the authority. For certificates of peers,
-//! TLS has checked it before. Invariant: the key of an identity is an Ed25519 key that is not weak, so its signatures are proofs.
+//! TLS has already checked this signature or, without an authority, that the cluster file lists the key. `from_der` refuses weak
+//! Ed25519 keys, because anybody can forge their signatures.
 
 use std::fmt;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -158,7 +159,7 @@ pub fn from_hex<const N: usize>(text: &str) -> Option<[u8; N]> {
     bytes.try_into().ok()
 }
 
-/// Returns whether a name is short enough and has only allowed characters.
+/// Returns whether a name has 1 to 64 characters, only `a-z A-Z 0-9 . _ -`, and begins with a letter or digit.
 pub fn is_usable_name(name: &str) -> bool {
     name.len() <= NAME_BYTES_MAX
         && name.starts_with(|c: char| c.is_ascii_alphanumeric())

@@ -3,7 +3,8 @@
 //! Every replica and every client has an Ed25519 certificate (package `bts-certs`). Either the authority of the deployment has
 //! issued the certificate, or the cluster file lists its public key. This key identifies its holder in the protocol: the private
 //! key authenticates TLS connections, and signs protocol messages ([`LocalIdentity`]). [`Listener`] and [`Dialer`] open QUIC
-//! connections on which both sides have proved their keys. A [`Link`] carries frames over such a connection.
+//! connections on which both sides have proved their keys. A [`Link`] carries frames over such a connection. In this package, the
+//! *peer* is the other side of a link: a replica or a client.
 //!
 //! A certificate gives no rights. Before a caller uses a [`Link`], it must compare the [`Identity`] of the peer with the
 //! configuration of the cluster ([`cluster`]).

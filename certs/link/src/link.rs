@@ -111,7 +111,7 @@ impl FrameReader {
     }
 
     /// Returns the next complete frame that has arrived, without waiting. If it returns `None`, call [`FrameReader::more`]. With
-    /// these two functions, a caller can handle all frames together that have arrived together.
+    /// these two functions, a caller can handle frames in batches.
     pub fn arrived(&mut self) -> Result<Option<&[u8]>, LinkError> {
         let arrived = self.chunk.as_ref().map_or(&[][..], |chunk| &chunk.bytes);
         let mut rest = arrived.get(self.chunk_read..).unwrap_or_default();

@@ -1,9 +1,9 @@
 //! Accepts links.
 //!
-//! Handshakes run concurrently. Each has a deadline and a slot of the [`HandshakeLimiter`], so that attackers cannot delay other
-//! peers. [`Listener::accept`] returns only peers that have authenticated with a trusted certificate and sent their greeting. The
-//! listener counts and logs all other attempts. The caller decides how many links a peer may have, and closes excess links with a
-//! reason.
+//! Handshakes run concurrently. Each has a deadline and a slot of the [`HandshakeLimiter`], so that unfinished handshakes do not
+//! keep other peers out. [`Listener::accept`] returns only peers that have authenticated with a trusted certificate and sent
+//! their greeting. The listener counts and logs failed handshakes, but not the attempts that got no slot. The caller decides how
+//! many links a peer may have, and closes excess links with a reason.
 
 use std::net::{SocketAddr, UdpSocket};
 use std::sync::atomic::{AtomicU64, Ordering};

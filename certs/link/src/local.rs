@@ -74,8 +74,8 @@ pub enum LoadError {
 }
 
 impl LocalIdentity {
-    /// Loads certificate, private key and trusted authorities from PEM files. Checks that they belong together, and that peers
-    /// accept the certificate now.
+    /// Loads certificate, private key and trusted authorities from PEM files. Checks that they belong together, and that the
+    /// certificate is valid now.
     pub fn load(certificate: &Path, key: &Path, authority: &Path) -> Result<Self, LoadError> {
         warn_if_readable_by_others(key);
         let [certificate, key, authority] = [

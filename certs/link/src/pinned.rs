@@ -45,7 +45,7 @@ impl PinnedKeys {
         }
     }
 
-    /// Checks the role too, because the certificates are self-signed.
+    /// Checks that the key is pinned with the role that the certificate states. A self-signed certificate can state any role.
     fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         let identity = holder(certificate)?;
         let has_role = |roles: &Roles| roles.get(&identity.key) == Some(&identity.role);

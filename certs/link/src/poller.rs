@@ -47,7 +47,7 @@ pub enum PollError {
 }
 
 impl Poller {
-    /// Must be called within a tokio runtime.
+    /// Creates a poller, which connects at its first request. Must be called within a tokio runtime.
     pub fn new(
         local: &LocalIdentity,
         cluster: ClusterId,

@@ -1,7 +1,8 @@
 //! OpenTelemetry traces of requests. Without the Cargo feature `otel`, nothing is recorded.
 //!
-//! Messages carry no trace context. Instead, the client and each replica derive the same trace id from the client key, the session
-//! and the number of the request. So each request has its own trace, and links connect the requests of one operation.
+//! Messages carry no trace context. Instead, the client and each replica derive the same trace id from the client key, the
+//! session and the number of the request. So each request has its own trace, and span links connect the requests of one
+//! operation.
 
 #[cfg(feature = "otel")]
 mod otlp;

@@ -1,7 +1,9 @@
 //! `bts-certs`: makes and shows the certificates of a deployment.
 //!
-//! For each new certificate, the command prints a line to stdout: name, role and public key in hexadecimal. Everything else goes
-//! to stderr. The exit code is 2 for wrong arguments or input, and 1 for other errors.
+//! For each certificate that the authority issues to a replica or client, the command prints a line to stdout: name, role and
+//! public key in hexadecimal. `show`, `join`, `combine` and `check` also print their results there. Advice and errors go to
+//! stderr. The exit code is 2 for wrong arguments or input, and 1 for other errors, including a cluster file that `check` finds
+//! altered.
 
 mod args;
 mod join;

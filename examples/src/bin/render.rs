@@ -1,4 +1,4 @@
-//! `render`: a task farm. Workers compute the tiles of a picture, which grows in the terminal.
+//! `render`: a task farm. Workers compute the tiles of a picture, and the terminal shows each tile when it is done.
 //!
 //! Meanwhile one of the four replicas lies, one worker is killed, and one worker stops responding. The picture in `render.png` is
 //! still correct. To build a task farm of your own, copy `factors.rs` instead.
@@ -16,7 +16,7 @@ use bts_examples::workers::{Worker, settings_of_worker};
 use bts_examples::{Result, Target};
 use clap::Parser;
 
-/// After this time, other workers get the task of a worker that stopped responding.
+/// If a worker stops responding, another one gets its task after one to two of these timeouts.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {

@@ -17,7 +17,7 @@ use bts_core::time::Time;
 use bts_link::cluster::Cluster;
 use bts_replica::StateMachine;
 
-/// The absence check of a false "nothing matches". No correct replica uses this id.
+/// The id of the absence check in a false reply "nothing matches". No correct replica uses this id.
 const FALSE_CHECK: AbsenceCheckId = AbsenceCheckId(u64::MAX);
 
 /// The behaviour of faulty replicas. All of them answer `rdp` from a list of wrong tuples, instead of the stored ones.

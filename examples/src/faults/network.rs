@@ -116,7 +116,7 @@ impl<M: StateMachine> Unreliable<M> {
         } else {
             1
         };
-        // A copy that overtakes its original changes no order.
+        // A duplicate that overtakes its original does not count as reordered.
         let last_earlier = self.sent;
         for message in std::iter::repeat_n(message, copies) {
             let delay = rand::random_range(network.delay.clone());

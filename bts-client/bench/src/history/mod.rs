@@ -62,7 +62,7 @@ pub struct OperationLine {
     pub space: String,
     pub op: Op,
     pub arg: Argument,
-    /// The tuples that a swap wrote. `None` if the swap declined the tuple that it found, if its effect is unknown, or if the
+    /// The tuples that a swap wrote. `None` if the swap found a tuple but chose to leave it, if its effect is unknown, or if the
     /// operation is not a swap.
     pub puts: Option<Vec<Tuple>>,
     /// When the operation was called, in nanoseconds. All lines of a history use the same clock.
@@ -80,7 +80,7 @@ pub struct OperationLine {
     pub listed: Vec<Entry>,
     /// The possible effects of an operation with an unknown outcome. At most one of them happened.
     pub may: Vec<PossibleEffect>,
-    /// Matching entries for which the client lacks the right: to take them if the operation is a take, otherwise to read them.
+    /// Matching entries that the client may not take (if the operation is a take) or may not read (otherwise).
     pub hidden: Vec<Entry>,
 }
 
@@ -123,7 +123,7 @@ pub enum Argument {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
-    /// The operation succeeded. A swap without `puts` declined the tuple that it found.
+    /// The operation succeeded. A swap without `puts` found a tuple, but chose to leave it.
     Ok,
     /// Nothing matched.
     None,
@@ -133,7 +133,7 @@ pub enum Outcome {
     Unknown,
 }
 
-/// An entry.
+/// A version of an entry, with its tuple.
 #[allow(missing_docs)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {

@@ -1,5 +1,5 @@
 //! Producers write tuples to queues, and takers take them. After each take, the taker sends its producer a credit for one more
-//! tuple. So the queues are neither empty nor long.
+//! tuple. This keeps the queues short, and refills them.
 
 use std::time::Instant;
 

@@ -31,7 +31,7 @@ pub(crate) enum Workload {
     Inp,
     /// * Write a tuple for a worker that waits for it
     HandOff,
-    /// * * Replace a tuple; each worker has its own
+    /// * Replace a tuple; each worker has its own
     Swap,
     /// Take the one tuple for which all workers compete, and write it again
     Hot,
@@ -129,7 +129,7 @@ impl Workload {
         roles.into_iter().enumerate().map(assignment).collect()
     }
 
-    /// Prepares the space. Replicas build an index for each new template shape, and this must not be measured.
+    /// Prepares the space. Replicas build an index when they first see a kind of template, and this must not be measured.
     pub(super) async fn prepare(self, worker: &Worker, live: u64) -> Result<(), BenchError> {
         match self {
             Self::Hot => Ok(worker.out(worker.new_tuple(Tag::Hot, 0)).await?),

@@ -34,7 +34,7 @@ pub(super) async fn rdp_hit(
     Ok(worker)
 }
 
-/// Connects a new client for each read. Their traffic does not count.
+/// Connects a new client for each read. The benchmark does not count the traffic of these clients.
 pub(super) async fn connect(
     mut worker: Worker,
     assignment: Assignment,
@@ -81,7 +81,7 @@ pub(super) async fn rdp_miss(mut worker: Worker) -> Result<Worker, BenchError> {
     Ok(worker)
 }
 
-/// Takes jobs from the worker's queue until it is empty.
+/// Takes jobs from the worker's queue. If the queue becomes empty, the measurement ends for all workers.
 pub(super) async fn inp(mut worker: Worker, assignment: Assignment) -> Result<Worker, BenchError> {
     let template = any_of(Tag::Job, assignment.worker);
     while !worker.clock.is_over() {

@@ -101,7 +101,7 @@ impl ChangeArgs {
         let mut change = current.unchanged();
         if let Some(path) = &self.to {
             let edited = Cluster::load(path).map_err(|error| error.to_string())?;
-            // An old file would undo the changes since then, for example the exclusion of a stolen key.
+            // An outdated file would undo later changes, for example the removal of a stolen key.
             if (edited.id(), edited.configuration().number()) != (current.id(), change.number - 1) {
                 let why = "the file does not describe the current configuration: edit the output of `bts admin show`";
                 return Err(format!("{}: {why}", path.display()));
@@ -134,7 +134,7 @@ impl ChangeArgs {
     }
 }
 
-/// Removes a replica or client. Returns its index if it is a replica.
+/// Removes a replica, client or operator. Returns the index of a removed replica.
 fn remove(change: &mut ConfigurationChange, name: &str) -> Result<Option<usize>, String> {
     let policy = &change.policy;
     let listed = match &policy.clients {
@@ -171,7 +171,7 @@ fn remove(change: &mut ConfigurationChange, name: &str) -> Result<Option<usize>,
     Ok(replica)
 }
 
-/// Adds a replica or client. A replica gets the index of a removed one, so that the others keep theirs.
+/// Adds a replica, client or operator. A new replica gets the index of a removed one, if any, so that the others keep theirs.
 fn add(
     change: &mut ConfigurationChange,
     code: &JoinCode,
@@ -210,7 +210,7 @@ fn add(
     }
 }
 
-/// Describes a change, one line for each statement that it removes or adds.
+/// Describes a change as a diff between the `statements` of two configurations.
 fn differences(old: &ConfigurationChange, new: &ConfigurationChange) -> Vec<String> {
     let (old, new) = (statements(old), statements(new));
     let removed = old.difference(&new).map(|it| format!("- {it}"));

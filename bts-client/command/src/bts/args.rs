@@ -25,7 +25,7 @@ use crate::tasks;
 use crate::up::{LIAR_COMMAND, Up, demo};
 use crate::value::Ttl;
 
-/// How long `status` waits for replicas that do not answer. Attempts to connect fail after 5 seconds, with a reason.
+/// How long `status` and `evidence` wait for a replica. Exceeds the 5 s after which an attempt to connect fails with a reason.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(7);
 
 const SYNTAX: &str = r#"Tuples and templates (quote them for the shell):
@@ -202,7 +202,7 @@ pub(crate) enum TupleCommand {
     Rdp {
         #[command(flatten)]
         read: Read,
-        /// Print all matching tuples as they arrive, unsorted
+        /// Print all matching tuples, unsorted, while the replicas list them
         #[arg(long, conflicts_with = "field")]
         all: bool,
     },
@@ -338,7 +338,7 @@ impl Args {
         }
     }
 
-    /// Refuses `--sealed` for commands that would write their data unencrypted.
+    /// Refuses `--sealed` for commands that do not support it. Some of them would write their data unencrypted.
     pub(crate) fn check_sealed(&self) -> Result<(), Failure> {
         let can_seal = matches!(
             self.command,
@@ -353,7 +353,7 @@ impl Args {
         }
     }
 
-    /// Returns the space that all commands except `bench` use.
+    /// Returns the value of `--space`, or `default`. `bench`, `backup` and `restore` have other defaults.
     pub(crate) fn space(&self) -> &str {
         self.space.as_deref().unwrap_or("default")
     }
@@ -374,8 +374,8 @@ impl Args {
         }
     }
 
-    /// Returns the log level, unless `RUST_LOG` is set. `bench` and `up` log only errors, because their replicas may be faulty on
-    /// purpose.
+    /// Returns the log level that applies if `RUST_LOG` is not set. `bench` and `up` log only errors, because their replicas may
+    /// be faulty on purpose.
     pub(crate) fn log_level(&self) -> &'static str {
         match (self.verbose, &self.command) {
             (true, _) => "info",

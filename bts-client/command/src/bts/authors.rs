@@ -16,7 +16,7 @@ pub(crate) struct ShowAuthors {
 }
 
 impl ShowAuthors {
-    /// Adds the author to a line if the user has passed `--author`. A line of JSON must be an object.
+    /// Adds the author to a line if the user has passed `--author`. With `--json`, the line must be a JSON object.
     pub(crate) fn add(
         self,
         client: &Client,

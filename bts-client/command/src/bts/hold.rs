@@ -89,8 +89,8 @@ impl Program {
     }
 }
 
-/// Waits until the lease is lost. Polls instead of waiting for a notification, because a full stderr can block the thread of the
-/// client.
+/// Waits until the lease is lost. Polls, because a notification would come from the client's thread, which can block while it logs
+/// to a full stderr.
 async fn until_lost(lease: &Lease) {
     while lease.is_held() {
         tokio::time::sleep(CHECK_INTERVAL).await;

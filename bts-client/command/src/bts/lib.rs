@@ -93,7 +93,7 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         Command::Man { directory } => return manual::pages(directory),
         _ => {}
     }
-    // The worker thread sends heartbeats while the main thread waits for a slow reader of its output.
+    // The runtime's worker thread sends the heartbeats of tasks, even while a slow reader of stdout blocks the main thread.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()

@@ -1,4 +1,4 @@
-//! `bts seal`: creates the key of a sealed space, and changes its members.
+//! `bts seal`: creates the sealing key of a space, and changes its members: the clients that share this key.
 
 use bts_client::seal::{Protection, SealingKey};
 use bts_client::{Client, Error, PublicKey, Space};
@@ -88,7 +88,7 @@ pub(crate) async fn run(
 /// Fails with `refusal` if the space is sealed.
 pub(crate) async fn check_not_sealed<E: From<Error>>(space: &Space, refusal: E) -> Result<(), E> {
     match space.is_sealed().await {
-        // A client may have the right to write, but not to read.
+        // The check is a read. A client that may only write cannot make it, and continues.
         Ok(false) | Err(Error::Refused { .. }) => Ok(()),
         Ok(true) => Err(refusal),
         Err(error) => Err(error.into()),

@@ -92,7 +92,7 @@ impl Printer<'_> {
         wait: bool,
     ) -> Result<Exit, Failure> {
         let print = |found| match self.found(read, &[found]) {
-            // If printing fails, the client puts the tuple back, because the field may be too large for the error message.
+            // If printing a field fails, the client puts the tuple back. A whole tuple appears in the error message instead.
             Err(failure) if read.field.is_some() => Err(failure),
             printed => Ok(printed),
         };
@@ -149,7 +149,7 @@ fn query(read: &Read) -> Result<impl Query<Found = Authored<Tuple>> + use<>, Fai
     Ok(read.template.clone().with_author())
 }
 
-/// Returns the function that computes the new tuple from the old one. Fails if it refers to fields that the old one does not have.
+/// Returns the function that computes the new tuple from the old one. Fails if a `$N` names a field that the template lacks.
 fn replacement(
     swap: &Swap,
 ) -> Result<impl FnMut(Authored<Tuple>) -> Tuple + Send + use<>, Failure> {

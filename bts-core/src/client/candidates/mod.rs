@@ -117,7 +117,7 @@ impl Candidates {
         self.views.is_empty()
     }
 
-    /// Returns the first present entry in hash order.
+    /// Returns the first present entry in hash order, beginning at `start`.
     pub(super) fn first_present(
         &mut self,
         step: &mut Step<'_>,
@@ -137,8 +137,8 @@ impl Candidates {
             .collect()
     }
 
-    /// Returns the entry to take next: the first one in hash order. Entries that are reserved for other clients come later, and
-    /// entries that replicas have refused to this client come last.
+    /// Returns the entry to take next: the first one in hash order. Entries that are reserved for other clients are skipped for
+    /// `RESERVED_WAIT`, and then come after the unreserved ones. Entries that replicas have refused to this client come last.
     pub(super) fn choose(
         &mut self,
         step: &mut Step<'_>,
@@ -220,7 +220,7 @@ impl Candidates {
         }
     }
 
-    /// Returns whether the client does not know yet whether some candidate is present. Ignores entries that fewer than `f+1`
+    /// Returns whether a candidate is left that the client can neither return nor drop yet. Ignores entries that fewer than `f+1`
     /// replicas report and whose content is unknown.
     pub(super) fn has_unresolved(&self, step: &Step<'_>) -> bool {
         let size = step.size();

@@ -175,7 +175,7 @@ impl EntryView {
     }
 
     /// Writes the entry back (R-4.2b). The client sends it to the replicas that lack it, or that report it as contested. If between
-    /// 1 and `f` replicas say that the entry was removed, the client sends it to all other replicas instead.
+    /// 1 and `f` replicas say that the entry was removed, the client sends it to all replicas that have not said so.
     pub(in crate::client) fn write_back(
         &mut self,
         step: &mut Step<'_>,
@@ -201,7 +201,8 @@ impl EntryView {
         write_back.send(step, self.id.clone(), hash, held.to_wire(), lacking);
     }
 
-    /// Returns the content to try next. If fewer than `f+1` replicas report a received content, verifies it first.
+    /// Returns the content to try next. If the client has received this content but fewer than `f+1` replicas report it, verifies
+    /// the content first.
     pub(in crate::client) fn best_verified_content(
         &mut self,
         step: &mut Step<'_>,

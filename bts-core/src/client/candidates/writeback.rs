@@ -44,8 +44,8 @@ impl WriteBack {
         sent.map(|(_, hash)| *hash)
     }
 
-    /// Returns whether the replicas that lack the content need a new request. They need none while the newest request went to all
-    /// of them and still lacks answers. If at most `f` answers are missing, repeats that request when it is due.
+    /// Returns whether the replicas that lack the content need a new request. They need none if the newest request went to all of
+    /// them and still lacks answers. If that request lacks 1 to `f` answers, this function repeats it when the timer fires.
     pub(super) fn is_due(
         &mut self,
         step: &mut Step<'_>,

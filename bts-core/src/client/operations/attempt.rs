@@ -1,5 +1,6 @@
 //! One attempt to take one version of an entry (R-4.3b). The client sends its take request to all replicas and counts their
-//! replies. It stops only when the replicas have decided, never after a timeout, because its request may still win.
+//! replies. It stops when it knows the decision, or when `f+1` replicas refuse the request. It never stops after a timeout, because
+//! its request may still win.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,11 +20,11 @@ use crate::verified::Verified;
 /// Time after which the client repeats its take request, to show the replicas that it still waits. The time doubles with each
 /// repetition.
 const RETRY_INTERVAL: Span = Span::from_millis(200);
-/// Minimum repetition interval after `q` replicas have voted.
+/// Minimum time for which the client waits for `F` votes after `q` replicas have voted.
 const RETRY_AFTER_QUORUM: Span = Span::from_millis(10);
 
-/// After this time without a reply, the client assumes that another client with the same client key may have ended its session.
-/// Other clients wait twice as long before they do so, which leaves a margin for clocks that differ.
+/// After this time without replies from `q` replicas, the client assumes that another client with the same client key may have
+/// ended its session. Other clients wait twice as long before they do so, which leaves a margin for clocks that differ.
 const SESSION_SUSPECT_AFTER: Span = Span::from_millis(SESSION_LINGERS_MS / 2);
 
 /// A take request that was sent, and the replies to it.
@@ -54,12 +55,13 @@ pub(super) enum AttemptOutcome {
         at_once: bool,
     },
     Lost,
-    /// `f+1` replicas refuse the take request, or the session has ended. In the second case, the request may have won.
+    /// `f+1` replicas refuse the take request, or another client may have ended the session. If the reason is `SessionEnded`, the
+    /// request may have won.
     Refused(Refused),
 }
 
 impl Attempt {
-    /// Sends a take request of [`Step::begin_take`] to all replicas, once the client has signed it. Replicas that are not among the
+    /// Sends a signed take request to all replicas. The request comes from [`Step::begin_take`]. Replicas that are not among the
     /// `holders` also get the content.
     pub(super) fn begin(
         step: &mut Step<'_>,

@@ -16,7 +16,8 @@ use crate::message::{ClientBody, Refused, Reply, ReplyBody};
 /// The state of an operation that ends sessions.
 #[derive(Debug)]
 pub(super) struct EndSessions {
-    /// Whether the client's own session ends too. Then the operation does not wait for replicas that have just started.
+    /// Whether the client's own session ends too. If so, the operation does not look for crashed sessions once a replica replies
+    /// that it has just started.
     own: bool,
     /// The request for the sessions of this client key. `None` once `q` replicas have answered.
     query: Option<RequestId>,
@@ -98,7 +99,7 @@ impl Operation for EndSessions {
                 self.reports.insert(from, SessionReport { live, gone });
                 self.end_crashed(step);
             }
-            // The replica does not know yet which sessions are connected. A client that closes does not wait for it.
+            // The replica does not know yet which sessions are connected. A closing client then gives up the query.
             ReplyBody::Refused(Refused::Starting) if self.own => self.close_query(step),
             _ => {}
         }

@@ -1,5 +1,6 @@
 //! Reads a key. The client returns the highest version among `q` replies. It needs no write-back, because the decision
-//! proves that the version was written. So the read takes one round trip, even while others write the key.
+//! proves that the version was written. So the read takes one round trip, even while others write the key. But a replica at which
+//! the current version is contested delays its reply until that version is decided.
 
 use std::collections::BTreeMap;
 

@@ -1,5 +1,5 @@
-//! Lists one part of the entries that match: those that were present throughout, and some that came or went meanwhile.
-//! A part is a range of the hashes of ids, and is about as long as one page of a correct replica.
+//! Lists one part of the entries that match: those that were present throughout the listing, and some that came or went
+//! meanwhile. A part is a range of the hashes of ids, and is about as long as one page of a correct replica.
 //!
 //! The client requests pages in rounds, until `q` replicas have reached the end of the part. Otherwise a faulty replica that
 //! always has another page could keep the client busy forever.
@@ -85,7 +85,7 @@ impl List {
         list
     }
 
-    /// Ignores further pages, and drops entries that were not present throughout.
+    /// Ignores further pages, and drops entries that too few replicas have listed.
     fn end_pages(&mut self, step: &mut Step<'_>) {
         let finished = self.finished();
         for page in std::mem::take(&mut self.pages).into_values() {

@@ -53,7 +53,7 @@ struct Stragglers {
     retry_if_none: Backoff,
 }
 
-/// The state of a read that has found no usable candidate.
+/// The state of a read while it has no usable candidate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
     Pending,

@@ -38,7 +38,7 @@ enum Stage {
     Signing(Box<TakeRequest>, Box<FoundEntry>),
     /// The take request for this entry was sent, so it may win.
     Taking(Box<Attempt>, Box<FoundEntry>),
-    /// The callback declined the tuple. The operation checks that the tuple was present.
+    /// The callback declined the tuple. Before the operation returns the tuple, an `rdp` checks that it is present.
     Declining(Box<Reading>),
 }
 

@@ -36,7 +36,7 @@ pub(super) struct WatchTally {
     gaps: ReplicaSet,
     /// The last `Missed` event covers all events that were reported before this time.
     warned_until: Time,
-    /// The value of `read_until` at the last check for overdue events.
+    /// The argument of `advance` at the last check for overdue events.
     checked_until: Time,
 }
 
@@ -89,8 +89,8 @@ impl WatchTally {
         }
     }
 
-    /// Delivers overdue removals, and warns if an overdue event may have been missed. The client expects no more events from before
-    /// `read_until`.
+    /// Delivers overdue removals, and warns if an overdue event may have been missed. An event is overdue if it was reported at
+    /// least `REPORTS_WITHIN` before `read_until`, the time up to which the journals count as read.
     pub(super) fn advance(&mut self, read_until: Time) {
         let is_overdue = |at: Time| at + REPORTS_WITHIN <= read_until;
         while let Some(event) = self.delayed_removals.pop_if(is_overdue) {

@@ -1,4 +1,4 @@
-//! State that the operations of a client share to save time and work. Safety depends on none of it.
+//! State that the operations of a client share to save time and work. Wrong estimates and stale candidates cost only time.
 
 pub(super) mod batcher;
 pub(super) mod prefetch;

@@ -38,7 +38,8 @@ pub(in crate::client) enum Origin {
     OwnReplacement,
 }
 
-/// An entry that a take can use at once, because `q` replicas hold its content and report it as uncontested.
+/// An entry that a take can use at once, because `q` replicas hold its content and report it as uncontested, or because it is the
+/// replacement of this client's own swap.
 #[derive(Debug)]
 pub(in crate::client) struct ReadyEntry {
     pub(in crate::client) id: VersionId,
@@ -169,7 +170,7 @@ impl Prefetch {
         }
     }
 
-    /// Notes that another client had taken a prefetched entry. Drops the other candidates.
+    /// Notes that a take has failed to win a prefetched entry. Drops the other candidates.
     pub(in crate::client) fn on_lost(&mut self, query: &Query) {
         if let Some(prefetched) = self.by_query.get_mut(query) {
             prefetched.depth = 1;

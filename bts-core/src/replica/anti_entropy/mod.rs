@@ -23,11 +23,12 @@ use crate::time::{Span, Time};
 use pass::{Fetching, Pass, Stage};
 use range::OwnRange;
 
-/// The pass begins this long after a peer connected, because the streams of decisions go first.
+/// The pass begins this long after a peer connected, so that the stream of decisions can deliver missed removals first.
 const CATCH_UP_AFTER: Span = Span::from_millis(50);
 /// Time between two ranges that are compared in the background.
 const BACKGROUND_EVERY: Span = Span::from_millis(1000);
-/// How long a difference may last before the replica acts on it. Most differences are due to messages in flight.
+/// How long the replica waits before it acts on a difference, because most are due to messages in flight. A pass at full speed
+/// fetches missing contents without this delay.
 const IN_FLIGHT: Span = Span::from_millis(300);
 /// Time until an unanswered request is repeated. It doubles with each repetition, at most `ANSWER_DOUBLINGS_MAX` times.
 const ANSWER_WITHIN: Span = Span::from_millis(1000);
@@ -260,7 +261,7 @@ impl AntiEntropy {
         self.answered.extend(waits.map(|(peer, _)| *peer));
     }
 
-    /// Skips the other entries of a creator, because an entry that the peer sent has exceeded its quota.
+    /// Skips the other entries of a creator in the pass with this peer, because one that the peer sent did not fit.
     pub(super) fn skip_creator_of(&mut self, peer: ReplicaId, id: &VersionId) {
         if let Some(pass) = self.passes.get_mut(&peer) {
             pass.skip_creator_of(id);

@@ -87,7 +87,7 @@ pub(super) struct Fetching {
     /// Contents that could not be fetched.
     pub(super) unfetched: u64,
     pub(super) tries: u32,
-    /// When the replica stopped asking this peer, because it fetches all missing contents from others.
+    /// Since when the pass has waited, because all remaining contents are being fetched from other peers.
     pub(super) waits_since: Option<Time>,
 }
 
@@ -163,7 +163,7 @@ impl Pass {
         may
     }
 
-    /// Returns false if this pass has found that the quota for this entry is full.
+    /// Returns false if this pass has found that the quota of the entry's creator is full.
     pub(super) fn may_fetch(&self, id: &VersionId) -> bool {
         charged_to(id).is_none_or(|creator| !self.over_quota.contains(creator))
     }
@@ -241,8 +241,8 @@ impl Pass {
 }
 
 impl Fetching {
-    /// Drops the requested contents that have arrived, and returns their number. If the peer sends nothing and lacks many
-    /// contents, gives up the rest of the range.
+    /// Drops the requested contents that have arrived, and returns their number. Gives up the rest of the range if the peer has
+    /// sent none of its contents, and has failed to send `FETCHES_AT_ONCE`.
     pub(super) fn note_received(&mut self, state: &DurableState) -> u64 {
         let before = self.asked.len();
         self.asked.retain(|(id, hash)| state.lacks(id, hash));
@@ -258,8 +258,8 @@ impl Fetching {
         fetched
     }
 
-    /// Returns the contents to request next. If a content is being fetched from another peer, it is left to that peer for a
-    /// while.
+    /// Returns the contents to request next. If a content is being fetched from another peer, it is left to that peer until this
+    /// pass has waited for `IN_FLIGHT`.
     pub(super) fn next_requests(
         &mut self,
         state: &DurableState,

@@ -59,8 +59,8 @@ impl OwnRange {
     }
 }
 
-/// Returns whether this answers the request about the range from `from` to `to`. The list must be in order, lie within the
-/// range, and end early only if it is full. Otherwise a faulty peer could make a pass endless.
+/// Returns whether `answer` fits the request about the range after `from` and up to `to`. The list must be in order, lie within
+/// the range, and end early only if it is full. Otherwise a faulty peer could make a pass endless.
 pub(super) fn is_answer(
     answer: &RangeContents,
     from: Option<&VersionId>,

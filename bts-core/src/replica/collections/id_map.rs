@@ -1,5 +1,6 @@
-//! Maps whose keys are entry ids. Ids are long, and those of one session differ only in their last bytes. So a map first compares
-//! a 64-bit hash of the ids, which nearly always differs. The order of keys has no meaning, but it is the same in each run.
+//! Maps whose keys are version ids. Ids are long, and those of one session differ only in their last bytes. So a map first
+//! compares a 64-bit hash of the ids, which nearly always differs. The order of keys has no meaning, but it is the same in each
+//! run.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -53,7 +54,7 @@ impl Hashed for HashedId {
     }
 }
 
-/// A borrowed key, to look up an entry.
+/// A borrowed id with its short hash, for lookups.
 struct At<'a>(u64, &'a VersionId);
 
 impl Hashed for At<'_> {

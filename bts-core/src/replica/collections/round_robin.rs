@@ -1,4 +1,4 @@
-//! Round-robin scheduling: client keys take turns when their requests wait for the same work, so that no client key can delay the
+//! Round-robin scheduling: client keys take turns when their requests wait for the same work, so that no client key can starve the
 //! others.
 
 use std::collections::BTreeMap;
@@ -6,7 +6,8 @@ use std::ops::Bound::{Excluded, Unbounded};
 
 use crate::ids::{ClientId, PublicKey, RequestId, Session};
 
-/// Returns the waiting requests. Those of the client key after `last`, which was served last, come first.
+/// Returns the waiting requests, beginning with the client key after `last` and wrapping around. The iterator may return a request
+/// twice.
 pub(in crate::replica) fn in_turn<T>(
     waiting: &BTreeMap<(ClientId, RequestId), T>,
     last: Option<PublicKey>,

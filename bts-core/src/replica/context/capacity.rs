@@ -1,8 +1,8 @@
 //! Refuses data that does not fit on the disk, or in the quota of a client.
 //!
-//! When only the reserve of the disk is left, the replica refuses operations that store more than they remove. When nothing can
-//! be logged, it answers only requests that mutate nothing, and refuses or drops all other messages. Clients and peers repeat
-//! what was dropped, and the other replicas are a quorum without this one.
+//! When only the reserve of the disk is left, the replica refuses operations that store more than they remove. When nothing can be
+//! logged, it answers only requests that mutate nothing, and refuses or drops all other messages. Clients and peers repeat the
+//! dropped messages. Meanwhile the cluster needs a quorum without this replica.
 
 use super::Context;
 use crate::content::{HeldContent, TakeRequest};

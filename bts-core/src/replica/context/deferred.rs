@@ -3,7 +3,7 @@
 //!
 //! | queue | the message waits until | above the sender's limit |
 //! |---|---|---|
-//! | [`DeferredForEntry`] | one entry arrives or ends | the oldest message is dropped, because the sender repeats it |
+//! | [`DeferredForEntry`] | a version arrives or is removed | the oldest message is dropped, because the sender repeats it |
 //! | `DeferredForIndex` | the index for its template is built | the new read is refused |
 //!
 //! In the first queue, another message ends the wait, and the replica handles all woken messages at once. In the second, the wait
@@ -47,21 +47,22 @@ pub(in crate::replica) enum Deferred {
     Get(ClientId, RequestId, VersionId),
 }
 
-/// The event that a deferred message waits for. It determines what the replica fetches or speeds up.
+/// The event that a deferred message waits for. It determines what the replica fetches, and whether the instance becomes urgent.
 #[derive(Debug)]
 pub(in crate::replica) enum Need {
-    /// The end of the entry's instance, in which this replica takes part (R-4.2d).
+    /// The end of the version's instance, in which this replica takes part (R-4.2d).
     Votes,
-    /// The decision about the entry, which is known to exist.
+    /// The decision about the version, which is known to exist.
     Decision,
-    /// The decision about the entry, which may still be pending. The replica first waits for the votes.
+    /// The decision about the version, which may still be pending. The replica first waits for the votes.
     VotesThenDecision,
-    /// These contents of the entry.
+    /// These contents of the version.
     Contents(Vec<ContentHash>),
 }
 
 impl Context {
-    /// Defers a message until the entry `id` arrives or ends. Fetches or speeds up what the message needs.
+    /// Defers a message until the version `id` arrives or is removed. Fetches what the message needs, or marks the instance as
+    /// urgent.
     pub(in crate::replica) fn defer(&mut self, id: &VersionId, need: Need, message: Deferred) {
         let by = message.sender();
         self.deferred_for_entry.keep(id, message);

@@ -21,7 +21,8 @@ pub(in crate::replica) const EXPECT_WITHIN: Span = Span::from_millis(50);
 const FETCH_AGAIN: Span = Span::from_millis(100);
 /// Paused streams resume this long after a fetch ended, so that several fetches can end first.
 const RESUME_AFTER: Span = Span::from_millis(10);
-/// After this many repetitions the replica gives up a fetch, or repeats it at a constant rate.
+/// After this many timeouts the replica gives up a fetch. If a replica caused the fetch of a decision, the fetch instead continues
+/// at a constant rate.
 const FETCH_TRIES: u32 = 9;
 
 #[derive(Debug)]
@@ -105,8 +106,8 @@ impl Context {
         if let Some(open) = self.fetches.open.get_mut(&target) {
             let is_for_a_client = matches!(open.by, Principal::Client(_));
             if !is_for_a_client || matches!(by, Principal::Client(_)) {
-                // Another peer names the same item, so the fetch becomes due earlier. Otherwise a faulty peer could delay the
-                // fetch by naming the item too early.
+                // Another peer names the same item, so the fetch becomes due earlier. Otherwise a faulty peer could name the item
+                // before it exists, and the backoff would delay the fetch.
                 if open.by != by && matches!(by, Principal::Replica(_)) && open.again_at > again_at
                 {
                     open.again_at = again_at;

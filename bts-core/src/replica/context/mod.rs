@@ -50,7 +50,7 @@ pub(super) struct Context {
     pub(super) rejections: Rejections,
 
     pub(super) fetches: Fetches,
-    /// Deferred messages that wait until an entry arrives or ends.
+    /// Deferred messages that wait until a version arrives or is removed.
     pub(super) deferred_for_entry: DeferredForEntry,
     /// Instances that a client or a read waits for. The replica continues them before it handles the next input, without waiting
     /// for their timers.
@@ -82,7 +82,7 @@ impl Context {
         self.kernel.state()
     }
 
-    /// Moves the effects that can happen at once to `out`.
+    /// Moves the records, the events, and the messages that need not wait for the disk to `out`.
     pub(super) fn drain_into(&mut self, out: &mut Outputs) {
         self.kernel
             .drain_into(&mut out.records, &mut out.obsolete, &mut out.send);

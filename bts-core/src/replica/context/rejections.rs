@@ -15,7 +15,7 @@ use crate::replica::{Event, Principal};
 /// Counts of the messages that the replica has rejected since its start.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Rejections {
-    /// The number of valid requests that were refused.
+    /// The number of refused requests. Those that failed verification count in `forged` instead.
     pub(in crate::replica) refused: u64,
     /// The number of invalid messages of each sender.
     pub(in crate::replica) forged: BTreeMap<PublicKey, u64>,

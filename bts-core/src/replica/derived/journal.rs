@@ -20,7 +20,7 @@ pub(crate) struct Journal {
     removals: VecDeque<Removal>,
     removals_max: usize,
     removed_bytes: usize,
-    /// The watermark of the spaces that are not in `spaces`.
+    /// The `SpaceJournal::watermark` of the spaces that are not in `spaces`.
     watermark: Lsn,
     /// Lower bound on the watermark of every space, after the replay of a compacted write-ahead log.
     replay_watermark: Lsn,
@@ -189,8 +189,9 @@ impl Journal {
         self.replay_watermark = lsn;
     }
 
-    /// Notes that a record removes a version whose own decision it does not contain. If the replay lacks earlier records, this
-    /// record may have removed another version before the restart. So the journal is complete only after it.
+    /// Notes that a record may remove a version without containing the decision about that version. If the replay lacks earlier
+    /// records, it cannot tell which version this record removed before the restart. So the journal is complete only after this
+    /// record.
     pub(super) fn on_indirect_removal(&mut self, lsn: Lsn) {
         if self.is_replay_incomplete {
             self.replay_watermark = lsn;

@@ -56,7 +56,7 @@ pub(in crate::replica) fn on_peer_fetch(
     ctx.send_peer(from, answer);
 }
 
-/// Handles a client's notice that an entry is gone: fetches the decision from the peers (E5).
+/// Handles a client's notice that a version is gone: fetches the decision from the peers (E5).
 pub(in crate::replica) fn on_removal_hint(ctx: &mut Context, from: ClientId, id: &VersionId) {
     if ctx.state().is_known(id) {
         let target = FetchTarget::Decision(id.clone());
@@ -100,8 +100,9 @@ impl Replica {
         }
     }
 
-    /// Sends a kept decision to a peer that lacks it. A restart can restore a forgotten decision that the stream has already
-    /// passed. To forget it again, the replica may need this peer's acknowledgement.
+    /// Handles a peer's reply that it lacks an item. If the item is a decision that this replica keeps, sends it to the peer. The
+    /// stream may not do so: a restart can restore a forgotten decision that the stream has already passed. To forget that
+    /// decision again, the replica may need this peer to store it.
     pub(in crate::replica) fn on_not_held(&mut self, from: ReplicaId, target: FetchTarget) {
         if let FetchTarget::Decision(id) = &target
             && self.ctx.state().kept(id).is_some()

@@ -1,5 +1,5 @@
 //! The handlers that belong to no single component. Those that can store or remove an entry are methods of
-//! [`Replica`](super::Replica), because every component must learn of that. Most others are plain functions.
+//! [`Replica`](super::Replica), because they must notify several components. Most others are plain functions.
 
 pub(super) mod fetch;
 mod out;

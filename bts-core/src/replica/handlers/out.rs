@@ -105,7 +105,7 @@ impl Replica {
         if self.ctx.state().holds(id, &hash) && !self.ctx.state().is_contested(id) {
             return self.ctx.kernel.acknowledge((from, request), id, &hash);
         }
-        // The current version is contested, or it is an earlier one.
+        // The version is contested, or the replica still holds an earlier one. The reply waits for the decision.
         let (id, content) = (id.clone(), wire);
         let current = self.ctx.state().current(&id);
         let again = Deferred::Client(from, request, ClientBody::WriteBack { id, content });
@@ -167,7 +167,8 @@ impl Replica {
         }
     }
 
-    /// Inserts an entry that did not come from its creator. If the creator's quota is full, charges the entry as a copy.
+    /// Inserts an entry that did not come from its creator. If the creator's own quota is full, charges the entry to a
+    /// `Quota::Copies`.
     fn insert_copy(&mut self, by: Principal, content: HeldContent) -> Result<(), Refused> {
         if !self.ctx.state().lacks(&content.id, &content.hash) {
             return Ok(());
@@ -190,9 +191,9 @@ impl Replica {
         Ok(())
     }
 
-    /// Inserts a content of version 0, unless the replica holds it or the entry was removed. A second content of one id proves that
-    /// the creator is faulty, and is stored too. If the quota of the creator is full, `copied_for` is the client key to
-    /// which the content is charged instead.
+    /// Inserts a content of version 0, unless the replica holds it or the entry was removed. A second content of one id proves
+    /// that the creator is faulty, and is stored too. If the creator's own quota is full, `copied_for` is the client key
+    /// whose `Quota::Copies` is charged instead.
     fn insert(&mut self, content: HeldContent, copied_for: Option<PublicKey>) {
         let id = &content.id;
         if !self.ctx.state().lacks(id, &content.hash) {
@@ -221,8 +222,8 @@ impl Replica {
     }
 }
 
-/// Returns whether the policy forbids the replica to store an entry. Entries that the replica already holds are never forbidden,
-/// because an earlier policy may have allowed them.
+/// Returns whether the policy forbids the replica to store an entry. Entries that the replica already holds or has removed are
+/// never forbidden, because an earlier policy may have allowed them.
 pub(super) fn is_forbidden(ctx: &Context, entry: &Verified<EntryPayload>) -> bool {
     !ctx.options.configuration.policy().allows_entry(entry)
         && ctx.state().lacks(&entry.id, &ContentHash(entry.leaf()))

@@ -49,7 +49,7 @@ impl Replica {
     }
 }
 
-/// Handles the read of a key.
+/// Handles the read of a key, which is an entry that clients address by name.
 pub(in crate::replica) fn on_get(
     ctx: &mut Context,
     from: ClientId,

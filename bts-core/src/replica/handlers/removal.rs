@@ -1,7 +1,7 @@
 //! Removals of versions. The replica passes each decision to the kernel, and then tells all other components.
 //!
 //! A decision comes from the replica's own count of votes, or from a peer. A peer may also claim that it has forgotten the
-//! decision (R-6.3, R-4.5a). The replica needs `f+1` such claims, because one of them is then true.
+//! decision (R-6.3, R-4.5a). The replica needs `f+1` such claims, so that one comes from a correct peer.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::time::Span;
 
 /// Delay for batching announcements of applied decisions. Peers need them only if they missed votes, which is rare.
 const ANNOUNCE_AFTER: Span = Span::from_millis(20);
-/// Instances of skipped versions are closed together after this time.
+/// Batching delay for closing the instances of *skipped* versions: those that the replica has removed without their decisions.
 const DROP_SKIPPED_AFTER: Span = Span::from_millis(100);
 
 /// The result of an attempt to apply a decision.
@@ -124,7 +124,7 @@ impl Replica {
             self.on_present(&replacement);
         }
         if let Some(next) = key::neighbor_in_log(id, 1) {
-            // The next index of the log exists from now on.
+            // The entry belongs to a client's append-only log, whose next index can be written from now on.
             self.ctx.deferred_for_entry.wake(&next);
             self.instances.advance(&mut self.ctx, &next);
         }

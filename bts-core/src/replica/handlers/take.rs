@@ -17,7 +17,7 @@ use crate::verified::Verified;
 enum NoVote {
     Invalid(InvalidMessage),
     Refused(Refused),
-    /// The entry is gone.
+    /// The version is removed.
     Removed(Verified<TakeRequest>),
     /// The replica lacks the content.
     NotHeld(Verified<TakeRequest>),
@@ -68,7 +68,7 @@ impl Replica {
                 ctx.kernel.reply_voted((from, request), &take);
             }
             FirstVoteOutcome::Refused => {
-                // The client will be told the outcome.
+                // The replica tells the client the outcome when the instance closes.
                 ctx.count(counters::TAKE_CONTENDED);
                 ctx.mark_urgent(&take.id);
             }

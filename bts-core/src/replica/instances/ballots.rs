@@ -236,7 +236,8 @@ impl Instances {
     }
 }
 
-/// Verifies the take requests that came with a message. Returns the valid ones for this entry, and reports the others.
+/// Verifies the take requests that came with a message. Returns the valid ones for this version, and reports the others. Ignores
+/// all but the first `limit`.
 pub(super) fn verify_takes(
     ctx: &mut Context,
     by: Principal,

@@ -1,6 +1,6 @@
-//! Pending instances: the consensus instances whose decision this replica does not know yet. This component decides when a
-//! replica gives a commit vote, enters a ballot or proposes. The kernel decides whether it may.
-//! The state of this component may be lost, because clients and peers repeat their messages.
+//! Pending instances: the consensus instances whose decision this replica does not know yet. This component decides when a replica
+//! gives a commit vote, enters a ballot or proposes. The kernel decides whether it may. The state of this
+//! component need not be durable, because clients and peers repeat their messages.
 
 mod ballots;
 mod pending;
@@ -32,13 +32,13 @@ const TIMEOUT_STRETCH_MAX: u64 = 8;
 /// The timeout of a higher ballot is at most 64 times as long as that of ballot 0. After a long outage, recoveries must not wait
 /// as long as the outage lasted.
 const TIMEOUT_DOUBLINGS_MAX: u32 = 6;
-/// The timeout of ballot 0 is at least this multiple of the usual time to decide an instance.
+/// The timeout of ballot 0 grows to this multiple of the time that decisions seldom exceed, up to `TIMEOUT_STRETCH_MAX`.
 const TIMEOUT_SLACK: u64 = 2;
 
 #[derive(Debug, Default)]
 pub(super) struct Instances {
     pending: IdMap<Pending>,
-    /// Number of open instances of each opener.
+    /// Number of open instances that count against each `Opener`.
     opened: Usage<Opener>,
     /// For each peer, the bytes of the take requests that came with its promises.
     promised_bytes: Usage<ReplicaId>,
@@ -54,7 +54,7 @@ pub(super) struct Instances {
 impl Instances {
     /// Advances an instance as far as the received votes and promises allow.
     pub(super) fn advance(&mut self, ctx: &mut Context, id: &VersionId) {
-        // Nothing may be logged about a removed entry: the replica could not restart from such a write-ahead log.
+        // No vote or promise may be logged about a removed version: the replica could not restart from such a write-ahead log.
         if ctx.state().is_removed(id) {
             return;
         }
@@ -201,8 +201,8 @@ impl Instances {
         ctx.kernel.repeat_votes(id, to);
     }
 
-    /// Sets the timers of an instance in which the replica waits. If nothing has happened within the ballot timeout, the replica
-    /// repeats its messages.
+    /// Sets the timers of an instance in which the replica waits. Above ballot 0, the replica repeats its messages after each
+    /// ballot timeout.
     fn set_timers(&mut self, ctx: &mut Context, id: &VersionId) {
         let promised = ctx.state().promised(id);
         let has_commit_vote = ctx.state().acceptor(id).prepared().is_some();
@@ -214,8 +214,8 @@ impl Instances {
             if pending.ballot_of(ctx.size.all_but_f()) >= promised {
                 let proposer = proposer(ctx.size, id, promised);
                 let may_propose = proposer == ctx.options.id || ctx.connected.contains(proposer);
-                // Each proposer is skipped once at most. Otherwise replicas could race through the ballots while no proposer is
-                // reachable.
+                // The ballot of an unreachable proposer times out at once, but only in its first turn. Otherwise replicas could
+                // race through the ballots while no proposer is reachable.
                 let is_skipped = !may_propose && promised.0 as usize <= ctx.size.ballot_proposers();
                 let timeout = if is_skipped { Span::default() } else { timeout };
                 pending.times_out_at.get_or_insert(ctx.now + timeout);
@@ -235,8 +235,8 @@ impl Instances {
         }
     }
 
-    /// Returns the timeout of a ballot (R-5.1a). The timeout doubles with each ballot. It also grows if recent decisions were slow,
-    /// because recoveries would slow down a busy cluster further.
+    /// Returns the timeout of a ballot (R-5.1a). The timeout doubles with each ballot, up to a limit. It also grows if recent
+    /// decisions were slow, because recoveries would slow down a busy cluster further.
     fn timeout_of(&self, ctx: &Context, ballot: Ballot) -> Span {
         let configured = ctx.options.ballot_timeout;
         let needed = self.decision_time.bound().times(TIMEOUT_SLACK);

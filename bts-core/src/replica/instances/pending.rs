@@ -17,10 +17,11 @@ use crate::verified::Verified;
 
 /// Maximum number of clients to notify when an instance ends. Others learn the result when they repeat their request.
 const CLIENTS_MAX: usize = 64;
-/// Minimum time to wait for missing first votes while somebody waits for the end of the instance.
+/// Minimum time to wait for missing first votes while a client or a read waits for the end of the instance.
 const MISSING_AFTER: Span = Span::from_millis(20);
 
-/// The public key and the peer that an open instance counts against. Each pair has a limit.
+/// The cause of an instance that a vote or promise has opened: a public key, and the replica that sent the message. Each pair may
+/// open a limited number of instances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::replica) struct Opener {
     /// For a promise, the client key of its take request. For a vote, the public key of the voter.
@@ -111,7 +112,7 @@ impl Pending {
     }
 
     /// Sets the deadline for the missing first votes. Normally they have time until ballot 0 times out. The deadline is earlier if
-    /// a client or a read waits for the instance, and either one take request has `q` votes or several compete. The missing votes
+    /// the instance is urgent (`is_awaited`), and either one take request has `q` votes or several have votes. The missing votes
     /// then get as much time as the others took, but at least `MISSING_AFTER`.
     pub(super) fn expect_votes(&mut self, size: ClusterSize, now: Time, timeout: Span) {
         let (most, has_competition) = self.votes.leading();
@@ -164,12 +165,12 @@ impl Pending {
         self.clients.iter()
     }
 
-    /// Notes that somebody waits for the end of the instance.
+    /// Notes that a client or a read waits for the end of the instance.
     pub(super) fn set_awaited(&mut self) {
         self.is_awaited = true;
     }
 
-    /// Returns whether first votes are worth sending at once: somebody waits, or take requests compete.
+    /// Returns whether the instance is urgent: a client or a read waits for it, or take requests compete.
     pub(super) fn is_awaited(&self) -> bool {
         self.is_awaited || self.takes.len() > 1
     }
@@ -190,8 +191,8 @@ impl Pending {
 }
 
 /// Ranks the take requests among which a recovery is free to choose; the lowest rank is best. A request whose client is connected
-/// comes first, because somebody waits for the entry. Next comes a request that stores no more than it removes, because replicas
-/// with low disks refuse the others. If this replica's disk is low, requests that store more come last.
+/// comes first, because this client still waits for the entry. Next comes a request that stores no more than it removes, because
+/// replicas with low disks refuse the others. If this replica's disk is low, requests that store more come last.
 pub(super) fn rank(ctx: &Context, take: &TakeRequest) -> (bool, bool, bool) {
     let is_connected = ctx.sessions.connected().contains(&take.taker());
     (

@@ -33,7 +33,7 @@ pub(super) struct UnsentVotes {
 }
 
 impl Instances {
-    /// Sends the durable votes if it is time. Returns whether there were any.
+    /// Sends the durable votes if it is time. Returns whether it sent any.
     pub(in crate::replica) fn send_votes(&mut self, ctx: &mut Context) -> bool {
         for vote in ctx.kernel.take_votes() {
             self.queue_vote(ctx, vote);
@@ -65,8 +65,8 @@ impl Instances {
         self.unsent.votes.push(vote);
     }
 
-    /// Notes that somebody waits for the end of this instance. First votes are sent at once, and the timeout for missing ones is
-    /// shortened.
+    /// Notes that a client or a read waits for the end of this instance. First votes are sent at once, and the timeout for missing
+    /// ones is shortened.
     pub(in crate::replica) fn on_urgent(&mut self, ctx: &mut Context, id: &VersionId) {
         if let Some(pending) = self.pending.get_mut(id) {
             self.unsent.send_at = ctx.now;

@@ -1,6 +1,6 @@
 //! The unsigned messages on which others rely when they finish a write, or remove an entry: `Ack`, `Voted`, `Won`, `Removed`,
 //! `Decide`, `Applied`, `Forgotten` and `Expired`. A bug in one of them would affect every replica, and could lose an entry or
-//! remove it twice. So the kernel builds them from its own state, and [`Kernel::send`] refuses them.
+//! remove it twice. So the kernel builds them from its own state, and [`Kernel::send`] panics if other code passes one.
 
 use super::Kernel;
 use super::outbox::Outgoing;

@@ -1,6 +1,6 @@
-//! Garbage collection. A replica forgets a decision when `n-f` replicas have logged it and its winner knows the outcome, or
-//! when `f+1` peers have forgotten it. It keeps the decision of a swap while the replacement is present. `collector.rs` decides
-//! when to check that.
+//! Garbage collection. A replica forgets a decision when `n-f` replicas have logged it and its winner knows the outcome,
+//! or when `f+1` peers have forgotten it. It keeps the decision of a swap while the replacement is present. `collector.rs` decides
+//! when to check these conditions.
 
 use std::ops::Range;
 

@@ -8,14 +8,15 @@
 //! | `removal.rs` | A version is removed only by its decision, or after `f+1` peers have forgotten that decision. |
 //! | `collect.rs` | A decision is forgotten only when nobody needs it. |
 //! | `attestations.rs` | Acknowledgements and reports of votes and removals are true. Replies to reads are not checked here. |
-//! | `outbox.rs` | No message leaves before the records that it depends on are durable. |
+//! | `outbox.rs` | No message leaves before the records that it depends on are durable, except hints to clients that take. |
 //! | `record.rs`, `restore.rs`, `state.rs` | A restart restores all that was logged. |
 //!
-//! The kernel deletes three things without a record: forgotten swaps, unused watermarks, and votes about versions removed without a decision. If a
-//! replay restores them, the replica deletes them again.
+//! The kernel deletes three things without a record: the decisions of forgotten swaps, unused watermarks, and votes about versions
+//! that were removed without a decision. If a replay restores them, the replica deletes them again.
 //!
-//! The kernel counts all quorums itself. It trusts its callers to report correctly who sent an unsigned message, and which records
-//! are synced. [`Kernel::promise`] has one further precondition.
+//! The kernel counts unsigned messages itself, and accepts the votes of others only as verified certificates. It trusts its
+//! callers to report correctly who sent an unsigned message, and which records are synced. [`Kernel::promise`] has one further
+//! precondition.
 
 mod attestations;
 mod collect;
@@ -94,8 +95,8 @@ impl Kernel {
         &self.state
     }
 
-    /// Stores a content that `out` wrote. Panics if the content is a replacement, or if its entry was removed. `copied_for` is
-    /// the client key that is charged instead of the creator, if any.
+    /// Stores a content that `out` wrote. Panics if the content is a replacement, or if its entry was removed. If `copied_for` is
+    /// set, that client key's quota for copies is charged instead of the creator's own quota.
     pub(crate) fn insert(
         &mut self,
         content: HeldContent,

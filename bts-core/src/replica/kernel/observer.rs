@@ -8,7 +8,8 @@ use crate::replica::present::PresentContent;
 
 /// Receives the mutations of the durable state, in order. An observer cannot influence them.
 pub(crate) trait Observer {
-    /// A content became present. `copied_for` is the client key that is charged instead of the author, if any.
+    /// A content became present. If `copied_for` is set, that client key's quota for copies is charged instead of the author's own
+    /// quota.
     fn on_inserted(&mut self, _held: &Arc<PresentContent>, _copied_for: Option<PublicKey>) {}
 
     /// The record `lsn` removed a content.

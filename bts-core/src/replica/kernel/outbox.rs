@@ -1,5 +1,5 @@
-//! The durability barrier: no message leaves before the records that it depends on are durable. All records and messages
-//! of the replica pass through this file.
+//! The durability barrier: no message leaves before the records that it depends on are durable. The exception is a reply
+//! that only suggests entries to take. All records and messages of the replica pass through this file.
 
 use std::collections::VecDeque;
 
@@ -130,8 +130,8 @@ impl Outbox {
 
 impl Kernel {
     /// Replies to a read with entries. If the client wants to take an entry, the reply is only a hint, and does not wait for the
-    /// disk. `NewMatch` and `Found` are treated alike, so that they stay in order: the client would drop a new match if an
-    /// older `Found` arrived after it.
+    /// disk. This holds for both `NewMatch` and `Found`, so that they stay in order: the client would drop a new match if
+    /// an older `Found` arrived after it.
     pub(crate) fn send_entries(
         &mut self,
         (to, request): (ClientId, RequestId),

@@ -15,10 +15,12 @@ use crate::invalid::InvalidMessage;
 use crate::replica::ranges::CreatorSession;
 use crate::verified::{Verified, Verifier};
 
-/// One mutation of a replica's durable state, as it is stored. New variants go to the end, as in messages.
+/// One mutation of a replica's durable state, as it is stored. Add new variants at the end, so that the encoding of the others
+/// stays the same.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
-    /// A content of an entry. If the quota of its creator was full, the content is charged to another client key.
+    /// A content of an entry. If its creator's own quota was full, the record names the client key whose quota for copies is
+    /// charged instead. This may be the creator.
     Entry(SignedBytes, Option<PublicKey>),
     /// The first vote of an instance, for this take request.
     FirstVote(SignedBytes),

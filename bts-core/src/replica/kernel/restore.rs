@@ -39,8 +39,8 @@ pub enum BadRecord {
     Contradicts(&'static str),
 }
 
-/// Reads the records of a WAL, which is most of the work of a replay. Skips the signature checks, because the replica made them
-/// before it wrote the records. Each record can be read on its own, so several threads can share the work.
+/// Reads the records of a WAL, which is most of the work of a replay. Skips the signature checks, because the replica verified the
+/// signatures before it wrote the records. Each record can be read on its own, so several threads can share the work.
 #[derive(Debug)]
 pub struct WalReader {
     verifier: Verifier,

@@ -1,5 +1,5 @@
-//! The durable state of a replica: present entries, removed entries, votes and promises, and
-//! decisions. [`DurableState::apply`] makes all mutations that are logged. The state also tracks which records are obsolete.
+//! The durable state of a replica: present entries, removed entries, votes, promises and decisions. [`DurableState::apply`] makes
+//! all mutations that are logged. The state also tracks which records are obsolete.
 
 mod forget;
 mod removed;
@@ -65,7 +65,8 @@ pub(crate) struct DurableState {
 }
 
 impl DurableState {
-    /// Applies the mutation in record `lsn`. The caller must have checked that it is allowed. Panics if it would break agreement.
+    /// Applies the mutation in record `lsn`. The caller must have checked that it is allowed. Panics if the mutation contradicts
+    /// an earlier vote, promise or removal.
     pub(super) fn apply(&mut self, lsn: Lsn, mutation: &Mutation, observer: &mut dyn Observer) {
         match mutation {
             Mutation::Entry(content, copied_for) => {
@@ -142,7 +143,8 @@ impl DurableState {
         self.present.find(id, hash).is_some() || self.is_unwritten_key(id, hash)
     }
 
-    /// Returns whether this is version 0 of a key, and is present. Nobody writes this version.
+    /// Returns whether this is version 0 of a key (a named entry), and is present. Replicas hold this version without anybody
+    /// writing it.
     fn is_unwritten_key(&self, id: &VersionId, hash: &ContentHash) -> bool {
         key::is_unwritten(id)
             && *hash == key::UNWRITTEN
@@ -151,7 +153,7 @@ impl DurableState {
     }
 
     /// Returns a version that must be removed before this one becomes present: an earlier version of the entry, or the previous
-    /// index of a log.
+    /// index of a client's append-only log.
     pub(crate) fn undecided_before(&self, id: &VersionId) -> Option<VersionId> {
         let current = self.current(id);
         if current.version() < id.version() {
@@ -203,8 +205,8 @@ impl DurableState {
         self.acceptors.get(id).map(|state| &**state)
     }
 
-    /// Returns the swaps in a space that may still win. Ignores instances in which the replica first voted or promised after the
-    /// record `until`.
+    /// Returns the undecided swaps in a space that got this replica's first vote or its latest commit vote. Ignores instances in
+    /// which the replica first voted or promised after the record `until`.
     pub(crate) fn undecided_swaps(
         &self,
         space: &SpaceName,

@@ -1,4 +1,4 @@
-//! Gives and signs all votes and promises of a replica. The type of each argument says what must hold before:
+//! Gives and signs all votes and promises of a replica. The types of the arguments express most preconditions:
 //!
 //! | step | needs |
 //! |---|---|
@@ -25,8 +25,8 @@ use crate::limits::TAKES_PER_PROMISE_MAX;
 use crate::message::PeerMessage;
 use crate::verified::Verified;
 
-/// A take request whose content the replica holds (A2). If it is an expiry, `q` replicas have announced the expiry. A
-/// verified request is not enough for a vote, because anybody can make an expiry request.
+/// A take request whose content the replica holds (A2). If it is an expiry request, `q` replicas have announced the expiry
+/// . A verified request is not enough for a vote, because anybody can make an expiry request.
 pub(crate) struct VotableTake(Verified<TakeRequest>);
 
 /// A [`VotableTake`] that the policy allows (A4).

@@ -87,7 +87,8 @@ impl PresentContent {
         }
     }
 
-    /// Returns the client key that wrote the content, by `out` or by a swap. The bytes of the content are charged to this key.
+    /// Returns the client key that wrote the content, by `out` or by a swap. The bytes of the content are charged to this key,
+    /// unless the replica stored it as a copy (`Quota::Copies`).
     pub(crate) fn author(&self) -> PublicKey {
         match &self.packed {
             Packed::Entry(entry) => entry.session().creator,

@@ -1,5 +1,6 @@
-//! Blocked operations, absence checks and reservations of connected clients. They end with the connection, except for
-//! reservations that other clients wait for. The memory of blocked operations and absence checks is charged to the client's key.
+//! Blocked operations, absence checks and reservations of connected clients. They end with the connection. The replica only
+//! remembers the last holder of a reservation that another client wanted. The memory of blocked operations and absence checks is
+//! charged to the client's key.
 
 mod notifications;
 mod offers;
@@ -31,7 +32,7 @@ struct AbsenceCheck {
     template: Template,
     /// Whether the client looks for entries to take.
     is_take: bool,
-    /// The last record that was logged at that instant, or `None` after a match has arrived.
+    /// The last record that was logged at that instant, or `None` once a match may have arrived.
     since: Option<Lsn>,
 }
 
@@ -75,7 +76,7 @@ pub(super) struct Readers {
     offers: IdMap<Offers>,
     /// How long clients need to answer the offer of an entry.
     answer_time: Estimate,
-    /// Client keys that did not use their last offer or reservation.
+    /// Client keys that have ignored an offer or a reservation, and have not taken a tuple of another creator since.
     unresponsive: BTreeSet<PublicKey>,
     next_check: u64,
 }
@@ -150,7 +151,7 @@ impl Readers {
     }
 
     /// Begins an absence check, and evicts the oldest ones of the session if necessary. Returns `None` if the check still does not
-    /// fit, because other sessions of the client key use all of the key's memory.
+    /// fit, because blocked operations or other sessions use up the memory of the client key.
     fn begin_check(
         &mut self,
         client: &ClientId,
@@ -195,7 +196,8 @@ impl Readers {
         state.checks.get_mut(index).map(|(_, check)| check)
     }
 
-    /// Advances an absence check to this instant, so that the replica does not examine earlier arrivals again.
+    /// Advances an absence check to the record `since`, so that the replica does not examine earlier arrivals again. `None` marks
+    /// the check as failed.
     fn advance_check(&mut self, client: &ClientId, id: AbsenceCheckId, since: Option<Lsn>) {
         if let Some(check) = self.check_mut(client, id) {
             check.since = since;

@@ -1,6 +1,6 @@
 //! Offers of entries to blocked operations. The replica sends a new entry to all blocked `rd`s that match. Blocked `in`s
-//! compete for the entry, so it is first offered to one of them. As long as nobody takes it, it is offered to 1, 2, 4 and more
-//! others. Client keys that ignored an offer come last until they take an entry of another creator.
+//! compete for the entry, so it is first offered to one of them. As long as nobody takes it, it is offered to 1, 2, 4, 8 and then
+//! 16 others at a time. Client keys that ignored an offer come last until they take an entry of another creator.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -37,9 +37,8 @@ pub(super) struct Offers {
 }
 
 impl Readers {
-    /// Tells blocked operations of a content that became present. Ignores the other contents of the entry. Otherwise a creator
-    /// could cause much work by signing many contents for one id. If the entry is being offered, the next offers include this
-    /// content.
+    /// Notifies the blocked operations that match a new content. Looks only at this content, because a creator could otherwise
+    /// cause much work by signing many contents for one id. If the entry is being offered, the next offers include this content.
     pub(in crate::replica) fn on_inserted(&mut self, ctx: &mut Context, content: &HeldContent) {
         self.notify_all(ctx, WaiterKind::Rd, content);
         self.notify_all(ctx, WaiterKind::Watch, content);
@@ -94,7 +93,7 @@ impl Readers {
 
     /// Offers an entry to the next `in`s. Client keys take turns, in an order that all replicas share, so that a quorum offers the
     /// entry to the same client (B4, D4). The waiters of a client key take turns too. The offers end when every waiter had its
-    /// turn, or when a client takes the entry.
+    /// turn, or when the entry becomes contested.
     fn offer_next(&mut self, ctx: &mut Context, id: &VersionId, contents: &[HeldContent]) {
         let mut offers = self.offers.remove(id).unwrap_or_default();
         if ctx.state().is_contested(id) {

@@ -34,8 +34,9 @@ struct Matches {
 }
 
 impl Readers {
-    /// Replies with the present entries that match, or with an absence check if there are none. Registers the read if it
-    /// waits for matches.
+    /// Replies with the uncontested entries that match. Registers an `rd` or `in` as a blocked operation. If there are no
+    /// such entries, an `rdp` or `inp` begins an absence check. It first waits for the decision if a contested entry or the
+    /// replacement of an undecided swap matches (R-4.2d).
     pub(in crate::replica) fn on_read(
         &mut self,
         ctx: &mut Context,

@@ -46,7 +46,7 @@ pub(super) struct Waiter {
     pub(super) space: SpaceName,
     pub(super) template: Template,
     pub(super) kind: WaiterKind,
-    /// Whether this replica sends it whole contents; the others send hashes.
+    /// Whether this replica sends the waiter whole contents instead of hashes.
     pub(super) full: bool,
     /// Number of entries that the replica may still send to it.
     pub(super) credit: u32,

@@ -148,7 +148,8 @@ fn stopped(seed: u64, batches: usize, limits: Limits) -> CrashRun {
     run
 }
 
-/// Crashes after each step, with two different losses, and again some steps later.
+/// Crashes after each step, with two random choices of the unsynced data that is lost. Crashes again some steps after the
+/// restart.
 #[test]
 fn crash_after_any_step_loses_nothing_that_was_acknowledged() {
     for seed in 0..3 {

@@ -1,4 +1,5 @@
-//! Damage of every kind is reported or loses nothing, and never causes a panic.
+//! Damage is reported or loses nothing, and causes no panic. The exception is the end of a log that was not closed: damage there
+//! can look like a crash, and is cut off.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -91,7 +92,7 @@ fn refused(error: &StoreError) -> Option<Vec<u64>> {
     }
 }
 
-/// Bytes after the last batch of a file do not matter. All others are verified.
+/// A flipped bit is reported or changes no record. If the store was not closed, it may also lose the last batch.
 #[test]
 fn damage_of_any_byte_is_noticed_or_harmless() {
     let sample = sample();

@@ -96,7 +96,7 @@ fn free(store: &mut DiskStore, dead: impl IntoIterator<Item = u64>) {
     while store.maintain().expect("the reserve suffices") {}
 }
 
-/// if records of all files become obsolete, space for others is freed without further batches.
+/// if some records in each file become obsolete, compaction frees their space without waiting for further batches.
 #[test]
 fn low_disk_space_is_reported_and_deletions_free_space() {
     let lock = directory();

@@ -19,7 +19,7 @@ use super::{Exporter, Side, Span};
 
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Uses the processor directly, because the SDK's tracer does not let a caller choose ids.
+/// An exporter that uses the SDK's span processor directly, because the SDK's tracer does not let a caller choose ids.
 #[derive(Debug)]
 pub(super) struct Otlp {
     processor: BatchSpanProcessor,

@@ -102,7 +102,7 @@ impl<'a> Menu<'a> {
         }
     }
 
-    /// Shows the replicas that would have to refuse a read if the client asked only one of them.
+    /// Prints the replicas whose timestamp of this key is older than one that the client has already seen.
     fn show_stale_replicas(&self, key: &str) {
         let seen = self.store.seen(key);
         for (replica, held) in self.probe.versions(&self.store.space, key) {

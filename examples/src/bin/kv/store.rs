@@ -10,7 +10,7 @@ use bts_client::{Error, Space};
 #[derive(Clone)]
 pub(crate) struct Store {
     pub(crate) space: Space,
-    /// The newest timestamp that this client has seen of each key. BTS does not need it. It only shows that reads never go back.
+    /// The newest timestamp that this client has seen of each key. Used only to show that reads never return an older one.
     seen: Arc<Mutex<HashMap<String, u64>>>,
 }
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Debug;
 
-/// Compares what each proposer has appended, in its own order, with the history that each proposer has read.
+/// Checks that the appends got increasing indexes per proposer, without gaps or duplicates, and that all proposers read this log.
 pub(crate) fn check<T: Copy + Debug + PartialEq>(
     appended: &[Vec<(u64, T)>],
     histories: &[Vec<(u64, T)>],

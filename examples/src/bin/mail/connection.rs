@@ -38,7 +38,7 @@ impl Connection {
         Ok(line)
     }
 
-    /// Reads a command. Ends the connection of a browser: any web page could otherwise send commands in the body of a POST.
+    /// Reads a command. Fails on an HTTP request, because any web page could otherwise send commands in the body of a POST.
     pub(crate) async fn read_command(&mut self) -> Result<Vec<u8>> {
         let line = self.read_line().await?;
         match line.trim_ascii_end().ends_with(b" HTTP/1.1") {

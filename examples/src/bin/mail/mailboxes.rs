@@ -53,7 +53,7 @@ pub(crate) struct Message {
 }
 
 impl Mailbox {
-    /// Locks a mailbox and lists its messages. Returns `None` if a session of any server keeps it locked.
+    /// Locks a mailbox and lists its messages. Returns `None` if another session, on any server, holds the lock for `LOCK_WAIT`.
     pub(crate) async fn open(space: &Space, user: &str) -> Result<Option<Self>, Error> {
         let lock = match space.with_timeout(LOCK_WAIT).mutex(user).lock().await {
             Err(Error::WaitedTooLong { .. }) => return Ok(None),

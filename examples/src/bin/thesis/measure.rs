@@ -28,7 +28,7 @@ pub(crate) enum Verdict {
     NoAnswer,
     /// The cluster acknowledged a tuple, but gave it to no taker.
     Lost,
-    /// The cluster said that nothing matches, although it had acknowledged a tuple that no client had received.
+    /// The cluster said that nothing matches, although it had acknowledged the tuple and no client had taken it.
     FalseNone,
     TakenTwice,
     /// The cluster returned a tuple that nobody wrote.
@@ -74,7 +74,7 @@ pub(crate) async fn measure(
         other.extend(taken.1);
     }
 
-    // None is false only if the cluster has acknowledged the tuple.
+    // The answer None is wrong only if the cluster has acknowledged the tuple.
     let none = |i: usize| match written[i] {
         Some(_) => Verdict::FalseNone,
         None => Verdict::NoAnswer,

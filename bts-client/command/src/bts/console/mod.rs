@@ -49,7 +49,7 @@ pub(crate) struct Console {
 pub(crate) struct Controls {
     /// Receives each button that is pressed, with a channel for the reason of a refusal.
     pub(crate) pressed: mpsc::Sender<(Button, oneshot::Sender<Result<(), String>>)>,
-    /// The state of the processes, and the counter of the demo.
+    /// The state of the processes, and the numbers of written, lost and duplicated tasks of the demo.
     pub(crate) state: watch::Receiver<Value>,
 }
 
@@ -205,7 +205,7 @@ async fn press(State(site): State<Arc<Site>>, body: String) -> Result<(), (Statu
     let controls =
         controls.ok_or_else(|| refused("Only the console of `bts up` has buttons.".into()))?;
     let (sender, answer) = oneshot::channel();
-    // If `bts up` is ending, this drops the sender.
+    // If `bts up` is ending, sending fails and drops `sender`, so `answer` fails too.
     let _ = controls.pressed.send((button, sender)).await;
     answer
         .await
@@ -213,7 +213,7 @@ async fn press(State(site): State<Arc<Site>>, body: String) -> Result<(), (Statu
         .map_err(refused)
 }
 
-/// Returns the current value, and then each new one.
+/// Returns a stream of the current value and of later ones. A slow reader skips values.
 fn changes<T: Clone>(mut receiver: watch::Receiver<T>) -> impl Stream<Item = T> {
     receiver.mark_changed();
     stream::unfold(receiver, |mut receiver| async {

@@ -27,7 +27,7 @@ const SAMPLES: usize = 120;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Overview {
-    /// The event for the page.
+    /// The data of the event `overview`, which the page shows.
     pub(super) shown: Value,
     /// The number of tuples in each space that has any.
     pub(super) spaces: BTreeMap<SpaceName, u64>,

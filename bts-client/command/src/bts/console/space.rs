@@ -44,7 +44,7 @@ struct Lister {
     pause: Duration,
 }
 
-/// Returns the events `space` for the page.
+/// Returns the data of the events `space`: one for each listing.
 pub(super) fn contents(
     client: Client,
     space: Space,
@@ -79,7 +79,7 @@ impl Lister {
         let (tuples, is_complete) = list(&self.space, lengths).await?;
         if is_search {
             self.next_search = Instant::now() + SEARCH_INTERVAL;
-            // With a length to list, the console notices a lost quorum even in an empty space.
+            // Always lists the length 0, so that the console notices a lost quorum even in an empty space.
             self.lengths = [0].into();
         }
         self.lengths

@@ -1,7 +1,7 @@
 //! `bts serve`: offers the client as HTTP and JSON on loopback. `openapi.yaml` describes the interface.
 //!
-//! If a caller disconnects, the HTTP server drops the future of its request. This cancels the operation, and the client writes a
-//! taken tuple again.
+//! If a caller disconnects, the HTTP server drops the future of its request. This cancels the operation. If a cancelled take wins,
+//! the client puts the tuple back.
 
 mod data;
 mod json;

@@ -36,8 +36,8 @@ type Names = (String, String);
 #[derive(Default)]
 pub(super) struct Claims {
     leases: Mutex<HashMap<String, Lease>>,
-    /// Cached queue handles, with the time of last use. Caching keeps each reaper running between requests, so that it
-    /// requeues the tasks of crashed workers.
+    /// Cached queue handles, with the time of last use. Each handle has a background task that requeues the tasks of crashed
+    /// workers. The cache keeps it running between requests.
     queues: Mutex<HashMap<Names, (Queue, Instant)>>,
 }
 
@@ -193,7 +193,7 @@ impl Held {
     }
 
     async fn return_to_queue(self) {
-        // If this fails, the claim is already lost, or ends after the heartbeat timeout.
+        // If this fails, the claim is already lost, or it will expire after the heartbeat timeout.
         let _ = match self {
             Self::Task(claim) => claim.fail("the worker did not renew its lease").await,
             Self::Result(claim) => claim.abandon().await,

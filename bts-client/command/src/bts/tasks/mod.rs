@@ -18,7 +18,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::value::seconds;
 
-/// A queue for programs. Tasks and results are text, or bytes if they are not UTF-8.
+/// A queue of `bts tasks`. The command writes tasks and results as text, or as bytes if they are not UTF-8.
 type Queue = Tasks<Field, Field>;
 
 #[derive(Debug, Subcommand)]
@@ -29,7 +29,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         options: PushOptions,
     },
-    /// Run a program for each task, until the queue is closed and empty or Ctrl-C is pressed
+    /// Run a program for each task, until the queue is closed and all tasks have ended, or until Ctrl-C
     ///
     /// The program reads the task from its standard input, and writes the result to its standard output. If the program fails,
     /// the task is tried again. Run the same command on any number of hosts.
@@ -71,7 +71,7 @@ pub(crate) enum Command {
         #[arg(required = true, value_name = "ID")]
         ids: Vec<String>,
     },
-    /// Refuse new tasks; `work` and `results` then exit when the queue is empty
+    /// Refuse new tasks; `work` and `results` then exit when nothing is left for them
     Close { queue: String },
     /// Delete all tasks and results, and reopen the queue. Stop all workers first
     Clear { queue: String },
@@ -123,7 +123,7 @@ enum OrderArg {
     Any,
     /// Tasks with a higher priority first
     Priority,
-    /// Oldest tasks first
+    /// Roughly the oldest tasks first
     Oldest,
 }
 

@@ -79,7 +79,7 @@ fn processors() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }
 
-/// Fails if there is no such program. Otherwise every task would fail.
+/// Fails if there is no such program, so that a typo does not make every task fail.
 fn check(program: &[String]) -> Result<(), Failure> {
     let name = Path::new(&program[0]);
     let path = env::var_os("PATH").unwrap_or_default();

@@ -9,7 +9,7 @@ use tokio::process::{self, ChildStdin, Command};
 
 use crate::exit::{Exit, Failure};
 
-/// How long a process may need to stop before it is killed.
+/// How long a process may take to stop before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A process that is killed when this handle is dropped.
@@ -31,7 +31,7 @@ impl Child {
             command.args(arguments).arg("--config").arg(settings);
             command.stdin(Stdio::piped()).stdout(Stdio::null());
             command.stderr(File::options().create(true).append(true).open(&log)?);
-            // Ctrl-C then reaches only `bts up`, which stops the processes in order.
+            // With a process group for each child, Ctrl-C reaches only `bts up`, which stops the processes in order.
             #[cfg(unix)]
             command.process_group(0);
             command.kill_on_drop(true).spawn()

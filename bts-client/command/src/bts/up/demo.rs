@@ -26,7 +26,7 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
 const TASKS_PER_WORKER: usize = 2;
 /// The duration of a task, long enough for people to follow it in the console.
 const TASK_MILLIS: std::ops::Range<u64> = 1000..2500;
-/// The number of tasks in the space, and how many of them stay there after they are done.
+/// The number of tasks in the space, and how many finished ones the producer leaves there for the console to show.
 const TASKS: usize = 21;
 const DONE_TASKS: usize = 6;
 const PRODUCER_PAUSE: Duration = Duration::from_millis(200);
@@ -39,7 +39,7 @@ pub(super) struct Producer {
     counter: watch::Receiver<Tally>,
 }
 
-/// The counter of the page.
+/// The numbers of tasks that the console shows for the demo.
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Tally {
     /// Tasks that the cluster has acknowledged.
@@ -110,7 +110,7 @@ async fn produce(
         }
         sleep(PRODUCER_PAUSE).await;
         let listed = list(space).await?;
-        // A listing can miss a task that a worker is swapping, but `rdp` cannot.
+        // A listing can miss a task while a worker swaps its tuple, but `rdp` cannot.
         for id in outstanding.clone() {
             let with_id = TaskInfo::template(QUEUE, Some(&id));
             if listed.iter().all(|(task, _)| task.id != id) && space.rdp(with_id).await?.is_none() {

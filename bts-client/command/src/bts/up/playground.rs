@@ -29,7 +29,7 @@ const WORKER_PAUSE: Duration = Duration::from_secs(8);
 pub(super) struct Playground<'a> {
     directory: &'a Directory,
     replicas: Vec<Replica>,
-    /// The demo has a producer, and one element of `workers` for each name in `WORKERS`.
+    /// `None` unless the demo runs. While it runs, `workers` has one element for each name in `WORKERS`.
     producer: Option<Producer>,
     workers: Vec<Worker>,
     pressed: mpsc::Receiver<(Button, oneshot::Sender<Result<(), String>>)>,

@@ -1,12 +1,13 @@
-//! Access lists as a part of index keys. So a client finds exactly the entries that it may see. Entries that it may not see cost no
-//! time, and cannot crowd the others out of a reply.
+//! Makes access lists a part of index keys, so that a client finds exactly the entries that it may see. Entries that it may not
+//! see cost no time, and cannot crowd the others out of a reply.
 
 use crate::configuration::Policy;
 use crate::content::Attributes;
 use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::{PublicKey, SpaceName};
 
-/// Half of a digest. Finding a tuple whose projection equals that of another template is still infeasible.
+/// An index key: the first half of a digest. With 128 bits, it is still infeasible to find a tuple that has the key of a given
+/// template without matching it.
 pub(super) type Projection = [u8; 16];
 
 fn truncate(digest: Digest) -> Projection {

@@ -1,6 +1,7 @@
 //! Indexes that find matching tuples and templates. Templates are grouped by *shape*: which fields have a value, a type or a
-//! wildcard. The *projection* of a template is the hash of its length and its values. A template matches a tuple that fits its
-//! shape and has the same projection, so a lookup needs only one key for each shape.
+//! wildcard. The *projection* of a template is the hash of its length and its values. The projection of a tuple on a shape hashes
+//! the same fields. A template matches a tuple if the tuple fits the shape and both have the same projection. So each shape needs
+//! only one lookup.
 
 mod audience;
 mod space;

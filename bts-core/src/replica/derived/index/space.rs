@@ -1,5 +1,5 @@
 //! The contents of one space in *hash order*, and an index for each template shape in use. Entries are ordered by the hash of
-//! their ids. Each read begins at another hash, so that clients find different entries.
+//! their ids. Each read names the hash at which it begins, so that clients find different entries.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -33,9 +33,10 @@ pub(super) trait Positioned: 'static {
     fn body(&self) -> (Tuple, Option<Attributes>);
 }
 
-/// A space with at most this many contents has no index, because an index would need more memory than the contents.
+/// A read scans a space with at most this many contents instead of building an index, which would need more memory than the
+/// contents. Existing indexes are dropped when the space shrinks to half of this number.
 const SCANNED_MAX: usize = 4;
-/// When a chunk of an index is built, each full `LONG_BYTES` of a tuple count as one more entry.
+/// When a chunk of an index is built, each full `LONG_BYTES` of a tuple counts as one more content.
 const LONG_BYTES: usize = 1 << 10;
 
 /// The contents of one space.

@@ -62,7 +62,7 @@ impl Indexes {
         index.is_none_or(|index| index.ensure_index(template, client, chunk))
     }
 
-    /// Adds the next `chunk` entries to an index that this client needs. Returns whether the index is complete.
+    /// Adds the next `chunk` contents to an index that this client needs. Returns whether the index is complete.
     pub(in crate::replica) fn build_index(
         &mut self,
         space: &SpaceName,

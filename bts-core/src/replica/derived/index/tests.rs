@@ -81,7 +81,7 @@ impl Positioned for Item {
     }
 
     fn position(&self) -> Position {
-        // Three numbers each share the first 8 bytes of their position.
+        // Each group of three numbers shares the first 8 bytes of the position, so comparisons must look at the rest.
         let mut id_hash = Hasher::new(Domain::IdHash).number(self.0).finish();
         id_hash.0[..8].copy_from_slice(&(self.0 / 3).to_be_bytes());
         (id_hash, ContentHash(id_hash))
@@ -212,7 +212,7 @@ fn index_of_a_large_space_is_built_in_chunks() {
     assert!(chunks >= 10, "a long one is a chunk of its own: {chunks}");
 }
 
-/// A client that keeps using new shapes replaces only its own indexes (H3).
+/// The number of indexes stays within the limits for a client key and for a space, however many shapes clients use (H3).
 #[test]
 fn index_h3_keeps_a_bounded_number_of_shapes() {
     let mut index = SpaceIndex::<Item>::default();

@@ -22,7 +22,7 @@ impl DurableState {
         self.removed.next_kept(id)
     }
 
-    /// Returns the decision that ended the entry: a take request without a replacement.
+    /// Returns the decision that ended the entry, if it is kept. Its take request has no replacement.
     pub(crate) fn final_decision(&self, id: &VersionId) -> Option<&Kept> {
         let last = self.removed.last_kept(id);
         last.filter(|kept| kept.decided.take().replacement.is_none())
@@ -138,8 +138,8 @@ impl DurableState {
         }
     }
 
-    /// Removes the contents of these entries, and drops the decisions that ended them. Decisions about earlier versions are
-    /// forgotten when their winners know of them.
+    /// Removes the contents of these entries, and drops the decisions that ended them. Decisions about earlier versions stay until
+    /// garbage collection forgets them, because their winners may not know of them yet.
     fn purge(
         &mut self,
         lsn: Lsn,

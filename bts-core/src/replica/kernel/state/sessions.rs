@@ -28,14 +28,15 @@ impl SessionEnds {
         }
     }
 
-    /// Notes that the replica no longer keeps any decision that this session has won. Returns the record that has become obsolete.
+    /// Notes that the replica no longer keeps any decision that this session has won. Returns the record that has become obsolete,
+    /// if any.
     pub(super) fn on_last_forgotten(&mut self, winner: ClientId) -> Option<Lsn> {
         remove_from(&mut self.unended, &winner.key, &winner.session);
         let lsn = *self.ended.get(&winner)?;
         self.add_idle(winner, lsn)
     }
 
-    /// Ends a session. Returns the record that has become obsolete.
+    /// Ends a session. Returns the record that has become obsolete, if any.
     fn end(&mut self, lsn: Lsn, session: ClientId, has_won: bool) -> Option<Lsn> {
         if self.ended.contains_key(&session) {
             return Some(lsn);
