@@ -52,7 +52,7 @@ pub enum Error {
         effect: Effect,
     },
     /// The client lacks a right that the operation needs.
-    #[error("refused by the policy of the space: {reason}")]
+    #[error("permission denied: {reason}")]
     Refused { reason: String },
     /// The replicas had not seen this client for a minute, so another process with the same client key ended its session. Create
     /// a new client. Operations that had begun may still take effect.
@@ -355,9 +355,6 @@ mod tests {
         let refused = Error::Refused {
             reason: "you may not take".into(),
         };
-        assert_eq!(
-            refused.to_string(),
-            "refused by the policy of the space: you may not take"
-        );
+        assert_eq!(refused.to_string(), "permission denied: you may not take");
     }
 }

@@ -32,7 +32,7 @@ pub const SHAPES_PER_CLIENT_MAX: usize = 8;
 /// during a step.
 pub const INDEX_CHUNK: usize = 512;
 /// Maximum number of reads of one client key that wait until the index for their template is complete.
-pub const READS_KEPT_PER_CLIENT_MAX: usize = 256;
+pub const DEFERRED_READS_PER_CLIENT_MAX: usize = 256;
 /// Number of removed contents that the journal of a replica keeps. A watch that falls further behind has a gap. A proof that
 /// nothing matches starts again if more writes and removals than this happen in its space between its two rounds.
 pub const JOURNAL_REMOVALS_MAX: usize = 16 * 1024;

@@ -94,7 +94,7 @@ impl ClusterSize {
 
     /// Returns the minimum number of snapshots, out of `heard`, that show a removal which `n-f` replicas have stored. At most `f`
     /// replicas lack the decision, and `f` more may deny it. The result is at least 1 for `P` replicas.
-    pub fn removal_claims_min(self, heard: usize) -> usize {
+    pub fn snapshots_showing_removal_min(self, heard: usize) -> usize {
         heard.saturating_sub(2 * self.f)
     }
 

@@ -36,9 +36,10 @@ pub fn check(dir: &Path, settings: Option<&Settings>) -> Result<StoreSummary, St
     let history = settings.map(restore).transpose()?;
     // During a change, or on standby, the newest store belongs to an older configuration.
     let settings = history.as_ref().map(|history| &history.settings);
-    let settings = settings
-        .filter(|it| it.id().is_some() && it.cluster.configuration().number() == stored.newest_log);
-    let dir = &data_dir.store(stored.newest_log);
+    let settings = settings.filter(|it| {
+        it.id().is_some() && it.cluster.configuration().number() == stored.newest_store
+    });
+    let dir = &data_dir.store(stored.newest_store);
     let (mut store, found) = DiskStore::inspect(dir)?;
     let ours = settings.and_then(Settings::store_identity);
     if let Some(ours) = ours.filter(|ours| ours != store.identity()) {

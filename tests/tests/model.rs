@@ -233,7 +233,7 @@ fn model_r83_finds_every_broken_rule_of_keys() {
 fn model_a5_c1_forgotten_entry_does_not_return() {
     let verdict = forget::run(&ForgetBounds::default());
     assert!(verdict.holds(), "{verdict} {:#?}", verdict.violation);
-    assert_eq!((verdict.states, verdict.depth), (44_196, 16));
+    assert_eq!((verdict.states, verdict.depth), (10_807, 13));
     assert_met(&verdict, &["forgotten", "dropped", "finished"]);
 }
 

@@ -112,7 +112,7 @@ fn script(dir: &Path, eve: &str, new: &JoinCode) {
     let added = "+ space \"default\": take nobody";
     expect(bts("ann", "admin change --to next.toml"), 0, &[added]);
     expect(bts("ben", "admin change --to next.toml"), 0, &["done"]);
-    expect(bts("ann", "inp (1)"), 4, &["refused by the policy"]);
+    expect(bts("ann", "inp (1)"), 4, &["permission denied"]);
 
     let replace = format!("admin change --remove replica-2 --add {new}");
     expect(

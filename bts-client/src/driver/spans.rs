@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::SystemTime;
 
-use bts_core::client::{Handle, Op, Outcome, TakeCallback};
+use bts_core::client::{Handle, Op, Outcome};
 use bts_core::ids::{ClientId, PublicKey, RequestId, Session};
 use bts_core::message::ClientRequest;
 use bts_link::Identity;
@@ -47,7 +47,7 @@ impl Spans {
             requests: Vec::new(),
         };
         self.open
-            .extend(name_of(op).map(|name| (handle, operation(name))));
+            .extend(op.trace_name().map(|name| (handle, operation(name))));
     }
 
     pub(super) fn on_sent(&mut self, handle: Handle, request: &ClientRequest) {
@@ -84,29 +84,6 @@ impl Spans {
             record(*request, name, *sent, vec![*first]);
         }
     }
-}
-
-fn name_of(op: &Op) -> Option<&'static str> {
-    let is_swap = matches!(
-        op,
-        Op::Take {
-            with: TakeCallback::Swap(_),
-            ..
-        }
-    );
-    Some(match (op, op.waits()) {
-        (Op::Out { .. }, _) => "out",
-        (Op::Read { .. }, true) => "rd",
-        (Op::Read { .. }, false) => "rdp",
-        (Op::Take { .. }, true) if is_swap => "swap",
-        (Op::Take { .. }, false) if is_swap => "swapp",
-        (Op::Take { .. }, true) => "in",
-        (Op::Take { .. }, false) => "inp",
-        (Op::List { .. }, _) => "list",
-        (Op::Get { .. }, _) => "get",
-        (Op::CompareAndSwap { .. }, _) => "compare_and_swap",
-        (Op::Inspect | Op::End { .. } | Op::Watch { .. }, _) => return None,
-    })
 }
 
 fn result_of(ended: &Ended) -> Result<&'static str, &'static str> {

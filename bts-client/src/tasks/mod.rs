@@ -16,7 +16,7 @@
 //! frames.push(scene).await?;
 //! frames.close().await?;
 //!
-//! // Any number of workers, here 8 tasks at a time. Ends when the queue is closed and empty, or on Ctrl-C.
+//! // Any number of workers, here 8 tasks at a time. Ends when the queue is closed and has no tasks left, or on Ctrl-C.
 //! frames.work(8, |scene| async move { render(scene) }).await?;
 //!
 //! // Any program reads results. Readers share them.

@@ -60,7 +60,7 @@ pub struct Worked {
     pub failed: u64,
     /// Tasks that were cancelled, or given to another worker after a heartbeat timeout.
     pub lost: u64,
-    /// Whether the worker ended because of Ctrl-C or SIGTERM, and not because the queue was closed and empty.
+    /// Whether the worker ended because of Ctrl-C or SIGTERM, and not because the queue was closed and had no tasks left.
     pub is_interrupted: bool,
 }
 

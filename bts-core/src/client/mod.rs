@@ -315,7 +315,7 @@ impl Client {
 
     /// Wakes operations that waited while another operation of this client tried to take the same entry.
     fn wake_unblocked(&mut self, now: Time, out: &mut Outputs) {
-        while let Some(op_id) = self.shared.taken_entries.next_unblocked() {
+        while let Some(op_id) = self.shared.taken_versions.next_unblocked() {
             self.step(now, op_id, out, |_, _| None);
         }
     }

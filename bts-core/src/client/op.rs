@@ -115,6 +115,25 @@ impl Op {
         }
     }
 
+    /// Returns the name of the operation in traces, or `None` if it is not traced.
+    pub fn trace_name(&self) -> Option<&'static str> {
+        Some(match self {
+            Self::Out { .. } => "out",
+            Self::Read { wait: true, .. } => "rd",
+            Self::Read { wait: false, .. } => "rdp",
+            Self::Take { wait, with, .. } => match (with, wait) {
+                (TakeCallback::Check(_), true) => "in",
+                (TakeCallback::Check(_), false) => "inp",
+                (TakeCallback::Swap(_), true) => "swap",
+                (TakeCallback::Swap(_), false) => "swapp",
+            },
+            Self::List { .. } => "list",
+            Self::Get { .. } => "get",
+            Self::CompareAndSwap { .. } => "compare_and_swap",
+            Self::Inspect | Self::End { .. } | Self::Watch { .. } => return None,
+        })
+    }
+
     pub(super) fn template(&self) -> Option<&Template> {
         match self {
             Self::Read { template, .. }

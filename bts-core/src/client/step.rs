@@ -38,7 +38,7 @@ pub(super) struct Shared {
     pub(super) rtt: RttEstimates,
     /// The replicas whose votes are often late. `rtt` tracks late replies to reads.
     pub(super) late_voters: StragglerDetector,
-    pub(super) taken_entries: TakenVersions,
+    pub(super) taken_versions: TakenVersions,
     pub(super) prefetch: Prefetch,
     /// Operations to begin in the background.
     pub(super) background: Vec<Op>,
@@ -66,7 +66,7 @@ impl Shared {
             takes: TakeNumbers::default(),
             rtt: RttEstimates::default(),
             late_voters: StragglerDetector::default(),
-            taken_entries: TakenVersions::default(),
+            taken_versions: TakenVersions::default(),
             prefetch: Prefetch::default(),
             background: Vec::new(),
             is_ending_sessions: false,
@@ -81,8 +81,8 @@ impl Shared {
         options.configuration = next;
         let old = std::mem::replace(self, Self::new(options));
         // The state of the session survives the change.
-        (self.takes, self.taken_entries, self.written) =
-            (old.takes, old.taken_entries, old.written);
+        (self.takes, self.taken_versions, self.written) =
+            (old.takes, old.taken_versions, old.written);
         (self.background, self.is_ending_sessions, self.batcher) =
             (old.background, old.is_ending_sessions, old.batcher);
         self.requests = Requests::after(&old.requests);
@@ -293,7 +293,7 @@ impl Step<'_> {
             .inspect_err(|_| self.shared.takes.settle(number))?;
         self.queue_for_signing(Kind::Take, codec::encode(&take));
         self.shared
-            .taken_entries
+            .taken_versions
             .begin_attempt(&take.id, self.op_id);
         Ok(take)
     }
@@ -301,7 +301,7 @@ impl Step<'_> {
     /// Notes that the outcome of a take request is known, or that the request will never be sent.
     pub(super) fn end_take(&mut self, take: &TakeRequest) {
         self.shared.takes.settle(take.number);
-        self.shared.taken_entries.end_attempt(&take.id);
+        self.shared.taken_versions.end_attempt(&take.id);
     }
 
     /// Adds the end of a session to the messages to be signed.

@@ -64,7 +64,7 @@ pub enum InvalidChange {
     OtherConfiguration,
     #[error(transparent)]
     Configuration(#[from] ConfigurationError),
-    #[error("the new configuration has more than {CHANGE_BYTES_MAX} bytes: list fewer keys")]
+    #[error("the new configuration has more than {CHANGE_BYTES_MAX} bytes: list fewer public keys")]
     TooLarge,
     #[error("the new configuration has more than {OPERATORS_MAX} operators")]
     TooManyOperators,

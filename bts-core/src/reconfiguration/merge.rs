@@ -256,8 +256,10 @@ impl Merge<'_> {
             let (session, seq) = CreatorSession::of(id);
             confirmed.insert_range(&session, seq.0, seq.0);
         }
-        let unrefuted =
-            RemovedRanges::in_at_least(self.size.removal_claims_min(claims.len()), &claims);
+        let unrefuted = RemovedRanges::in_at_least(
+            self.size.snapshots_showing_removal_min(claims.len()),
+            &claims,
+        );
         for (session, ranges) in unrefuted.into_ranges() {
             let gaps = |(first, last)| confirmed.gaps(&session, first, last);
             if let Some((seq, _)) = ranges.into_iter().flat_map(gaps).next() {

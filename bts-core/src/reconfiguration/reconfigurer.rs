@@ -52,7 +52,7 @@ pub struct Stored {
     pub transitions: Vec<Transition>,
     pub status: Option<StoppedStatus>,
     /// The number of the newest configuration for which a write-ahead log exists. Configuration 0 can start without a log.
-    pub newest_log: u64,
+    pub newest_store: u64,
 }
 
 #[derive(Debug)]
@@ -117,7 +117,7 @@ impl Reconfigurer {
         let status = stored.status;
         match status.filter(|status| status.approved.change.after == current.hash()) {
             Some(status) => machine.resume(status),
-            None if machine.me().is_some() && stored.newest_log == current.number() => {
+            None if machine.me().is_some() && stored.newest_store == current.number() => {
                 machine.serve();
             }
             None => {}

@@ -8,7 +8,7 @@ use super::collections::round_robin;
 use super::context::{Context, Deferred};
 use super::derived::index::Shape;
 use crate::ids::{ClientId, PublicKey, RequestId, Session, SpaceName};
-use crate::limits::READS_KEPT_PER_CLIENT_MAX;
+use crate::limits::DEFERRED_READS_PER_CLIENT_MAX;
 use crate::message::Refused;
 use crate::template::Template;
 use crate::time::{Span, Time};
@@ -29,7 +29,7 @@ type WaitingRead = (ClientId, RequestId);
 #[derive(Debug, Default)]
 pub(super) struct DeferredForIndex {
     /// Each waiting read, with the index that it needs.
-    kept: BTreeMap<WaitingRead, (Wanted, Deferred)>,
+    waiting: BTreeMap<WaitingRead, (Wanted, Deferred)>,
     by_index: BTreeMap<Wanted, BTreeSet<WaitingRead>>,
     /// The index that is being built.
     current: Option<Wanted>,
@@ -66,7 +66,7 @@ impl DeferredForIndex {
         }
         if !self.may_wait(&from, request) {
             let why = format!(
-                "at most {READS_KEPT_PER_CLIENT_MAX} reads can wait for the index of a new template shape"
+                "at most {DEFERRED_READS_PER_CLIENT_MAX} reads can wait for the index of a new template shape"
             );
             ctx.refuse(from, request, Refused::Limit(why));
             return true;
@@ -109,8 +109,8 @@ impl DeferredForIndex {
             client(from.key, Session(u64::MAX)),
         );
         let range = (first, RequestId(0))..=(last, RequestId(u64::MAX));
-        let is_kept = self.kept.contains_key(&(*from, request));
-        is_kept || self.kept.range(range).count() < READS_KEPT_PER_CLIENT_MAX
+        let is_waiting = self.waiting.contains_key(&(*from, request));
+        is_waiting || self.waiting.range(range).count() < DEFERRED_READS_PER_CLIENT_MAX
     }
 
     fn keep(&mut self, read: WaitingRead, wanted: Wanted, message: Deferred) {
@@ -119,7 +119,7 @@ impl DeferredForIndex {
             .entry(wanted.clone())
             .or_default()
             .insert(read);
-        self.kept.insert(read, (wanted, message));
+        self.waiting.insert(read, (wanted, message));
     }
 
     /// Drops a read that its client has cancelled.
@@ -129,12 +129,12 @@ impl DeferredForIndex {
 
     pub(super) fn drop_session(&mut self, from: ClientId) {
         let range = (from, RequestId(0))..=(from, RequestId(u64::MAX));
-        let gone: Vec<_> = self.kept.range(range).map(|(read, _)| *read).collect();
+        let gone: Vec<_> = self.waiting.range(range).map(|(read, _)| *read).collect();
         gone.iter().for_each(|read| drop(self.remove(read)));
     }
 
     fn remove(&mut self, read: &WaitingRead) -> Option<Deferred> {
-        let (wanted, message) = self.kept.remove(read)?;
+        let (wanted, message) = self.waiting.remove(read)?;
         if let Some(reads) = self.by_index.get_mut(&wanted) {
             reads.remove(read);
             if reads.is_empty() {
@@ -146,7 +146,7 @@ impl DeferredForIndex {
 
     /// Returns when the next step is due, and the reason.
     pub(super) fn due(&self) -> Option<(Time, &'static str)> {
-        let is_idle = !self.is_busy() && self.kept.is_empty();
+        let is_idle = !self.is_busy() && self.waiting.is_empty();
         (!is_idle).then_some((self.due, "an index that is being built"))
     }
 
@@ -179,7 +179,7 @@ impl DeferredForIndex {
             return;
         }
         self.cooldowns.retain(|_, until| *until > now);
-        let in_turn = round_robin::in_turn(&self.kept, self.last_client);
+        let in_turn = round_robin::in_turn(&self.waiting, self.last_client);
         let mut in_turn = in_turn.filter(|((from, _), _)| !self.cooldowns.contains_key(&from.key));
         if let Some(((from, _), (wanted, _))) = in_turn.next() {
             (self.current, self.last_client) = (Some(wanted.clone()), Some(from.key));

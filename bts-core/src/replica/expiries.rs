@@ -203,5 +203,5 @@ fn vote(ctx: &mut Context, instances: &mut Instances, id: &VersionId, hash: Cont
     ctx.kernel.first_vote(&take);
     instances.advance(ctx, id);
     // Promises and proposals may have named the take request before this replica allowed it.
-    ctx.deferred_for_entry.wake(id);
+    ctx.deferred_for_version.wake(id);
 }

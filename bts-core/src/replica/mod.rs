@@ -164,7 +164,7 @@ impl Replica {
             }
             if let Some(decided) = self.instances.next_decided() {
                 self.apply_or_defer(Principal::Replica(self.ctx.options.id), &decided);
-            } else if let Some(message) = self.ctx.deferred_for_entry.next() {
+            } else if let Some(message) = self.ctx.deferred_for_version.next() {
                 self.on_deferred(message);
             } else if !self.instances.send_votes(&mut self.ctx) {
                 return;
@@ -313,7 +313,7 @@ impl Replica {
         self.ctx.sessions.leave(client, self.ctx.now);
         self.readers.disconnect(client, self.ctx.now);
         self.ctx
-            .deferred_for_entry
+            .deferred_for_version
             .drop_sender(Principal::Client(client));
         self.deferred_for_index.drop_session(client);
         self.ctx.kernel.drop_reported_watermark(&client);

@@ -1,7 +1,7 @@
 //! Tests of building indexes. Only reads that need a new index wait for it.
 
 use bts_core::ids::RequestId;
-use bts_core::limits::{READS_KEPT_PER_CLIENT_MAX, SHAPES_MAX, SHAPES_PER_CLIENT_MAX};
+use bts_core::limits::{DEFERRED_READS_PER_CLIENT_MAX, SHAPES_MAX, SHAPES_PER_CLIENT_MAX};
 use bts_core::message::{ClientBody, ReadMode, ReplyBody};
 use bts_core::replica::{DiskState, Input};
 use bts_core::template::{Pattern, Template};
@@ -233,7 +233,7 @@ fn index_r42_answers_are_spread_out() {
 fn index_r71_reads_that_wait_are_limited_per_client() {
     let (mut world, client) = with_20_tasks();
     let other = world.client(2);
-    let count = READS_KEPT_PER_CLIENT_MAX + 1;
+    let count = DEFERRED_READS_PER_CLIENT_MAX + 1;
     let requests: Vec<_> = (0..count)
         .map(|_| world.send(&client, 0, read(any_pair(), ReadMode::Rdp)))
         .collect();

@@ -37,7 +37,7 @@ impl DataDir {
     }
 
     /// Returns the number of the newest configuration that has a store, or 0.
-    pub(crate) fn newest_log(&self) -> Result<u64, StoreError> {
+    pub(crate) fn newest_store(&self) -> Result<u64, StoreError> {
         let numbers = numbers_in(&self.0, STORE_PREFIX)?;
         Ok(numbers.last().copied().unwrap_or(0))
     }
@@ -54,7 +54,7 @@ impl DataDir {
             status: has_status
                 .then(|| self.read(FileName::Status))
                 .transpose()?,
-            newest_log: self.newest_log()?,
+            newest_store: self.newest_store()?,
         })
     }
 

@@ -52,7 +52,7 @@ impl History {
             }
             history.add(transition);
         }
-        match stored.newest_log > history.settings.cluster.configuration().number() {
+        match stored.newest_store > history.settings.cluster.configuration().number() {
             true => Err(wrong(
                 "the data is newer than the cluster file: use the newest cluster file",
             )),

@@ -7,7 +7,7 @@
 use super::StoreError;
 use super::directory::{OpenFile, OpenMode};
 use super::format::{
-    self, CompleteFile, FileId, FrameHash, Kind, SEGMENT_BYTES, State, split_record,
+    self, CompleteFile, FrameHash, Kind, SEGMENT_BYTES, SegmentId, State, split_record,
 };
 use super::frame::{
     self, Binding, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, FrameReader, Salt, header,
@@ -40,7 +40,7 @@ pub(super) struct Compaction {
 /// A file being written.
 #[derive(Debug)]
 struct Output {
-    file: FileId,
+    file: SegmentId,
     blob: Box<dyn OpenFile>,
     /// The next frame: a placeholder for its header, and its records.
     pending: Vec<u8>,
@@ -69,7 +69,7 @@ impl Compaction {
     }
 
     /// Returns the new files, including an incomplete one.
-    pub(super) fn files(&self) -> Vec<FileId> {
+    pub(super) fn files(&self) -> Vec<SegmentId> {
         let done = self.done.iter().map(|(complete, _)| complete.file);
         done.chain(self.output.as_ref().map(|output| output.file))
             .collect()
@@ -79,16 +79,16 @@ impl Compaction {
     /// complete.
     pub(super) fn step(
         &mut self,
-        log_dir: &WalDir,
+        wal_dir: &WalDir,
         files: &WalFiles,
         state: &State,
         bytes: u64,
     ) -> Result<bool, StoreError> {
         let mut read = 0;
         while read < bytes {
-            let Some(count) = self.copy_frame(log_dir, files, state)? else {
-                self.end_output(log_dir, state)?;
-                log_dir.sync(state)?;
+            let Some(count) = self.copy_frame(wal_dir, files, state)? else {
+                self.end_output(wal_dir, state)?;
+                wal_dir.sync(state)?;
                 return Ok(true);
             };
             read += count;
@@ -104,7 +104,7 @@ impl Compaction {
     /// Copies the live records of the next frame. Returns its length, or `None` if there are no more frames.
     fn copy_frame(
         &mut self,
-        log_dir: &WalDir,
+        wal_dir: &WalDir,
         files: &WalFiles,
         state: &State,
     ) -> Result<Option<u64>, StoreError> {
@@ -115,26 +115,26 @@ impl Compaction {
         let mut reader = match self.reader.take() {
             Some(reader) => reader,
             None => {
-                let blob = log_dir.dir.open(&file.to_string(), OpenMode::Read);
-                let blob = blob.map_err(log_dir.error(file, "open"))?;
+                let blob = wal_dir.dir.open(&file.to_string(), OpenMode::Read);
+                let blob = blob.map_err(wal_dir.error(file, "open"))?;
                 let salt = self.salt;
                 FrameReader::new(blob, Binding { salt, file })
             }
         };
-        let read = reader.read().map_err(log_dir.error(file, "read"))?;
+        let read = reader.read().map_err(wal_dir.error(file, "read"))?;
         let at = reader.at();
-        let frame = read.ok_or_else(|| broken(log_dir, file, at))?;
+        let frame = read.ok_or_else(|| broken(wal_dir, file, at))?;
         if frame.end >= end {
             self.source += 1;
         }
         let records = format::split_body(reader.body(&frame));
-        let (mut rest, _) = records.ok_or_else(|| broken(log_dir, file, at))?;
+        let (mut rest, _) = records.ok_or_else(|| broken(wal_dir, file, at))?;
         while !rest.is_empty() {
             let (lsn, record, after) =
-                split_record(rest).ok_or_else(|| broken(log_dir, file, at))?;
+                split_record(rest).ok_or_else(|| broken(wal_dir, file, at))?;
             rest = after;
             if files.is_live(lsn) {
-                self.copy_record(log_dir, state, lsn, record)?;
+                self.copy_record(wal_dir, state, lsn, record)?;
             }
         }
         if frame.end < end {
@@ -145,7 +145,7 @@ impl Compaction {
 
     fn copy_record(
         &mut self,
-        log_dir: &WalDir,
+        wal_dir: &WalDir,
         state: &State,
         lsn: u64,
         record: &[u8],
@@ -154,26 +154,26 @@ impl Compaction {
             output.live.admits(lsn) && output.end + (output.pending.len() as u64) < SEGMENT_BYTES
         };
         if self.output.as_ref().is_some_and(|output| !fits(output)) {
-            self.end_output(log_dir, state)?;
+            self.end_output(wal_dir, state)?;
         }
         let output = match &mut self.output {
             Some(output) => output,
-            none => none.insert(Output::new(log_dir, &self.salt)?),
+            none => none.insert(Output::new(wal_dir, &self.salt)?),
         };
         output.live.push(lsn, record.len());
         format::push_record(&mut output.pending, lsn, record);
         if output.pending.len() >= FRAME_RECORDS_BYTES {
-            output.write(log_dir, self.salt, state)?;
+            output.write(wal_dir, self.salt, state)?;
         }
         Ok(())
     }
 
-    fn end_output(&mut self, log_dir: &WalDir, state: &State) -> Result<(), StoreError> {
+    fn end_output(&mut self, wal_dir: &WalDir, state: &State) -> Result<(), StoreError> {
         let Some(mut output) = self.output.take() else {
             return Ok(());
         };
-        output.write(log_dir, self.salt, state)?;
-        output.sync(log_dir, state)?;
+        output.write(wal_dir, self.salt, state)?;
+        output.sync(wal_dir, state)?;
         if let Some((first, last)) = output.live.span() {
             output.live.shrink();
             let complete = CompleteFile {
@@ -191,12 +191,12 @@ impl Compaction {
 }
 
 impl Output {
-    fn new(log_dir: &WalDir, salt: &Salt) -> Result<Self, StoreError> {
-        let file = FileId::random(Kind::Compacted);
-        let made = log_dir.dir.create(&file.to_string());
-        let mut blob = made.map_err(log_dir.error(file, "create"))?;
+    fn new(wal_dir: &WalDir, salt: &Salt) -> Result<Self, StoreError> {
+        let file = SegmentId::random(Kind::Compacted);
+        let made = wal_dir.dir.create(&file.to_string());
+        let mut blob = made.map_err(wal_dir.error(file, "create"))?;
         let written = blob.write(0, &header(salt));
-        written.map_err(log_dir.error(file, "write"))?;
+        written.map_err(wal_dir.error(file, "write"))?;
         Ok(Self {
             file,
             blob,
@@ -209,7 +209,7 @@ impl Output {
         })
     }
 
-    fn write(&mut self, log_dir: &WalDir, salt: Salt, state: &State) -> Result<(), StoreError> {
+    fn write(&mut self, wal_dir: &WalDir, salt: Salt, state: &State) -> Result<(), StoreError> {
         if self.pending.len() == new_frame().len() {
             return Ok(());
         }
@@ -221,16 +221,16 @@ impl Output {
         let number = (self.frames, self.hash);
         self.hash = frame::finish(&mut pending, 0, &binding, self.end, number);
         let written = self.blob.write(self.end, &pending);
-        written.map_err(log_dir.error(file, "write"))?;
+        written.map_err(wal_dir.error(file, "write"))?;
         self.end += pending.len() as u64;
         match self.end - self.synced >= SYNC_BYTES {
-            true => self.sync(log_dir, state),
+            true => self.sync(wal_dir, state),
             false => Ok(()),
         }
     }
 
-    fn sync(&mut self, log_dir: &WalDir, state: &State) -> Result<(), StoreError> {
-        let failed = log_dir.sync_error(self.file, state);
+    fn sync(&mut self, wal_dir: &WalDir, state: &State) -> Result<(), StoreError> {
+        let failed = wal_dir.sync_error(self.file, state);
         self.blob.sync().map_err(failed)?;
         self.synced = self.end;
         Ok(())
@@ -251,6 +251,6 @@ pub(super) fn set_records_length(buffer: &mut [u8], start: usize) {
     }
 }
 
-fn broken(log_dir: &WalDir, file: FileId, at: u64) -> StoreError {
-    log_dir.damaged(file, format!("the data at byte {at} can no longer be read"))
+fn broken(wal_dir: &WalDir, file: SegmentId, at: u64) -> StoreError {
+    wal_dir.damaged(file, format!("the data at byte {at} can no longer be read"))
 }

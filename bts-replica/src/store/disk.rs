@@ -15,7 +15,7 @@ use bts_core::replica::{DiskState, Unreplayable};
 use super::ballast::Ballast;
 use super::compact::{Compaction, set_records_length};
 use super::directory::{Directory, OsDirectory};
-use super::format::{self, Changes, CompleteFile, FileId, State, StoreIdentity};
+use super::format::{self, Changes, CompleteFile, SegmentId, State, StoreIdentity};
 use super::frame::{self, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, Salt};
 use super::live_records::LiveRecords;
 use super::locked_dir::{Closed, LockedDir, io_error};
@@ -36,7 +36,7 @@ const BODY: usize = FILE_HEADER_BYTES + FRAME_HEADER_BYTES;
 #[derive(Debug)]
 pub(crate) struct DiskStore {
     dir: LockedDir,
-    log_dir: WalDir,
+    wal_dir: WalDir,
     ballast: Ballast,
     space: DiskSpace,
     salt: Salt,
@@ -49,7 +49,7 @@ pub(crate) struct DiskStore {
     /// The files of a complete compaction. The next batch lists them in place of the old files.
     compacted: Option<Vec<(CompleteFile, LiveRecords)>>,
     /// A file without records, which is obsolete after the next batch.
-    emptied: Option<FileId>,
+    emptied: Option<SegmentId>,
     /// Bytes written since the last step of a compaction.
     added: u64,
 }
@@ -92,23 +92,23 @@ impl DiskStore {
         directory: Arc<dyn Directory>,
         identity: &StoreIdentity,
     ) -> Result<(Self, StateAtOpen), StoreError> {
-        let log_dir = WalDir::new(directory, dir.path());
+        let wal_dir = WalDir::new(directory, dir.path());
         let closed = dir.closed()?;
-        let (examined, is_new) = match examine(&log_dir)? {
+        let (examined, is_new) = match examine(&wal_dir)? {
             Some(examined) => (examined, false),
             None if closed.is_some() => {
-                return Err(log_dir.damaged("log-*", "the write-ahead log is missing"));
+                return Err(wal_dir.damaged("log-*", "the write-ahead log is missing"));
             }
-            None => (Self::create(&log_dir, identity)?, true),
+            None => (Self::create(&wal_dir, identity)?, true),
         };
         if examined.state.identity != *identity {
             return Err(StoreError::Foreign {
-                path: log_dir.path,
+                path: wal_dir.path,
                 theirs: examined.state.identity.to_string(),
                 ours: identity.to_string(),
             });
         }
-        let mut store = Self::of_log(dir, log_dir, &examined)?;
+        let mut store = Self::of_log(dir, wal_dir, &examined)?;
         store.check_unchanged(closed.as_ref())?;
         if let Err(error) = store.ballast.create() {
             let path = store.dir.path().display();
@@ -129,28 +129,28 @@ impl DiskStore {
     /// Opens the store of any replica for reading.
     pub(crate) fn inspect(path: &Path) -> Result<(Self, StateAtOpen), StoreError> {
         let dir = LockedDir::lock(path)?;
-        let log_dir = WalDir::new(Arc::new(OsDirectory(path.to_owned())), path);
+        let wal_dir = WalDir::new(Arc::new(OsDirectory(path.to_owned())), path);
         let closed = dir.closed()?;
         let examined =
-            examine(&log_dir)?.ok_or_else(|| log_dir.damaged("", "there is no write-ahead log"))?;
-        let store = Self::of_log(dir, log_dir, &examined)?;
+            examine(&wal_dir)?.ok_or_else(|| wal_dir.damaged("", "there is no write-ahead log"))?;
+        let store = Self::of_log(dir, wal_dir, &examined)?;
         store.check_unchanged(closed.as_ref())?;
         let found = closed.map_or(StateAtOpen::Unclean, |_| StateAtOpen::Clean);
         Ok((store, found))
     }
 
-    fn create(log_dir: &WalDir, identity: &StoreIdentity) -> Result<Examined, StoreError> {
-        create(log_dir, identity)?;
-        examine(log_dir)?
-            .ok_or_else(|| log_dir.damaged("", "the new write-ahead log has disappeared"))
+    fn create(wal_dir: &WalDir, identity: &StoreIdentity) -> Result<Examined, StoreError> {
+        create(wal_dir, identity)?;
+        examine(wal_dir)?
+            .ok_or_else(|| wal_dir.damaged("", "the new write-ahead log has disappeared"))
     }
 
-    fn of_log(dir: LockedDir, log_dir: WalDir, examined: &Examined) -> Result<Self, StoreError> {
+    fn of_log(dir: LockedDir, wal_dir: WalDir, examined: &Examined) -> Result<Self, StoreError> {
         Ok(Self {
             ballast: Ballast::new(dir.path()),
-            space: measure(&log_dir, &examined.state, None)?,
+            space: measure(&wal_dir, &examined.state, None)?,
             dir,
-            log_dir,
+            wal_dir,
             salt: examined.salt,
             state: examined.state.clone(),
             files: WalFiles::default(),
@@ -165,14 +165,14 @@ impl DiskStore {
 
     /// Limits the disk space of the store. Returns the resulting limit, which also depends on the disk.
     pub(crate) fn limit_space(&mut self, limit: Option<u64>) -> Result<u64, StoreError> {
-        self.space = measure(&self.log_dir, &self.state, limit)?;
+        self.space = measure(&self.wal_dir, &self.state, limit)?;
         Ok(self.space.total())
     }
 
     /// Prepares the log for writing.
     fn prepare_for_writing(&mut self, examined: Examined) -> Result<(), StoreError> {
         if let Some(torn) = examined.torn {
-            let path = self.log_dir.path.join(torn.file.to_string());
+            let path = self.wal_dir.path.join(torn.file.to_string());
             tracing::warn!(
                 "{}: removed an incomplete batch at byte {}. This is normal after a crash: nothing in it had been \
                  acknowledged",
@@ -191,8 +191,8 @@ impl DiskStore {
             Some(last).filter(|last| *last != examined.state.tail.file && !holds_records);
         self.salt = examined.salt;
         self.state = examined.state;
-        let log_dir = self.log_dir.clone();
-        let mut log = Segments::open(log_dir, self.salt, self.state.tail, examined.others)?;
+        let wal_dir = self.wal_dir.clone();
+        let mut log = Segments::open(wal_dir, self.salt, self.state.tail, examined.others)?;
         log.rewrite_last_batch(examined.last, examined.last_begins, &self.state)?;
         self.log = Writing::Open(Box::new(log));
         Ok(())
@@ -204,7 +204,7 @@ impl DiskStore {
             return Ok(());
         }
         let what = "it has changed since the replica stopped: it is an older copy, or was edited";
-        Err(self.log_dir.damaged(self.state.tail.file, what))
+        Err(self.wal_dir.damaged(self.state.tail.file, what))
     }
 
     /// Closes the store after its last batch.
@@ -260,7 +260,7 @@ impl DiskStore {
         match &mut self.log {
             Writing::Open(log) => Ok(log),
             Writing::Failed | Writing::ReadOnly => Err(self
-                .log_dir
+                .wal_dir
                 .failed("the write-ahead log is not open for writing")),
         }
     }
@@ -309,7 +309,7 @@ impl DiskStore {
         for (lsn, length) in records {
             if !self.files.push(*lsn, *length) {
                 let what = format!("record {lsn} is out of order");
-                return Err(self.log_dir.failed(&what));
+                return Err(self.wal_dir.failed(&what));
             }
         }
         obsolete
@@ -342,7 +342,7 @@ impl DiskStore {
     }
 
     /// Removes the files that the next batch makes obsolete from the list of files, and returns them.
-    fn remove_obsolete_files(&mut self, last: Lsn) -> Vec<FileId> {
+    fn remove_obsolete_files(&mut self, last: Lsn) -> Vec<SegmentId> {
         let mut gone = match self.compacted.take() {
             Some(new) => self.files.replace(new),
             None => Vec::new(),
@@ -410,9 +410,9 @@ impl DiskStore {
     }
 }
 
-fn measure(log_dir: &WalDir, state: &State, limit: Option<u64>) -> Result<DiskSpace, StoreError> {
-    let measured = DiskSpace::measure(&*log_dir.dir, state, limit);
-    measured.map_err(log_dir.error("", "measure the free space"))
+fn measure(wal_dir: &WalDir, state: &State, limit: Option<u64>) -> Result<DiskSpace, StoreError> {
+    let measured = DiskSpace::measure(&*wal_dir.dir, state, limit);
+    measured.map_err(wal_dir.error("", "measure the free space"))
 }
 
 /// Returns a buffer with placeholders for the header of a file, the header of a frame, and the length of its records.
@@ -424,15 +424,15 @@ impl Store for DiskStore {
     fn replay(&mut self, read: &mut dyn FnMut(Log<'_>)) -> Result<u64, StoreError> {
         if matches!(self.log, Writing::Failed) {
             self.discard_compaction();
-            let found = examine(&self.log_dir)?;
+            let found = examine(&self.wal_dir)?;
             let examined =
-                found.ok_or_else(|| self.log_dir.damaged("", "the write-ahead log is missing"))?;
+                found.ok_or_else(|| self.wal_dir.damaged("", "the write-ahead log is missing"))?;
             self.prepare_for_writing(examined)?;
         }
         self.buffer = new_buffer();
         self.discard_compaction();
         let mut files = WalFiles::default();
-        let mut replay = Replay::new(&self.log_dir, self.salt, &self.state, &mut files);
+        let mut replay = Replay::new(&self.wal_dir, self.salt, &self.state, &mut files);
         read(&mut replay);
         let count = replay.finish()?;
         self.files = files;
@@ -456,9 +456,9 @@ impl Store for DiskStore {
 
     fn disk_state(&mut self) -> Result<DiskState, StoreError> {
         let was_low = self.space.is_low();
-        let (dir, has_ballast) = (&*self.log_dir.dir, self.ballast.exists());
+        let (dir, has_ballast) = (&*self.wal_dir.dir, self.ballast.exists());
         let disk = self.space.check(dir, &self.state, has_ballast);
-        let disk = disk.map_err(self.log_dir.error("", "measure the free space"))?;
+        let disk = disk.map_err(self.wal_dir.error("", "measure the free space"))?;
         if self.space.is_low() && !was_low {
             self.files.recheck_all();
         }
@@ -479,7 +479,7 @@ impl Store for DiskStore {
     }
 
     fn unreplayable(&self, why: Unreplayable) -> StoreError {
-        let path = self.log_dir.path.clone();
+        let path = self.wal_dir.path.clone();
         StoreError::Unreplayable { path, why }
     }
 

@@ -43,7 +43,7 @@ pub(super) enum Kind {
 
 /// A file of the log. It gets a new random number each time it is reused, so that its old content cannot be mistaken for batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub(super) struct FileId {
+pub(super) struct SegmentId {
     pub(super) kind: Kind,
     pub(super) number: u64,
 }
@@ -51,14 +51,14 @@ pub(super) struct FileId {
 /// A file, and where its last batch ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Tail {
-    pub(super) file: FileId,
+    pub(super) file: SegmentId,
     pub(super) end: u64,
 }
 
 /// A complete file, to which nothing is appended any more.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct CompleteFile {
-    pub(super) file: FileId,
+    pub(super) file: SegmentId,
     /// Where the file ends, and the hash of its last frame. This hash covers all earlier frames of the file.
     pub(super) end: u64,
     pub(super) hash: FrameHash,
@@ -108,10 +108,10 @@ pub(super) struct Changes {
     pub(super) complete_files: Option<Vec<CompleteFile>>,
     pub(super) peers: Option<Peers>,
     /// The file of the next batch, if this is the last batch in its file.
-    pub(super) next_file: Option<FileId>,
+    pub(super) next_file: Option<SegmentId>,
 }
 
-impl FileId {
+impl SegmentId {
     /// Returns a new id.
     pub(super) fn random(kind: Kind) -> Self {
         let number = rand::random();
@@ -130,7 +130,7 @@ impl FileId {
     }
 }
 
-impl fmt::Display for FileId {
+impl fmt::Display for SegmentId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = match self.kind {
             Kind::Segment => "log",

@@ -20,7 +20,7 @@ use std::ops::Range;
 use sha2::{Digest as _, Sha256};
 
 use super::directory::OpenFile;
-use super::format::{FORMAT, FileId, FrameHash, Kind};
+use super::format::{FORMAT, FrameHash, Kind, SegmentId};
 
 /// A random secret of the store, at the beginning of all its files.
 pub(super) type Salt = [u8; 16];
@@ -39,7 +39,7 @@ const MAGIC: [u8; 4] = *b"btsf";
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Binding {
     pub(super) salt: Salt,
-    pub(super) file: FileId,
+    pub(super) file: SegmentId,
 }
 
 /// An intact frame.
@@ -181,7 +181,7 @@ impl FrameReader {
         Ok(range.and_then(|range| self.window[range].first_chunk().copied()))
     }
 
-    pub(super) fn file(&self) -> FileId {
+    pub(super) fn file(&self) -> SegmentId {
         self.binding.file
     }
 
@@ -286,7 +286,7 @@ mod tests {
     /// more.
     #[test]
     fn frame_is_valid_only_at_its_file_and_offset() {
-        let file = |number, kind| FileId { kind, number };
+        let file = |number, kind| SegmentId { kind, number };
         let own = Binding {
             salt: [1; 16],
             file: file(2, Kind::Segment),

@@ -39,7 +39,7 @@ pub(crate) use wal_files::Totals;
 pub(crate) fn sizes(dir: &Path) -> io::Result<(u64, u64)> {
     let directory = OsDirectory(dir.to_owned());
     let mut names = directory.names()?;
-    names.retain(|name| format::FileId::of_name(name).is_some());
+    names.retain(|name| format::SegmentId::of_name(name).is_some());
     let files = names.iter().flat_map(|name| fs::metadata(dir.join(name)));
     Ok((files.map(|file| file.len()).sum(), directory.free()?))
 }
@@ -49,7 +49,7 @@ pub(crate) fn delete_files(dir: &Path) -> io::Result<()> {
     for entry in fs::read_dir(dir)? {
         let name = entry?.file_name();
         let name = name.to_string_lossy();
-        let is_log = format::FileId::of_name(&name).is_some();
+        let is_log = format::SegmentId::of_name(&name).is_some();
         let is_recycled = name.starts_with(segments::RECYCLED_PREFIX);
         if is_log || is_recycled || ["ballast", "closed", "lock"].contains(&&*name) {
             fs::remove_file(dir.join(&*name))?;

@@ -11,8 +11,8 @@ use super::StoreError;
 use super::compact::set_records_length;
 use super::directory::{OpenFile, OpenMode};
 use super::format::{
-    self, ANY_FORMAT, Changes, CompleteFile, FORMAT, FileId, FrameHash, Kind, State, StoreIdentity,
-    Tail,
+    self, ANY_FORMAT, Changes, CompleteFile, FORMAT, FrameHash, Kind, SegmentId, State,
+    StoreIdentity, Tail,
 };
 use super::frame::{
     self, Binding, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, Frame, FrameReader, Salt,
@@ -48,7 +48,7 @@ struct NewestFile {
 
 /// A finished segment: its records, and the next file, which its last batch names.
 struct Rotation {
-    next: FileId,
+    next: SegmentId,
     records: Records,
 }
 
@@ -85,32 +85,32 @@ impl Records {
 }
 
 /// Examines the log. Returns `None` if there is none.
-pub(super) fn examine(log_dir: &WalDir) -> Result<Option<Examined>, StoreError> {
-    let names = log_dir.dir.names().map_err(log_dir.error("", "list"))?;
+pub(super) fn examine(wal_dir: &WalDir) -> Result<Option<Examined>, StoreError> {
+    let names = wal_dir.dir.names().map_err(wal_dir.error("", "list"))?;
     if names.iter().any(|name| name == OLD_FILE) {
         return Err(StoreError::Version {
-            path: log_dir.path.join(OLD_FILE),
+            path: wal_dir.path.join(OLD_FILE),
             found: OLD_FORMAT.into(),
             known: FORMAT,
         });
     }
-    let files: Vec<FileId> = names
+    let files: Vec<SegmentId> = names
         .iter()
-        .filter_map(|name| FileId::of_name(name))
+        .filter_map(|name| SegmentId::of_name(name))
         .collect();
-    let Some(newest) = newest(log_dir, &files)? else {
+    let Some(newest) = newest(wal_dir, &files)? else {
         let rest = names.iter().find(|name| is_of_log(name));
         return match rest {
-            Some(name) => Err(log_dir.damaged(
+            Some(name) => Err(wal_dir.damaged(
                 name,
                 "no file of the write-ahead log begins with an intact batch",
             )),
             None => Ok(None),
         };
     };
-    let (mut examined, rotation) = read_batches(log_dir, newest)?;
+    let (mut examined, rotation) = read_batches(wal_dir, newest)?;
     if let Some(rotation) = rotation {
-        follow_rotation(log_dir, &files, &mut examined, rotation)?;
+        follow_rotation(wal_dir, &files, &mut examined, rotation)?;
     }
     let State {
         complete_files,
@@ -119,22 +119,22 @@ pub(super) fn examine(log_dir: &WalDir) -> Result<Option<Examined>, StoreError> 
     } = &examined.state;
     for complete in complete_files {
         if !files.contains(&complete.file) {
-            return Err(log_dir.damaged(complete.file, "the file is missing"));
+            return Err(wal_dir.damaged(complete.file, "the file is missing"));
         }
-        let length = open(log_dir, complete.file)?.length();
-        if length.map_err(log_dir.error(complete.file, "open"))? < complete.end {
-            return Err(log_dir.damaged(complete.file, "the file is truncated"));
+        let length = open(wal_dir, complete.file)?.length();
+        if length.map_err(wal_dir.error(complete.file, "open"))? < complete.end {
+            return Err(wal_dir.damaged(complete.file, "the file is truncated"));
         }
     }
     let last = examined.last.file;
-    let is_used = |file: &FileId| {
+    let is_used = |file: &SegmentId| {
         [tail.file, last].contains(file)
             || complete_files.iter().any(|complete| complete.file == *file)
     };
     let is_ours = |name: &String| name.starts_with(RECYCLED_PREFIX) || *name == UNFINISHED;
     let others = names
         .into_iter()
-        .filter(|name| match FileId::of_name(name) {
+        .filter(|name| match SegmentId::of_name(name) {
             Some(file) => !is_used(&file),
             None => is_ours(name),
         });
@@ -144,16 +144,16 @@ pub(super) fn examine(log_dir: &WalDir) -> Result<Option<Examined>, StoreError> 
 
 /// Returns whether a file of this name proves that the directory has had a log.
 fn is_of_log(name: &str) -> bool {
-    name.starts_with(RECYCLED_PREFIX) || FileId::of_name(name).is_some()
+    name.starts_with(RECYCLED_PREFIX) || SegmentId::of_name(name).is_some()
 }
 
-fn open(log_dir: &WalDir, file: FileId) -> Result<Box<dyn OpenFile>, StoreError> {
-    let opened = log_dir.dir.open(&file.to_string(), OpenMode::Read);
-    opened.map_err(log_dir.error(file, "open"))
+fn open(wal_dir: &WalDir, file: SegmentId) -> Result<Box<dyn OpenFile>, StoreError> {
+    let opened = wal_dir.dir.open(&file.to_string(), OpenMode::Read);
+    opened.map_err(wal_dir.error(file, "open"))
 }
 
 /// Returns the file that begins with the latest batch. Ignores files that do not begin with an intact batch.
-fn newest(log_dir: &WalDir, files: &[FileId]) -> Result<Option<NewestFile>, StoreError> {
+fn newest(wal_dir: &WalDir, files: &[SegmentId]) -> Result<Option<NewestFile>, StoreError> {
     let mut newest: Option<NewestFile> = None;
     let mut other_version = None;
     for file in files.iter().filter(|file| file.kind == Kind::Segment) {
@@ -161,8 +161,8 @@ fn newest(log_dir: &WalDir, files: &[FileId]) -> Result<Option<NewestFile>, Stor
             salt: Salt::default(),
             file: *file,
         };
-        let mut reader = FrameReader::new(open(log_dir, *file)?, binding);
-        let read_error = log_dir.error(file, "read");
+        let mut reader = FrameReader::new(open(wal_dir, *file)?, binding);
+        let read_error = wal_dir.error(file, "read");
         let Some(header) = reader.header().map_err(read_error.clone())? else {
             continue;
         };
@@ -189,7 +189,7 @@ fn newest(log_dir: &WalDir, files: &[FileId]) -> Result<Option<NewestFile>, Stor
     }
     match (&newest, other_version) {
         (None, Some((file, found))) => Err(StoreError::Version {
-            path: log_dir.path.join(file.to_string()),
+            path: wal_dir.path.join(file.to_string()),
             found,
             known: FORMAT,
         }),
@@ -199,7 +199,7 @@ fn newest(log_dir: &WalDir, files: &[FileId]) -> Result<Option<NewestFile>, Stor
 
 /// Reads all batches of a file. The result contains the state after the last one.
 fn read_batches(
-    log_dir: &WalDir,
+    wal_dir: &WalDir,
     newest: NewestFile,
 ) -> Result<(Examined, Option<Rotation>), StoreError> {
     let NewestFile {
@@ -208,12 +208,12 @@ fn read_batches(
         first,
     } = newest;
     let file = reader.file();
-    let read_error = log_dir.error(file, "read");
+    let read_error = wal_dir.error(file, "read");
     let mut records = Records::default();
-    let changes = read_changes(log_dir, &reader, &first, &mut records)?;
+    let changes = read_changes(wal_dir, &reader, &first, &mut records)?;
     let mut next_file = changes.next_file;
     let mut state = first_state(changes, &first, file).ok_or_else(|| {
-        log_dir.damaged(
+        wal_dir.damaged(
             file,
             "its first batch does not describe the write-ahead log",
         )
@@ -223,9 +223,9 @@ fn read_batches(
         let follows = (frame.number, frame.previous) == (state.batches + 1, state.hash);
         if next_file.is_some() || !follows {
             let what = format!("the batch at byte {} is out of order", frame.at);
-            return Err(log_dir.damaged(file, what));
+            return Err(wal_dir.damaged(file, what));
         }
-        let changes = read_changes(log_dir, &reader, &frame, &mut records)?;
+        let changes = read_changes(wal_dir, &reader, &frame, &mut records)?;
         (state.batches, state.hash) = (frame.number, frame.hash);
         (state.last, state.accepted) = (changes.last, changes.accepted);
         state.tail.end = frame.end;
@@ -233,7 +233,7 @@ fn read_batches(
         state.peers = changes.peers.unwrap_or(state.peers);
         (next_file, last_begins) = (changes.next_file, frame.at);
     }
-    check_no_later_batch(log_dir, &mut reader, state.batches)?;
+    check_no_later_batch(wal_dir, &mut reader, state.batches)?;
     let last = state.tail;
     let is_torn = next_file.is_none() && reader.is_torn(PAGE_BYTES).map_err(read_error)?;
     let rotation = next_file.map(|next| Rotation { next, records });
@@ -249,7 +249,7 @@ fn read_batches(
 }
 
 /// Returns the state that the first batch of a segment describes, or `None` if a part is missing.
-fn first_state(changes: Changes, first: &Frame, file: FileId) -> Option<State> {
+fn first_state(changes: Changes, first: &Frame, file: SegmentId) -> Option<State> {
     let (identity, incarnation) = changes.identity?;
     Some(State {
         identity,
@@ -269,25 +269,25 @@ fn first_state(changes: Changes, first: &Frame, file: FileId) -> Option<State> {
 
 /// Moves the tail to the next segment, which the last batch names and which has no batch yet.
 fn follow_rotation(
-    log_dir: &WalDir,
-    files: &[FileId],
+    wal_dir: &WalDir,
+    files: &[SegmentId],
     examined: &mut Examined,
     rotation: Rotation,
 ) -> Result<(), StoreError> {
     let Rotation { next, records } = rotation;
     if !files.contains(&next) {
-        return Err(log_dir.damaged(next, "the file is missing"));
+        return Err(wal_dir.damaged(next, "the file is missing"));
     }
     let binding = Binding {
         salt: examined.salt,
         file: next,
     };
-    let mut reader = FrameReader::new(open(log_dir, next)?, binding);
-    check_no_later_batch(log_dir, &mut reader, examined.state.batches)?;
+    let mut reader = FrameReader::new(open(wal_dir, next)?, binding);
+    check_no_later_batch(wal_dir, &mut reader, examined.state.batches)?;
     let end = FILE_HEADER_BYTES as u64;
     let tail = Tail { file: next, end };
     // If the file was reused, old bytes follow. So only an intact header shows that a batch is incomplete.
-    let is_torn = reader.is_torn(1).map_err(log_dir.error(next, "read"))?;
+    let is_torn = reader.is_torn(1).map_err(wal_dir.error(next, "read"))?;
     examined.torn = is_torn.then_some(tail);
     let State {
         hash,
@@ -301,19 +301,19 @@ fn follow_rotation(
 
 /// Fails if a later batch follows the position of the reader, because the batch at this position is then damaged.
 fn check_no_later_batch(
-    log_dir: &WalDir,
+    wal_dir: &WalDir,
     reader: &mut FrameReader,
     batches: u64,
 ) -> Result<(), StoreError> {
     let (file, bad) = (reader.file(), reader.at());
     match reader
         .find_later_batch(batches)
-        .map_err(log_dir.error(file, "read"))?
+        .map_err(wal_dir.error(file, "read"))?
     {
         Some(at) => {
             let what =
                 format!("the batch at byte {bad} is damaged, but a later one follows at byte {at}");
-            Err(log_dir.damaged(file, what))
+            Err(wal_dir.damaged(file, what))
         }
         None => Ok(()),
     }
@@ -321,7 +321,7 @@ fn check_no_later_batch(
 
 /// Counts the records of a batch, and returns its other contents.
 fn read_changes(
-    log_dir: &WalDir,
+    wal_dir: &WalDir,
     reader: &FrameReader,
     frame: &Frame,
     records: &mut Records,
@@ -337,20 +337,20 @@ fn read_changes(
     };
     read().ok_or_else(|| {
         let what = format!("the batch at byte {} is invalid", frame.at);
-        log_dir.damaged(reader.file(), what)
+        wal_dir.damaged(reader.file(), what)
     })
 }
 
 /// Creates a log under a temporary name first, so that a crash leaves no incomplete log.
-pub(super) fn create(log_dir: &WalDir, identity: &StoreIdentity) -> Result<(), StoreError> {
-    let failed = |doing| log_dir.error(UNFINISHED, doing);
+pub(super) fn create(wal_dir: &WalDir, identity: &StoreIdentity) -> Result<(), StoreError> {
+    let failed = |doing| wal_dir.error(UNFINISHED, doing);
     let changes = Changes {
         identity: Some((identity.clone(), Incarnation(rand::random()))),
         complete_files: Some(Vec::new()),
         peers: Some(Peers::new()),
         ..Changes::default()
     };
-    let (salt, file) = (rand::random(), FileId::random(Kind::Segment));
+    let (salt, file) = (rand::random(), SegmentId::random(Kind::Segment));
     let mut frame = vec![0; FRAME_HEADER_BYTES + 4];
     set_records_length(&mut frame, FRAME_HEADER_BYTES);
     frame.extend(codec::encode(&changes));
@@ -359,12 +359,12 @@ pub(super) fn create(log_dir: &WalDir, identity: &StoreIdentity) -> Result<(), S
     let mut bytes = frame::header(&salt).to_vec();
     bytes.extend(frame);
     bytes.resize(bytes.len().next_multiple_of(PAGE_BYTES as usize), 0);
-    let mut blob = log_dir.dir.create(UNFINISHED).map_err(failed("create"))?;
+    let mut blob = wal_dir.dir.create(UNFINISHED).map_err(failed("create"))?;
     blob.write(0, &bytes)
         .and_then(|()| blob.sync())
         .map_err(failed("create"))?;
-    let renamed = log_dir.dir.rename(UNFINISHED, &file.to_string());
+    let renamed = wal_dir.dir.rename(UNFINISHED, &file.to_string());
     renamed
-        .and_then(|()| log_dir.dir.sync())
+        .and_then(|()| wal_dir.dir.sync())
         .map_err(failed("rename"))
 }

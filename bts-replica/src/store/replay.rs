@@ -8,14 +8,14 @@ use bts_core::replica::Record;
 
 use super::StoreError;
 use super::directory::OpenMode;
-use super::format::{self, CompleteFile, FileId, FrameHash, Kind, State};
+use super::format::{self, CompleteFile, FrameHash, Kind, SegmentId, State};
 use super::frame::{Binding, FILE_HEADER_BYTES, Frame, FrameReader, Salt, header};
 use super::segments::WalDir;
 use super::wal_files::WalFiles;
 
 /// An iterator over all records.
 pub(super) struct Replay<'a> {
-    log_dir: &'a WalDir,
+    wal_dir: &'a WalDir,
     salt: Salt,
     state: &'a State,
     waiting: VecDeque<Source>,
@@ -28,7 +28,7 @@ pub(super) struct Replay<'a> {
 
 /// A file to be read.
 struct Source {
-    file: FileId,
+    file: SegmentId,
     end: u64,
     /// The hash of its last frame.
     hash: FrameHash,
@@ -50,7 +50,7 @@ struct Open {
 impl<'a> Replay<'a> {
     /// Creates an iterator over this log. It adds all records to `files`, as live ones.
     pub(super) fn new(
-        log_dir: &'a WalDir,
+        wal_dir: &'a WalDir,
         salt: Salt,
         state: &'a State,
         files: &'a mut WalFiles,
@@ -68,7 +68,7 @@ impl<'a> Replay<'a> {
             complete: None,
         };
         Self {
-            log_dir,
+            wal_dir,
             salt,
             state,
             waiting: complete.chain([tail]).collect(),
@@ -90,7 +90,7 @@ impl<'a> Replay<'a> {
         let (found, written) = (Lsn(self.last), self.state.last);
         if found != written {
             let what = format!("its last record is {found}, but should be {written}");
-            return Err(self.log_dir.damaged(self.state.tail.file, what));
+            return Err(self.wal_dir.damaged(self.state.tail.file, what));
         }
         Ok(self.count)
     }
@@ -104,15 +104,15 @@ impl<'a> Replay<'a> {
                 }
                 continue;
             };
-            if let Some((lsn, length, record)) = open.record(self.log_dir)? {
+            if let Some((lsn, length, record)) = open.record(self.wal_dir)? {
                 if lsn <= self.last || !self.files.push(lsn, length) {
-                    return Err(open.damaged(self.log_dir, "has a record out of order"));
+                    return Err(open.damaged(self.wal_dir, "has a record out of order"));
                 }
                 self.last = lsn;
                 self.count += 1;
                 return Ok(Some((Lsn(lsn), record)));
             }
-            if !open.next_frame(self.log_dir)? {
+            if !open.next_frame(self.wal_dir)? {
                 self.end_file()?;
             }
         }
@@ -120,15 +120,15 @@ impl<'a> Replay<'a> {
 
     fn open(&self, source: Source) -> Result<Open, StoreError> {
         let file = source.file;
-        let opened = self.log_dir.dir.open(&file.to_string(), OpenMode::Read);
-        let blob = opened.map_err(self.log_dir.error(file, "open"))?;
+        let opened = self.wal_dir.dir.open(&file.to_string(), OpenMode::Read);
+        let blob = opened.map_err(self.wal_dir.error(file, "open"))?;
         let salt = self.salt;
         let mut reader = FrameReader::new(blob, Binding { salt, file });
         let is_fresh = source.complete.is_none() && source.end == FILE_HEADER_BYTES as u64;
-        let found = reader.header().map_err(self.log_dir.error(file, "read"))?;
+        let found = reader.header().map_err(self.wal_dir.error(file, "read"))?;
         if !is_fresh && found != Some(header(&salt)) {
             let what = "its header is damaged";
-            return Err(self.log_dir.damaged(file, what));
+            return Err(self.wal_dir.damaged(file, what));
         }
         Ok(Open {
             source,
@@ -143,7 +143,7 @@ impl<'a> Replay<'a> {
         let Some(Open { source, seen, .. }) = self.open.take() else {
             return Ok(());
         };
-        let wrong = |what: &str| Err(self.log_dir.damaged(source.file, what));
+        let wrong = |what: &str| Err(self.wal_dir.damaged(source.file, what));
         if seen.is_some_and(|(_, hash)| hash != source.hash) {
             return wrong("its last batch is not the expected one");
         }
@@ -160,34 +160,34 @@ impl<'a> Replay<'a> {
 }
 
 impl Open {
-    fn damaged(&self, log_dir: &WalDir, what: &str) -> StoreError {
+    fn damaged(&self, wal_dir: &WalDir, what: &str) -> StoreError {
         let at = self.frame.as_ref().map_or(0, |frame| frame.at);
-        log_dir.damaged(self.source.file, format!("the batch at byte {at} {what}"))
+        wal_dir.damaged(self.source.file, format!("the batch at byte {at} {what}"))
     }
 
     /// Returns the next record of the current frame, with its number and length.
-    fn record(&mut self, log_dir: &WalDir) -> Result<Option<(u64, usize, Record)>, StoreError> {
+    fn record(&mut self, wal_dir: &WalDir) -> Result<Option<(u64, usize, Record)>, StoreError> {
         let Some(frame) = self.frame.as_ref().filter(|_| !self.records.is_empty()) else {
             return Ok(None);
         };
         let body = self.reader.body(frame);
         let rest = body.get(self.records.clone()).unwrap_or_default();
         let (lsn, bytes, after) =
-            format::split_record(rest).ok_or_else(|| self.damaged(log_dir, "is truncated"))?;
+            format::split_record(rest).ok_or_else(|| self.damaged(wal_dir, "is truncated"))?;
         let length = bytes.len();
         let record = format::decode_record(bytes)
-            .map_err(|error| self.damaged(log_dir, &format!("has an invalid record: {error}")))?;
+            .map_err(|error| self.damaged(wal_dir, &format!("has an invalid record: {error}")))?;
         self.records.start = self.records.end - after.len();
         Ok(Some((lsn, length, record)))
     }
 
     /// Reads the next frame. Returns false at the end of the file.
-    fn next_frame(&mut self, log_dir: &WalDir) -> Result<bool, StoreError> {
+    fn next_frame(&mut self, wal_dir: &WalDir) -> Result<bool, StoreError> {
         let (file, at) = (self.source.file, self.reader.at());
         if at >= self.source.end {
             return Ok(false);
         }
-        let read = self.reader.read().map_err(log_dir.error(file, "read"))?;
+        let read = self.reader.read().map_err(wal_dir.error(file, "read"))?;
         let expected = match (self.seen, file.kind) {
             (Some((number, hash)), _) => Some((number + 1, hash)),
             (None, Kind::Compacted) => Some((1, 0)),
@@ -199,13 +199,13 @@ impl Open {
         };
         let Some(frame) = read.filter(fits) else {
             let what = format!("the batch at byte {at} is damaged");
-            return Err(log_dir.damaged(file, what));
+            return Err(wal_dir.damaged(file, what));
         };
         self.seen = Some((frame.number, frame.hash));
         let records =
             format::split_body(self.reader.body(&frame)).map(|(records, _)| records.len());
         self.frame = Some(frame);
-        let records = records.ok_or_else(|| self.damaged(log_dir, "is truncated"))?;
+        let records = records.ok_or_else(|| self.damaged(wal_dir, "is truncated"))?;
         self.records = 4..4 + records;
         Ok(true)
     }

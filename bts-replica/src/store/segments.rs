@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::StoreError;
 use super::directory::{Directory, OpenFile, OpenMode};
-use super::format::{FileId, Kind, SEGMENT_BYTES, State, Tail};
+use super::format::{Kind, SEGMENT_BYTES, SegmentId, State, Tail};
 use super::frame::{Binding, FILE_HEADER_BYTES, Salt, header};
 use super::locked_dir::io_error;
 
@@ -37,7 +37,7 @@ pub(super) struct WalDir {
 /// A file that is being written.
 #[derive(Debug)]
 struct Segment {
-    file: FileId,
+    file: SegmentId,
     blob: Box<dyn OpenFile>,
     /// Where the next batch goes.
     end: u64,
@@ -48,7 +48,7 @@ struct Segment {
 /// The current segment, the next one, and old files.
 #[derive(Debug)]
 pub(super) struct Segments {
-    log_dir: WalDir,
+    wal_dir: WalDir,
     salt: Salt,
     active: Segment,
     next: Option<Segment>,
@@ -105,10 +105,10 @@ impl WalDir {
 }
 
 impl Segment {
-    fn open(log_dir: &WalDir, file: FileId, end: u64) -> Result<Self, StoreError> {
-        let opened = log_dir.dir.open(&file.to_string(), OpenMode::Write);
-        let blob = opened.map_err(log_dir.error(file, "open"))?;
-        let length = blob.length().map_err(log_dir.error(file, "open"))?;
+    fn open(wal_dir: &WalDir, file: SegmentId, end: u64) -> Result<Self, StoreError> {
+        let opened = wal_dir.dir.open(&file.to_string(), OpenMode::Write);
+        let blob = opened.map_err(wal_dir.error(file, "open"))?;
+        let length = blob.length().map_err(wal_dir.error(file, "open"))?;
         Ok(Self {
             file,
             blob,
@@ -126,13 +126,13 @@ impl Segment {
         self.length < SEGMENT_BYTES && self.length.saturating_sub(self.end) < AHEAD_BYTES
     }
 
-    fn fill(&mut self, log_dir: &WalDir, state: &State) -> Result<(), StoreError> {
+    fn fill(&mut self, wal_dir: &WalDir, state: &State) -> Result<(), StoreError> {
         let from = self.length.max(self.end).next_multiple_of(PAGE_BYTES);
         let count = FILL_BYTES.min(SEGMENT_BYTES.saturating_sub(from));
         let zeros = vec![0; usize::try_from(count).unwrap_or(0)];
         let written = self.blob.write(from, &zeros);
-        written.map_err(log_dir.error(self.file, "write"))?;
-        let failed = log_dir.sync_error(self.file, state);
+        written.map_err(wal_dir.error(self.file, "write"))?;
+        let failed = wal_dir.sync_error(self.file, state);
         self.blob.sync().map_err(failed)?;
         self.length = from + count;
         Ok(())
@@ -142,17 +142,17 @@ impl Segment {
 impl Segments {
     /// Opens the current segment. `retired` are the files in the directory that do not belong to the log.
     pub(super) fn open(
-        log_dir: WalDir,
+        wal_dir: WalDir,
         salt: Salt,
         tail: Tail,
         retired: Vec<String>,
     ) -> Result<Self, StoreError> {
-        let active = Segment::open(&log_dir, tail.file, tail.end)?;
+        let active = Segment::open(&wal_dir, tail.file, tail.end)?;
         let (recycled, retired) = retired
             .into_iter()
             .partition(|name| name.starts_with(RECYCLED_PREFIX));
         Ok(Self {
-            log_dir,
+            wal_dir,
             salt,
             active,
             next: None,
@@ -166,7 +166,7 @@ impl Segments {
         self.binding_of(self.active.file)
     }
 
-    pub(super) fn binding_of(&self, file: FileId) -> Binding {
+    pub(super) fn binding_of(&self, file: SegmentId) -> Binding {
         let salt = self.salt;
         Binding { salt, file }
     }
@@ -205,8 +205,8 @@ impl Segments {
         buffer.resize(buffer.len() + (page_end - end) as usize, 0);
         let bytes = buffer.get(skip..).unwrap_or_default();
         let written = active.blob.write(begin, bytes);
-        written.map_err(self.log_dir.error(active.file, "write"))?;
-        let failed = self.log_dir.sync_error(active.file, state);
+        written.map_err(self.wal_dir.error(active.file, "write"))?;
+        let failed = self.wal_dir.sync_error(active.file, state);
         active.blob.sync().map_err(failed)?;
         active.end = end;
         active.length = active.length.max(page_end);
@@ -214,21 +214,21 @@ impl Segments {
     }
 
     /// Returns the next segment, after its name is durable. Creates it if necessary.
-    pub(super) fn prepare_next(&mut self, state: &State) -> Result<FileId, StoreError> {
+    pub(super) fn prepare_next(&mut self, state: &State) -> Result<SegmentId, StoreError> {
         if let Some(next) = &self.next {
             return Ok(next.file);
         }
-        let file = FileId::random(Kind::Segment);
-        let dir = &*self.log_dir.dir;
+        let file = SegmentId::random(Kind::Segment);
+        let dir = &*self.wal_dir.dir;
         let made = match self.recycled.last() {
             Some(old) => dir.rename(old, &file.to_string()),
             None => dir.create(&file.to_string()).map(drop),
         };
-        made.map_err(self.log_dir.error(file, "create"))?;
+        made.map_err(self.wal_dir.error(file, "create"))?;
         self.recycled.pop();
-        self.log_dir.sync(state)?;
+        self.wal_dir.sync(state)?;
         self.next = Some(Segment::open(
-            &self.log_dir,
+            &self.wal_dir,
             file,
             FILE_HEADER_BYTES as u64,
         )?);
@@ -243,7 +243,7 @@ impl Segments {
     }
 
     /// Notes that these files do not belong to the log any more. The batch that removed them must be durable.
-    pub(super) fn retire(&mut self, files: impl IntoIterator<Item = FileId>) {
+    pub(super) fn retire(&mut self, files: impl IntoIterator<Item = SegmentId>) {
         self.retired
             .extend(files.into_iter().map(|file| file.to_string()));
     }
@@ -278,30 +278,30 @@ impl Segments {
 
     fn prepare_segments(&mut self, state: &State) -> Result<(), StoreError> {
         if self.active.wants_fill() {
-            return self.active.fill(&self.log_dir, state);
+            return self.active.fill(&self.wal_dir, state);
         }
         self.prepare_next(state)?;
         match &mut self.next {
-            Some(next) if next.wants_fill() => next.fill(&self.log_dir, state),
+            Some(next) if next.wants_fill() => next.fill(&self.wal_dir, state),
             Some(_) | None => Ok(()),
         }
     }
 
     fn recycle_or_delete(&mut self, name: &str, is_low: bool) -> Result<(), StoreError> {
-        let dir = &*self.log_dir.dir;
+        let dir = &*self.wal_dir.dir;
         let is_wanted = !is_low && name.starts_with("log-") && self.recycled.len() < RECYCLED_MAX;
         let is_recycled = is_wanted && {
             let length = dir
                 .open(name, OpenMode::Read)
                 .and_then(|blob| blob.length());
-            length.map_err(self.log_dir.error(name, "open"))? <= SEGMENT_BYTES
+            length.map_err(self.wal_dir.error(name, "open"))? <= SEGMENT_BYTES
         };
         if !is_recycled {
-            return dir.remove(name).map_err(self.log_dir.error(name, "remove"));
+            return dir.remove(name).map_err(self.wal_dir.error(name, "remove"));
         }
         let recycled = format!("{RECYCLED_PREFIX}{:016x}", rand::random::<u64>());
         let renamed = dir.rename(name, &recycled);
-        renamed.map_err(self.log_dir.error(name, "rename"))?;
+        renamed.map_err(self.wal_dir.error(name, "rename"))?;
         self.recycled.push(recycled);
         Ok(())
     }
@@ -314,16 +314,16 @@ impl Segments {
         from: u64,
         state: &State,
     ) -> Result<(), StoreError> {
-        let mut segment = Segment::open(&self.log_dir, last.file, last.end)?;
+        let mut segment = Segment::open(&self.wal_dir, last.file, last.end)?;
         let begin = from - from % PAGE_BYTES;
         let mut bytes = vec![0; usize::try_from(last.end - begin).unwrap_or(0)];
         let read = segment.blob.read(begin, &mut bytes);
-        let read = read.map_err(self.log_dir.error(last.file, "read"))?;
+        let read = read.map_err(self.wal_dir.error(last.file, "read"))?;
         bytes.truncate(read);
         let written = segment.blob.write(begin, &bytes);
-        written.map_err(self.log_dir.error(last.file, "write"))?;
-        let failed = self.log_dir.sync_error(last.file, state);
+        written.map_err(self.wal_dir.error(last.file, "write"))?;
+        let failed = self.wal_dir.sync_error(last.file, state);
         segment.blob.sync().map_err(failed)?;
-        self.log_dir.sync(state)
+        self.wal_dir.sync(state)
     }
 }

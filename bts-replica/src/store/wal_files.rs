@@ -5,7 +5,7 @@
 
 use bts_core::ids::Lsn;
 
-use super::format::{CompleteFile, FileId, SEGMENT_BYTES};
+use super::format::{CompleteFile, SEGMENT_BYTES, SegmentId};
 use super::frame::FILE_HEADER_BYTES;
 use super::live_records::LiveRecords;
 
@@ -29,7 +29,7 @@ pub(super) struct WalFiles {
     active: LiveRecords,
     active_bytes: u64,
     /// The files that are being compacted. They are removed when the compaction ends.
-    compacting: Vec<FileId>,
+    compacting: Vec<SegmentId>,
     /// Whether the complete files may have gained obsolete records since the last call of `choose`.
     has_new_obsolete: bool,
 }
@@ -134,7 +134,7 @@ impl WalFiles {
 
     /// Removes the files without live records, and returns them. The file with the last record stays, so that the numbers of
     /// records also increase after a restart.
-    pub(super) fn remove_obsolete(&mut self, last: Lsn) -> Vec<FileId> {
+    pub(super) fn remove_obsolete(&mut self, last: Lsn) -> Vec<SegmentId> {
         let Self {
             tracked,
             compacting,
@@ -188,7 +188,7 @@ impl WalFiles {
     }
 
     /// Replaces the chosen files by compacted ones. Returns the old files.
-    pub(super) fn replace(&mut self, with: Vec<(CompleteFile, LiveRecords)>) -> Vec<FileId> {
+    pub(super) fn replace(&mut self, with: Vec<(CompleteFile, LiveRecords)>) -> Vec<SegmentId> {
         let compacting = std::mem::take(&mut self.compacting);
         let is_old = |tracked: &TrackedFile| compacting.contains(&tracked.complete.file);
         let Some(from) = self.tracked.iter().position(is_old) else {

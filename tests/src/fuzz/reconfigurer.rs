@@ -102,7 +102,7 @@ impl Fixture {
 
     fn serving(&self, number: u8) -> Reconfigurer {
         let stored = Stored {
-            newest_log: 1,
+            newest_store: 1,
             ..Stored::default()
         };
         let first = self.keys.configuration.clone();

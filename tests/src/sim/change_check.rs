@@ -144,8 +144,8 @@ impl World {
                 .durable()
                 .iter()
                 .filter_map(|(_, it)| entry_in(it));
-            let holds = node.host.newest_log == within.number() && log.any(|it| it.1 == *id);
-            holds || is_taken || !node.correct || node.host.newest_log > within.number()
+            let holds = node.host.newest_store == within.number() && log.any(|it| it.1 == *id);
+            holds || is_taken || !node.correct || node.host.newest_store > within.number()
         };
         self.members(within).iter().filter(may_hold).count()
     }

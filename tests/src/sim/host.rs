@@ -21,7 +21,7 @@ pub(super) struct Host {
     pub(super) serves: Option<Arc<Configuration>>,
     pub(super) files: BTreeMap<FileName, Vec<u8>>,
     /// Number of the configuration to which the disk belongs.
-    pub(super) newest_log: u64,
+    pub(super) newest_store: u64,
     pub(super) liar: Option<ChangeLiar>,
     pub(super) reconfigurer: Reconfigurer,
     pub(super) tick_us: Option<u64>,
@@ -33,13 +33,13 @@ impl Host {
         key: SigningKey,
         first: &Arc<Configuration>,
         files: BTreeMap<FileName, Vec<u8>>,
-        newest_log: u64,
+        newest_store: u64,
     ) -> Self {
         let transitions = files.range(..FileName::Status);
         let stored = Stored {
             transitions: transitions.map(|(_, bytes)| decode(bytes)).collect(),
             status: files.get(&FileName::Status).map(|bytes| decode(bytes)),
-            newest_log,
+            newest_store,
         };
         let reconfigurer = Reconfigurer::new(key.clone(), Arc::clone(first), stored);
         let reconfigurer = reconfigurer.expect("stored transitions are valid");
@@ -48,7 +48,7 @@ impl Host {
             key: public(&key),
             serves: reconfigurer.is_serving().then_some(configuration),
             files,
-            newest_log,
+            newest_store,
             liar: None,
             reconfigurer,
             tick_us: None,

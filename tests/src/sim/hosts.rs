@@ -104,7 +104,7 @@ impl World {
     /// Returns the durable records of the correct replicas of a configuration.
     pub fn logs_of(&self, number: u64) -> Vec<Vec<Record>> {
         let nodes = self.replicas.values();
-        let nodes = nodes.filter(|node| node.correct && node.host.newest_log == number);
+        let nodes = nodes.filter(|node| node.correct && node.host.newest_store == number);
         nodes.map(|node| node.disk.records().collect()).collect()
     }
 
@@ -272,7 +272,7 @@ impl World {
             return;
         }
         host.serves = Some(Arc::clone(&next));
-        if next.number() > std::mem::replace(&mut host.newest_log, next.number()) + 1 {
+        if next.number() > std::mem::replace(&mut host.newest_store, next.number()) + 1 {
             self.observer.coverage.mark("configuration skipped");
         }
         self.observer.forget_votes(id);

@@ -69,7 +69,7 @@ impl World {
         };
         let deleted = node.disk.clean(&mut self.rng);
         let (key, files) = (self.setup.replica_key(id.0), node.host.files.clone());
-        node.host = Host::start(key, &self.first, files, node.host.newest_log);
+        node.host = Host::start(key, &self.first, files, node.host.newest_store);
         node.alive = true;
         self.check_restart(id);
         self.recover(id, run);

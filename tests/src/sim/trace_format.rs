@@ -36,7 +36,7 @@ fn body(body: &ClientBody) -> String {
         ClientBody::WriteBack { id, .. } => format!("write-back {id}"),
         ClientBody::Take(request) => format!("take {}", take_of(&request.take)),
         ClientBody::Fetch { id, hash } => format!("fetch {id} {hash}"),
-        ClientBody::RemovalHint { id } => format!("dropped {id}"),
+        ClientBody::RemovalHint { id } => format!("removal hint {id}"),
         ClientBody::Cancel { waiter } => format!("cancel {waiter}"),
         ClientBody::List { template, .. } => format!("list {}", short_template(template)),
         ClientBody::EndSession(end) => end_of(end),
@@ -56,9 +56,9 @@ fn reply_body(body: &ReplyBody) -> String {
             check,
             since,
         } => format!("empty-since {check} nonce {nonce} {since:?}"),
-        ReplyBody::NewMatch(pushed) => format!("push {}", candidate(pushed)),
+        ReplyBody::NewMatch(found) => format!("new match {}", candidate(found)),
         ReplyBody::Removed { id } => format!("removed {id}"),
-        ReplyBody::FetchReply { id, .. } => format!("given content of {id}"),
+        ReplyBody::FetchReply { id, .. } => format!("fetched content of {id}"),
         ReplyBody::NotHeld { id, hash } => format!("not-held {id} {hash}"),
         ReplyBody::Refused(why) => format!("refused {why:?}"),
         ReplyBody::Page { candidates, .. } => format!("page of {}", candidates.len()),
@@ -200,8 +200,8 @@ fn decision(of: &Decision) -> String {
 
 fn fetch_reply(what: &FetchReply) -> String {
     match what {
-        FetchReply::Content(id, _) => format!("given content of {id}"),
-        FetchReply::Take(take) => format!("given take {}", take_of(take)),
+        FetchReply::Content(id, _) => format!("fetched content of {id}"),
+        FetchReply::Take(take) => format!("fetched take {}", take_of(take)),
     }
 }
 

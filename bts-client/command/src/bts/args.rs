@@ -41,8 +41,9 @@ Replicas:
 
 Exit codes:
   0  success; status: all replicas answer, and none is full or faulty
-  1  nothing matches (rdp, inp, swapp); the key has no value; --if-version does
-     not match; status: degraded, but with a quorum; evidence: none was found, or the
+  1  nothing matches (rdp, inp, swapp); the key has no value; there is no leader;
+     --if-version does not match; tasks cancel: a task was not cancelled;
+     status: degraded, but with a quorum; evidence: none was found, or the
      file proves nothing; backup, restore: done, but some data was left out
   2  mistake in the arguments, the settings or a file
   3  timeout; if a limit was reached, the message names it

@@ -99,8 +99,8 @@ impl Candidates {
 
     /// Drops entries that other operations of this client have taken.
     fn drop_taken(&mut self, step: &mut Step<'_>) {
-        let taken_entries = &step.shared.taken_entries;
-        let taken = self.views.keys().filter(|id| taken_entries.has_taken(id));
+        let taken_versions = &step.shared.taken_versions;
+        let taken = self.views.keys().filter(|id| taken_versions.has_taken(id));
         for id in taken.cloned().collect::<Vec<_>>() {
             if let Some(mut view) = self.views.remove(&id) {
                 view.close_requests(step);
@@ -150,7 +150,7 @@ impl Candidates {
         for (choice, distance) in self.present_with_distance(step, wake) {
             if step
                 .shared
-                .taken_entries
+                .taken_versions
                 .leave_to_other(&choice.id, step.op_id)
             {
                 continue;
@@ -185,7 +185,7 @@ impl Candidates {
             // Another operation is trying to take the entry, and will find out whether it is present.
             if step
                 .shared
-                .taken_entries
+                .taken_versions
                 .leave_to_other(&view.id, step.op_id)
             {
                 continue;

@@ -141,7 +141,7 @@ impl Candidates {
         report: WellFormedReport,
         resolve_at: Time,
     ) {
-        if step.shared.taken_entries.has_taken(&report.id) {
+        if step.shared.taken_versions.has_taken(&report.id) {
             return;
         }
         match self.dropped.get(&report.id) {

@@ -142,7 +142,7 @@ impl Attempt {
         step.close(self.request);
         step.end_take(&self.take);
         if matches!(outcome, AttemptOutcome::Won { .. }) {
-            step.shared.taken_entries.on_taken(&self.take.id);
+            step.shared.taken_versions.on_taken(&self.take.id);
         }
         Some(outcome)
     }
@@ -161,7 +161,7 @@ impl Attempt {
             && self.postponed_by.len() == size.weak_quorum()
         {
             // A swap may wait for disk space forever. Other operations of this client must not wait for it.
-            step.shared.taken_entries.end_attempt(&self.take.id);
+            step.shared.taken_versions.end_attempt(&self.take.id);
         }
         match body {
             ReplyBody::Voted => {

@@ -43,10 +43,10 @@ impl Operation for CompareAndSwap {
     fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
         match self {
             Self::Waiting(id, hash, replacement) => {
-                if step.shared.taken_entries.has_taken(id) {
+                if step.shared.taken_versions.has_taken(id) {
                     return Some(Outcome::None);
                 }
-                if step.shared.taken_entries.leave_to_other(id, step.op_id) {
+                if step.shared.taken_versions.leave_to_other(id, step.op_id) {
                     return None;
                 }
                 match step.begin_take(id.clone(), *hash, replacement.take()) {

@@ -174,9 +174,9 @@ impl Take {
 impl Operation for Take {
     /// Sends the signed take request, unless the entry has been removed meanwhile.
     fn on_signed(&mut self, step: &mut Step<'_>, signed: SignedBytes) {
-        let Stage::Signing(take, choice) = std::mem::replace(&mut self.stage, Stage::Choosing)
-        else {
-            return;
+        let (take, choice) = match std::mem::replace(&mut self.stage, Stage::Choosing) {
+            Stage::Signing(take, choice) => (take, choice),
+            other => return self.stage = other,
         };
         let Some(view) = self.reading.candidates.views.get(&choice.id) else {
             return step.end_take(&take);

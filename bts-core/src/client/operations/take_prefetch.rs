@@ -32,9 +32,9 @@ impl TakePrefetch {
     ) -> (Reading, Self) {
         let query = (space.clone(), template.clone());
         let (now, timeout) = (step.now, step.timeout());
-        let taken_entries = &step.shared.taken_entries;
+        let taken_versions = &step.shared.taken_versions;
         let prefetch = &mut step.shared.prefetch;
-        let ready = prefetch.pick(&query, now, timeout, taken_entries);
+        let ready = prefetch.pick(&query, now, timeout, taken_versions);
         let began_with = ready.as_ref().map(|entry| entry.id.clone());
         let reading = match ready {
             Some(entry) => {
@@ -137,9 +137,9 @@ impl TakePrefetch {
     /// Offers candidates to all operations of this client.
     fn share(&self, step: &mut Step<'_>, asked_at: Time, ready: Vec<ReadyEntry>, origin: Origin) {
         let shared = &mut *step.shared;
-        let taken_entries = &shared.taken_entries;
+        let taken_versions = &shared.taken_versions;
         shared
             .prefetch
-            .add(&self.query, asked_at, ready, origin, taken_entries);
+            .add(&self.query, asked_at, ready, origin, taken_versions);
     }
 }

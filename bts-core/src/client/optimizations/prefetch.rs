@@ -132,13 +132,13 @@ impl Prefetch {
         query: &Query,
         now: Time,
         timeout: Span,
-        taken_entries: &TakenVersions,
+        taken_versions: &TakenVersions,
     ) -> Option<ReadyEntry> {
         let prefetched = self.by_query.get_mut(query)?;
         let fresh_for = prefetched.fresh_for(timeout);
         while let Some((asked_at, entry)) = prefetched.candidates.pop_front() {
             let is_fresh = now.since(asked_at) <= fresh_for;
-            if is_fresh && !taken_entries.is_used(&entry.id) {
+            if is_fresh && !taken_versions.is_used(&entry.id) {
                 return Some(entry);
             }
         }
@@ -185,12 +185,12 @@ impl Prefetch {
         asked_at: Time,
         mut entries: Vec<ReadyEntry>,
         origin: Origin,
-        taken_entries: &TakenVersions,
+        taken_versions: &TakenVersions,
     ) {
         let Some(prefetched) = self.by_query.get_mut(query) else {
             return;
         };
-        entries.retain(|entry| !taken_entries.is_used(&entry.id));
+        entries.retain(|entry| !taken_versions.is_used(&entry.id));
         if origin == Origin::Reported {
             prefetched.asking_until = Time::ZERO;
             prefetched.is_exhausted &= entries.is_empty();

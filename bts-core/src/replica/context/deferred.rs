@@ -3,7 +3,7 @@
 //!
 //! | queue | the message waits until | above the sender's limit |
 //! |---|---|---|
-//! | [`DeferredForEntry`] | a version arrives or is removed | the oldest message is dropped, because the sender repeats it |
+//! | [`DeferredForVersion`] | a version arrives or is removed | the oldest message is dropped, because the sender repeats it |
 //! | `DeferredForIndex` | the index for its template is built | the new read is refused |
 //!
 //! In the first queue, another message ends the wait, and the replica handles all woken messages at once. In the second, the wait
@@ -65,7 +65,7 @@ impl Context {
     /// urgent.
     pub(in crate::replica) fn defer(&mut self, id: &VersionId, need: Need, message: Deferred) {
         let by = message.sender();
-        self.deferred_for_entry.keep(id, message);
+        self.deferred_for_version.keep(id, message);
         match need {
             Need::Votes => self.mark_urgent(id),
             Need::Decision => self.fetch(FetchTarget::Decision(id.clone()), by),
@@ -101,7 +101,7 @@ impl Deferred {
 
 /// The deferred messages that wait for an entry. Their number and their bytes are limited for each sender.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct DeferredForEntry {
+pub(in crate::replica) struct DeferredForVersion {
     /// The messages that wait for each entry, by sender.
     waiting: BTreeMap<VersionId, BTreeMap<Principal, Vec<Deferred>>>,
     /// The messages of each peer or client key, the oldest first.
@@ -133,7 +133,7 @@ impl From<Principal> for SenderKey {
     }
 }
 
-impl DeferredForEntry {
+impl DeferredForVersion {
     /// Keeps a message until [`Self::wake`] is called for `id`. A repetition is not kept twice. Above the sender's limit, drops its
     /// oldest messages.
     fn keep(&mut self, id: &VersionId, message: Deferred) {
@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn deferred_oldest_of_the_sender_is_dropped() {
-        let mut deferred = DeferredForEntry::default();
+        let mut deferred = DeferredForVersion::default();
         deferred.keep(&id(0), resume(2, 7));
         let count = DEFERRED_PER_SENDER_MAX as u64 + 1;
         (0..count).for_each(|seq| deferred.keep(&id(seq), resume(1, seq)));
@@ -271,7 +271,7 @@ mod tests {
             let relay = PeerMessage::Relay { entry };
             (id(seq), Deferred::Peer(ReplicaId(1), relay))
         };
-        let mut deferred = DeferredForEntry::default();
+        let mut deferred = DeferredForVersion::default();
         (0..9)
             .map(long)
             .for_each(|(id, message)| deferred.keep(&id, message));
@@ -281,7 +281,7 @@ mod tests {
 
     #[test]
     fn deferred_repetition_is_kept_once() {
-        let mut deferred = DeferredForEntry::default();
+        let mut deferred = DeferredForVersion::default();
         (0..9).for_each(|_| deferred.keep(&id(0), resume(1, 5)));
         deferred.wake(&id(0));
         assert_eq!(std::iter::from_fn(|| deferred.next()).count(), 1);
@@ -289,7 +289,7 @@ mod tests {
 
     #[test]
     fn deferred_sessions_of_one_key_have_a_common_limit() {
-        let mut deferred = DeferredForEntry::default();
+        let mut deferred = DeferredForVersion::default();
         let count = 2 * DEFERRED_PER_SENDER_MAX as u64;
         for session in (0..count).map(Session) {
             let key = PublicKey([1; 32]);
@@ -306,7 +306,7 @@ mod tests {
 
     #[test]
     fn deferred_of_a_sender_is_forgotten_whole() {
-        let mut deferred = DeferredForEntry::default();
+        let mut deferred = DeferredForVersion::default();
         (0..9).for_each(|seq| deferred.keep(&id(seq % 2), resume(1, seq)));
         deferred.drop_sender(Principal::Replica(ReplicaId(1)));
         assert!(deferred.order.is_empty() && deferred.waiting.is_empty());

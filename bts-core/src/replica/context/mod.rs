@@ -24,7 +24,7 @@ use crate::time::Time;
 use crate::verified::Verifier;
 
 pub use capacity::DiskState;
-use deferred::DeferredForEntry;
+use deferred::DeferredForVersion;
 pub(super) use deferred::{Deferred, Need, Page};
 use fetches::Fetches;
 pub(super) use fetches::{EXPECT_WITHIN, FetchOutcome};
@@ -51,7 +51,7 @@ pub(super) struct Context {
 
     pub(super) fetches: Fetches,
     /// Deferred messages that wait until a version arrives or is removed.
-    pub(super) deferred_for_entry: DeferredForEntry,
+    pub(super) deferred_for_version: DeferredForVersion,
     /// Instances that a client or a read waits for. The replica continues them before it handles the next input, without waiting
     /// for their timers.
     pub(super) urgent: Vec<VersionId>,
@@ -68,7 +68,7 @@ impl Context {
             kernel,
             effects: Effects::default(),
             fetches: Fetches::default(),
-            deferred_for_entry: DeferredForEntry::default(),
+            deferred_for_version: DeferredForVersion::default(),
             urgent: Vec::new(),
             connected: ReplicaSet::default(),
             sessions: Sessions::new(options.limits.session_lingers),
@@ -114,7 +114,7 @@ impl Context {
             .collect()
     }
 
-    /// Returns the public key that is charged for the work of this client or replica (C3).
+    /// Returns the public key that is charged for the work of this client or replica.
     pub(super) fn key_of(&self, by: Principal) -> Option<PublicKey> {
         match by {
             Principal::Client(client) => Some(client.key),

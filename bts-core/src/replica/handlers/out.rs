@@ -218,7 +218,7 @@ impl Replica {
     pub(super) fn on_present(&mut self, content: &HeldContent) {
         self.readers.on_inserted(&mut self.ctx, content);
         self.expiries.track(&mut self.ctx, content);
-        self.ctx.deferred_for_entry.wake(&content.id);
+        self.ctx.deferred_for_version.wake(&content.id);
     }
 }
 

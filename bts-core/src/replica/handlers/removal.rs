@@ -69,7 +69,7 @@ impl Replica {
         let current = self.ctx.state().current(id);
         if !self.ctx.kernel.is_forgotten_by_peers(id) {
             // A later decision may have waited for this claim.
-            self.ctx.deferred_for_entry.wake(id);
+            self.ctx.deferred_for_version.wake(id);
         } else if *id == current {
             self.drop_entry(id);
         } else {
@@ -125,7 +125,7 @@ impl Replica {
         }
         if let Some(next) = key::neighbor_in_log(id, 1) {
             // The entry belongs to a client's append-only log, whose next index can be written from now on.
-            self.ctx.deferred_for_entry.wake(&next);
+            self.ctx.deferred_for_version.wake(&next);
             self.instances.advance(&mut self.ctx, &next);
         }
         Applied::Done
@@ -137,7 +137,7 @@ impl Replica {
         self.expiries.on_removed(&mut self.ctx, id);
         self.instances.close(&mut self.ctx, id);
         self.ctx.close_fetch(&FetchTarget::Decision(id.clone()));
-        self.ctx.deferred_for_entry.wake(id);
+        self.ctx.deferred_for_version.wake(id);
     }
 
     /// Passes a decision that was just applied to the stream and to the garbage collector.

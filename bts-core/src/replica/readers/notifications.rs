@@ -22,19 +22,19 @@ const PAUSE: Span = Span::from_millis(1);
 const NOTIFICATIONS_AT_ONCE: usize = 64;
 
 /// A new content that matches a blocked operation.
-pub(super) type Match = Arc<(VersionId, ContentHash)>;
+pub(super) type Notification = Arc<(VersionId, ContentHash)>;
 
 /// The pending notifications. They are dropped with their operation, so the limits on blocked operations also bound their number.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Notifications {
-    pending: BTreeMap<WaiterKey, VecDeque<Match>>,
+    pending: BTreeMap<WaiterKey, VecDeque<Notification>>,
     /// The client key served last.
     turn: Option<PublicKey>,
     due: Time,
 }
 
 impl Notifications {
-    pub(super) fn add(&mut self, waiter: WaiterKey, named: Match) {
+    pub(super) fn add(&mut self, waiter: WaiterKey, named: Notification) {
         self.pending.entry(waiter).or_default().push_back(named);
     }
 
@@ -49,7 +49,7 @@ impl Notifications {
         (!is_empty).then_some((self.due, "telling blocked operations"))
     }
 
-    fn next(&mut self) -> Option<(WaiterKey, Match)> {
+    fn next(&mut self) -> Option<(WaiterKey, Notification)> {
         let (waiter, _) = in_turn(&self.pending, self.turn).next()?;
         let waiter = *waiter;
         self.turn = Some(waiter.0.key);
@@ -83,7 +83,7 @@ impl Readers {
     }
 
     /// Sends a content to a blocked operation, if both still exist. Returns the bytes sent.
-    fn notify(&mut self, ctx: &mut Context, to: WaiterKey, named: &Match) -> usize {
+    fn notify(&mut self, ctx: &mut Context, to: WaiterKey, named: &Notification) -> usize {
         if self
             .waiters
             .get(&to)

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Readers;
-use super::notifications::Match;
+use super::notifications::Notification;
 use super::waiters::{Turn, WaiterKind};
 use crate::codec;
 use crate::content::HeldContent;
@@ -194,7 +194,7 @@ impl Readers {
         key: &PublicKey,
         start: u64,
         last: Option<Turn>,
-    ) -> Option<(Turn, Match)> {
+    ) -> Option<(Turn, Notification)> {
         let policy = ctx.options.configuration.policy();
         let next = tuples.iter_mut().filter_map(|(content, tuple)| {
             let may_take = policy.may_take(key, id.space(), content.attributes.as_ref());

@@ -21,7 +21,7 @@ impl DiskStore {
             return Ok(());
         };
         let bytes = STEP_BYTES + 4 * std::mem::take(&mut self.added);
-        match compaction.step(&self.log_dir, &self.files, &self.state, bytes) {
+        match compaction.step(&self.wal_dir, &self.files, &self.state, bytes) {
             Ok(false) => {}
             Ok(true) => self.compacted = self.compaction.take().map(Compaction::done),
             Err(error) => {

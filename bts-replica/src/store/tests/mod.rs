@@ -16,7 +16,7 @@ use bts_core::hash::Digest;
 use bts_core::ids::{ClusterId, Lsn, PublicKey, ReplicaId};
 use bts_core::replica::Record;
 
-use super::format::FileId;
+use super::format::SegmentId;
 use super::locked_dir::LockedDir;
 use super::{DiskStore, Store, StoreError, StoreIdentity, WriteBatch};
 
@@ -101,7 +101,7 @@ fn files(dir: &Path) -> BTreeMap<String, Vec<u8>> {
     let entries = std::fs::read_dir(dir).expect("it is there");
     let names = entries.map(|entry| entry.expect("it is there").file_name());
     let names = names.map(|name| name.into_string().expect("UTF-8"));
-    let is_log = |name: &String| FileId::of_name(name).is_some();
+    let is_log = |name: &String| SegmentId::of_name(name).is_some();
     names
         .filter(is_log)
         .map(|name| {

@@ -115,7 +115,7 @@ const HIDDEN: &[&str] = &[
     "opened_at",
     "send_at",
     "stragglers",
-    "deciding",
+    "decision_time",
     "times_out_at",
     "repeat_at",
 ];

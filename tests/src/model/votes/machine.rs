@@ -175,7 +175,7 @@ const HIDDEN: &[&str] = &[
     "timers",
     "anti_entropy",
     "counters",
-    "deciding",
+    "decision_time",
     "stragglers",
     "refused",
     "streams",

@@ -35,13 +35,13 @@ type Names = (String, String);
 
 #[derive(Default)]
 pub(super) struct Claims {
-    leases: Mutex<HashMap<String, Lease>>,
+    leases: Mutex<HashMap<String, ClaimedTask>>,
     /// Cached queue handles, with the time of last use. Each handle has a background task that requeues the tasks of crashed
     /// workers. The cache keeps it running between requests.
     queues: Mutex<HashMap<Names, (Queue, Instant)>>,
 }
 
-struct Lease {
+struct ClaimedTask {
     held: Held,
     duration: Duration,
     renewed: Instant,
@@ -208,7 +208,7 @@ impl Claims {
         shown["claim"] = name.as_str().into();
         lock(&self.leases).insert(
             name,
-            Lease {
+            ClaimedTask {
                 held,
                 duration,
                 renewed: Instant::now(),
@@ -224,7 +224,7 @@ impl Claims {
         pick: fn(Held) -> Result<T, Box<Held>>,
     ) -> Result<T, Problem> {
         let mut leases = lock(&self.leases);
-        let Lease {
+        let ClaimedTask {
             held,
             duration,
             renewed,
@@ -232,7 +232,7 @@ impl Claims {
         pick(held).map_err(|held| {
             leases.insert(
                 name,
-                Lease {
+                ClaimedTask {
                     held: *held,
                     duration,
                     renewed,

@@ -19,11 +19,11 @@ use crate::template::Template;
 use crate::tuple::Tuple;
 
 /// The position of a content in hash order: the hash of its entry's id, then its own hash.
-pub(super) type Position = (Digest, ContentHash);
+pub(super) type HashPosition = (Digest, ContentHash);
 
 /// A content that can be indexed.
 pub(super) trait Positioned: 'static {
-    fn position(&self) -> Position;
+    fn position(&self) -> HashPosition;
     /// Returns the first 8 bytes of the hash of its entry's id.
     fn head(&self) -> u64;
     fn compare_positions(&self, other: &Self) -> Ordering {
@@ -53,7 +53,7 @@ pub(super) struct ShapeIndex<T: Positioned> {
     positions: BTreeSet<Indexed<Projection, T>>,
     /// The position from which contents still have to be added, while the index is being built. Contents that arrived
     /// since the build began are in the index already.
-    missing: Option<Bound<Position>>,
+    missing: Option<Bound<HashPosition>>,
     /// The client key that first needed it.
     client: PublicKey,
     /// Whether it evicted another index.
@@ -323,7 +323,7 @@ fn merge<'a, T: Positioned>(
 trait IndexKey {
     fn projection(&self) -> Projection;
     fn head(&self) -> u64;
-    fn position(&self) -> Position;
+    fn position(&self) -> HashPosition;
 }
 
 /// Compares the projections, and the first bytes of the positions.
@@ -352,7 +352,7 @@ impl PartialEq for dyn IndexKey {
 
 impl Eq for dyn IndexKey {}
 
-struct At(Projection, Position);
+struct At(Projection, HashPosition);
 
 impl IndexKey for At {
     fn projection(&self) -> Projection {
@@ -363,7 +363,7 @@ impl IndexKey for At {
         self.1.0.head()
     }
 
-    fn position(&self) -> Position {
+    fn position(&self) -> HashPosition {
         self.1
     }
 }
@@ -394,7 +394,7 @@ impl<T: Positioned> IndexKey for Indexed<Projection, T> {
         self.head
     }
 
-    fn position(&self) -> Position {
+    fn position(&self) -> HashPosition {
         self.item.position()
     }
 }
@@ -409,7 +409,7 @@ impl<T: Positioned> IndexKey for Indexed<(), T> {
         self.head
     }
 
-    fn position(&self) -> Position {
+    fn position(&self) -> HashPosition {
         self.item.position()
     }
 }

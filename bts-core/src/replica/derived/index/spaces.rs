@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::space::{Position, Positioned, SpaceIndex};
+use super::space::{HashPosition, Positioned, SpaceIndex};
 use super::{Shape, Viewer};
 use crate::codec;
 use crate::content::Attributes;
@@ -151,7 +151,7 @@ impl Indexes {
 }
 
 impl Positioned for PresentContent {
-    fn position(&self) -> Position {
+    fn position(&self) -> HashPosition {
         (id_hash(&codec::encode(&self.id())), self.hash())
     }
 

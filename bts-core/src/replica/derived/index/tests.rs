@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::space::{Position, Positioned, ShapeIndex, SpaceIndex};
+use super::space::{HashPosition, Positioned, ShapeIndex, SpaceIndex};
 use super::*;
 use crate::configuration::Policy;
 use crate::content::Attributes;
@@ -80,7 +80,7 @@ impl Positioned for Item {
         self.position().0.head()
     }
 
-    fn position(&self) -> Position {
+    fn position(&self) -> HashPosition {
         // Each group of three numbers shares the first 8 bytes of the position, so comparisons must look at the rest.
         let mut id_hash = Hasher::new(Domain::IdHash).number(self.0).finish();
         id_hash.0[..8].copy_from_slice(&(self.0 / 3).to_be_bytes());
@@ -99,7 +99,7 @@ fn index_h1_agrees_with_a_scan() {
     let space = SpaceName::new("s").expect("a good name");
     let mut random = Random(3);
     let mut index = SpaceIndex::default();
-    let mut scan: BTreeMap<Position, Arc<Item>> = BTreeMap::new();
+    let mut scan: BTreeMap<HashPosition, Arc<Item>> = BTreeMap::new();
     for step in 0..3000 {
         let item = Arc::new(Item(random.below(60), random.tuple(), random.attributes()));
         let position = item.position();
@@ -145,7 +145,7 @@ fn index_built_in_chunks_equals_one_built_at_once() {
     let mut random = Random(5);
     for round in 0..200 {
         let (mut chunked, mut whole) = (SpaceIndex::default(), SpaceIndex::default());
-        let mut there: BTreeMap<Position, Arc<Item>> = BTreeMap::new();
+        let mut there: BTreeMap<HashPosition, Arc<Item>> = BTreeMap::new();
         let mut change = |random: &mut Random, all: [&mut SpaceIndex<Item>; 2]| {
             let item = Arc::new(Item(random.below(40), random.tuple(), random.attributes()));
             match there.remove(&item.position()) {
@@ -212,7 +212,7 @@ fn index_of_a_large_space_is_built_in_chunks() {
     assert!(chunks >= 10, "a long one is a chunk of its own: {chunks}");
 }
 
-/// The number of indexes stays within the limits for a client key and for a space, however many shapes clients use (H3).
+/// The number of indexes stays within the limits for a client key and for a space, however many shapes clients use.
 #[test]
 fn index_h3_keeps_a_bounded_number_of_shapes() {
     let mut index = SpaceIndex::<Item>::default();
