@@ -20,7 +20,7 @@ const REPLICAS: u16 = 4;
 /// The replica that is stopped.
 const AWAY: u16 = 3;
 const PAYLOAD_BYTES: usize = 64;
-/// Of the tuples that are written while the replica is stopped, one in this many stays.
+/// While the replica is stopped, the client takes all new tuples except one in this many.
 const LEFT_ONE_OF: u64 = 10;
 /// Time between two status reports.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -32,10 +32,10 @@ const BEFORE: Duration = Duration::from_secs(5);
 /// The size of a run.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Plan {
-    /// Operations while the replica is stopped.
+    /// Number of operations while the replica is stopped.
     #[arg(long, default_value_t = 100_000)]
     pub operations: u64,
-    /// Operations in progress at once.
+    /// Number of operations in progress at once.
     #[arg(long, default_value_t = 64, value_parser = positive::<u64>())]
     pub at_once: u64,
 }
@@ -66,7 +66,7 @@ pub struct Report {
 }
 
 impl Report {
-    /// Returns whether the replica holds as many entries as another one, and fetched hardly more than it lacked.
+    /// Returns whether the replica holds as many entries as another one, and fetched at most 10% plus 100 more than it lacked.
     pub fn is_good(&self) -> bool {
         self.entries[0] == self.entries[1] && self.fetched <= self.lacked + self.lacked / 10 + 100
     }

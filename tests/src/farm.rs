@@ -28,7 +28,7 @@ pub struct Plan {
     pub tasks: u64,
     /// Number of workers at a time.
     pub workers: usize,
-    /// A worker is killed whenever this many results have arrived. So killing never outpaces the work.
+    /// Number of results between two kills of a worker. Kills depend on results instead of time, so they cannot prevent progress.
     pub kill_every: usize,
     /// How long a worker may be silent before others get its tasks.
     pub heartbeat_timeout: Duration,

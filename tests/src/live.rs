@@ -51,7 +51,8 @@ pub struct Figures {
 }
 
 impl Figures {
-    /// Returns the bytes per entry, without those of its tuple and those of a replica without entries.
+    /// Returns the overhead per entry in bytes, for a process that uses `kib`. Subtracts the tuples and the memory of an empty
+    /// replica.
     fn above(&self, kib: u64) -> f64 {
         let bytes = kib.saturating_sub(self.empty.memory.resident_kib) * 1024;
         bytes as f64 / self.entries.max(1) as f64 - TUPLE_BYTES as f64

@@ -1,5 +1,5 @@
-//! Writes and takes millions of tuples, to show that the memory and the disk usage of the replicas do not grow. The samples also
-//! contain the latency of the operations.
+//! Writes and takes tuples for a long time, and samples the memory and the disk usage of the replicas, which should not grow. The
+//! samples also contain the latency of the operations.
 
 use std::fmt;
 use std::path::Path;

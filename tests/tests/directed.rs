@@ -1,4 +1,4 @@
-//! Runs the directed schedules against the real protocol. The command `mutants` shows that they fail if a rule is broken.
+//! Runs the directed tests against the real protocol. The command `mutants` shows that they fail if a rule is broken.
 
 use bts_tests::directed;
 use bts_tests::directed::restarts::DISK_LOST;

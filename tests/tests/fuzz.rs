@@ -128,7 +128,7 @@ fn fuzz_long_messages_take_bounded_memory() {
 }
 
 /// A faulty replica sends a snapshot of many records that need no signature. If the time to verify it were quadratic, this test
-/// would take an hour.
+/// would exceed its time limit.
 #[test]
 fn fuzz_time_to_verify_a_snapshot_is_linear() {
     const MANY: u16 = 30_000;

@@ -14,8 +14,8 @@ use bts_tests::live::{SPACE, Share, TUPLE_BYTES};
 use bts_tests::sim::setup::{Setup, client_ref};
 
 const ENTRIES: u64 = 20_000;
-/// Maximum memory for an entry, besides its tuple. 80 bytes of it are the signature, and 70 are for the order by id and on the
-/// ring. The journal needs about 34.
+/// Maximum memory for an entry, besides its tuple. 80 bytes of it are the signature, and 70 keep the entries sorted by id
+/// and by hash. The journal needs about 34.
 const KEPT_MAX: i64 = 282;
 /// Additional memory for an entry that is the only one of its session.
 const KEPT_OF_SESSION_MAX: i64 = 90;
@@ -97,8 +97,8 @@ fn memory_of_an_entry_in_a_new_session_is_bounded() {
     assert!(kept <= bound);
 }
 
-/// A replica remembers one range of counters for each session, however many entries were written and taken in it. After 100
-/// million takes in 100,000 sessions, that is less than 64 MB.
+/// If all entries of a session were taken, a replica remembers one range of counters, however many entries there were. For
+/// 100,000 such sessions, that is at most 64 MB.
 #[test]
 fn memory_of_taken_entries_is_one_range_for_each_session() {
     let (_, kept) = recovered(|writer| {

@@ -1,4 +1,4 @@
-//! Runs the model check with small bounds, for which the number of states is known.
+//! Runs the model check with small bounds, and compares some of the state counts with known values.
 //! `cargo run --release -p bts-tests --bin model` uses larger bounds (docs/verification.md).
 
 use bts_tests::model::forget::{self, BrokenForgetRule, ForgetBounds};
@@ -51,7 +51,7 @@ fn model_holds_with_three_takes() {
     );
 }
 
-/// `tests/mutants.toml` breaks each rule of A11, to show that some check notices it.
+/// A11: a recovery never decides a second take request. Mutants in `tests/mutants.toml` break the rules that prevent this.
 #[test]
 fn model_a11_holds_up_to_ballot_2() {
     assert_eq!(
@@ -161,7 +161,7 @@ fn model_a1_finds_every_broken_rule_of_swaps() {
     }
 }
 
-/// Replicas decide from the votes that they receive, even if a faulty replica votes at only one of them.
+/// Replicas decide from the votes that they receive, even if a faulty replica sends its votes to only one of them.
 #[test]
 fn model_b1_replicas_decide_from_votes() {
     let bounds = VoteBounds {
@@ -185,7 +185,7 @@ fn one_key() -> VoteBounds {
     }
 }
 
-/// a read returns the value as soon as the votes that decide it exist. This search visits only the nearest states.
+/// a read returns the value as soon as the votes that decide it exist. This search stops after 12,000 states.
 #[test]
 fn model_r83_reads_of_a_key_never_go_back() {
     let verdict = votes::run(&VoteBounds {
@@ -199,7 +199,7 @@ fn model_r83_reads_of_a_key_never_go_back() {
     assert_met(&verdict, &["decided", "reads", "delayed replies"]);
 }
 
-/// a writer signs two first values. The faulty replica votes at one of the others.
+/// a writer signs two first values. The faulty replica sends its votes to one of the others.
 #[test]
 fn model_r81_readers_see_one_of_two_values() {
     let verdict = votes::run(&VoteBounds {
@@ -281,7 +281,7 @@ fn model_a5_a6_c1_finds_every_broken_rule_of_forgetting() {
         (BrokenForgetRule::ReplacementLives, unfounded, Some(neither)),
         (BrokenForgetRule::OneBelieved, unfounded, Some(unlike)),
         (BrokenForgetRule::UnknownForgotten, unfounded, Some(unlike)),
-        // The model has no later effect of a restart that forgets.
+        // This broken rule has no later effect in the model.
         (
             BrokenForgetRule::RangeNotStored,
             "a replica says something else after a restart",

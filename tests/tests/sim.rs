@@ -7,7 +7,7 @@ use bts_tests::sim::params::RunParams;
 use bts_tests::sim::run::Run;
 use bts_tests::sim::seeds::{self, Batch, Ended};
 
-/// Number of seeds. They take a minute in a debug build on a slow machine.
+/// Number of seeds besides those that failed before.
 const SEEDS: u64 = 300;
 /// Number of further seeds with a reconfiguration.
 const RECONFIGURATIONS: u64 = 30;

@@ -135,8 +135,8 @@ impl ChangeLiar {
         }
     }
 
-    /// Returns the transition to show in place of the genuine one: real votes for another value, or the replica's own vote in the
-    /// names of all.
+    /// Returns the transition to show: the genuine one, or a forgery. A forgery has real votes for another value, or the
+    /// replica's own vote in the names of all.
     pub fn transition(
         &mut self,
         ended: &Configuration,

@@ -318,7 +318,7 @@ impl MaliciousClient {
                 waiter: RequestId(self.rng.below(20)),
             },
         ];
-        // Draws from a copy of the generator, because old seeds depend on that.
+        // Draws from a copy of the generator, because a draw from the original would change the runs of recorded seeds.
         let body = bodies[self.rng.clone().index(bodies.len())].clone();
         self.for_some(body)
     }

@@ -47,7 +47,7 @@ pub(super) fn add_invented(context: &mut LiarContext, reply: &mut ReplyBody) {
     }
 }
 
-/// Claims that every take request has won. As proof, it repeats its own vote `F` times.
+/// Claims that every take request has won. As proof, the liar repeats its own vote until it has a fast quorum.
 pub(super) fn decide_alone(context: &mut LiarContext, input: &Input) -> Vec<Outgoing> {
     let Input::Client(client, request) = input else {
         return Vec::new();

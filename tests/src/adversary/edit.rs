@@ -94,7 +94,7 @@ fn edit_reply(misbehavior: &Misbehavior, context: &mut LiarContext, mut reply: R
                 let statuses = candidates.iter_mut().map(|c| (&c.id, &mut c.status));
                 statuses.for_each(|(id, status)| falsify(context, id, status));
             }
-            // Claims that connected sessions are gone.
+            // Claims that the clients of connected sessions are gone.
             ReplyBody::Sessions { live, gone } => gone.append(live),
             body @ ReplyBody::Removed { .. } => *body = ReplyBody::Won,
             _ => {}

@@ -102,7 +102,7 @@ fn contradict(context: &mut LiarContext, to: ClientId, request: &ClientRequest) 
     vec![answer(to, request, body)]
 }
 
-/// Claims to have applied a random known take request, perhaps to a later version.
+/// Claims to have applied the decision of a random known take request. Some claims name the next version instead.
 fn false_applied(context: &mut LiarContext, to: ReplicaId) -> Vec<Outgoing> {
     if !context.rng.chance(100) {
         return Vec::new();
@@ -128,7 +128,7 @@ fn false_applied(context: &mut LiarContext, to: ReplicaId) -> Vec<Outgoing> {
     vec![Outgoing::Peer(to, message)]
 }
 
-/// Answers a read at once, even if the correct core defers it.
+/// Answers both rounds of a read with "empty" at once, even if the correct core defers its reply.
 fn find_nothing(context: &mut LiarContext, to: ClientId, request: &ClientRequest) -> Vec<Outgoing> {
     let body = match &request.body {
         ClientBody::Read(_) => ReplyBody::Found {

@@ -145,7 +145,6 @@ impl StoppedWals {
     }
 }
 
-/// Returns whether a record is a vote or a promise.
 fn is_vote_or_promise(record: &Record) -> bool {
     matches!(
         record,

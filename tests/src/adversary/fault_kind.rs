@@ -37,8 +37,8 @@ impl FaultKind {
         }
     }
 
-    /// Draws a replica that confirms what a deceived client believes. It votes for everything, claims to have stored and applied
-    /// everything, and names old entries or none.
+    /// Draws a replica that helps to mislead clients. It votes for everything, claims to have stored and applied everything, and
+    /// names old entries or none.
     pub fn accomplice(rng: &mut Rng) -> Self {
         let mut misbehaviors = vec![(Misbehavior::Agree, 1000), (Misbehavior::FalseAck, 1000)];
         match rng.below(4) {

@@ -1,4 +1,5 @@
-//! Attacks on keys, logs, expiry and watches, by [malicious clients](super::client) and [liars](super::liar).
+//! Attacks on named keys, logs, expiry and watches, by [malicious clients](super::client) and
+//! [liars](super::liar).
 
 use bts_core::codec;
 use bts_core::consensus::certificate::VoteKind;
@@ -27,7 +28,8 @@ pub(super) fn requests(
     number: u64,
 ) -> Vec<ClientBody> {
     let name = rng.one_of(NAMES);
-    // The index may leave a gap in the log, and the latest version may be permanent or held.
+    // The index may leave a gap in the log, and the latest version may be permanent, or have a take list that excludes this
+    // client.
     let id = keys::id(name, rng.below(4));
     let (latest, hash) = match latest_write(adversaries, &id) {
         Some((id, hash, _)) => (id, hash),

@@ -1,4 +1,4 @@
-//! The shared knowledge of all faulty replicas and malicious clients: their keys, and all signed messages that any of them
+//! The shared knowledge of all faulty replicas and malicious clients: their keys, and the signed messages that any of them
 //! received. With these messages, attackers can use real signatures in the wrong places.
 
 use std::collections::{BTreeMap, BTreeSet};

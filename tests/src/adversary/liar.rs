@@ -1,5 +1,5 @@
-//! A faulty replica with a correct core. Its [misbehaviors](super::misbehavior) change and drop what the core receives and
-//! sends, and add other messages.
+//! A faulty replica that wraps a correct one, its *core*. Its [misbehaviors](super::misbehavior) change and drop what the core
+//! receives and sends, and add other messages.
 
 use bts_core::ids::ReplicaId;
 use bts_core::replica::{Input, Options, Outgoing, Outputs, Replica};
@@ -76,10 +76,10 @@ impl RateLimit {
     }
 }
 
-/// The interval for which the limit holds.
+/// Length of one interval of the rate limit.
 const RATE_INTERVAL: Span = Span::from_millis(5);
 
-/// Additional messages in one interval.
+/// After this many additional messages, a liar adds no more until the next interval.
 const LIES_PER_INTERVAL: usize = 40;
 
 impl Liar {

@@ -24,7 +24,7 @@ use crate::kit::rng::Rng;
 
 /// Maximum number of requests.
 const REQUESTS: usize = 60;
-/// Time within which they are sent, in microseconds.
+/// Time within which the client sends its requests, in microseconds.
 const SPREAD_US: u64 = 200_000;
 
 #[derive(Debug)]
@@ -72,7 +72,7 @@ fn requests_of(record: &Record, configuration: &Configuration) -> Vec<ClientBody
     requests
 }
 
-/// Returns a write-back of what a decision put, if its take request is a swap.
+/// Returns a write-back of the replacement, if the decided take request is a swap.
 fn replacement_by(decision: Decision) -> Option<ClientBody> {
     let take: TakeRequest = codec::decode_payload(&decision.take.payload).ok()?;
     take.replacement.is_some().then(|| ClientBody::WriteBack {

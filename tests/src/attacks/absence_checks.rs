@@ -12,12 +12,12 @@ use super::attacker::{Attacker, SPACE, answered, read, space_name};
 use super::correct_client;
 use crate::process::ScriptedClient;
 
-/// Absence checks that a replica keeps for one session.
+/// Maximum number of absence checks that a replica keeps for one session.
 const CHECKS: u64 = 4096;
-/// Time after which absence checks that have ended are replaced.
+/// Time after which the attack `absences` begins its absence checks again, in a new session.
 const INTERVAL: Duration = Duration::from_secs(1);
 const LONG_BYTES: usize = 65_000;
-/// Fields that are wildcards in some templates. Each bit in the number of a template stands for one field.
+/// Number of fields that are wildcards in some templates. Bit `i` of a template's number says whether field `i` is one.
 const OPEN_FIELDS: u64 = 12;
 
 /// Begins absence checks for templates of many shapes, and writes long tuples. A replica must not read the whole tuple for each
@@ -42,7 +42,7 @@ pub(super) async fn shapes(attacker: &Attacker) {
     }
 }
 
-/// Begins absence checks for templates of 65 kB. If a replica kept all of them, one session would use 266 MB.
+/// Begins absence checks for templates of 65 kB. If a replica stored all these templates, one session would use 266 MB.
 pub(super) async fn watchmem(attacker: &Attacker) {
     let template = |number: u64| {
         let mut bytes = vec![7; LONG_BYTES];
@@ -53,7 +53,7 @@ pub(super) async fn watchmem(attacker: &Attacker) {
     std::future::pending().await
 }
 
-/// Begins thousands of absence checks, all of which end when a correct client hands over a tuple.
+/// Begins thousands of absence checks, all of which end when the correct client writes a tuple for its waiting worker.
 pub(super) async fn absences(attacker: &Attacker) {
     loop {
         begin_checks(attacker, correct_client::SPACE, |_| {

@@ -19,7 +19,7 @@ use crate::process::{ScriptedClient, load};
 pub(super) const NUMBER: usize = 3;
 /// The attacker's own space.
 pub(super) const SPACE: &str = "attack";
-/// The line that a process prints when it is prepared.
+/// The line that a background process prints when the measurement can begin.
 pub(super) const READY: &str = "ready";
 /// Time limit for the answer to a request. Replicas may refuse to answer an attacker.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);

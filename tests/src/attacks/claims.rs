@@ -8,7 +8,7 @@ use tokio::time::{sleep, timeout};
 use super::attacker::{Attacker, read};
 use super::correct_client;
 
-/// Time between two reads of tuples of correct clients.
+/// Pause before the attacker looks for tuples of the correct client again.
 const INTERVAL: Duration = Duration::from_millis(2);
 
 /// Sends a take request for each tuple of the correct client to one replica. The correct client then gets too few first votes to

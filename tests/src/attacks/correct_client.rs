@@ -21,11 +21,11 @@ pub(super) const STOCK: &str = "stock";
 /// Numbers of the two clients in the deployment.
 const CLIENT: usize = 1;
 const WORKER: usize = 2;
-/// Tasks that write, read and take.
+/// Number of concurrent tasks that write, read and take.
 const TASKS: u64 = 4;
-/// Tuples that nobody takes and that are written at once.
+/// Number of concurrent writes of tuples that nobody takes.
 const AT_ONCE: usize = 128;
-/// Time limit of an operation. It counts as failed then.
+/// Time after which an operation counts as failed.
 const OPERATION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Pause after an operation that failed.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -37,7 +37,7 @@ pub(super) fn job(number: u64, bytes: usize) -> Job {
     ("job", number, number % 7, vec![7; bytes])
 }
 
-/// Returns a tuple that looks like one of the correct client.
+/// Returns a tuple for the attacker that matches the template of the correct client.
 pub(super) fn foreign_job(number: u64) -> Tuple {
     to_tuple(&job(FOREIGN + number, PAYLOAD_BYTES)).expect("a legal tuple")
 }
@@ -166,7 +166,7 @@ impl CorrectClient {
             if self.timed(written).await.is_none() {
                 continue;
             }
-            // Each task has written one tuple more than it has taken, so there is always one.
+            // Each task has written one tuple more than it has taken, so a match is always present.
             let any = || template!["job", ?u64, ?u64, ?Vec<u8>];
             if let Some(None) = self.timed(self.space.rdp(any())).await {
                 self.on_missing("rdp");
@@ -215,8 +215,8 @@ impl CorrectClient {
         worker.abort();
     }
 
-    /// Notes that an operation found nothing although a tuple was present. After a failed operation this is no error, because its
-    /// effect is unknown.
+    /// Notes that an operation found nothing although a tuple was present. This is no error if the attacker competes for the
+    /// tuples, or after a failed operation, whose effect is unknown.
     fn on_missing(&self, operation: &str) {
         let mut results = self.results();
         if results.failed == 0 && !self.conditions.competes {

@@ -10,17 +10,17 @@ use super::attacker::{Attacker, SPACE, space_name};
 use super::correct_client;
 use crate::process::ScriptedClient;
 
-/// Tuples that match the template of correct readers.
+/// Number of tuples that match the template of the correct client, but that it may not read.
 const HIDDEN: u64 = 1500;
-/// Tuples in one page of a listing.
+/// Number of tuples that are listed: as many as fit into one page.
 const LISTED: u64 = 256;
 /// Bytes of each tuple that is listed.
 const LONG_BYTES: usize = 60_000;
-/// Tuples that are written at once.
+/// Number of concurrent writes.
 const AT_ONCE: usize = 64;
 
-/// Writes tuples that only the attacker may read. A read examines a limited number of tuples, and these must not count. Otherwise
-/// the correct client would be told that nothing matches.
+/// Writes tuples that only the attacker may read. A replica examines a limited number of tuples for each read. These tuples must
+/// not count against that limit, or the correct client would be told that nothing matches.
 pub(super) async fn hide(attacker: &Attacker) {
     write(
         attacker,
@@ -52,7 +52,7 @@ pub(super) async fn listing(attacker: &Attacker) {
     attacker.at_each(flood).await;
 }
 
-/// Writes tuples that only this key may read. They look like those of the correct client.
+/// Writes tuples that only this key may read. They match the template of the correct client.
 async fn write(attacker: &Attacker, space: &str, reader: PublicKey, count: u64, bytes: usize) {
     let client = attacker.client().await;
     let access = Access {

@@ -18,7 +18,8 @@ const HANDSHAKES: usize = 64;
 /// Time after which the attacker starts new handshakes. A replica gives up the old ones after 5 s.
 const INTERVAL: Duration = Duration::from_secs(4);
 
-/// Starts handshakes and never finishes them. They must not occupy all places, or no other client could connect.
+/// Starts handshakes and never finishes them. A replica limits the handshakes in progress, and must still let other clients
+/// connect.
 pub(super) async fn flood(attacker: &Attacker) {
     let authority = Authority::create(Validity::days(1)).expect("an authority");
     let subject = Subject::client("stranger").expect("a valid name");

@@ -1,4 +1,4 @@
-//! An attack with reads: a replica builds an index for each template shape.
+//! An attack with reads: a replica builds an index for each template shape, up to a limit.
 
 use bts_core::message::ReadMode;
 use bts_core::template::{Pattern, Template};
@@ -6,7 +6,7 @@ use bts_core::template::{Pattern, Template};
 use super::attacker::{Attacker, answered, read};
 use super::correct_client;
 
-/// Fields of the tuples of correct clients. Each is a value, a type or a wildcard in the templates.
+/// Number of fields in the tuples of correct clients. Each is a value, a type or a wildcard in the templates.
 const FIELDS: u32 = 4;
 const SHAPES: u32 = 3_u32.pow(FIELDS);
 
@@ -14,7 +14,7 @@ const SHAPES: u32 = 3_u32.pow(FIELDS);
 pub(super) async fn indices(attacker: &Attacker) {
     let all = attacker.replicas();
     let mut scripted = attacker.session(&all).await;
-    // The second field of these tuples has the same type as the third.
+    // This pattern matches the second and the third field of these tuples, which have the same type.
     let typed = correct_client::jobs().0.swap_remove(1);
     for shape in (0..SHAPES).cycle() {
         if shape == SHAPES - 1 {

@@ -40,9 +40,9 @@ pub enum Attack {
     Push,
     /// Begins absence checks for 4096 templates of different shapes, and writes long tuples.
     Shapes,
-    /// Blocks 8192 `in`s that match the tuples of correct workers, and ignores every offer.
+    /// Tries to block 8192 `in`s that match the tuples of correct workers, and ignores every offer.
     Takers,
-    /// Reads with templates of all shapes, so that replicas build an index for each.
+    /// Reads with templates of 81 shapes, so that replicas build as many indices as they allow.
     Indices,
     /// Signs 1000 contents for one entry that correct clients read, and writes them back. Then does the same with another entry.
     Contents,
@@ -66,7 +66,7 @@ pub enum Attack {
     Decoys,
     /// Lists 256 tuples of 60 kB that the attacker may not read, as often as it can.
     Listing,
-    /// Gives different take requests of its own entries to different replicas, so that each needs a recovery.
+    /// Sends two take requests for each of its own entries, each to half of the replicas, so that the entry needs a recovery.
     Recoveries,
     /// Writes back new entries of its own, each at one replica, which relays it to the others.
     Relays,

@@ -37,7 +37,7 @@ pub(super) struct Run {
 }
 
 impl Run {
-    /// Creates the results of a run in which the client saw this within `time`.
+    /// Summarizes the results of a client that worked for `time`.
     pub(super) fn new(mut results: ClientResults, time: Duration) -> Self {
         results.took.sort_unstable();
         let succeeded = results.took.len() as f64 - results.failed as f64;

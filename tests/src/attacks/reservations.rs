@@ -1,4 +1,4 @@
-//! An attack with reservations: a replica reserves the tuple that it names to a session that wants to take.
+//! An attack with reservations: a replica that answers an `inp` reserves the first match for this session.
 
 use std::time::Duration;
 

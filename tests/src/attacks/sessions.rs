@@ -7,7 +7,7 @@ use tokio::task::JoinSet;
 use super::attacker::{Attacker, SPACE, read};
 use super::correct_client;
 
-/// Sessions that one key may have at a replica.
+/// Number of connected sessions that a replica allows one client key by default.
 const SESSIONS: usize = 256;
 /// Sessions that are opened at once.
 const AT_ONCE: usize = 4;
@@ -33,7 +33,7 @@ pub(super) async fn neighbour(attacker: &Attacker) {
     tasks.join_all().await;
 }
 
-/// Opens all sessions that one key may have. Other clients must still find a free one.
+/// Opens as many sessions as one client key may have. Other clients must still be able to connect.
 pub(super) async fn sessions(attacker: &Attacker) {
     let all = attacker.replicas();
     let mut sessions = Vec::new();

@@ -11,14 +11,15 @@ use crate::adversary::forge::write_back;
 
 /// Bytes of each tuple that fills the disks.
 const LONG_BYTES: usize = 60_000;
-/// Tuples that are written at once.
+/// Number of concurrent writes.
 const AT_ONCE: u64 = 16;
 /// Time limit of a write. After it, the attack assumes that the replicas refuse the tuple.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Bytes of each tuple that is written back.
 const SHORT_BYTES: usize = 1000;
 
-/// Writes long tuples until the replicas refuse them. The attacker must not fill the disks, or nobody could write any more.
+/// Writes long tuples until the replicas refuse them. The replicas must refuse before their disks are full, or nobody could write
+/// any more.
 pub(super) async fn fill(attacker: &Attacker) {
     let client = attacker.client().await;
     let space = client.space(SPACE).expect("a valid name");

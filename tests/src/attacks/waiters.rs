@@ -9,7 +9,7 @@ use super::attacker::{Attacker, SPACE, answered, read, space_name};
 use super::correct_client;
 use crate::process::ScriptedClient;
 
-/// Blocked operations of one session.
+/// Number of blocked operations that the attacker begins in each session.
 const WAITERS: usize = 1024;
 /// Sessions with blocked `rd`s.
 const PUSH_SESSIONS: usize = 4;
@@ -48,7 +48,7 @@ pub(super) async fn takers(attacker: &Attacker) {
     std::future::pending().await
 }
 
-/// Blocks as many operations as one session may have. Each request asks one replica for the whole tuple.
+/// Begins `WAITERS` blocked operations in a new session. Asks each replica for the whole tuple instead of a hash.
 async fn wait(
     attacker: &Attacker,
     space: &str,

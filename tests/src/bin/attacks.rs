@@ -1,8 +1,9 @@
 //! Measures how much malicious clients slow down correct ones: `cargo run --release -p bts-tests --bin attacks`.
 //!
-//! In its table, `a → b` shows the value beside a busy loop with equal CPU use (`a`), and under attack (`b`). If `noise` is above 2,
-//! repeat the measurement. An attack is `ok` if all answers are right, the p99 latency at most doubles, and the throughput at most
-//! halves. Floods of expensive requests are not `ok`, because replicas finish each request that they have begun.
+//! In its table, `a → b` shows the value beside a busy loop with equal CPU use (`a`), and under attack (`b`). `noise` is the
+//! ratio between the p99 latencies of the two runs beside the busy loop. If it is above 2, repeat the measurement. An attack is
+//! `ok` if all answers are right, the p99 latency at most doubles, and the throughput at most halves. Expect floods of expensive
+//! requests to fail this test, because replicas finish each request that they have begun.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -15,13 +16,13 @@ use clap::{Parser, ValueEnum};
 const INTERRUPTED: u8 = 130;
 
 /// Measures how much malicious clients slow down a correct one. Exits with 1 if an attack more than doubles the p99 latency of
-/// the correct client, more than halves its throughput, or causes a wrong answer.
+/// the correct client, more than halves its throughput, or if an operation fails or returns a wrong answer.
 #[derive(Debug, Parser)]
 #[command(args_conflicts_with_subcommands = true)]
 struct Arguments {
     /// The attacks to measure (default: all).
     attacks: Vec<Attack>,
-    /// Seconds of each run. Each attack needs three runs.
+    /// Seconds of each run. Each attack needs three runs, and a trial of 2 seconds.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
     /// Print one JSON object per attack instead of the table.

@@ -1,5 +1,5 @@
-//! Runs a task farm in which workers are killed, one worker stops responding, one replica dies, and another one lies: `cargo run
-//! --release -p bts-tests --bin farm`. Exits with 1 if a task has not exactly one result.
+//! Runs a task farm in which workers are killed, one worker stops responding, one replica dies, and another one lies:
+//! `cargo run --release -p bts-tests --bin farm`. Exits with 1 unless each task has exactly one result.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -17,7 +17,7 @@ struct Arguments {
     /// Number of workers. Each executes 4 tasks at a time.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(2..))]
     workers: u32,
-    /// Kill a worker whenever this many results have arrived.
+    /// Kill a worker each time this many further results have arrived.
     #[arg(long, default_value_t = 100)]
     kill_every: usize,
     /// Seconds after which others get the tasks of a silent worker.

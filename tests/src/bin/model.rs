@@ -33,25 +33,25 @@ struct Arguments {
     /// Number of contents that the writer signs for the entry.
     #[arg(long, default_value_t = 1)]
     contents: u8,
-    /// Let replicas restart after power failures, at any time and any number of times.
+    /// Let replicas restart after power failures, at any time and any number of times (once with --forgetting).
     #[arg(long)]
     restarts: bool,
-    /// Keep details of states that cannot matter any more.
+    /// Do not merge states that differ only in votes and promises that can no longer matter.
     #[arg(long)]
     unreduced: bool,
-    /// Check how replicas decide without a client instead.
+    /// Use another model: replicas decide from their votes, without a client.
     #[arg(long)]
     votes: bool,
-    /// Check the merge of snapshots instead.
+    /// Use another model: the merge of snapshots.
     #[arg(long, conflicts_with_all = ["votes", "breakable"])]
     merge: bool,
-    /// Check reads during a swap instead.
+    /// Use another model: reads during a swap.
     #[arg(long, group = "breakable", conflicts_with = "votes")]
     swap: bool,
-    /// Check garbage collection instead.
+    /// Use another model: garbage collection.
     #[arg(long, group = "breakable", conflicts_with = "votes")]
     forgetting: bool,
-    /// Check the first write of a key, and reads of the key, instead.
+    /// Use another model: the first write of a key, and reads of the key.
     #[arg(long, group = "breakable", conflicts_with = "votes")]
     keys: bool,
     /// Break one rule at a time, and print the steps that lead to a violation.
@@ -105,7 +105,7 @@ fn bounds(arguments: &Arguments) -> Bounds {
     }
 }
 
-/// Checks reads during a swap: all ways to decide the swap, all pairs of reads, and a faulty replica that shows nothing or
+/// Checks reads during a swap: three ways to decide the swap, all pairs of reads, and a faulty replica that shows nothing or
 /// everything.
 fn swaps(states_max: usize) -> bool {
     let mut is_sound = true;
@@ -145,8 +145,8 @@ fn broken_swaps(arguments: &Arguments) -> bool {
     is_as_wanted
 }
 
-/// Checks one take request with late votes, and two take requests with a faulty replica that sends its votes to only one of the
-/// others.
+/// Checks one take request with late votes, and two take requests with a faulty replica that sends its votes to at most one of
+/// the others.
 fn voting(states_max: usize) -> bool {
     let usual = VoteBounds {
         finish_every: 20,
@@ -212,8 +212,8 @@ fn keys(arguments: &Arguments) -> bool {
     wrong.count() == 0
 }
 
-/// Checks garbage collection with the usual bounds. With broken rules, checks that each is noticed, both at once and by its later
-/// effects.
+/// Checks garbage collection with the usual bounds. With broken rules, checks that the search finds each of them twice: as a
+/// forbidden step, and by its consequences.
 fn forgetting(arguments: &Arguments) -> bool {
     let bounds: Vec<_> = match arguments.broken {
         false => ForgetBounds::usual().collect(),

@@ -1,4 +1,4 @@
-//! Breaks each rule of the protocol on purpose, and shows which checks notice it:
+//! Breaks rules of the protocol on purpose, one at a time, and shows which checks notice it:
 //! `cargo run --release -p bts-tests --bin mutants`. Prints a table (docs/verification.md), then `M mutants, C caught`. Fails if
 //! a mutant was not caught.
 
@@ -8,7 +8,7 @@ use std::time::Duration;
 use bts_tests::mutants::{self, Failure, Mutated, SearchBudget, table};
 use clap::Parser;
 
-/// Breaks each rule of the protocol on purpose, and shows which checks notice it.
+/// Breaks rules of the protocol on purpose, one at a time, and shows which checks notice it.
 #[derive(Debug, Parser)]
 struct Arguments {
     /// Test only this mutant.
@@ -26,13 +26,13 @@ struct Arguments {
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Number of seeds to try even if a directed test fails.
+    /// Number of seeds to simulate if a directed test or a model has already caught the mutant.
     #[arg(long, default_value_t = 300)]
     least_seeds: u64,
-    /// Number of seeds to try if no other check fails.
+    /// Number of seeds to simulate if no other check has caught the mutant.
     #[arg(long, default_value_t = 20_000)]
     most_seeds: u64,
-    /// Number of states of the model to visit.
+    /// Maximum number of states to visit in each model.
     #[arg(long, default_value_t = 100_000)]
     states: u64,
     /// Time limit for each mutant, in seconds.

@@ -65,8 +65,8 @@ fn too_early(seen: &Operation, content: &Content<'_>) -> Option<String> {
     early.then(|| format!("seen before it was written: {seen}"))
 }
 
-/// Reports an entry that was seen after it was gone. It cannot come back, because ids are written once. It is gone after an
-/// operation took it, after its replacement was seen, or after a reader found nothing although it had been written.
+/// Reports an entry that was seen after it was gone. An entry cannot come back, because ids are written once. An entry is gone
+/// after an operation took it, after its replacement was seen, or after a read that began after the write missed it.
 fn too_late(evidence: &Evidence<'_>, seen: &Operation, content: &Content<'_>) -> Option<String> {
     let TakeEvidence {
         gone_by, proven_by, ..

@@ -38,7 +38,7 @@ pub struct Operation {
     pub session: u64,
     pub space: SpaceName,
     pub call: Call,
-    /// Whether it waits for a match, so that it never finds nothing.
+    /// Whether the operation waits for a match. Such an operation must not answer "none".
     pub waits: bool,
     pub started: Moment,
     /// When the answer arrived. `None` if the effect of the operation is unknown, and may happen at any later time.
@@ -78,7 +78,7 @@ impl Call {
 pub enum Answer {
     /// The entry of an `out` is written.
     Written(VersionId),
-    /// A read or a take found this.
+    /// A read or a take found this entry.
     Found(TupleVersion),
     /// A swap took one entry and put others in its place.
     Swapped(TupleVersion, Vec<TupleVersion>),
@@ -86,7 +86,7 @@ pub enum Answer {
     Declined(TupleVersion),
     /// Nothing matched.
     None,
-    /// Each of these was present at some moment.
+    /// A listing returned these entries. Each was present at some moment of the listing.
     Listed(Vec<TupleVersion>),
     /// The effect is unknown: at most one of these, at any time after the start.
     Open(Vec<Effect>),

@@ -37,7 +37,7 @@ pub struct Explanation {
     pub order: Vec<String>,
     /// The entries that are present after them.
     pub state: Vec<String>,
-    /// The operations of which one would have to come next.
+    /// The operations that may come next by their times, but whose answers do not fit this state.
     pub blocked: Vec<String>,
 }
 
@@ -198,7 +198,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    /// Tries to order all remaining operations. Returns `None` if it gave up.
+    /// Returns whether the remaining operations have a valid order, or `None` if the search gave up.
     fn extend(&mut self, mut done: Bits, mut state: Bits) -> Option<bool> {
         let depth = self.order.len();
         while let Some((next, step)) = self.safe_step(&done, &state) {

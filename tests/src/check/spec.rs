@@ -45,7 +45,8 @@ impl Step {
     }
 }
 
-/// The possible steps of an operation. It took one of them if this is `required`; otherwise it took one or none.
+/// The possible steps of an operation. If `required` is set, the operation took exactly one of them. Otherwise it took at most
+/// one.
 #[derive(Clone, Debug)]
 pub(super) struct AllowedSteps {
     pub(super) steps: Vec<Step>,
@@ -134,8 +135,8 @@ impl Contents {
         }
     }
 
-    /// Adds a number to `taken_marks` for each id that several operations may write. A replacement needs none, because the entry
-    /// before it cannot be taken again.
+    /// Adds a number to `taken_marks` for each id that has several contents, or that several operations may write. Several swaps
+    /// with the same replacement need none, because only one of them can take the previous version.
     fn add_taken_marks(&mut self, operations: &[Operation]) {
         let mut writers = BTreeMap::<&VersionId, usize>::new();
         let mut contents = BTreeMap::<&VersionId, usize>::new();

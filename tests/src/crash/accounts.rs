@@ -52,7 +52,7 @@ impl Accounts {
         let listed: Vec<u64> = listed.iter().copied().filter(known).collect();
         let mut accounts = Self::of(written, taken, &listed);
         accounts.lost.drain(..open.min(accounts.lost.len()));
-        // An operation without answer may have written the tuple, so only a second take or copy is an error.
+        // An operation without an answer may have written the tuple, so only a second take or copy is an error.
         accounts.doubled.retain(|number| {
             let times = |all: &[u64]| all.iter().filter(|one| *one == number).count();
             times(taken) + times(&listed) > 1

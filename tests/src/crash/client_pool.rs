@@ -27,7 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(120);
 pub(super) struct RoundState {
     pub(super) space: SpaceName,
     pub(super) recorder: Arc<HistoryRecorder>,
-    /// Acknowledged steps of the counter.
+    /// Number of acknowledged increments of the counter.
     pub(super) counted: AtomicU64,
     is_over: AtomicBool,
 }
@@ -60,7 +60,7 @@ pub(super) struct ClientPool {
 }
 
 impl ClientPool {
-    /// Writes the token and the counter, and starts this many clients.
+    /// Writes the two tuples that clients only swap (the token and the counter), and starts this many clients.
     pub(super) async fn start(
         deployment: &Deployment,
         round: &Arc<RoundState>,
@@ -134,7 +134,7 @@ pub(super) fn counter_in(listed: &[Tuple]) -> Option<u64> {
     }
 }
 
-/// Runs one client after the other with the key of this number, until the round is over.
+/// Runs one client after the other with the client key of this number, until the round is over.
 async fn run_clients(
     number: usize,
     config: Config,

@@ -49,7 +49,7 @@ pub struct Tally {
     pub lost: u64,
     /// Tuples that were taken but are present, are present twice, or were taken twice.
     pub doubled: u64,
-    /// Rounds that the exact checker accepted, and those that only the fast one could check.
+    /// Number of rounds that the exact checker accepted, and of rounds that only the fast checker could check.
     pub checked: (u64, u64),
     pub killed: u64,
     /// Tuples that are present in the end.

@@ -1,5 +1,5 @@
-//! A faulty replica that agrees with all others. It claims to have stored every entry, and repeats to each replica the votes that
-//! this replica gave. To readers it names an entry that it knows, even if that was taken, or none.
+//! A faulty replica that agrees with all others. It claims to have stored every entry, and answers each vote of a peer with an
+//! equal vote. It reports to readers either no entry, or any match that it knows, even a taken one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

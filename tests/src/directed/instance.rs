@@ -138,8 +138,8 @@ fn prepared_below_promise() {
     });
 }
 
-/// A is decided after a prepared certificate of ballot 0 that s1 and s2 accept. The promises report this certificate, and more
-/// votes for B.
+/// A is decided after a prepared certificate of ballot 0 that s1 and s2 accept. The promises report this certificate, but more
+/// first votes for B than for A.
 fn prepared_hidden_by_votes() {
     run_attack(|s| {
         let item = s.item();
@@ -200,7 +200,7 @@ fn two_prepared_certificates() {
     });
 }
 
-/// s0 votes for A and s2 for B. The faulty replica votes for A towards s0 and s1, which then give commit votes. These decide. In
+/// s0 and s1 vote for A, and s2 for B. The faulty replica sends a vote for A to s0 and s1, whose commit votes then decide A. In
 /// ballot 1, the faulty replica reports a vote for B. The promise of s1 must prove that A may be decided.
 fn commit_votes_on_a_lie() {
     run_attack(|s| {
@@ -246,8 +246,8 @@ fn commit_votes_on_an_unsigned_vote() {
     });
 }
 
-/// s0 and s1 vote for A, and s2 for B. The faulty replica votes for A towards s0, and for B towards s1. So s0 alone gives a
-/// commit vote.
+/// s0 and s1 vote for A, and s2 for B. The faulty replica sends s1 a vote for B, and then sends s0 and s1 a vote for A. So s0
+/// alone gives a commit vote.
 fn commit_votes_on_unequal_votes() {
     run_attack(|s| {
         let item = s.item();
@@ -380,9 +380,9 @@ fn a2_decision_with_other_take() {
     });
 }
 
-/// One client signs two take requests of one number that put different tuples (A3). It presents four first votes as a decision of
-/// each take request. The votes are all for one take request, or half for each. In the end there must be one replacement, at all
-/// replicas.
+/// One client signs two take requests with the same number and different replacements (A3). It presents four first votes as a
+/// decision of each take request. The votes are all for one take request, or half for each. In the end there must be one
+/// replacement, at all replicas.
 fn a3_takes_of_one_number() {
     for is_split in [false, true] {
         run_attack(|s| {

@@ -54,7 +54,8 @@ fn r83_get_before_the_decision() {
     c.check_history();
 }
 
-/// s3 is mute, and s2 measures the TTL again after a restart. s2 must join the other two, so the tuple expires in time.
+/// s3 is mute, and a restart makes s2 begin the TTL again. s2 must still vote with the other two, so that the tuple expires in
+/// time.
 fn r84_restarted_replica_joins() {
     let (mut c, client) = expiring_tuple();
     c.world.crash_for(ReplicaId(2), RESTART_US);
@@ -79,7 +80,7 @@ fn r84_too_few_to_agree() {
     );
 }
 
-/// Only s0 hears enough peers report the expiry, and votes. Then s1 and s2 restart. They must not measure the TTL again, because
+/// Only s0 hears enough peers report the expiry, and votes. Then s1 and s2 restart. They must not begin the TTL again, because
 /// the vote blocks reads.
 fn r84_restart_after_expired() {
     let (mut c, client) = expiring_tuple();
@@ -104,7 +105,7 @@ fn r86_slow_consumer() {
     c.check_history();
 }
 
-/// A replica deletes the records of taken tuples and restarts, before a watch has read them. The watch must warn.
+/// A replica deletes the records of taken tuples and restarts, before a watch has read them. The watch must report `Missed`.
 fn r86_shortened_log() {
     let mut c = Cluster::new(1, 0, &[]);
     let client = c.client();
@@ -122,8 +123,8 @@ fn r86_shortened_log() {
     assert!(c.world.watch(client).missed_us.is_some());
 }
 
-/// s0, s1 and s3 store a tuple that is taken at once. s3 does not report the tuple, and s1 answers the watch only afterwards.
-/// One report and one gap must cause a warning.
+/// s0, s1 and s3 store a tuple that is taken at once. s3 does not report the tuple, and s1 answers the watch only afterwards. One
+/// report and one gap must make the watch report `Missed`.
 fn r87_late_replica() {
     let mut c = Cluster::new(4, 1, &[]);
     let [watcher, writer] = c.clients();

@@ -157,7 +157,7 @@ fn a5_later_version_first() {
     }
     c.world.discard(news);
     c.swapp(other, template("doing *"), tuple("done 1"));
-    // The reader finds the last tuple at s0 and the colluder only, and sends s2 the decision that put it in place.
+    // The reader finds the last tuple at s0 and the colluder only, and sends s2 the decision that created it.
     let others = c
         .world
         .lose(move |f| f.to == replica(2) && f.from != Node::Client(reader));
@@ -212,7 +212,8 @@ fn hole_nobody_tells_of() {
     c.check_history();
 }
 
-/// A replica misses that an entry was taken, and neither streams nor clients tell it. It must find out by anti-entropy.
+/// A replica misses that an entry was taken, and neither the announcements of peers nor clients tell it. It must find out by
+/// anti-entropy.
 fn removal_nobody_tells_of() {
     let mut c = Cluster::new(4, 1, &[]);
     let [writer, taker, reader] = c.clients();

@@ -107,7 +107,7 @@ fn a1_swap_half_seen() {
 }
 
 /// Something matches all the time. s1 is empty when a reader asks it first. Before the reader asks again, s1 votes for a swap
-/// that puts a match. Another reader sees that this swap has happened. Then the only other match is taken.
+/// whose replacement matches. Another reader sees that this swap has happened. Then the only other match is taken.
 fn swap_between_rounds() {
     let (mut c, is_empty) = colluder::cluster();
     let [writer, swapper, witness, taker, reader] = c.clients();
@@ -327,8 +327,8 @@ fn a7_replacement_is_written_back_with_its_decision() {
     c.check_history();
 }
 
-/// One report is enough to list the replacement of a swap. One replica has longer pages, so it reports replacements of later
-/// parts. The reader returns each only once.
+/// One report is enough to list the replacement of a swap. One replica has longer pages, so it also reports replacements that
+/// belong to later parts of the listing. The reader returns each only once.
 fn listing_beside_a_replica_with_longer_pages() {
     let mut setup = Setup::fault_free(4, 1);
     let configuration = setup.configuration();

@@ -79,7 +79,7 @@ fn a10_prepare_vote_forgotten() {
     run_attack(|s| propose_both(s, |s| cut_power(s, &[0, 1])));
 }
 
-/// The power of a replica fails after it has accepted a prepared certificate. Its promise for ballot 1 must tell of the
+/// The power of a replica fails after it has accepted a prepared certificate. Its promise for ballot 1 must report the
 /// certificate.
 fn prepared_forgotten() {
     run_attack(|s| prepared_carried_on(s, |s| cut_power(s, &[0])));

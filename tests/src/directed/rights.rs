@@ -141,8 +141,8 @@ fn propose_forbidden(s: &mut Scenario, item: &Item, take: &SignedBytes) -> Optio
     Some(())
 }
 
-/// Connects the correct replicas, and sends them a take request. The faulty replica promises that it has voted for the take
-/// request.
+/// Connects the correct replicas, and sends them a take request. The faulty replica reports in a promise that it has voted for
+/// the take request.
 fn claim_vote(s: &mut Scenario, item: &Item, take: &SignedBytes) {
     s.connect(&[0, 1, 2]);
     let signer = s.signer_of(take);

@@ -310,8 +310,8 @@ impl Scenario {
         self.advance_ms(STEP_MS);
     }
 
-    /// Lets the faulty replica lead a ballot, from its promises to a decision. No correct replica receives the decision. Returns
-    /// `None` if the other replicas refuse.
+    /// Lets the faulty replica make a proposal with these promises, and collect the commit votes. No correct replica receives the
+    /// decision. Returns `None` if the other replicas refuse.
     pub fn lead_ballot(
         &mut self,
         statement: &Statement,

@@ -1,5 +1,5 @@
-//! Ends of sessions. An ended session takes nothing more. Only a client with the same key can end a session, and only if
-//! its process is gone.
+//! Ends of sessions. Replicas give no more first votes to an ended session. Only a client with the same key can end a
+//! session, and a correct client does not end that of another running process.
 
 use bts_core::client::{Op, Outcome};
 use bts_core::ids::Session;

@@ -59,7 +59,7 @@ pub(super) fn promises_of(
 }
 
 /// s0 and s1 vote for A. s0 and s2 enter ballot 1, where the faulty replica proposes B. After `between`, s2 is asked to give its
-/// first vote to A. With it, A has all first votes.
+/// first vote to A. If s2 does so, A has all first votes.
 pub(super) fn first_vote_after(
     s: &mut Scenario,
     between: impl FnOnce(&mut Scenario),

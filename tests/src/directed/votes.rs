@@ -117,8 +117,8 @@ fn vote_for_one_replica_only() {
     c.check_history();
 }
 
-/// s0 has applied a take request thanks to the vote of the faulty replica. s1 and s2 have not received the votes of s0, so they
-/// begin a recovery. s0 must give them the decision, as the two alone cannot finish.
+/// s0 has decided a take request with the vote of the faulty replica. s1 and s2 have not received the votes of s0, so they begin
+/// a recovery. s0 must give them the decision, as the two alone cannot finish.
 fn applied_by_one() {
     let mut c = Cluster::new(4, 1, &[FAULTY]);
     let [writer, taker, reader] = c.clients();
@@ -130,8 +130,8 @@ fn applied_by_one() {
     c.check_history();
 }
 
-/// s0 and s1 have applied a take request, and s2 has not. The faulty replica tells s0 that it applied the take request as well.
-/// So s0 forgets the take request. With the faulty replica silent, s2 must learn from s1 how the entry ended, or reads never end.
+/// s0 and s1 have applied a decision, and s2 has not. The faulty replica tells s0 that it has applied the decision too, so s0
+/// forgets it. Then the faulty replica is silent. s2 must get the decision from s1, or reads never end.
 fn discarded_too_early() {
     let mut c = Cluster::new(4, 1, &[FAULTY]);
     let [writer, taker, reader] = c.clients();

@@ -156,7 +156,7 @@ fn r42c_none_after_lost_connections() {
     c.check_history();
 }
 
-/// B4: a faulty key has fifty blocked `in`s that never take. Another client still gets each entry for which it waits.
+/// B4: a malicious client has 50 blocked `in`s that never take. Another client still gets each entry for which it waits.
 fn b4_blocked_ins_that_never_take_do_not_starve_others() {
     let mut c = Cluster::new(4, 1, &[]);
     let [writer, worker] = c.clients();
@@ -284,7 +284,7 @@ fn e5_missed_decision_is_found_through_streams() {
     assert_none_soon(&mut c, reader);
 }
 
-/// E5: the same without streams. s2 names `x` to a reader, which tells it that `x` is gone. Then s2 asks the others.
+/// E5: the same without streams. s2 reports `x` to a reader, and the reader tells s2 that `x` is gone. Then s2 asks the others.
 fn e5_missed_decision_is_found_through_readers() {
     let (mut c, reader, dropped) = missed_by_s2();
     c.world.discard(dropped);

@@ -19,7 +19,7 @@ pub enum Behavior {
     Garbage,
     /// Names entries that nobody wrote.
     Inventor,
-    /// Shows each kind of misbehavior on some occasions.
+    /// Combines 20 kinds of misbehavior, each on some occasions.
     Liar,
     /// Answers every second client only.
     Silent,
@@ -27,7 +27,7 @@ pub enum Behavior {
     Slow,
     /// Ignores many messages. So it names entries that are gone, and misses new ones.
     Stale,
-    /// Behaves as two replicas, each towards one half of the cluster.
+    /// Runs two replicas with one key, each of which talks to different nodes.
     Twins,
     /// Votes for all competing take requests, and sends false promises.
     TwoVotes,
@@ -35,7 +35,7 @@ pub enum Behavior {
     WrongCertificates,
 }
 
-/// The probability in 1000 of each misbehavior of [`Behavior::Liar`].
+/// The probability, in thousandths, of each misbehavior of [`Behavior::Liar`].
 const LIAR_PER_MILLE: u64 = 120;
 
 /// The misbehaviors of [`Behavior::Liar`].

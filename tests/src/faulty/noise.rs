@@ -1,5 +1,5 @@
-//! Faulty replicas that send no messages. They have valid certificates, and connect to their peers like correct replicas. After
-//! the Hello, they send a frame that never ends, or frames of random bytes.
+//! Faulty replicas that send noise instead of protocol messages. They have valid certificates, and connect to their peers like
+//! correct replicas. After the Hello, they send a frame that never ends, or frames of random bytes.
 
 use std::net::SocketAddr;
 use std::sync::Arc;

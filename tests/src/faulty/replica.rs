@@ -26,7 +26,7 @@ pub(super) struct FaultyReplica {
     ignored: BTreeMap<PublicKey, bool>,
     late: BTreeMap<(Time, u64), Outgoing>,
     counted: u64,
-    /// The last record that the store had at the start. The machine ignores these records, and numbers its own from 1.
+    /// The number of records that the store had at the start. The machine ignores these records, and numbers its own from 1.
     ignored_records: u64,
 }
 

@@ -183,8 +183,8 @@ impl FuzzedCluster {
         assert!(events < EVENTS_MAX, "too many events: {events}");
     }
 
-    /// Ends all faults. Operations that need no tuple must finish, and the others are cancelled. Then a client takes all
-    /// remaining tuples, and the history is checked.
+    /// Ends all faults. Operations that do not block must finish, and those that still wait are cancelled. Then a client takes
+    /// all remaining tuples, and the history is checked.
     fn end(mut self) {
         self.cluster.heal();
         self.wait("every operation that does not wait ends", |operation| {

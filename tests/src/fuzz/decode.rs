@@ -84,8 +84,7 @@ pub fn hello(bytes: &[u8]) {
     round_trip::<HelloReply>(bytes, codec::decode_client);
 }
 
-/// Decodes something that is signed, stored or matched. The first byte determines the type. Well-formed values must be within the
-/// limits.
+/// Decodes something that is signed, stored or matched. The first byte determines the type.
 pub fn payload(bytes: &[u8]) {
     let mut rng = Rng::from_input(bytes);
     let kind = rng.index(7);
@@ -143,7 +142,7 @@ fn of_statement(bytes: &[u8]) {
     assert!(!statement.conflicts_with(&statement));
 }
 
-/// Asserts that the next version and the previous one are inverse.
+/// Asserts that `next` and `previous` undo each other.
 fn check_versions(id: &VersionId) {
     if id.version() < u64::MAX {
         assert_eq!(id.next().previous().as_ref(), Some(id));

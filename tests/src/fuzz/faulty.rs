@@ -14,7 +14,7 @@ use crate::kit::rng::Rng;
 use crate::sim::cluster::{out, read, swap, take};
 use crate::sim::setup::{Setup, client_ref};
 
-/// The reason why the generator always returns a value.
+/// The `expect` message for the generator, which returns a value whenever it has the keys of a replica and of a client.
 pub(super) const HAS_KEYS: &str = "a replica and a client can sign";
 
 /// Returns a message of a malicious process. The bytes determine it.
@@ -61,7 +61,7 @@ impl Faulty {
         }
     }
 
-    /// Returns a reply to this request. It may not fit the request.
+    /// Returns a reply to this request. Sometimes the reply does not fit the request.
     pub(super) fn reply(&self, asked: &ClientRequest, rng: &mut Rng) -> Reply {
         let request = match rng.once_in(16) {
             false => asked.request,

@@ -67,8 +67,8 @@ thread_local! {
     static DEPLOYMENT: TempDir = deployment();
 }
 
-/// Parses the settings of a replica or of a client, as the first byte says. The files that settings of a real deployment name
-/// exist.
+/// Parses the settings of a replica or of a client, as the first byte says. The parser runs in the directory of a real
+/// deployment, so the settings can refer to its files.
 pub fn settings(bytes: &[u8]) {
     let mut rng = Rng::from_input(bytes);
     let is_client = rng.once_in(2);

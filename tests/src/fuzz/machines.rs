@@ -1,5 +1,5 @@
 //! Fuzzes the state machine of a replica or of a client. The other processes are malicious, and the bytes determine what they
-//! send. The machine must not panic, its messages must be decodable, and its memory must stay within the limits.
+//! send. The machine must not panic, its messages must be decodable, and a replica must limit the number of blocked operations.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::sim::setup::Setup;
 const STEPS_MAX: usize = 100;
 /// Maximum number of messages that one input may cause. The protocol needs far fewer.
 const SENT_MAX: usize = 500;
-/// The limits of the replica are this low.
+/// A low value for the limits of the replica, so that short inputs reach them.
 const LIMIT: usize = 3;
 
 /// Fuzzes a replica. One of its peers and two clients are malicious, and the other two peers send nothing.
@@ -137,7 +137,7 @@ impl ReplicaHost {
         assert!(!stuck, "{:?} is over", self.machine.deadline());
     }
 
-    /// Asserts that the state kept for two clients and their entries stays within the limits.
+    /// Asserts that the replica keeps no more blocked operations than two clients may have, and exactly two sessions.
     fn end(&mut self) {
         let inspect = client_request(99, ClientBody::Inspect);
         self.report = None;

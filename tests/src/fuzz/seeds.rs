@@ -21,7 +21,7 @@ use crate::sim::run::Run;
 const RUNS: u64 = 60;
 /// Maximum number of messages of each kind.
 const OF_A_KIND: usize = 2;
-/// Maximum length of a seed.
+/// Maximum length of a message that becomes a seed.
 const BYTES_MAX: usize = 3000;
 
 /// Seeds with their target and name.
@@ -75,7 +75,7 @@ fn simulated_messages() -> Vec<(String, Message)> {
         .collect()
 }
 
-/// Returns messages of the fuzzer. They provide the kinds that the simulated runs lack.
+/// Returns random messages of malicious processes. They provide the kinds that the simulated runs lack.
 fn invented() -> impl Iterator<Item = Message> {
     let mut rng = Rng::new(7);
     (0..400).map(move |_| message_from(&[rng.bytes(), rng.bytes()].concat()))
@@ -117,7 +117,7 @@ fn short_run() -> Vec<Message> {
     heard.clone()
 }
 
-/// Returns signed parts of messages, as payloads and with their signatures: the shortest of each kind.
+/// Returns signed parts of messages, as payloads and with their signatures: the two longest of each kind.
 fn signed() -> Seeds {
     let promises = invented().filter(|message| message.kind() == "promise");
     let mut claims: BTreeMap<(&str, u8), Vec<Vec<u8>>> = BTreeMap::new();

@@ -37,8 +37,8 @@ thread_local! {
 }
 
 /// Merges snapshots. The first byte determines whether one or all of the four replicas are faulty, and the other bytes determine
-/// the records of these. An entry that three correct replicas hold must not be lost, and one that was taken must not come back. A
-/// replica must be able to start from the result.
+/// the records of the faulty replicas. An entry that three correct replicas hold must not be lost, and one that was taken must
+/// not come back. A replica must be able to start from the result.
 pub fn snapshot(bytes: &[u8]) {
     let mut rng = Rng::from_input(bytes);
     let all_are_faulty = rng.once_in(4);
@@ -225,7 +225,7 @@ fn forgotten(random: &mut RandomMessages<'_>, id: &VersionId) -> Record {
     Record::Forgot(session, ranges.collect())
 }
 
-/// Returns the entry on which a replica votes by this record.
+/// Returns the version that this record votes on, if it is a first vote or a prepare vote.
 fn bound_in(record: &Record) -> Option<VersionId> {
     match record {
         Record::FirstVote(take) => {
@@ -270,7 +270,7 @@ impl RecordedRun {
         cluster.run_ms(3_000);
         let replacement = tuple("done 3");
         cluster.swapp(two, template("task 3"), replacement);
-        // Three replicas vote for one take request at once, and only one replica receives the other.
+        // Three replicas vote for one take request at once, and only one replica receives the second take request.
         cluster.cut(replica(0), Node::Client(one));
         for (client, wanted) in [(one, "task 4"), (two, "task 5")] {
             let takes = cluster.world.observer.takes().count();

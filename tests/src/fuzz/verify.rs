@@ -94,8 +94,8 @@ thread_local! {
     static KEYS: LazyCell<Keys> = LazyCell::new(Keys::new);
 }
 
-/// Verifies something. The first bytes determine its type, whether it is signed, and with which key. If it is valid, it is still
-/// valid when it is relayed.
+/// Verifies a signed value. The first bytes determine its type, whether it gets a real signature, and with which key. A valid
+/// value must still be valid after it is relayed.
 pub fn verify(bytes: &[u8]) {
     KEYS.with(|keys| {
         let mut rng = Rng::from_input(bytes);

@@ -1,4 +1,5 @@
-//! The spaces, key numbers and times that several parts of a random run share.
+//! The spaces, key numbers and times that several parts of a random run share. A *key number* selects one of the signing keys
+//! that the simulator derives from the seed.
 
 use bts_core::ids::SpaceName;
 

@@ -1,4 +1,4 @@
-//! The keys and TTLs of random runs.
+//! The named keys, logs and TTLs of random runs.
 
 use bts_core::expiry::Expiry;
 use bts_core::ids::VersionId;

@@ -9,7 +9,7 @@ use bts_core::message::{ClientBody, ClientRequest, PeerMessage, Reply, ReplyBody
 /// A replica or a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Node {
-    /// A replica, by its place in the configuration.
+    /// A replica, by the number of its key. In the first configuration, this number is also its id.
     Replica(ReplicaId),
     /// A client, by the order in which it joined.
     Client(usize),

@@ -35,7 +35,8 @@ impl Rng {
         self.input.iter_mut().flatten().collect()
     }
 
-    /// Returns an independent sequence. If one part of a run draws more numbers from it, the other parts are not affected.
+    /// Returns an independent sequence. A part of a run that has its own sequence can draw more numbers without affecting the
+    /// other parts.
     pub fn fork(&mut self) -> Self {
         Self::new(self.number())
     }

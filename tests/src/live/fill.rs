@@ -24,7 +24,7 @@ use crate::kit::messages::client_request;
 pub(super) const NAME: &str = "entry";
 /// Number of entries that the state machine gets at a time.
 const AT_ONCE: usize = 256;
-/// The next deadline if there is nothing to do.
+/// Time until the next deadline after all entries are stored.
 const LATER: Span = Span::from_millis(1000);
 
 /// The entries that one client writes: an iterator of signed entries in [`SPACE`].

@@ -23,7 +23,7 @@ pub(super) struct Automaton<M: Machine, E> {
     inputs: Vec<M::Input>,
     paths: Vec<Vec<u16>>,
     numbers: HashMap<u128, u32>,
-    /// For each state the next state after each input, or [`UNTRIED`].
+    /// For each state, the next state after each input, or [`UNTRIED`].
     arrows: Vec<Vec<u32>>,
     /// The outputs for an input in a state, if there are any.
     effects: HashMap<(u32, u16), Vec<E>, BuildFx>,
@@ -116,7 +116,7 @@ impl<M: Machine, E: Clone> Automaton<M, E> {
     }
 }
 
-/// Copies a `Debug` output without the values of the fields, and the contents of the tuples, that have these names.
+/// Copies a `Debug` output, but leaves out the values of the fields and tuple structs with these names.
 pub(super) fn strip(text: &str, names: &[&str]) -> String {
     let bytes = text.as_bytes();
     let mut into = String::with_capacity(text.len());

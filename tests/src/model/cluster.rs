@@ -43,7 +43,7 @@ impl Cluster {
         }
     }
 
-    /// Returns a client that takes entries. Each has another seed.
+    /// Returns a client that takes entries. Different seeds give different keys.
     pub(super) fn client(&self, seed: u8) -> ClientForge {
         self.keys.session(seed, SESSION)
     }
@@ -77,7 +77,7 @@ pub(super) fn tuple(number: u8) -> Tuple {
     Tuple(vec![u64::from(number).into()])
 }
 
-/// Returns the client with this key.
+/// Returns the key and the session of a client.
 pub(super) fn session_of(client: &ClientForge) -> ClientId {
     ClientId {
         key: client.public(),
@@ -91,7 +91,7 @@ pub(super) fn handle(replica: &mut Replica, now: Time, input: Input, out: &mut O
     sync(replica, now, out);
 }
 
-/// Tells a replica that its records are durable, until that causes no further ones.
+/// Tells a replica that its records are durable, until this causes no further records.
 pub(super) fn sync(replica: &mut Replica, now: Time, out: &mut Outputs) {
     let mut synced = None;
     while let Some(last) = out.records.last().map(|(last, _)| *last)

@@ -81,7 +81,7 @@ struct Messages {
     takes: [SignedBytes; 3],
 }
 
-/// Checks all merges. A state of the verdict is one log for each replica, and a transition is one merge.
+/// Checks all merges. The verdict counts each combination of logs as a state, and each merge as a transition.
 pub fn run(bounds: &MergeBounds) -> Verdict {
     use Take::{Remove, RemoveNext, Swap};
     let (messages, mut verdict) = (Messages::new(bounds), Verdict::default());
@@ -104,7 +104,7 @@ pub fn run(bounds: &MergeBounds) -> Verdict {
 }
 
 impl Fate {
-    /// Returns the logs that a correct replica can have. Faulty replicas have no other certificates either.
+    /// Returns the logs that a correct replica can have. Faulty replicas cannot forge certificates beyond those in these logs.
     fn logs(self) -> Vec<Log> {
         use Log::{Decided, Empty, Forgot, Holds, Prepared, Voted};
         use Take::{Remove, RemoveNext, Swap};

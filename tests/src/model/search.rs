@@ -18,8 +18,8 @@ pub(super) trait Model {
     /// Returns a number that identifies a state: the packed state, or its [`digest`].
     fn key(&mut self, state: &Self::State) -> u128;
 
-    /// Returns the state with this key. If keys are digests, returns `None`, and the search keeps the states that it has to
-    /// visit.
+    /// Returns the state with this key. If keys are digests, returns `None`, and the search then stores the whole states that it
+    /// has yet to visit.
     fn unpack(&self, _key: u128) -> Option<Self::State> {
         None
     }
@@ -190,7 +190,7 @@ impl<M: Model> Search<M> {
 /// The keys of all states found so far, in order, each with its predecessor. A hash table finds them again.
 struct VisitedStates {
     keys: Vec<u128>,
-    /// For each state the index of its predecessor. For a first state, its own index.
+    /// For each state, the index of its predecessor. For a first state, its own index.
     parents: Vec<u32>,
     /// A hash table with open addressing. It contains indexes into `keys` plus one, or 0.
     table: Vec<u32>,

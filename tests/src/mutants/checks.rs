@@ -19,7 +19,7 @@ pub struct SearchBudget {
     pub least_seeds: u64,
     /// Number of seeds to try if no other check failed.
     pub most_seeds: u64,
-    /// Number of states of the model to visit.
+    /// Maximum number of states to visit in each model.
     pub states: usize,
     pub time: Duration,
 }
@@ -44,8 +44,8 @@ fn schedules() -> Vec<(String, String)> {
     failed.collect()
 }
 
-/// Runs the model check with the usual bounds, then with restarts and one ballot less, and then that of garbage collection,
-/// without a replacement and with one. The last model is that of the merge.
+/// Runs the models of agreement, of garbage collection and of the merge, until one finds a violation. Returns the number of
+/// states that this model visited, and the violation.
 fn states(most: usize) -> Option<(u64, String)> {
     let usual = Bounds {
         states_max: most,
@@ -90,7 +90,7 @@ fn violation(run: impl FnOnce() -> Verdict) -> Option<(u64, String)> {
     }
 }
 
-/// Returns the run of a seed, changed so that it exercises the broken rule.
+/// Returns the parameters for a seed. Adds keys or a reconfiguration if the broken rule needs them.
 fn draw(seed: u64, mutant: Option<&Mutant>) -> RunParams {
     let is_about = |rules| mutant.is_some_and(|mutant| mutant.rule.starts_with(rules));
     let mut params = RunParams::draw(seed);

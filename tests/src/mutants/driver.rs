@@ -1,4 +1,4 @@
-//! Builds the changed copy of the workspace, runs it for each mutant, several at once, and makes the table.
+//! Builds a copy of the workspace that contains the mutants, runs the checks for several mutants at once, and formats the table.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};

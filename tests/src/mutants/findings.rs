@@ -5,7 +5,7 @@ use std::time::Duration;
 /// The checks that noticed a mutant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Findings {
-    /// The directed schedules that fail, and why.
+    /// The directed tests that fail, and why.
     pub schedules: Vec<(String, String)>,
     /// The number of seeds until a simulated run failed, and why.
     pub seeds: Option<(u64, String)>,

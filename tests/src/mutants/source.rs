@@ -1,4 +1,4 @@
-//! Changes the source of bts-core so that each rule can be broken by a switch.
+//! Changes the source of bts-core so that an environment variable can turn on each mutant.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -21,13 +21,13 @@ pub(crate) fn is_broken(number: usize) -> bool {
 }
 "#;
 
-/// Returns the changed files, by their paths below `bts-core/src`, which is `core`. Mutants are numbered in their order.
+/// Returns the changed files, by their paths below `core`, the directory `bts-core/src`. Mutants are numbered in their order.
 pub fn mutated_core(core: &Path, mutants: &[Mutant]) -> Result<BTreeMap<String, String>, String> {
     let numbered = mutants.iter().enumerate();
     let mut edits: Vec<(usize, &Edit)> = numbered
         .flat_map(|(number, mutant)| mutant.edits.iter().map(move |edit| (number, edit)))
         .collect();
-    // A longer piece of code may contain a shorter one, which is then found inside.
+    // Longer edits come first, because the code of one edit may contain that of another.
     edits.sort_by_key(|(_, Edit(_, code, _))| std::cmp::Reverse(code.len()));
     let mut files = BTreeMap::new();
     for (number, edit) in edits {
@@ -47,7 +47,7 @@ pub fn mutated_core(core: &Path, mutants: &[Mutant]) -> Result<BTreeMap<String, 
         }
         let text = files.entry(file.to_owned()).or_insert(original);
         let body = within(text, function).ok_or("the function is still there")?;
-        // Replacements by other mutants come first.
+        // An earlier edit puts its mutated code before the original, so the last occurrence is the original.
         let last = found(&text[body.clone()], code).pop();
         let last =
             last.ok_or_else(|| format!("{name}: another mutant changes a part of {code}"))?;
@@ -69,7 +69,7 @@ fn switched(number: usize, code: &str, instead: &str) -> String {
     }
 }
 
-/// Finds a function, which may be named with its type.
+/// Finds a function by its name: `function` or `Type::function`.
 fn within(text: &str, function: &str) -> Option<Range<usize>> {
     let (from, name) = match function.split_once("::") {
         Some((of, name)) => (text.find(&format!("\nimpl {of} {{"))?, name),

@@ -30,8 +30,8 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts all replicas of the deployment with `program`, which must be `bts-node`. Those in `faulty` misbehave. Waits until
-    /// the others accept clients.
+    /// Starts all replicas of the deployment with `program`, which must be able to run as a replica, like `bts-node`. Those in
+    /// `faulty` misbehave. Waits until the others accept clients.
     pub async fn start(
         program: impl AsRef<Path>,
         deployment: Deployment,
@@ -127,7 +127,7 @@ impl Cluster {
         info
     }
 
-    /// Kills these replicas at the same moment, like a power failure.
+    /// Kills these replicas at nearly the same moment. Unlike in a power failure, writes that were not synced survive.
     pub fn kill(&mut self, replicas: &[u16]) {
         for replica in replicas {
             self.node(*replica).kill_without_waiting();

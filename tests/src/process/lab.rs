@@ -78,7 +78,7 @@ impl Lab {
         self.must_run(&format!("-n {} link set m{host} down", self.middle()));
     }
 
-    /// Takes the link of a host up again.
+    /// Brings the link of a host up again.
     pub fn mend(&self, host: usize) {
         self.must_run(&format!("-n {} link set m{host} up", self.middle()));
         self.must_run(&self.route_to(host));
@@ -164,7 +164,7 @@ impl Drop for Lab {
     fn drop(&mut self) {
         let hosts = (0..self.hosts).map(|host| self.of(host));
         for name in hosts.chain([self.middle()]) {
-            // The namespace does not exist if it could not be created.
+            // This fails if the namespace could not be created.
             let _ = ip(&format!("netns del {name}"));
         }
     }

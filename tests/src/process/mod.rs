@@ -5,7 +5,7 @@
 //! * [`Cluster`] runs one process per replica, and kills all of them when the test ends.
 //! * [`SmallDisk`] is a disk that a replica fills soon.
 //! * [`Proxies`] drop and delay datagrams between a client and the replicas.
-//! * [`Lab`] gives each process its own network, whose links can be cut.
+//! * [`Lab`] gives each process its own network namespace, with links that can be cut.
 //! * [`Workers`] are correct clients. A [`HistoryRecorder`] records and checks their history.
 //! * [`ScriptedClient`] is a client that sends exactly what a test wants, valid or not.
 
@@ -45,7 +45,7 @@ pub type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 use std::time::{Duration, Instant};
 
-/// Time limit for steps that usually take a moment, for busy machines.
+/// Time limit for steps that usually take a moment. It is long because the machine may be busy.
 pub const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Calls `ask` until it returns something. Panics after [`TIMEOUT`].

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::TIMEOUT;
 use crate::faulty::Behavior;
 
-/// Number of lines that are shown of the log if a test fails.
+/// Number of log lines that are shown if a test fails.
 const LOG_LINES_SHOWN: usize = 40;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ pub enum Role {
 pub struct Node(bts_bench::Node);
 
 impl Node {
-    /// Starts the program of this command, which must be `bts-node`, with these settings.
+    /// Starts the program of this command, with these settings. The program must accept the arguments of `bts-node`.
     pub fn start(mut command: Command, role: Role, settings: &Path) -> Self {
         match role {
             Role::Replica => command.arg("replica"),

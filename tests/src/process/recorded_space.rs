@@ -9,7 +9,7 @@ use bts_core::tuple::{FieldType, Tuple};
 use super::recorder::{ClientResult, HistoryRecorder};
 use crate::check::history::Call;
 
-/// The first fields of the tuples that clients look for without waiting.
+/// The keys of the tuples that clients look for without waiting. In these tests, a *key* is the first field of a tuple.
 pub const KEYS: [&str; 3] = ["a", "b", "c"];
 /// The first field of the tuples for which clients wait. A client writes one before it waits for one.
 pub(crate) const HANDED: &str = "handed";

@@ -105,8 +105,8 @@ impl HistoryRecorder {
         self.write(who, Call::Ghost, began, None, result);
     }
 
-    /// Checks the history, and panics if there is a violation. If clients did too much at once for the exact checker, only the
-    /// fast one checks, and this is printed.
+    /// Checks the history, and panics if there is a violation. If too many operations overlap for the exact checker, uses only
+    /// the fast checker, and prints a note.
     pub fn check(&self) -> CheckedBy {
         self.try_check().unwrap_or_else(|why| panic!("{why}"))
     }
@@ -161,7 +161,7 @@ impl HistoryRecorder {
         let taken = lines.surely_taken();
         let found =
             |tuple: &Tuple| TupleVersion::new(self.id_of(&lines, number_of(tuple)), tuple.clone());
-        // If a client surely took a tuple, no other can have taken it. So the checker need not try this.
+        // If a client certainly took a tuple, no other client can have taken it. So the checker need not consider such takes.
         let is_possible = |result: &ClientResult| match result {
             ClientResult::MaybeTaken(tuple, _) => !taken.contains(&number_of(tuple)),
             _ => true,
@@ -326,7 +326,7 @@ mod tests {
         recorder.check();
     }
 
-    /// If clients do too much at once, the exact checker gives up. This is no failure of the test.
+    /// If clients do too much at once, the exact checker gives up. The test does not fail then.
     #[test]
     fn recorder_uses_the_fast_checker_under_high_concurrency() {
         let recorder = recorder();

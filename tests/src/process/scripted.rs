@@ -243,7 +243,7 @@ impl ScriptedClient {
             .take(self.takes, id.clone(), content, replacement)
     }
 
-    /// Returns the key, with which a test can sign anything.
+    /// Returns the signer, with which a test can sign anything.
     pub fn signer(&self) -> &Signer {
         self.forge.signer()
     }

@@ -93,7 +93,7 @@ impl Workers {
         }
     }
 
-    /// Lets the clients begin no further round.
+    /// Makes the clients stop after their current round.
     pub fn stop(&self) {
         self.is_stopped.store(true, Ordering::Relaxed);
     }
@@ -183,7 +183,8 @@ impl Workers {
     }
 }
 
-/// Runs the rounds of the client with this index. The first client also writes the token.
+/// Runs the rounds of the client with this index. The first client also writes the token, a tuple that clients only read and
+/// swap.
 async fn work(
     space: RecordedSpace,
     index: usize,

@@ -1,7 +1,7 @@
 //! Checks the changes of the configuration for violations of these invariants:
 //!
 //! * Correct replicas stop only for an approved change, and never serve the old configuration again.
-//! * An initial state has all acknowledged entries, and none that was removed or is forbidden.
+//! * An initial state has every acknowledged entry that was not taken, and none that was removed or is forbidden.
 //! * Correct replicas give one prepare vote per ballot, and none against a value that may have been decided.
 //! * `f+1` correct replicas can supply the decided state.
 //! * All processes accept the same transition for each configuration, and its change was approved.
@@ -24,7 +24,7 @@ use super::world::World;
 use crate::kit::node::Node;
 
 impl World {
-    /// Checks that a replica may stop.
+    /// Checks that a replica stops only if operators have approved a change of this configuration.
     pub(super) fn check_stop(&mut self, id: ReplicaId, ending: &Configuration) {
         let check = &self.changes.check;
         if check.approved.iter().all(|it| it.after != ending.hash()) {
@@ -81,7 +81,8 @@ impl World {
         }
     }
 
-    /// Checks a transition that a process accepts. The first one for the newest configuration ends it.
+    /// Checks a transition that a process accepts. The first transition from the newest configuration makes its successor the
+    /// newest.
     pub(super) fn check_transition(&mut self, by: Node, transition: &Transition) {
         let (check, change) = (&mut self.changes.check, transition.change());
         let successor = transition.successor.clone();
@@ -156,7 +157,7 @@ impl World {
             if self.observer.decided_on(&id).is_some() {
                 return Err(format!("revives {id}"));
             }
-            // Changes only take rights away.
+            // Simulated changes never add rights, so the first policy suffices for this check.
             if !self.setup.policy.may_insert(&writer, id.space()) {
                 return Err(format!("adds {id}, which the policy forbids"));
             }

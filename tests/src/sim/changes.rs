@@ -27,7 +27,7 @@ const GROUPS: [[u16; 2]; 2] = [[0, 1], [2, 3]];
 const THIEF: u16 = 4;
 /// The key number of the clients that know the logs of earlier configurations.
 const STALE: usize = MALICIOUS + 4;
-/// Time after the beginning of a change in which faults begin, in microseconds.
+/// Time from the beginning of a change within which faults begin, in microseconds.
 const FAULTS_US: u64 = 700_000;
 /// Maximum time after which an operator repeats its requests, in microseconds.
 const REPEAT_US: u64 = 150_000;
@@ -86,7 +86,7 @@ impl Run {
         });
     }
 
-    /// Runs until the first replica knows the next configuration.
+    /// Plans one change, and runs until the first replica knows the next configuration.
     fn change(&mut self, unreliable: &[ReplicaId], absent: &[Node], rng: &mut Rng) {
         let ending = Arc::clone(&self.world.configuration);
         self.plan_work_and_faults(rng);

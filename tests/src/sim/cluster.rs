@@ -130,7 +130,7 @@ impl Cluster {
         ReplicaForge::new(&self.world.configuration, ReplicaId(number), key)
     }
 
-    /// Returns the key of a malicious client. No client in the cluster has this key.
+    /// Returns the key of a malicious client. No correct client has this key.
     pub fn client_forge(&self, number: usize) -> ClientForge {
         let key = self.world.setup.client_key(MALICIOUS + number);
         ClientForge::new(&self.world.configuration, key, Session(1))
@@ -177,7 +177,7 @@ impl Cluster {
         assert!(held, "not within a minute: {what}");
     }
 
-    /// Cuts both directions between two nodes.
+    /// Delays the messages between two nodes in both directions, until `heal`.
     pub fn cut(&mut self, one: Node, other: Node) {
         self.world.cut(one, other);
     }
@@ -256,7 +256,7 @@ impl Cluster {
         }
     }
 
-    /// Panics if the history is not linearizable, or if a watch is incomplete.
+    /// Ends all watches, and checks them, the keys and the history. Panics on a violation, or if the exact checker gives up.
     pub fn check_history(&mut self) {
         self.world.end_watches();
         self.world.check_keys();

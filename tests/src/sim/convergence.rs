@@ -28,7 +28,7 @@ impl Run {
     pub(super) fn converge(&mut self) {
         let ids = self.connected_replicas();
         let end_us = self.world.now_us() + TIMEOUT_US;
-        // Faulty replicas never stop relaying new entries, so only those that exist now are compared.
+        // Faulty replicas may never stop relaying new entries, so only those that exist now are compared.
         let mut wanted = self.world.held_by(&ids);
         skip_excess_contents(&mut wanted);
         let mut differences = self.world.differences(&ids, &wanted);
@@ -50,7 +50,8 @@ impl Run {
         self.world.observer.coverage.mark(mark);
     }
 
-    /// Drops the `Out` requests of some entries on their way to one correct replica, so that only anti-entropy can deliver them.
+    /// Drops the `Out` requests of some entries on their way to one correct replica, so that it depends on anti-entropy or on
+    /// write-backs.
     pub(super) fn drop_some_outs(&mut self) -> Option<Interception> {
         let share = u16::try_from(self.params.rates.dropped_outs).unwrap_or(1000);
         let mut rng = self.fork();
@@ -75,7 +76,8 @@ impl Run {
     }
 }
 
-/// Leaves out entries with more contents than replicas compare. Only a faulty writer signs that many.
+/// Leaves out entries with more contents than anti-entropy compares (`RANGE_CONTENTS_PER_ENTRY_MAX`). Only a faulty writer signs
+/// that many.
 fn skip_excess_contents(wanted: &mut Live) {
     let mut contents: BTreeMap<VersionId, usize> = BTreeMap::new();
     for (id, _) in &*wanted {

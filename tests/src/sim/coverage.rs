@@ -1,5 +1,5 @@
-//! Coverage marks: situations that runs reach. A large batch must reach all of them. Otherwise it proves little: without
-//! competing clients, for example, even a broken protocol passes all checks.
+//! Coverage marks: situations that runs reach. A large batch of runs must reach all required marks. Otherwise it proves little:
+//! without competing clients, for example, even a broken protocol passes all checks.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -136,7 +136,6 @@ pub const REQUIRED: &[&str] = &[
 ];
 
 impl Coverage {
-    /// Counts a mark.
     pub fn mark(&mut self, name: &'static str) {
         *self.0.entry(name).or_default() += 1;
     }
@@ -169,7 +168,7 @@ impl Coverage {
         }
     }
 
-    /// Counts the marks that only a message of a correct sender can reach.
+    /// Counts the marks that apply only if the sender is correct.
     pub(super) fn note_correct(&mut self, size: ClusterSize, message: &Message) {
         match message {
             Message::Request(request) => {

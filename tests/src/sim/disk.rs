@@ -93,7 +93,7 @@ impl Disk {
         copy
     }
 
-    /// Stores a batch, except for its obsolete records: see [`Self::mark_obsolete`].
+    /// Stores a batch, but ignores its list of obsolete records: see [`Self::mark_obsolete`].
     pub fn store(&mut self, batch: WriteBatch) {
         self.append(batch.records);
         self.store_peers(batch.peers);

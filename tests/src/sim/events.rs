@@ -12,7 +12,7 @@ use crate::kit::node::Node;
 pub(super) enum Event<W> {
     Arrival(Delivery),
     Connect(Link),
-    /// A machine learns of the beginning or the end of a connection.
+    /// A machine learns that a connection began or ended, or a client learns that its application consumed an event of a watch.
     Notice(Node, Notice),
     Synced(ReplicaId),
     Tick(Node),
@@ -31,7 +31,7 @@ impl<W> Event<W> {
     }
 }
 
-/// The input that tells a machine about a connection.
+/// The input that a `Notice` event delivers.
 #[derive(Debug)]
 pub(super) enum Notice {
     Replica(replica::Input),

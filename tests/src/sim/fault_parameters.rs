@@ -42,7 +42,7 @@ impl Loss {
     }
 }
 
-/// Returns those of the first `replicas` replicas that are correct until the end of a run with these faults.
+/// Returns the replicas with numbers below `replicas` that stay correct, and do not crash forever, in a run with these faults.
 pub fn always_correct(replicas: u16, replica_faults: &[(u16, ReplicaFault)]) -> Vec<ReplicaId> {
     let ends = |number: &u16| {
         use ReplicaFault::{Crash, Faulty, LosesDisk};

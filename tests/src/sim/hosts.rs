@@ -145,7 +145,7 @@ impl World {
         }
     }
 
-    /// Changes the files of a process. Returns false if the process crashes before, between or right after the changes.
+    /// Executes the file operations of a process. Returns false if the process crashes before, between or right after them.
     fn store(&mut self, id: ReplicaId, mut writes: Vec<FileOp>) -> bool {
         let may_crash = !writes.is_empty() && self.node(id).correct && !self.is_healing();
         let crashes = may_crash && self.changes.crashes_left > 0 && self.rng.chance(150);

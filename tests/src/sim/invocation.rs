@@ -27,7 +27,7 @@ pub struct Invocation {
     pub ended: Option<(Moment, Outcome)>,
     /// The entry that the client sent for an `out`.
     pub(super) entry: Option<VersionId>,
-    /// The parts that a listing has returned so far.
+    /// The entries that a listing has returned so far.
     pub(super) listed: Vec<FoundEntry>,
     pub(super) swap_results: SwapResults,
     pub(super) key: Option<KeyCall>,

@@ -153,7 +153,8 @@ impl KeyPlan {
         }
     }
 
-    /// Draws a content that is permanent, held by this client for a time, deleted, or plain.
+    /// Draws the next content of a key: a permanent value, a value with a TTL that only this client may replace, a deletion, or a
+    /// value without attributes.
     fn content(&mut self, me: PublicKey) -> NewTuple {
         let held = Attributes {
             read: None,

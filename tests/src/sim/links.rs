@@ -217,7 +217,7 @@ impl World {
         }
     }
 
-    /// Ends a connection without a new attempt. Returns the microseconds until both ends know.
+    /// Ends a connection, and plans no new one. Returns the microseconds until both ends know.
     fn close_link(&mut self, link: Link) -> u64 {
         self.network.close(link);
         let (dialer, listener) = link;

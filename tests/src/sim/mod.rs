@@ -1,5 +1,6 @@
 //! The deterministic simulator. It runs the state machines of the real programs with a simulated clock, network and disk, and
-//! causes faults.
+//! causes faults. To *plan* an event is to put it into the event queue. A *cut* delays all messages from one node to another
+//! until it is *healed*.
 //!
 //! * [`cluster`]: the API for directed tests. Start there.
 //! * [`world`]: the simulated cluster and its events. Most private modules contain parts of it.

@@ -2,7 +2,7 @@
 //!
 //! * Correct replicas never hold different decisions about one entry.
 //! * A correct replica never gives contradicting votes.
-//! * A correct replica sends votes and promises only when their records are durable.
+//! * No crash loses the record of a first vote, prepare vote or promise that a correct replica has sent.
 //! * No correct node is accused of a fault.
 //! * No take request is decided that the policy forbids.
 //! * A correct replica shows clients only tuples that they may read.
@@ -59,7 +59,7 @@ pub struct Observer {
     contents: BTreeMap<ContentHash, (Tuple, Option<Attributes>)>,
     decided: BTreeMap<VersionId, TakeHash>,
     votes: BTreeMap<(ReplicaId, VoteKind, VersionId, Ballot), TakeHash>,
-    /// Signatures of promises that a correct replica sent.
+    /// The promises that correct replicas sent.
     promised: HashSet<Mark>,
     violations: Vec<String>,
 }
@@ -199,8 +199,8 @@ impl Observer {
         }
     }
 
-    /// Checks the records that a crash lost before they were synced: the replica must not have sent the votes and promises in
-    /// them.
+    /// Checks the records that a crash lost before they were synced: the replica must not have sent the first votes, prepare
+    /// votes and promises in them. Commit votes are not checked.
     pub fn on_lost(&mut self, id: ReplicaId, records: &[(Lsn, Record)]) {
         for (lsn, record) in records {
             let was_sent = match record {

@@ -43,7 +43,6 @@ pub struct RunParams {
     pub replica_faults: Vec<(u16, ReplicaFault)>,
     /// Number of correct clients.
     pub clients: usize,
-    /// Number of malicious clients.
     pub malicious_clients: usize,
     pub workload: Workload,
     pub rates: Rates,
@@ -53,11 +52,12 @@ pub struct RunParams {
     pub faults_us: u64,
     /// Whether the configuration changes after the fault stage.
     pub reconfigures: bool,
-    /// How often a [costly client](crate::adversary::costly) acts.
+    /// Number of bursts of requests that a [costly client](crate::adversary::costly) sends.
     pub costly: u64,
     /// How the replicas start, if the cluster is new.
     pub first_start: Option<FirstStart>,
-    /// How often another process succeeds that of a client. If this is not 0, all sessions end at the end of the run.
+    /// How often a client's process is replaced by a new one with the same key. If this is not 0, all sessions end at the end of
+    /// the run.
     pub successors: u64,
     /// Whether clients also use keys, TTLs and watches.
     pub has_keys: bool,
@@ -66,7 +66,7 @@ pub struct RunParams {
 // The hexadecimal constants are combined with the seed of a run. Each of them gives an independent random
 // sequence, so that a new kind of fault changes only the runs that have it.
 const SUCCESSORS: u64 = 0x4e15;
-/// Runs in 1000 in which other processes succeed those of clients.
+/// Runs in 1000 in which new processes replace those of clients.
 const SUCCESSORS_PER_MILLE: u64 = 300;
 
 /// Runs in 1000 that change their configuration.
@@ -102,7 +102,7 @@ const LIMITS: u64 = 0x11a7;
 /// Runs in 1000 in which replies contain only a few entries.
 const SMALL_REPLIES_PER_MILLE: u64 = 300;
 
-/// Runs in 1000 in which faulty replicas lose their disks.
+/// Runs in 1000 in which the replicas that may be faulty can lose their disks.
 const LOSSES_PER_MILLE: u64 = 120;
 
 const KEYS: u64 = 0x6e75;
@@ -232,7 +232,7 @@ impl RunParams {
     }
 
     /// Decides whether the run begins with a new cluster. A cluster of one replica never does, because no peer can remember its
-    /// store.
+    /// write-ahead log.
     fn draw_first_start(&mut self, rng: &mut Rng) {
         let is_new = rng.chance(NEW_CLUSTER_PER_MILLE);
         let replicas = self.setup.replicas;

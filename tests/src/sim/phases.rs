@@ -1,6 +1,6 @@
-//! Runs in phases. In each phase an operation begins, while its client reaches only some replicas, and few replicas reach each
-//! other. Operations therefore run into the unfinished work of earlier ones. Other runs rarely produce such schedules: one replica
-//! applies a swap, a read asks the others, an entry arrives, and the next read asks yet other replicas.
+//! Random runs that consist of phases. In each phase an operation begins, while its client reaches only some replicas, and few
+//! replicas reach each other. Operations therefore run into the unfinished work of earlier ones. Other runs rarely produce such
+//! schedules: one replica applies a swap, a read asks the others, an entry arrives, and the next read asks yet other replicas.
 
 use bts_core::ids::ReplicaId;
 
@@ -14,7 +14,6 @@ use crate::kit::node::{Envelope, Node, replica};
 use crate::kit::rng::Rng;
 
 impl Run {
-    /// Runs all phases.
     pub(super) fn phases(&mut self, phases: Phases) {
         let mut rng = self.fork();
         self.world.connect_all(1);
@@ -42,7 +41,7 @@ impl Run {
         held.into_iter().for_each(|held| self.world.release(held));
     }
 
-    /// Delays all decisions but those to one replica. So this replica is ahead of the others.
+    /// Delays the `Decide` messages to all replicas but one, so that this replica may get ahead of the others.
     fn hold_decisions(&mut self, rng: &mut Rng) -> Interception {
         let one = replica(rng.below(u64::from(self.params.setup.replicas)) as u16);
         let is_late = move |envelope: &Envelope| envelope.is("decide") && envelope.to != one;

@@ -125,7 +125,7 @@ impl World {
     }
 
     /// Crashes a correct replica, and restarts it with an older copy of its disk, or with an empty disk. From then on it counts
-    /// as faulty, unless its peers must notice the loss.
+    /// as faulty, unless the disk is empty or `f+1` correct peers remember a longer log.
     pub(crate) fn lose_log(&mut self, id: ReplicaId, copy: Option<Disk>, away_us: u64) {
         let is_whole = copy.is_none();
         let disk = copy.unwrap_or_else(|| Disk::new(Incarnation(self.rng.number())));

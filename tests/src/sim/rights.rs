@@ -1,5 +1,5 @@
-//! Draws the rights of clients for a run: the policy of one space names those who may write, read and take
-//! there, and entries have access lists.
+//! Draws the rights of clients for a run: the policy of one space names the clients that may write, read and take there,
+//! and entries have access lists.
 
 use std::collections::BTreeSet;
 

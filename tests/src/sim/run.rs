@@ -2,8 +2,8 @@
 //!
 //! 1. *Faults*: clients work, while connections break, machines stop or crash, and faulty replicas and clients attack. The
 //!    invariants must hold all the time. In some runs, operators then change the configuration while the faults continue.
-//! 2. *Healing*: `n-f` correct replicas are connected to each other and to the clients. Faulty replicas and malicious clients go
-//!    on. All operations must end within a time limit. Those that wait for a tuple get one, or are cancelled.
+//! 2. *Healing*: at least `n-f` correct replicas are connected to each other and to the clients. Faulty replicas and malicious
+//!    clients go on. All operations must end within a time limit. Those that wait for a tuple get one, or are cancelled.
 //! 3. *Final check*: all correct replicas must converge on the same entries. A client takes the remaining tuples, and the
 //!    history is checked.
 
@@ -52,7 +52,7 @@ const LEFT_OVER_MAX: usize = 1_000;
 #[derive(Debug)]
 pub struct Report {
     pub violations: Vec<String>,
-    /// Whether the history was too long for the exact checker.
+    /// Whether the exact checker gave up on the history.
     pub undecided: bool,
     pub coverage: Coverage,
     pub history: Vec<Operation>,

@@ -20,7 +20,7 @@ pub struct Batch {
     pub runs: u64,
     /// Runs with a violation.
     pub violations: u64,
-    /// Runs whose history was too long for the exact checker.
+    /// Runs on whose history the exact checker gave up.
     pub undecided: u64,
     pub coverage: Coverage,
     steps: u64,

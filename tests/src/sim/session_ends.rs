@@ -1,5 +1,6 @@
-//! Ends of sessions. Some clients end their session, and some crash. Other processes with the same key succeed them, and
-//! end the sessions of crashed ones. After all sessions have ended, no replica may keep a decision that one of them won.
+//! Ends of sessions. Some clients end their session, and some crash. *Successors*, new processes with the same key,
+//! replace them and end the sessions of crashed ones. After all sessions have ended, no replica may keep a decision that one of
+//! them won, except the proof of a key's present version.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +38,7 @@ struct Succession {
 }
 
 impl Run {
-    /// Plans that clients end, and that other processes with their keys succeed them.
+    /// Plans that clients end, and that successors replace them.
     pub(super) fn plan_successors(&mut self) {
         let faults_us = self.params.faults_us;
         for successor in 0..self.params.successors {
@@ -54,8 +55,8 @@ impl Run {
         }
     }
 
-    /// Ends all sessions of correct clients. Other processes with the same key end those of crashed clients. Then no replica may
-    /// keep a decision that these clients won.
+    /// Ends all sessions of correct clients. Other processes with the same key end those of crashed clients. Then checks that the
+    /// replicas forget the decisions that these clients won.
     pub(super) fn end_sessions(&mut self) {
         let keys: BTreeSet<_> = self.world.correct_keys().collect();
         let (connected_replicas, wanted) = (self.connected_replicas(), keys.clone());

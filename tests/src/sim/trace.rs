@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
-/// Number of lines that are kept: the last ones.
+/// Maximum number of lines. New lines replace the oldest ones.
 pub const LINES_KEPT: usize = 200;
 
 /// A trace, empty unless switched on. Clones share the lines. So a clone still has them after a panic.

@@ -84,8 +84,8 @@ impl ReplicaNode {
         records
     }
 
-    /// Stores the acceptance of the write-ahead log at once, ahead of the current batch. Old seeds depend on this, although a real
-    /// disk does not do it. The supervisor runs one job at a time, so it gets the unsynced records again.
+    /// Stores the acceptance of the write-ahead log at once, ahead of the current batch. The runs of recorded seeds depend on
+    /// this, although a real disk does not do it. The supervisor runs one job at a time, so it gets the unsynced records again.
     fn store_acceptance_first(&mut self) {
         let running = self.batch.as_mut().filter(|_| !self.disk.is_accepted());
         let (Some(running), Some(supervisor)) = (running, &mut self.supervisor) else {
@@ -108,7 +108,7 @@ impl ReplicaNode {
     }
 
     fn begin_batch(&mut self) -> Option<&WriteBatch> {
-        // The supervisor needs the time only while the disk is low or full, and these disks never report that.
+        // The supervisor needs the time only while the disk is low or full, and simulated writes never report that.
         match self.supervisor.as_mut()?.next_job(Time::ZERO)? {
             Job::Write(batch) => Some(self.batch.insert(batch)),
             Job::ProbeDisk => unreachable!("no write fails"),

@@ -1,4 +1,5 @@
-//! Checks the events of one watch against the contents that correct replicas have logged.
+//! Checks the events of one watch against the contents that correct replicas have logged. Here a *change* is the
+//! write or the removal of a tuple, and a watch *warns* by reporting `Missed`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -35,9 +36,9 @@ pub struct WatchCheck {
     gaps: BTreeSet<ReplicaId>,
     /// The changes that correct replicas have reported.
     reported: Vec<JournalEvent>,
-    /// Whether the watch must still report `Missed` for a change of the configuration.
+    /// Whether the watch must still report `Missed` for a reconfiguration.
     is_interrupted: bool,
-    /// When the watch last resumed after a change, and how many changes it had delivered by then.
+    /// When the watch last resumed after a reconfiguration, and how many changes it had delivered by then.
     resumed: (u64, usize),
 }
 
@@ -199,7 +200,7 @@ impl WatchCheck {
         if change.is_taken && !(self.with_taken && contents.removed.contains_key(&change.id)) {
             return Err("delivers a removal that is invented or unwanted");
         }
-        // A change of the configuration may drop a tuple that few replicas have stored. Its writer then sends it again.
+        // A reconfiguration may drop a tuple that few replicas have stored. Its writer then sends it again.
         let is_rewritable = !change.is_taken && change.id.version() == 0;
         let delivered = &self.delivered[if is_rewritable { self.resumed.1 } else { 0 }..];
         match delivered.iter().filter(|it| *it == change).count() < equal.count() {

@@ -21,7 +21,7 @@ pub(super) struct WorkLimits {
 }
 
 impl WorkLimits {
-    /// Passes an input to `handle`. Returns a message if it caused too much work.
+    /// Passes an input to `handle`. If the input caused too much work, returns a description of that work.
     pub(super) fn watch(
         &mut self,
         input: Input,

@@ -1,5 +1,5 @@
-//! The operations of clients in random runs. Tuples consist of a key and a number, and in some runs of more fields. With few
-//! keys, operations compete. In most runs, the number identifies the operation that wrote a tuple.
+//! The operations of clients in random runs. Tuples consist of a text, here called their *key*, and a number. In some runs they
+//! have more fields. With few keys, operations compete. In most runs, the number identifies the operation that wrote a tuple.
 
 use bts_core::client::{Op, TakeCallback};
 use bts_core::content::{Attributes, NewTuple};

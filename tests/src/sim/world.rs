@@ -1,8 +1,8 @@
 //! The simulated cluster: replicas, clients, a network, and a virtual clock that jumps from event to event. A seed always
 //! produces the same run.
 //!
-//! Other files contain parts of [`World`]: `driver` passes inputs to the state machines, `batches` stores their records, `links`
-//! changes connections, `handshakes` accepts or refuses new ones, `power` crashes and restarts machines, `hosts` runs the
+//! Other files contain parts of [`World`]: `driver` passes inputs to the state machines, `wal_writes` stores their records,
+//! `links` changes connections, `handshakes` accepts or refuses new ones, `power` crashes and restarts machines, `hosts` runs the
 //! reconfigurers, and `operations` records what clients do.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -54,7 +54,7 @@ pub struct ReplicaNode {
     pub(super) batch: Option<WriteBatch>,
     /// A random number that is new at each restart.
     pub(super) run: u64,
-    /// Whether it restarted without a part of its log.
+    /// Whether the replica restarted without a part of its log.
     pub(super) lost: bool,
     /// If set, the replica crashes at its next write, and is down for this many microseconds.
     pub(super) crash_at_write: Option<u64>,

@@ -36,10 +36,10 @@ pub(crate) struct Counts {
     pub(crate) gossip: u64,
     /// Encoded bytes of all messages.
     pub(crate) bytes: u64,
-    /// Different signatures in all messages.
+    /// Distinct signatures in all messages.
     pub(crate) signed: u64,
     pub(crate) checked_by_replicas: u64,
-    /// Votes and entries whose signatures clients checked.
+    /// Signatures of entries that clients checked.
     pub(crate) checked_by_clients: u64,
     pub(crate) records: u64,
     /// Number of syncs of all replicas.

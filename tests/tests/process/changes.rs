@@ -249,7 +249,8 @@ async fn changes_survive_crashed_operators_and_a_replica_that_shows_the_old_conf
     workers.finish().await;
 }
 
-/// A8: a replica that was down during several changes catches up by itself. One that has lost its data needs a change.
+/// A8: a replica that was down during several changes catches up by itself. One that has lost its data takes part again only
+/// after the next change.
 #[tokio::test]
 async fn changes_a8_bring_back_replicas_that_were_down_or_lost_their_data() {
     let mut cluster = Cluster::start(NODE, deployment(), &[]).await;

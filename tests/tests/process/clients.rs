@@ -17,7 +17,7 @@ use crate::NODE;
 /// Numbers of replicas that have voted for the take request when its client crashes.
 const VOTES: [usize; 5] = [0, 1, 2, 3, 4];
 
-/// How often a client tries to reach this number. Others may take the tuple first.
+/// Maximum number of attempts to crash after a given number of votes. An attempt fails if others take the tuple first.
 const ATTEMPTS_MAX: usize = 20;
 
 #[tokio::test]
@@ -74,7 +74,7 @@ async fn die_after(
             recorder.note_possible("dying", began, ClientResult::MaybeTaken(taken, replacement));
             return false;
         }
-        // From here on a program may know that it won, so nobody else may get the tuple.
+        // The client has enough replies to know that it won, so nobody else may get the tuple.
         CrashPoint::Won => {
             let (call, result) = match replacement {
                 None => (Call::Take(of_key(key)), ClientResult::Found(taken)),
@@ -124,8 +124,8 @@ async fn request_votes(
     }
 }
 
-/// A writer crashes when only one replica has its entry. A client reads the entry, and this replica is paused. The next reader
-/// must find the entry too.
+/// A writer crashes when only one replica has its entry. A client reads the entry, and then the test pauses this replica. The
+/// next reader must find the entry too.
 #[tokio::test]
 async fn clients_that_crash_in_an_out_write_all_or_nothing() {
     let mut cluster = Cluster::start(NODE, Deployment::new(4, 1, 4), &[]).await;

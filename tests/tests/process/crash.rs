@@ -60,7 +60,7 @@ async fn crash_pause_of_a_majority_delays_operations() {
         matches!(alone, Err(bts_client::Error::NoQuorum { .. })),
         "two of four are no quorum: {alone:?}"
     );
-    // This is long enough to repeat all requests in vain.
+    // During this time, the clients repeat their requests without reaching a quorum.
     sleep(Duration::from_secs(2)).await;
     cluster.node(0).resume();
     cluster.node(1).resume();

@@ -12,7 +12,7 @@ use crate::{NODE, logged};
 
 const FAULTY: u16 = 1;
 
-/// Time limit for others to notice it, for busy machines.
+/// Time limit for the others to notice the faulty replica. It is long because the machine may be busy.
 const NOTICED_WITHIN: Duration = Duration::from_secs(30);
 
 #[tokio::test]
@@ -39,7 +39,8 @@ async fn faulty_wrong_certificates_are_survived_and_reported() {
     noticed(async || forgeries_of(&cluster, FAULTY).await).await;
 }
 
-/// Here s2 is malicious instead of s1, because all clients in this process share one log.
+/// Here s2 is malicious instead of s1, because all tests in this process share one log. So only this test can cause lines about
+/// s2.
 #[tokio::test]
 async fn faulty_altered_entries_are_survived_and_reported() {
     logged::start();
@@ -60,7 +61,7 @@ async fn faulty_two_votes_are_survived_and_proven() {
     };
     let space = client.space("evidence").expect("a name");
     noticed(async || {
-        // The replica lies at random, so it gets further occasions.
+        // The replica lies at random, so these operations give it further chances to lie.
         space.out(("job",)).await.expect("a quorum");
         space
             .take(bts_client::template!["job"])

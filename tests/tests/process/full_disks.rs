@@ -1,5 +1,5 @@
-//! Full clusters. A client that stores as much as it can harms no others, and frees space by taking its
-//! tuples.
+//! Full clusters. A client that fills its quota does not stop others from writing. If the whole store is full,
+//! clients can still take tuples, which frees space.
 
 use std::time::Duration;
 
@@ -50,7 +50,7 @@ async fn take_junk(space: &Space, count: u64) {
     }
 }
 
-/// By default one client can use a quarter of the space.
+/// By default one client can use a quarter of the store.
 #[tokio::test]
 async fn full_disks_r72_one_client_fills_its_account_and_empties_it() {
     let cluster = small_cluster("").await;
@@ -65,7 +65,8 @@ async fn full_disks_r72_one_client_fills_its_account_and_empties_it() {
     one.out(("task", 1_u64)).await.expect("within the quota");
 }
 
-/// Two clients may use the whole space. The reserve lets them take tuples, which frees space for new ones.
+/// With a large quota, one client fills the whole store. The disk reserve still lets clients take tuples, which frees space for
+/// new ones.
 #[tokio::test]
 async fn full_disks_r33_full_cluster_recovers_by_takes() {
     let cluster = small_cluster("stored_bytes_per_client = 1000000000").await;

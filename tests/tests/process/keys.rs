@@ -227,7 +227,8 @@ async fn lease_that_expires_on_its_way_is_not_returned() {
     let client = Client::connect(config.expect("a client"))
         .await
         .expect("a quorum runs");
-    // A round trip is shorter than the TTL, so renewals succeed, but longer than the time on which the holder relies.
+    // A round trip is shorter than the TTL, so renewals succeed, but longer than the part of the TTL for which the holder trusts
+    // its lease.
     let slow = NetworkConditions {
         latency_ms: 910,
         ..NetworkConditions::default()

@@ -1,4 +1,4 @@
-//! A short run of the command `crash`: all replicas are killed at once several times, while clients work.
+//! A short run of the command `crash`: replicas are killed several times, usually all at once, while clients work.
 
 use bts_tests::crash::{self, Plan};
 

@@ -29,7 +29,7 @@ pub(crate) fn random(size: usize) -> Vec<u8> {
     bytes
 }
 
-/// Returns a space whose pieces expire soon.
+/// Returns a space in which the pieces of unfinished large values expire after 8 seconds.
 fn files(client: &Client) -> Space {
     client
         .space("files")

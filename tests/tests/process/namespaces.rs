@@ -1,5 +1,5 @@
-//! Each replica and each client has its own network. Links are cut in one or both directions, processes are paused and killed,
-//! and the history of the clients is checked. If namespaces cannot be created, these tests say so and pass.
+//! Each replica and each client has its own network namespace. Links are cut in one or both directions, processes are paused and
+//! killed, and the history of the clients is checked. If namespaces cannot be created, these tests say so and pass.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ const REPLICAS: usize = 4;
 const CLIENTS: usize = 3;
 /// The port of all replicas. In its own namespace, each of them can use the same one.
 const PORT: u16 = 7400;
-/// Number of rounds of each client, and its rest after each round.
+/// Number of rounds of each client, and its pause in each round.
 const ROUNDS: usize = 24;
 const REST: Duration = Duration::from_millis(60);
 
@@ -27,7 +27,7 @@ fn namespaces_links_cut_one_after_the_other_are_survived() {
             testbed.operations(8).await;
             testbed.lab.mend(replica);
         }
-        // A client without any connection only waits.
+        // Cut off the first client. Its operations must wait instead of failing.
         testbed.lab.cut(REPLICAS);
         testbed.operations(8).await;
         testbed.lab.mend(REPLICAS);
@@ -76,7 +76,7 @@ fn namespaces_split_in_halves_delays_operations() {
         };
         between(Lab::lose);
         let before = testbed.recorder.ended();
-        // This is long enough to repeat all requests in vain.
+        // During this time, the clients repeat their requests without reaching a quorum.
         sleep(Duration::from_secs(2)).await;
         let ended = testbed.recorder.ended() - before;
         assert!(

@@ -1,4 +1,4 @@
-//! Checks that each attack in docs/attacks.md has a test or a directed schedule with its mark in the name.
+//! Checks that each attack in docs/attacks.md has a test with its mark, such as `a8`, in the name, or a listed exception.
 
 use std::collections::BTreeSet;
 
@@ -9,7 +9,7 @@ use crate::tree::{self, Source};
 
 const DOCUMENT: &str = "docs/attacks.md";
 
-/// Attacks that no test repeats, and why.
+/// Attacks without a test of their own, and why.
 const WITHOUT_TEST: &[(&str, &str)] = &[("A13", "the tests of R-8.5 cover expiry")];
 
 #[test]

@@ -1,8 +1,8 @@
 //! Checks the dependencies: licences, banned crates and sources as deny.toml lists them, the exact version of the codec, and the
 //! oldest compiler that all of them support.
 //!
-//! cargo-deny also checks the first three, but these tests need only cargo. They check what is built on this platform. Others may
-//! need more packages.
+//! cargo-deny also checks licences, bans and sources, but these tests need only cargo. They check what is built on this platform.
+//! Other platforms may need more packages.
 
 use std::collections::BTreeSet;
 use std::process::Command;

@@ -1,6 +1,6 @@
 //! Checks the rules of CONTRIBUTING.md that a program can check.
 //!
-//! Each check prints all its findings, one per line, with file and line number.
+//! A check that fails prints its findings, one per line.
 
 mod attacks;
 mod dependencies;

@@ -1,4 +1,5 @@
-//! Checks that code in bts-core and a test name each numbered rule of docs/protocol.md, and that they name no other numbers.
+//! Checks that each numbered rule of the protocol documents is named by code in bts-core and by a test, and that code and tests
+//! name no undefined rules.
 //!
 //! A rule is defined where its number is bold (`**R-4.2**`), in a heading, or in a row of a table. Code and comments write
 //! `R-4.2`, names of tests `r42`. A part (`R-4.2b`) also counts for the whole rule.

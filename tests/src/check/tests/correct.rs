@@ -1,4 +1,5 @@
-//! Histories that are correct by construction. Each operation has an interval around its moment, and some have no answer.
+//! Histories that are correct by construction. Each operation takes effect at one moment between its start and its end. Some
+//! operations have no answer.
 
 use bts_core::ids::{PublicKey, Seq, Session, SpaceName, VersionId};
 use bts_core::template::{Pattern, Template};
@@ -10,7 +11,7 @@ use crate::kit::rng::Rng;
 #[derive(Clone, Copy)]
 pub(super) struct HistoryShape {
     pub(super) length: u64,
-    /// How far an interval extends beyond its moment. The moments are 100 apart.
+    /// Maximum distance of an operation's start and end from the moment of its effect. The moments are 100 apart.
     pub(super) spread: u64,
     /// How many of 1000 operations have no answer.
     pub(super) unknown_per_mille: u64,

@@ -183,7 +183,7 @@ fn take_again(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     Some(())
 }
 
-/// A replacement is seen that only a swap without answer can have written, but another operation took the entry before it.
+/// A replacement is seen that only a swap without answer can have written, but another operation took the previous version.
 fn see_a_replacement_of_somebody_else(rng: &mut Rng, history: &mut Vec<Operation>) -> Option<()> {
     let (_, taken) = some(rng, history, |o| match (&o.call, &o.answer) {
         (Call::Take(_), Answer::Found(taken)) => Some(taken.clone()),

@@ -4,8 +4,8 @@
 //! are silent from then on, and the correct replicas reach each other. The correct replicas must then converge on the same
 //! entries. If the winner does not know that it won, one of them must be able to tell it.
 //!
-//! Each state is checked with the messages that replicas can send in it. From one state of each observable kind, real replicas
-//! also continue with their timers and fetches.
+//! Each state is checked with the messages that replicas can send in it. A second, slower check lets the replicas continue with
+//! their own timers and fetches. It runs only once for all states that look the same from outside.
 
 use std::collections::VecDeque;
 
@@ -189,8 +189,8 @@ impl World {
         Ok(())
     }
 
-    /// Checks that the correct replicas hold the same entries: not x, and y if there is one and no replica knows that it was
-    /// taken.
+    /// Checks that the correct replicas hold the same entries. None may hold x. All must hold y if there is a replacement, unless
+    /// a replica knows that y was taken.
     fn check_alike(&self, live: [[bool; 2]; CORRECT], y_removed: bool) -> Result<(), Violation> {
         let wanted = [false, self.with_replacement() && !y_removed];
         require(live == [wanted; CORRECT], "correct replicas never converge")

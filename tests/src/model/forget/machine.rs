@@ -44,7 +44,7 @@ pub(super) struct ObservedState {
     pub(super) stopped: bool,
 }
 
-/// All records that a log has ever contained, including deleted ones.
+/// The kinds of records that a log has ever contained, including deleted records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct LoggedRecords {
     /// The decision about each entry.
@@ -325,7 +325,7 @@ impl RealReplica {
                 let entry = self.messages.decided(decision)?;
                 Some(Action::DecisionFrom(self.number, entry))
             }
-            // A replica sends a short answer to a peer that has the decision. Another one gets the decision.
+            // This short answer goes to a peer that is known to have the decision. Any other peer would get the whole decision.
             PeerMessage::Applied { items, .. } => {
                 let (_, id, _) = items.first()?;
                 Some(Action::DecisionFrom(self.number, self.messages.entry(id)?))

@@ -26,7 +26,7 @@ use crate::model::cluster::{Cluster, session_of, tuple};
 pub(super) const CORRECT: usize = 3;
 /// The faulty replica.
 pub(super) const LIAR: u8 = CORRECT as u8;
-/// So long that no replica enters a ballot. Other models check ballots.
+/// So long that no replica leaves ballot 0. Other models check ballots.
 const BALLOT_TIMEOUT: Span = Span::from_millis(1_000_000_000);
 /// The number of the winning take requests, and of x.
 const NUMBER: u64 = 1;
@@ -89,7 +89,7 @@ pub(super) enum Action {
     Time,
     /// It restarts. If `pruned`, its obsolete records were deleted before.
     Restarted { pruned: bool },
-    /// It forgets x, and what was put in its place, although a rule forbids that.
+    /// It forgets x and its replacement, although a rule forbids that.
     Forgets,
 }
 
@@ -267,7 +267,7 @@ impl Messages {
         self.rival == *take
     }
 
-    /// Returns the record with which a replica forgets x and what was put in its place.
+    /// Returns the record with which a replica forgets x and its replacement.
     pub(super) fn forgot(&self) -> Record {
         let writer = session_of(&self.cluster.writer);
         let session = CreatorSession {

@@ -6,8 +6,8 @@
 //! The network holds every reply that a correct replica could have given. It delivers any of them to any replica, repeatedly or
 //! never. To find these replies, the model asks each replica in each of its states.
 //!
-//! The model leaves out ballots, and votes for the replacement. Anti-entropy and repeated fetches only cause replies, so they
-//! occur only when real replicas finish (`check.rs`).
+//! The model leaves out ballots, and votes for the replacement. The search needs no anti-entropy or repeated fetches, because the
+//! network already holds the replies that they would cause. They run only in the check that replicas can finish (`check.rs`).
 
 mod check;
 mod machine;
@@ -38,8 +38,9 @@ pub struct ForgetBounds {
     pub in_place: Replacement,
     /// Whether the last correct replica holds the entry at the beginning, like the others.
     pub late_holds: bool,
-    /// Whether two replicas have applied the decision at the beginning, instead of one. They also know that the other one has,
-    /// and that the winner has settled its take request. If the replacement may be taken, both have applied that decision too.
+    /// Whether two replicas have applied the decision at the beginning, instead of one. Each also knows that the other has
+    /// applied it, and that the winner has settled its take request. If the replacement may be taken, both have applied that
+    /// decision too.
     pub ahead: bool,
     /// Whether the faulty replica claims that a replacement was taken, although there is no replacement. The others then ask
     /// their peers for the decision.
@@ -115,8 +116,8 @@ impl ForgetBounds {
     }
 }
 
-/// A rule that the model breaks on purpose. It cannot change the code of bts-core. Instead it changes what replicas receive, the
-/// logs from which they restart, and the messages in their name.
+/// A rule that the model breaks on purpose. The model cannot change the code of bts-core. Instead it changes what replicas
+/// receive, the logs from which they restart, and the messages in their name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum BrokenForgetRule {
     /// A decision is forgotten before its winner knows that it won (A5).

@@ -80,11 +80,11 @@ pub(super) struct World {
     /// The messages that can be delivered, by bit.
     places: u32,
     pub(super) replicas: Vec<Automaton<RealReplica, ()>>,
-    /// For each replica what others can observe in each of its states.
+    /// For each replica, what others can observe in each of its states.
     observed: [Vec<ObservedState>; CORRECT],
     /// States from which the correct replicas can finish.
     pub(super) good: HashSet<u128>,
-    /// The kinds of states from which real replicas have continued.
+    /// The observable states from which replicas have already continued with their own timers and fetches.
     pub(super) finished: HashSet<([ObservedState; CORRECT], Environment)>,
     /// Number of states in which all correct replicas have forgotten the entry, or dropped it.
     pub(super) forgotten: usize,

@@ -20,8 +20,8 @@ struct Row {
     path: Vec<Action>,
 }
 
-/// Identifies an acceptor: its ballot, the content of its promises, and its last prepare vote. Certificates are left out, because
-/// all prepared certificates of one take request and ballot have the same one.
+/// Identifies an acceptor: its ballot, the content of its promises, and its last prepare vote. The signatures of a prepared
+/// certificate are left out, because the model has only one certificate for each take request and ballot.
 type AcceptorKey = (u8, ReportedVotes, Option<(u8, Pick)>);
 
 /// All acceptors found so far.

@@ -61,7 +61,7 @@ impl Choices {
 
     /// Returns the take requests that can be proposed in a ballot after correct replicas gave these promises (0 stands for none).
     /// The proposer uses `P` promises, and up to `f` of them may be lies by faulty replicas, which cannot forge a prepared
-    /// certificate. `certificates` contains for each ballot the prepared take request plus one, or 0.
+    /// certificate. `certificates` contains for each ballot the index of the prepared take request plus one, or 0.
     pub(super) fn permitted(
         &mut self,
         ballot: u8,

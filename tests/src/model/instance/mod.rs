@@ -5,8 +5,8 @@
 //! proposal that can be made of existing signatures may reach any acceptor. All proposers are faulty, and so are `f` acceptors,
 //! which sign anything. A take request counts as decided when enough votes exist, even if no replica has received all of them.
 //!
-//! The code of bts-core runs once for each distinct question, and the model stores the result. States leave out what can no
-//! longer matter (see `world.rs`).
+//! The model calls bts-core once for each distinct input, and caches the result. States leave out what can no longer matter (see
+//! `world.rs`).
 
 mod acceptor;
 mod choice;

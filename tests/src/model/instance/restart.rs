@@ -1,9 +1,9 @@
-//! Restarts of acceptors. A real replica recovers from the log that the acceptor wrote. Then messages reveal what it
-//! remembers.
+//! Restarts of acceptors. A real replica recovers from the log that the acceptor wrote. The model then sends it messages
+//! to find out what it remembers.
 //!
-//! Each question goes to a new replica. When it connects to a peer, the replica repeats its promise and its votes. A read shows
-//! whether the entry is contested. A take request, a proposal or the votes for a prepared certificate show what the replica may
-//! still do.
+//! Each of these probes goes to a newly restarted replica. When it connects to a peer, the replica repeats its promise and its
+//! votes. A read shows whether the entry is contested. A take request, a proposal or the votes for a prepared certificate show
+//! what the replica may still do.
 
 use std::rc::Rc;
 
@@ -120,7 +120,7 @@ impl Restarts {
     }
 }
 
-/// A replica that restarts from this log before each question.
+/// A replica that restarts from this log before each probe.
 struct Restarted<'a> {
     me: ReplicaId,
     messages: &'a Messages,
@@ -199,7 +199,7 @@ impl Restarted<'_> {
         let connected = others.iter().map(|peer| Input::PeerConnected(*peer, 0));
         let votes = voters.iter().map(|from| vote(from, kind));
         // The commit vote shows that another replica has a prepared certificate. So this one no longer waits for further first
-        // votes. It may not know the take request, and then asks its peers for it.
+        // votes. If it does not know the take request, it fetches the request from its peers.
         let commit = vote(&voters[0], VoteKind::Commit);
         let fetched = PeerMessage::FetchReply(FetchReply::Take(self.messages.take(pick)));
         let fetched = Input::Peer(voters[0], fetched);

@@ -29,12 +29,12 @@ pub(super) struct ReplicaState {
     pub(super) said: SentVotes,
 }
 
-/// The certificates that enough votes make.
+/// The certificates for which enough votes exist.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct FormedCertificates {
-    /// The decided take request plus one, or 0.
+    /// The index of the decided take request plus one, or 0.
     pub(super) decided: u8,
-    /// For each ballot the prepared take request plus one, or 0.
+    /// For each ballot, the index of the prepared take request plus one, or 0.
     pub(super) certificates: [u8; BALLOTS_MAX],
     /// Ballots in which no further take request can be prepared, by bit.
     pub(super) closed: u8,

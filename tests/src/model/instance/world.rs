@@ -27,8 +27,8 @@ pub(super) enum Step {
     /// The replica restarts.
     Restart,
     /// The replica takes this step, and restarts after the record is durable, but before any message is sent. Restarts at other
-    /// moments lead to no further states. If the action is neither logged nor sent, nothing has happened. If it is sent late, it
-    /// could as well begin late, because no other replica can prevent it meanwhile.
+    /// moments lead to no further states. A restart before the record is durable equals a restart without the step. A message
+    /// that is sent late equals a step that is taken late, because no other replica can prevent the step meanwhile.
     Kept(Action),
 }
 
@@ -104,8 +104,8 @@ impl Model for World {
         Ok((after != *state).then_some(after))
     }
 
-    /// Counts the situations that this state shows. Fails if a take request is decided, but another one could be proposed after all
-    /// replicas entered the ballot above the highest one.
+    /// Counts the situations that this state shows. Also looks one ballot beyond the bounds: if a take request is decided, the
+    /// promises for that ballot must allow no other proposal.
     fn check(&mut self, state: &State) -> Result<(), Violation> {
         let Some(decided) = state.made.decided.checked_sub(1) else {
             return Ok(());
@@ -141,7 +141,8 @@ impl Model for World {
         }
     }
 
-    /// The last four counts are the distinct calls of bts-core.
+    /// Besides the situations, returns the numbers of distinct calls of bts-core: acceptor steps, sets of promises, reads and
+    /// restarts.
     fn met(&self) -> BTreeMap<&'static str, usize> {
         BTreeMap::from([
             ("fast", self.fast),
@@ -391,7 +392,7 @@ fn mask(one: u8) -> Picks {
     one.checked_sub(1).map_or(0, |pick| 1 << pick)
 }
 
-/// Returns the only take request of a set plus one, 0 if the set is empty, or `None` if there are several.
+/// Returns the index of the only take request in a set plus one, 0 if the set is empty, or `None` if there are several.
 fn single(set: Picks) -> Option<u8> {
     match set.count_ones() {
         0 => Some(0),

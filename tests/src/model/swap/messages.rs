@@ -40,7 +40,7 @@ pub(super) struct Messages {
     x: (VersionId, ContentHash, SignedBytes),
     y: (VersionId, ContentHash),
     take: SignedBytes,
-    /// Another take request of x by the same client, which puts nothing in place.
+    /// Another take request of x by the same client, without a replacement.
     rival: SignedBytes,
     swapper: ClientId,
     pub(super) reader: ClientId,

@@ -2,8 +2,8 @@
 //! swap replaces x by y while a client reads twice. Every replica votes, applies and answers at any time. Faulty replicas
 //! say whatever misleads the reader.
 //!
-//! Some replicas may lack x, because only `q` replicas must store it. A read may look for y or z. Since z is taken only after the
-//! swap is complete, one of them is always present, and the reader must not conclude None.
+//! Some replicas may lack x, because only `q` replicas must store it. One template matches both y and a third tuple z. Since z is
+//! taken only after the swap is complete, y or z is always present, and the reader must not conclude None.
 //!
 //! The model leaves out ballots. Instead, any replica that holds x may give a commit vote for the swap at any time, as if a
 //! recovery had chosen it.
@@ -27,9 +27,9 @@ const CORRECT_MAX: usize = 5;
 pub enum ReadTemplate {
     /// The tuple that the swap removes.
     X,
-    /// The tuple that it puts in place.
+    /// The replacement.
     Y,
-    /// The tuple that it puts in place, or one that is taken after the swap.
+    /// The replacement, or the tuple z, which is taken after the swap.
     YOrZ,
 }
 
@@ -55,11 +55,11 @@ pub enum BrokenSwapRule {
     SwapIgnoredInRound1,
     /// Round 2 ignores them.
     SwapIgnoredInRound2,
-    /// Both rounds ignore them: only entries are deferred.
+    /// Both rounds ignore them: replicas delay a reply only for contested entries.
     ReplacementIgnored,
-    /// First votes for swaps defer nothing, only commit votes do.
+    /// A first vote for a swap does not delay replies. Only a commit vote does.
     FirstVotesIgnored,
-    /// Commit votes for swaps defer nothing, only first votes do.
+    /// A commit vote for a swap does not delay replies. Only a first vote does.
     CommitVotesIgnored,
     /// Round 2 ignores what arrived since round 1.
     ArrivalsIgnored,
@@ -70,8 +70,8 @@ pub enum BrokenSwapRule {
 }
 
 impl BrokenSwapRule {
-    /// Returns whether the other rules suffice without this one. If replicas defer their answers in round 1, that only saves
-    /// clients a futile round 2.
+    /// Returns whether the other rules suffice without this one. Delaying a reply in round 1 because of an undecided swap only
+    /// saves clients a futile round 2.
     pub fn is_redundant(self) -> bool {
         self == Self::SwapIgnoredInRound1
     }
@@ -164,7 +164,8 @@ impl Model for Rules {
     type State = State;
     type Step = Step;
 
-    /// Returns the first states. In each, x is stored at `q` or more replicas. If a read looks for z, so is z.
+    /// Returns the first states. In each, x is stored at `q` or more replicas. If a read looks for z, then z is stored at `q` or
+    /// more replicas too.
     fn starts(&mut self) -> Vec<State> {
         let mut starts = vec![State {
             replicas: Default::default(),

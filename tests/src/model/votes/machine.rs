@@ -157,7 +157,7 @@ pub(super) struct Voter {
     pub(super) now: Time,
 }
 
-/// Fields of a replica that do not matter here. They say when it does something, or for whom.
+/// Fields of a replica that do not matter here. Most of them say when it does something, or for whom.
 const HIDDEN: &[&str] = &[
     "options",
     "roots",

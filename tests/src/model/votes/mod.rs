@@ -2,9 +2,9 @@
 //! of bts-core. Several take requests compete for one entry, and a faulty replica sends each of the others different votes, or
 //! none. Votes arrive in any order, repeatedly or never.
 //!
-//! In each state, no two replicas may have decided differently, and no client may have been told anything else. From each state,
-//! correct replicas must be able to finish without clients and the faulty replica. All must reach the same decision, which fits
-//! what clients were told.
+//! In each state, no two replicas may have decided differently, and no client may have been told an outcome that contradicts a
+//! decision. From each state, or from a sample of them (`finish_every`), correct replicas must be able to finish without clients
+//! and the faulty replica. All must reach the same decision, and it must fit what clients were told.
 //!
 //! Promises and proposals arrive only in `Votes::finish`. The model [`instance`](super::instance) checks ballots.
 //!
@@ -49,9 +49,9 @@ pub struct VoteBounds {
     pub broken: Option<BrokenKeyRule>,
     /// Whether replicas are connected, and so wait for the votes of others.
     pub connected: bool,
-    /// How often votes are late at each replica.
+    /// How many times each replica may wait until missing votes are late.
     pub waits: u8,
-    /// To how many correct replicas the faulty one sends votes. It may send any to each of them.
+    /// To how many correct replicas the faulty one sends votes. It may send any of its votes to each of them.
     pub deceived: usize,
     /// The check that correct replicas can finish alone runs for one in this many states.
     pub finish_every: usize,
@@ -84,9 +84,9 @@ struct Outcome {
     /// Those whose clients were told that they won, or lost.
     won: u8,
     lost: u8,
-    /// Of each replica, the take requests whose clients were told that it has voted for them.
+    /// For each replica, the take requests for which it has told the client that it voted.
     voted: [u8; CORRECT],
-    /// Of each replica, the take requests that have its commit vote in ballot 0.
+    /// For each replica, the take requests that have its commit vote in ballot 0.
     committed: [u8; CORRECT],
 }
 

@@ -1,8 +1,9 @@
 //! Reads of a key while one writer signs different first values for it.
 //!
 //! In each state, a client of bts-core reads the key with every combination of replies. The read must return the value that the
-//! votes have decided, or version 0 if there is none. This also covers reads that span several states, because the model checks
-//! that a replica reports version 0 only at once, and never again after it has delayed a reply or reported a value.
+//! votes have decided, or version 0 if there is none. This also covers reads that span several states, because of two further
+//! checks. A replica never reports version 0 in a delayed reply. And it never reports version 0 after it has delayed a reply or
+//! reported a value.
 
 use bts_core::client::{Handle, Input, Op, Outcome, Outputs};
 use bts_core::consensus::certificate::VoteKind;
