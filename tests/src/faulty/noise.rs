@@ -102,7 +102,7 @@ impl Source {
                 };
                 let welcomed = timeout(TIMEOUT, source.welcome(&connection)).await;
                 if let Ok(Some((send, _receive))) = welcomed {
-                    source.send_noise(send).await;
+                    source.send_noise(send, &source.noisy_links).await;
                 }
             });
         }
@@ -132,10 +132,12 @@ impl Source {
 
     /// Connects to a peer again and again, and makes noise.
     async fn keep_connecting(&self, endpoint: &Endpoint, address: SocketAddr, name: &str) {
+        // Each peer has its own count, so that each gets an illegal length first. A legal one is noticed only after minutes.
+        let links = AtomicU64::new(0);
         loop {
             let greeted = timeout(TIMEOUT, self.greet(endpoint, address, name)).await;
             if let Ok(Some((_connection, send, _receive))) = greeted {
-                self.send_noise(send).await;
+                self.send_noise(send, &links).await;
             }
             sleep(PAUSE).await;
         }
@@ -169,10 +171,10 @@ impl Source {
         Some((connection, send, receive))
     }
 
-    /// Sends noise until the connection ends.
-    async fn send_noise(&self, mut send: SendStream) {
+    /// Sends noise until the connection ends. `links` counts the calls.
+    async fn send_noise(&self, mut send: SendStream, links: &AtomicU64) {
         // Alternates between an illegal length and the longest one that is legal on all links.
-        let announced = match self.noisy_links.fetch_add(1, Ordering::Relaxed) % 2 {
+        let announced = match links.fetch_add(1, Ordering::Relaxed) % 2 {
             0 => u32::MAX,
             _ => CLIENT_FRAME_BYTES_MAX as u32,
         };
