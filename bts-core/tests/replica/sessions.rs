@@ -1,6 +1,7 @@
 //! Tests of the end of sessions: what replicas forget and refuse afterwards, who may end a session, how many disconnected
 //! sessions a key may have, and what the next configuration inherits.
 
+use bts_core::configuration::{Allow, Policy};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{ClientId, Lsn, Session};
 use bts_core::limits::ENDED_SESSIONS_PER_CLIENT_MAX;
@@ -145,13 +146,6 @@ fn sessions_f3_other_keys_cannot_end_a_session() {
     let blamed = blamed.filter(|(_, event)| matches!(event, Event::Forged { .. }));
     assert_eq!(blamed.count(), 2);
     assert_eq!(vote_on(&mut world, &client, 0, &target), VOTED);
-    // The end counts if the key has signed it, whichever client sends it.
-    let signed = end_of(&client, client.at);
-    assert_eq!(
-        world.ask(&malicious, 1, ClientBody::EndSession(signed)),
-        ACK
-    );
-    assert_refused!(vote_on(&mut world, &client, 2, &target), SessionEnded);
 }
 
 /// if too many sessions of a key are disconnected but have not ended, a new session must end some of them first.
@@ -241,6 +235,28 @@ fn sessions_f4_ends_of_unused_sessions_use_bounded_memory() {
     world.prune(0, || true);
     let left = world.log_of(0).iter().filter(is_end).count();
     assert!(left <= ENDED_SESSIONS_PER_CLIENT_MAX + 1, "{left} are left");
+}
+
+/// The limit on stored ends applies to each key. So replicas store no end that a client or a faulty replica has signed with an
+/// invented key.
+#[test]
+fn sessions_f6_ends_of_invented_keys_are_not_stored() {
+    let listed = World::with_real(&[0]).client(1).at.key;
+    let policy = Policy {
+        clients: Allow::Keys([listed].into()),
+        ..Policy::default()
+    };
+    for (policy, is_relayed) in [(Policy::default(), false), (policy, true)] {
+        let mut world = World::with_policy(&[0], policy);
+        let (client, invented) = (world.client(1), world.client(2));
+        let end = end_of(&invented, invented.at);
+        let answer = world.ask(&client, 0, ClientBody::EndSession(end.clone()));
+        assert_refused!(answer, Forbidden(_));
+        if is_relayed {
+            world.peer(3, 0, PeerMessage::EndSession(end));
+        }
+        assert_eq!(world.log_of(0), []);
+    }
 }
 
 /// A replica keeps the decision of a swap while its replacement is present. If the replica only hears that the others have

@@ -18,7 +18,7 @@ use super::forge::{self, ClientForge};
 use super::keys;
 use super::knowledge::Adversaries;
 use super::random_messages::RandomMessages;
-use crate::kit::constants::{shared, trusted};
+use crate::kit::constants::{invented_key, shared, trusted};
 use crate::kit::machine::{ClientMachine, track_connections};
 use crate::kit::messages::client_request;
 use crate::kit::messages::take_message;
@@ -272,11 +272,18 @@ impl MaliciousClient {
         std::iter::repeat_n(statement, MANY).flatten().collect()
     }
 
-    /// Ends the client's own session, many sessions that never existed, or the session of another client.
+    /// Ends the client's own session, a session of an invented key, many sessions that never existed, or the session of another client.
     fn end_sessions(&mut self) -> Sent {
         let (own, session) = (self.forge.public(), self.forge.session());
         if self.rng.chance(300) {
             return self.for_some(ClientBody::EndSession(self.forge.end(own, session)));
+        }
+        if self.rng.chance(300) {
+            let invented =
+                ClientForge::new(self.adversaries.configuration(), invented_key(), session);
+            return self.for_some(ClientBody::EndSession(
+                invented.end(invented.public(), session),
+            ));
         }
         if self.rng.chance(500) {
             let ends = (0..MANY).flat_map(|_| {

@@ -26,6 +26,11 @@ pub(in crate::replica) fn on_end_session(
         Ok(end) => end,
         Err(invalid) => return ctx.refuse_invalid(from, request, invalid),
     };
+    // Stored ends are limited for each key. Without this check, a client could fill the disks by signing with invented keys (F6).
+    if end.key != from.key {
+        let why = "a client can only end the sessions of its own client key".to_owned();
+        return ctx.refuse(from, request, Refused::Forbidden(why));
+    }
     if end_session(ctx, collector, &end) {
         ctx.send_peers(&ctx.peers(), &PeerMessage::EndSession(end.signed().clone()));
     }
@@ -40,6 +45,8 @@ pub(in crate::replica) fn on_relayed_end(
     end: SignedBytes,
 ) {
     match ctx.verifier.end(end) {
+        // A faulty peer can invent keys (F6).
+        Ok(end) if !ctx.options.configuration.policy().admits(&end.key) => {}
         Ok(end) => _ = end_session(ctx, collector, &end),
         Err(invalid) => ctx.report_invalid(Principal::Replica(from), invalid),
     }
