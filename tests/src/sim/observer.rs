@@ -2,7 +2,7 @@
 //!
 //! * Correct replicas never hold different decisions about one entry.
 //! * A correct replica never gives contradicting votes.
-//! * No crash loses the record of a first vote, prepare vote or promise that a correct replica has sent.
+//! * No crash loses the record of a vote or promise that a correct replica has sent.
 //! * No correct node is accused of a fault.
 //! * A client cannot make a correct replica store the end of a session of an invented key.
 //! * No take request is decided that the policy forbids.
@@ -213,8 +213,8 @@ impl Observer {
         }
     }
 
-    /// Checks the records that a crash lost before they were synced: the replica must not have sent the first votes, prepare
-    /// votes and promises in them. Commit votes are not checked.
+    /// Checks the records that a crash lost before they were synced: the replica must not have sent the votes and promises in
+    /// them.
     pub fn on_lost(&mut self, id: ReplicaId, records: &[(Lsn, Record)]) {
         for (lsn, record) in records {
             let was_sent = match record {
@@ -228,8 +228,13 @@ impl Observer {
                     self.votes.contains_key(&voting)
                 }
                 Record::Entered(promise, _) => self.promised.contains(&parts::mark(promise)),
-                Record::CommitVote(..)
-                | Record::Entry(..)
+                Record::CommitVote(prepared, _) => {
+                    codec::decode_payload::<Statement>(&prepared.payload).is_ok_and(|it| {
+                        self.votes
+                            .contains_key(&(id, VoteKind::Commit, it.id, it.ballot))
+                    })
+                }
+                Record::Entry(..)
                 | Record::Decided(_)
                 | Record::Forgot(..)
                 | Record::Settled(..)

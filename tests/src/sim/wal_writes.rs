@@ -27,7 +27,6 @@ impl World {
                 self.plan(at_us, Event::Synced(id));
             }
         }
-        self.node(id).store_acceptance_first();
     }
 
     /// Ends the current batch of a replica.
@@ -82,29 +81,6 @@ impl ReplicaNode {
             self.begin_batch();
         }
         records
-    }
-
-    /// Stores the acceptance of the write-ahead log at once, ahead of the current batch. The runs of recorded seeds depend on
-    /// this, although a real disk does not do it. The supervisor runs one job at a time, so it gets the unsynced records again.
-    fn store_acceptance_first(&mut self) {
-        let running = self.batch.as_mut().filter(|_| !self.disk.is_accepted());
-        let (Some(running), Some(supervisor)) = (running, &mut self.supervisor) else {
-            return;
-        };
-        let (mut first, mut again) = (WriteBatch::default(), Outputs::default());
-        let mut waiting = Outputs::default();
-        (first.accepted, again.records) = (running.accepted, running.records.clone());
-        supervisor.on_synced(Time::ZERO, None, DiskState::Normal);
-        if let Some(Job::Write(next)) = supervisor.next_job(Time::ZERO) {
-            first.accepted |= next.accepted;
-            running.peers = next.peers.or(running.peers.take());
-            waiting.records = next.records;
-            supervisor.on_synced(Time::ZERO, None, DiskState::Normal);
-        }
-        self.disk.store(first);
-        supervisor.append(&mut again);
-        supervisor.next_job(Time::ZERO);
-        supervisor.append(&mut waiting);
     }
 
     fn begin_batch(&mut self) -> Option<&WriteBatch> {
