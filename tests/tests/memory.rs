@@ -11,7 +11,7 @@ use bts_core::time::Time;
 use bts_core::tuple::FieldType;
 use bts_tests::kit::messages::client_request;
 use bts_tests::live::{SPACE, Share, TUPLE_BYTES};
-use bts_tests::sim::setup::{Setup, client_ref};
+use bts_tests::sim::setup::{Setup, client_id};
 
 const ENTRIES: u64 = 20_000;
 /// Maximum memory for an entry, besides its tuple. 80 bytes of it are the signature, and 70 keep the entries sorted by id
@@ -68,7 +68,7 @@ fn memory_of_an_entry_is_bounded() {
         .into_iter()
         .map(typed)
         .collect();
-    let client = client_ref(&Setup::fault_free(1, 0).client_key(0), Session(1));
+    let client = client_id(&Setup::fault_free(1, 0).client_key(0), Session(1));
     let indexed = per_entry(|| {
         let mut out = Outputs::default();
         replica.handle(Time::ZERO, Input::ClientConnected(client), &mut out);

@@ -44,7 +44,7 @@ impl ReplicaForge {
     }
 
     /// Returns the same key for another cluster. Its signatures are invalid in this one.
-    pub fn abroad(&self) -> Self {
+    pub fn for_other_cluster(&self) -> Self {
         let context = SigningContext {
             cluster: ClusterId([0xAB; 32]),
             ..self.context

@@ -42,23 +42,23 @@ impl Twins {
         }
     }
 
-    fn face_for(&self, bytes: &[u8]) -> usize {
+    fn twin_for(&self, bytes: &[u8]) -> usize {
         let mix = |sum: u64, byte: &u8| Rng::new(sum ^ u64::from(*byte)).number();
         (bytes.iter().fold(self.salt, mix) & 1) as usize
     }
 
-    fn face_for_client(&self, client: &ClientId) -> usize {
-        self.face_for(&client.key.0)
+    fn twin_for_client(&self, client: &ClientId) -> usize {
+        self.twin_for(&client.key.0)
     }
 
     fn twin_for_replica(&self, replica: ReplicaId) -> usize {
-        self.face_for(&replica.0.to_le_bytes())
+        self.twin_for(&replica.0.to_le_bytes())
     }
 
     /// Returns which twins receive an input.
     fn receivers(&mut self, input: &Input) -> [bool; 2] {
         let twin = match input {
-            Input::Client(client, _) => self.face_for_client(client),
+            Input::Client(client, _) => self.twin_for_client(client),
             Input::Peer(replica, _) => self.twin_for_replica(*replica),
             _ => return [true, true],
         };
@@ -76,7 +76,7 @@ impl StateMachine for Twins {
         for twin in (0..2).filter(|twin| receivers[*twin]) {
             for outgoing in self.twins[twin].drive(now, input.clone()) {
                 let seen_by = match &outgoing {
-                    Outgoing::Client(client, _) => self.face_for_client(client),
+                    Outgoing::Client(client, _) => self.twin_for_client(client),
                     Outgoing::Peer(replica, _) => self.twin_for_replica(*replica),
                 };
                 if seen_by == twin {

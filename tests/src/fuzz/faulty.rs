@@ -12,7 +12,7 @@ use crate::kit::constants::MALICIOUS;
 use crate::kit::node::Message;
 use crate::kit::rng::Rng;
 use crate::sim::cluster::{out, read, swap, take};
-use crate::sim::setup::{Setup, client_ref};
+use crate::sim::setup::{Setup, client_id};
 
 /// The `expect` message for the generator, which returns a value whenever it has the keys of a replica and of a client.
 pub(super) const HAS_KEYS: &str = "a replica and a client can sign";
@@ -44,7 +44,7 @@ impl Faulty {
         let adversaries = Adversaries::new(configuration.clone());
         adversaries.knowledge().replicas = replicas.iter().map(replica).collect();
         adversaries.knowledge().clients = (0..2).map(client).collect();
-        let names = (0..2).map(|n| client_ref(&key(n), Session(1))).collect();
+        let names = (0..2).map(|n| client_id(&key(n), Session(1))).collect();
         Self { adversaries, names }
     }
 

@@ -265,7 +265,7 @@ fn end(child: &mut Child) {
 /// Returns the table that docs/verification.md explains.
 pub fn table(all: &[(Mutant, Findings)]) -> String {
     let mut text = String::from(
-        "| mutant | rule | what it breaks | directed schedule | seeds | states |\n\
+        "| mutant | rule | what it breaks | directed test | seeds | states |\n\
          |---|---|---|---|---|---|\n",
     );
     for (mutant, findings) in all {

@@ -11,7 +11,7 @@ use bts_test_signing::signer;
 use super::faults::plan_faults;
 use super::params::{RunParams, SIZES};
 use super::run::Run;
-use super::setup::{Setup, client_ref, public};
+use super::setup::{Setup, client_id, public};
 use super::world::World;
 use crate::adversary::FaultKind;
 use crate::adversary::change_liar::ChangeLiar;
@@ -107,7 +107,7 @@ impl Run {
         }
         self.require("an approved change completes", has_ended);
         let next = Arc::clone(&self.world.configuration);
-        let identity = client_ref(&self.world.setup.client_key(STALE), Session(next.number()));
+        let identity = client_id(&self.world.setup.client_key(STALE), Session(next.number()));
         let machine = Box::new(StaleClient::new(logs.iter().flatten(), &next, rng.fork()));
         let stale = self.world.add_client_machine(machine, identity, false);
         self.world.clients[stale].configuration = next;

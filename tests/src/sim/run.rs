@@ -18,7 +18,7 @@ use super::fault_parameters::ReplicaFault;
 use super::faults::{plan_faults, plan_losses};
 use super::network::NetworkConditions;
 use super::params::RunParams;
-use super::setup::client_ref;
+use super::setup::client_id;
 use super::workload::Workload;
 use super::world::World;
 use crate::adversary::Adversaries;
@@ -447,7 +447,7 @@ fn build_world(params: &RunParams, rng: &mut Rng) -> World {
     let against_keys = (params.has_keys && rng.chance(500)).then_some(params.malicious_clients + 1);
     for number in (0..params.malicious_clients).chain(against_keys) {
         let key = world.setup.client_key(MALICIOUS + number);
-        let identity = client_ref(&key, Session(1));
+        let identity = client_id(&key, Session(1));
         let forge = ClientForge::new(&world.configuration, key, Session(1));
         let budget = rng.between(5, 60);
         let mut machine = MaliciousClient::new(forge, adversaries.clone(), budget, rng.fork());
@@ -464,7 +464,7 @@ fn build_world(params: &RunParams, rng: &mut Rng) -> World {
 
 fn add_costly(params: &RunParams, world: &mut World) {
     let key = world.setup.client_key(MALICIOUS + params.malicious_clients);
-    let identity = client_ref(&key, Session(1));
+    let identity = client_id(&key, Session(1));
     let forge = ClientForge::new(&world.configuration, key, Session(1));
     let rng = Rng::new(!params.setup.seed ^ params.costly);
     let machine = CostlyClient::new(forge, params.workload.fields, params.costly, rng);

@@ -139,7 +139,7 @@ pub fn incarnation(id: ReplicaId) -> Incarnation {
     Incarnation(u64::from(id.0) + 1)
 }
 
-pub fn client_ref(key: &SigningKey, session: Session) -> ClientId {
+pub fn client_id(key: &SigningKey, session: Session) -> ClientId {
     ClientId {
         key: public(key),
         session,

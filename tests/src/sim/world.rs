@@ -29,7 +29,7 @@ use super::intercepts::Intercepts;
 use super::invocation::Invocation;
 use super::network::{Delivery, Link, Network};
 use super::observer::Observer;
-use super::setup::{Setup, client_ref};
+use super::setup::{Setup, client_id};
 use super::timing::{Tick, Timing};
 use super::trace::Trace;
 use super::watch_check::WatchCheck;
@@ -191,7 +191,7 @@ impl World {
 
     /// Adds a correct client with this key and session.
     pub fn add_client_of(&mut self, key: SigningKey, session: Session) -> usize {
-        let identity = client_ref(&key, session);
+        let identity = client_id(&key, session);
         let options = self.setup.client_options(&self.first, key, session);
         let client = client::Client::new(options);
         let machine = Box::new(BatchingClient::new(client, self.setup.batch_delay));

@@ -15,7 +15,7 @@ use bts_core::time::{Span, Time};
 use bts_core::verified::{VerifiedRoots, Verifier};
 use bts_test_signing::Keys;
 use bts_tests::kit::messages::client_request;
-use bts_tests::sim::setup::client_ref;
+use bts_tests::sim::setup::client_id;
 
 use crate::signatures::{self, Shown};
 
@@ -131,7 +131,7 @@ impl Counted {
                 thrifty_from: 4,
                 ..keys.client_options(1 + number as u8, Session(7))
             };
-            let at = client_ref(&options.key, options.session);
+            let at = client_id(&options.key, options.session);
             let roots = options.roots.clone();
             (at, Client::new(options), roots)
         };

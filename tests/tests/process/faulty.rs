@@ -88,7 +88,7 @@ async fn faulty_two_votes_are_survived_and_proven() {
 }
 
 #[tokio::test]
-async fn faulty_two_faces_are_survived() {
+async fn faulty_twins_are_survived() {
     survives(Behavior::Twins).await;
 }
 

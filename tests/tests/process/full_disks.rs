@@ -52,7 +52,7 @@ async fn take_junk(space: &Space, count: u64) {
 
 /// By default one client can use a quarter of the store.
 #[tokio::test]
-async fn full_disks_r72_one_client_fills_its_account_and_empties_it() {
+async fn full_disks_r72_one_client_fills_its_quota_and_empties_it() {
     let cluster = small_cluster("").await;
     let (one, other) = (space_of(&cluster, 1).await, space_of(&cluster, 2).await);
     let (written, refusal) = fill(&one).await;

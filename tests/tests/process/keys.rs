@@ -120,7 +120,8 @@ async fn watch_of_a_slow_reader_delivers_each_event_once_across_restarts() -> Re
 }
 
 #[tokio::test]
-async fn tuples_and_keys_expire_despite_a_liar_and_a_power_failure() -> Result<(), Error> {
+async fn tuples_and_keys_expire_despite_a_liar_and_a_restart_of_all_replicas() -> Result<(), Error>
+{
     let mut cluster = start(&[(1, Behavior::Liar)]).await;
     let (space, other) = (connect(&cluster, 0).await.1, connect(&cluster, 1).await.1);
     let held = space.with_lease_ttl(LONG).hold(("held",)).await?;

@@ -186,7 +186,7 @@ impl RandomMessages<'_> {
         }
         let mut batch = match self.rng.chance(900) {
             true => own.votes(votes),
-            false => own.abroad().votes(votes),
+            false => own.for_other_cluster().votes(votes),
         };
         if self.wide_once_in(16) {
             batch.votes.pop();
