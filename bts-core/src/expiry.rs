@@ -15,7 +15,7 @@ pub struct Expiry {
     pub ttl_ms: u64,
     /// The author's wall clock, in milliseconds since 1970.
     pub written_at_ms: u64,
-    /// The *parent* of the content. If there is one, the TTL begins only when this version of another entry is gone.
+    /// The *parent* of the content. If there is one, the TTL begins only when this version of another entry is removed.
     pub parent: Option<Box<VersionId>>,
 }
 

@@ -19,7 +19,7 @@ pub mod peer_wals;
 pub mod quorum;
 pub mod reconfiguration;
 pub mod replica;
-mod stragglers;
+mod slow_replicas;
 pub mod supervisor;
 pub mod template;
 pub mod time;

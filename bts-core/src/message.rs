@@ -1,4 +1,4 @@
-//! All messages: from clients to replicas, from replicas to clients, and between replicas. The position of a variant is its tag on
+//! The messages about entries: from clients to replicas, from replicas to clients, and between replicas. The position of a variant is its tag on
 //! the wire, so new variants go to the end of an enum (docs/wire.md).
 //!
 //! The methods `waits_for_disk` say which messages a replica holds back until the records behind them are durable.
@@ -41,7 +41,7 @@ pub struct ClientRequest {
     pub body: ClientBody,
 }
 
-/// The body of a request. A replica may reply `Refused` to any request, and `Removed` to one about a version that is gone.
+/// The body of a request. A replica may reply `Refused` to any request, and `Removed` to one about a version that is removed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClientBody {
     /// Writes an entry. The replica replies `Ack`.
@@ -58,11 +58,11 @@ pub enum ClientBody {
     },
     /// Writes back a version that fewer than `q` replicas report. The replica replies `Ack` once it holds the version uncontested.
     WriteBack { id: VersionId, content: Content },
-    /// Takes a version. The replica replies `Voted` if it votes for the request, and `Won` or `Removed` when the version is gone.
+    /// Takes a version. The replica replies `Voted` if it votes for the request, and `Won` or `Removed` when the version is removed.
     Take(TakeMessage),
     /// Requests a content of a version. The replica replies `FetchReply` or `NotHeld`.
     Fetch { id: VersionId, hash: ContentHash },
-    /// Tells a replica that a version that it has reported is gone. The replica asks its peers for the decision (E5). There is no
+    /// Tells a replica that a version that it has reported is removed. The replica asks its peers for the decision (E5). There is no
     /// reply.
     RemovalHint { id: VersionId },
     /// Ends a blocked `rd` or `in`, or a watch. There is no reply.
@@ -229,7 +229,7 @@ pub enum ReplyBody {
     Won,
     /// An entry that matches a blocked `rd` or `in`.
     NewMatch(Box<Candidate>),
-    /// The version is gone. In reply to a take request: another request has won, or the replica has forgotten the decision.
+    /// The version is removed. In reply to a take request: another request has won, or the replica has forgotten the decision.
     Removed {
         id: VersionId,
     },
@@ -256,7 +256,7 @@ pub enum ReplyBody {
         /// Sessions that are connected to this replica, or were within the last minute.
         live: Vec<Session>,
         /// Other sessions that have not ended, and for which the replica keeps decisions. The oldest come first.
-        gone: Vec<Session>,
+        disconnected: Vec<Session>,
     },
     /// The number and the content of the current version of a key, or `None` if nobody has written the key.
     Current(Option<(u64, Disclosed<Content>)>),

@@ -36,8 +36,8 @@
 //! These hold while at most `f` replicas are faulty, even if worker processes crash, freeze or lose their connection:
 //!
 //! - Each task has exactly one result, but may run more than once: make its side effects idempotent.
-//! - If a worker process stops responding, its task returns to the queue after the [heartbeat timeout](Tasks::heartbeat_timeout).
-//!   Other workers detect the timeout, so no coordinator is needed. Clocks need not agree, but should run at about the same
+//! - If a worker process stops responding, its task [returns to the queue](Tasks::heartbeat_timeout).
+//!   Other workers notice the missing heartbeats, so no coordinator is needed. Clocks need not agree, but should run at about the same
 //!   speed. A task that hangs in a running worker stays claimed, so give long tasks their own time limit.
 //! - A worker that has lost its claim cannot deliver a result ([`TaskError::ClaimLost`]).
 //! - Each result is delivered to one reader. If that reader crashes before it confirms the result, the result
@@ -50,9 +50,13 @@
 //!
 //! # Tuples
 //!
-//! A task is one tuple until a reader confirms its result. The first fields are `"task"`, the queue, and `"blocked"`, `"waiting"`
-//! or `"running"`; or `"result"`, the queue, and `"finished"` or `"reading"`. After a reader has confirmed a failure, they are
-//! `"failed task"`, the queue, and `"failed"`.
+//! A task is one tuple until a reader confirms its result. The second field is the name of the queue.
+//!
+//! | state of the task | first field | third field |
+//! |---|---|---|
+//! | not finished | `"task"` | `"blocked"`, `"waiting"` or `"running"` |
+//! | finished | `"result"` | `"finished"` or `"reading"` |
+//! | failed, and confirmed by a reader | `"failed task"` | `"failed"` |
 
 pub(crate) mod backup;
 mod claim;

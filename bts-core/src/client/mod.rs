@@ -179,7 +179,7 @@ impl Client {
 
     /// Signs the waiting messages. The caller then sends everything in `out`.
     pub fn sign(&mut self, now: Time, out: &mut Outputs) {
-        // Terminates: if the entry of a signed take request is gone, the operation chooses another one, and each iteration leaves
+        // Terminates: if the entry of a signed take request is removed, the operation chooses another one, and each iteration leaves
         // fewer candidates.
         loop {
             let signed = self.shared.sign_waiting();

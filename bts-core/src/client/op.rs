@@ -16,8 +16,8 @@ use crate::tuple::Field;
 pub type Replace = Box<dyn FnMut(&FoundEntry) -> Option<NewTuple> + Send>;
 
 /// A function that sees a tuple before it is taken. It may be called several times, once per attempt. If it declines the tuple, the
-/// operation takes nothing and ends with [`Outcome::Declined`]. If no such tuple is present any more, the operation looks for
-/// another match instead.
+/// operation takes nothing and ends with [`Outcome::Declined`]. If the declined tuple was removed meanwhile, and no equal one is
+/// present, the operation looks for another match instead.
 pub enum TakeCallback {
     /// Returns whether the caller can use the tuple.
     Check(Box<dyn FnMut(&FoundEntry) -> bool + Send>),
@@ -76,7 +76,7 @@ pub enum Op {
     },
     /// Reads the current version of a key. `id` names its version 0.
     Get { id: VersionId },
-    /// Replaces or removes a version that the caller has read or written. Ends with [`Outcome::None`] if the version is gone.
+    /// Replaces or removes a version that the caller has read or written. Ends with [`Outcome::None`] if the version is removed.
     CompareAndSwap {
         id: VersionId,
         hash: ContentHash,
@@ -182,7 +182,7 @@ pub enum Outcome {
     Swapped(FoundEntry),
     /// The tuple that the [`TakeCallback`] has declined, or an equal one. It was present at some instant during the operation.
     Declined(FoundEntry),
-    /// Nothing matched at some instant during the operation. For a compare-and-swap: the version is gone.
+    /// Nothing matched at some instant during the operation. For a compare-and-swap: the version is removed.
     None,
     /// One part of the entries that match, and where this part ends. `None` means that it is the last part.
     Listed(Vec<FoundEntry>, Option<Digest>),

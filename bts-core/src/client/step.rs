@@ -22,7 +22,7 @@ use crate::ids::{ClientId, ContentHash, ReplicaId, RequestId, Seq, Session, Spac
 use crate::invalid::{InvalidMessage, Malformed};
 use crate::message::{ClientBody, ClientRequest};
 use crate::quorum::ClusterSize;
-use crate::stragglers::StragglerDetector;
+use crate::slow_replicas::SlowReplicas;
 use crate::time::{Span, Time};
 use crate::verified::Verifier;
 
@@ -37,7 +37,7 @@ pub(super) struct Shared {
     pub(super) takes: TakeNumbers,
     pub(super) rtt: RttEstimates,
     /// The replicas whose votes are often late. `rtt` tracks late replies to reads.
-    pub(super) late_voters: StragglerDetector,
+    pub(super) late_voters: SlowReplicas,
     pub(super) taken_versions: TakenVersions,
     pub(super) prefetch: Prefetch,
     /// Operations to begin in the background.
@@ -65,7 +65,7 @@ impl Shared {
             requests: Requests::default(),
             takes: TakeNumbers::default(),
             rtt: RttEstimates::default(),
-            late_voters: StragglerDetector::default(),
+            late_voters: SlowReplicas::default(),
             taken_versions: TakenVersions::default(),
             prefetch: Prefetch::default(),
             background: Vec::new(),

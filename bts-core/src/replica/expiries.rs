@@ -39,7 +39,7 @@ pub(super) struct Expiries {
 struct ExpiryState {
     hash: ContentHash,
     author: PublicKey,
-    /// When the replica next tells its peers that the content has expired. `None` until the parent is gone.
+    /// When the replica next tells its peers that the content has expired. `None` until the parent is removed.
     due: Option<Time>,
     expiry: Expiry,
 }
@@ -54,7 +54,7 @@ impl Expiries {
         }
     }
 
-    /// Notes a content that has become present. If it has a TTL, starts its timer, but not before its parent is gone.
+    /// Notes a content that has become present. If it has a TTL, starts its timer, but not before its parent is removed.
     pub(super) fn track(&mut self, ctx: &mut Context, content: &HeldContent) {
         let attributes = content.attributes.as_ref();
         let Some(expiry) = attributes.and_then(|it| it.expiry.as_ref()) else {
@@ -82,7 +82,7 @@ impl Expiries {
         }
     }
 
-    /// Drops the contents of a version that is gone, and starts the timers of its children.
+    /// Drops the contents of a version that is removed, and starts the timers of its children.
     pub(super) fn on_removed(&mut self, ctx: &mut Context, id: &VersionId) {
         for state in self.of_entry.remove(id).unwrap_or_default() {
             if let Some(due) = state.due {

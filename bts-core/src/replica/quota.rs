@@ -8,13 +8,13 @@ use crate::ids::{ContentHash, PublicKey};
 use crate::limits::{ACCESS_KEY_OVERHEAD_BYTES, CONTENT_OVERHEAD_BYTES, FURTHER_CONTENT_BYTES};
 use crate::tuple::Tuple;
 
-/// One of the two quotas of a client key. Both have the same limit.
+/// The quota to which stored bytes are charged. All quotas of a client key have the same limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Quota {
     /// The client key's own contents, the kept decisions that it has won, and the ranges of its forgotten entries.
     Own(PublicKey),
-    /// Entries that did not fit into their creator's `Own` quota. A reader pays for an entry that it sends, and the creator pays
-    /// for one that comes from a peer.
+    /// The copy quota: entries that did not fit into their creator's `Own` quota. A reader pays for an entry that it sends, and
+    /// the creator pays for one that comes from a peer.
     Copies(PublicKey),
 }
 
@@ -23,7 +23,7 @@ pub(super) struct Quotas {
     used: BTreeMap<Quota, u64>,
     /// The contents that are charged to `Copies`, each with the client key that is charged.
     copies: BTreeMap<ContentHash, PublicKey>,
-    /// For each client key, the bytes of removed replacements that kept decisions still contain.
+    /// The replacement quota of each client key: the bytes of removed replacements that kept decisions still contain.
     removed_replacements: BTreeMap<PublicKey, i64>,
 }
 
@@ -45,16 +45,16 @@ impl Quotas {
         }
     }
 
-    /// Counts a content that became present. Charges it to the `Copies` quota of `copied_for` if that is set, and otherwise to the
+    /// Counts a content that became present. Charges it to the `Copies` quota of `copy_quota_of` if that is set, and otherwise to the
     /// `Own` quota of its author.
     pub(super) fn add(
         &mut self,
         author: PublicKey,
         content: &ContentHash,
         bytes: u64,
-        copied_for: Option<PublicKey>,
+        copy_quota_of: Option<PublicKey>,
     ) {
-        self.copies.extend(copied_for.map(|key| (*content, key)));
+        self.copies.extend(copy_quota_of.map(|key| (*content, key)));
         self.charge(self.quota_of(author, content), bytes);
     }
 
@@ -89,8 +89,8 @@ impl Quotas {
     }
 
     pub(super) fn quota_of(&self, author: PublicKey, content: &ContentHash) -> Quota {
-        let copied_for = self.copies.get(content).copied();
-        copied_for.map_or(Quota::Own(author), Quota::Copies)
+        let copy_quota_of = self.copies.get(content).copied();
+        copy_quota_of.map_or(Quota::Own(author), Quota::Copies)
     }
 }
 

@@ -67,7 +67,7 @@ impl Streams {
         }
     }
 
-    /// Drops the early announcements about the versions from `from` to before `until`. This replica will never apply their
+    /// Drops the early announcements about the versions in `from.version()..until`. This replica will never apply their
     /// decisions.
     pub(super) fn on_skipped(&mut self, from: &VersionId, until: u64) {
         let early = self.early.range(from..&from.at(until));

@@ -48,7 +48,7 @@ fn wait_r44_ends_after_pushes_of_q_replicas() {
     assert_eq!(cancels(&mut harness, request), 4, "the read is cancelled");
 }
 
-/// A push does not count if its replica has given a vote for a take request of the entry.
+/// A notification does not count if its replica has given a vote for a take request of the entry.
 #[test]
 fn wait_contested_push_does_not_count() {
     let mut harness = Harness::of_four();
@@ -62,7 +62,7 @@ fn wait_contested_push_does_not_count() {
     assert!(matches!(harness.outcome(), Outcome::Found(_)));
 }
 
-/// If only few replicas push an entry in time, the client writes it back to the others.
+/// If only few replicas report an entry in time, the client writes it back to the others.
 #[test]
 fn wait_entry_pushed_by_few_is_written_back() {
     let mut harness = Harness::of_four();
@@ -77,7 +77,7 @@ fn wait_entry_pushed_by_few_is_written_back() {
     assert!(matches!(harness.outcome(), Outcome::Found(_)));
 }
 
-/// If replicas answer late, the writer also reaches them late. So the client waits longer for their pushes.
+/// If replicas answer late, the writer also reaches them late. So the client waits longer for their notifications.
 #[test]
 fn wait_write_back_is_delayed_if_replicas_are_slow() {
     let mut harness = Harness::of_four();

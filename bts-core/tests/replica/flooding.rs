@@ -91,7 +91,7 @@ fn flooding_h2_pushes_to_many_blocked_reads_are_spread_out() {
     assert_eq!(world.pushes(&flooder), 1000, "all get a push in the end");
 }
 
-/// A replica pushes a limited number of entries to a blocked operation. It pushes more when the client repeats its request.
+/// A replica sends a limited number of entries to a blocked operation. It sends more when the client repeats its request.
 #[test]
 fn flooding_h2_pushes_per_request_are_limited() {
     let mut world = World::with_real(&[0]);
@@ -106,7 +106,7 @@ fn flooding_h2_pushes_per_request_are_limited() {
     assert_eq!(world.pushes(&idle), limit + 1);
 }
 
-/// When a client repeats a blocked read, the replica drops the pushes that are still queued for this read. Otherwise a client
+/// When a client repeats a blocked read, the replica drops the notifications that are still queued for this read. Otherwise a client
 /// could fill the memory by repeating its reads fast.
 #[test]
 fn flooding_h2_repeated_read_drops_its_pending_pushes() {
@@ -214,7 +214,7 @@ fn flooding_h2_renewed_reads_are_limited_by_their_bytes() {
     assert!((100..=280).contains(&renewed.count()));
 }
 
-/// A blocked read that has got its maximum of pushes does not count until the client repeats it. Meanwhile the client can
+/// A blocked read that has got its maximum of notifications does not count until the client repeats it. Meanwhile the client can
 /// register other reads, so the limit applies to repeated reads too.
 #[test]
 fn flooding_h3_shapes_are_limited_for_renewed_reads_too() {
@@ -277,7 +277,7 @@ fn flooding_h5_answers_about_many_contents_of_one_id_are_limited() {
     assert!(!world.find_tasks(&reader, ReadMode::Rdp).is_empty());
 }
 
-/// A writer signs many contents for one id. A waiting worker gets only two pushes, and the replica relays a limited number of
+/// A writer signs many contents for one id. A waiting worker gets only two notifications, and the replica relays a limited number of
 /// contents.
 #[test]
 fn flooding_h5_further_contents_cause_little_work_for_others() {
@@ -302,7 +302,7 @@ fn flooding_h5_further_contents_cause_little_work_for_others() {
     );
 }
 
-/// Two `in`s wait for different contents of one entry. Each gets a push for its content, also if that content arrives while the
+/// Two `in`s wait for different contents of one entry. Each gets a notification for its content, also if that content arrives while the
 /// entry is being offered.
 #[test]
 fn flooding_h5_later_content_reaches_every_waiter() {

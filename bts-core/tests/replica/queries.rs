@@ -123,7 +123,7 @@ impl World {
         }
     }
 
-    /// Returns how many matches the replicas have pushed to this client.
+    /// Returns how many matches the replicas have sent to this client.
     pub(crate) fn pushes(&self, client: &Client) -> usize {
         let to_client = self.replies.iter().filter(|(_, to, ..)| *to == client.at);
         let pushes = to_client.filter(|(.., body)| matches!(body, ReplyBody::NewMatch(_)));

@@ -1,4 +1,4 @@
-//! Tests of the answers to readers: the two rounds that prove absence, reservations, offers and pushes.
+//! Tests of the answers to readers: the two rounds that prove absence, reservations, offers and notifications.
 
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::crypto::sign::SignedBytes;
@@ -324,7 +324,7 @@ fn reads_cancelled_operation_gets_no_pushes() {
 }
 
 /// A worker waits for a task while others take all tasks but one. The replica names the free task, although it looks at few
-/// entries. No push would tell the worker later.
+/// entries. No notification would tell the worker later.
 #[test]
 fn reads_h8_contested_entries_do_not_hide_free_ones() {
     for free in 0..6 {

@@ -190,7 +190,10 @@ fn sessions_r69_sessions_are_listed_after_a_delay() {
     let listing = |live: &[u64], gone: &[u64]| {
         let sessions = |all: &[u64]| all.iter().copied().map(Session).collect();
         let (live, gone) = (sessions(live), sessions(gone));
-        Some(ReplyBody::Sessions { live, gone })
+        Some(ReplyBody::Sessions {
+            live,
+            disconnected: gone,
+        })
     };
     assert_eq!(ask(&mut world, &two, 0), listing(&[1, 2], &[]));
     world.disconnect(&one);
@@ -237,8 +240,8 @@ fn sessions_f4_ends_of_unused_sessions_use_bounded_memory() {
     assert!(left <= ENDED_SESSIONS_PER_CLIENT_MAX + 1, "{left} are left");
 }
 
-/// The limit on stored ends applies to each key. So replicas store no end that a client or a faulty replica has signed with an
-/// invented key.
+/// The limit on ended sessions applies to each key. So a client cannot end a session of an invented key. A faulty replica cannot
+/// either, if the policy lists the clients.
 #[test]
 fn sessions_f6_ends_of_invented_keys_are_not_stored() {
     let listed = World::with_real(&[0]).client(1).at.key;

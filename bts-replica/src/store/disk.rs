@@ -15,6 +15,7 @@ use bts_core::replica::{DiskState, Unreplayable};
 use super::ballast::Ballast;
 use super::compact::{Compaction, set_records_length};
 use super::directory::{Directory, OsDirectory};
+use super::disk_space::DiskSpace;
 use super::format::{self, Changes, CompleteFile, SegmentId, State, StoreIdentity};
 use super::frame::{self, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, Salt};
 use super::live_records::LiveRecords;
@@ -22,7 +23,6 @@ use super::locked_dir::{Closed, LockedDir, io_error};
 use super::open::{Examined, create, examine};
 use super::replay::Replay;
 use super::segments::{Segments, WalDir};
-use super::space::DiskSpace;
 use super::wal_files::{Totals, WalFiles};
 use super::{Log, Store, StoreError, Usage, WriteBatch};
 

@@ -97,7 +97,6 @@ fn advice(source: &io::Error) -> &'static str {
     }
 }
 
-/// Returns whether the error means that the disk is full.
 pub(super) fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),

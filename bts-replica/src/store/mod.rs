@@ -5,6 +5,7 @@ mod ballast;
 mod compact;
 mod directory;
 mod disk;
+mod disk_space;
 mod error;
 mod format;
 mod frame;
@@ -14,7 +15,6 @@ mod memory;
 mod open;
 mod replay;
 mod segments;
-mod space;
 #[cfg(test)]
 mod tests;
 mod wal_files;

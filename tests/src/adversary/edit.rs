@@ -95,7 +95,10 @@ fn edit_reply(misbehavior: &Misbehavior, context: &mut LiarContext, mut reply: R
                 statuses.for_each(|(id, status)| falsify(context, id, status));
             }
             // Claims that the clients of connected sessions are gone.
-            ReplyBody::Sessions { live, gone } => gone.append(live),
+            ReplyBody::Sessions {
+                live,
+                disconnected: gone,
+            } => gone.append(live),
             body @ ReplyBody::Removed { .. } => *body = ReplyBody::Won,
             _ => {}
         }

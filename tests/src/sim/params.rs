@@ -258,7 +258,7 @@ impl RunParams {
         fault_parameters::always_correct(self.hosts(), &self.replica_faults)
     }
 
-    /// Returns all replicas that are correct until the end with a probability of `per_mille` in 1000, and otherwise one of them.
+    /// With probability `per_mille`/1000, returns all replicas that stay correct. Otherwise returns one of them.
     pub(super) fn all_or_one(&self, per_mille: u64, rng: &mut Rng) -> Vec<ReplicaId> {
         let mut ids = self.always_correct();
         if !rng.chance(per_mille) {

@@ -62,7 +62,10 @@ fn reply_body(body: &ReplyBody) -> String {
         ReplyBody::NotHeld { id, hash } => format!("not-held {id} {hash}"),
         ReplyBody::Refused(why) => format!("refused {why:?}"),
         ReplyBody::Page { candidates, .. } => format!("page of {}", candidates.len()),
-        ReplyBody::Sessions { live, gone } => {
+        ReplyBody::Sessions {
+            live,
+            disconnected: gone,
+        } => {
             format!("sessions: live {}, gone {}", list(live), list(gone))
         }
         other => format!("{other:?}"),

@@ -1,5 +1,5 @@
 //! Write-back of an entry that fewer than `q` replicas report (R-4.2b). The client sends the entry to the others, until `q` hold
-//! it or it turns out to be gone. The replacement of a swap is sent with the whole decision, so that replicas also remove the old
+//! it or it turns out to be removed. The replacement of a swap is sent with the whole decision, so that replicas also remove the old
 //! tuple (A7).
 
 use crate::client::step::Step;

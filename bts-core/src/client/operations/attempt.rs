@@ -232,15 +232,14 @@ impl Attempt {
     /// Decides when to repeat the take request after `q` replicas have voted for it. The replicas answer a repetition when they
     /// know which request has won.
     ///
-    /// - If `F` votes are possible without stragglers, the client first waits for these votes.
-    /// - Otherwise, if a straggler is connected, the client repeats the request at once.
-    /// - Otherwise the stragglers are disconnected, and the other replicas report the result without a repetition.
+    /// - If `F` votes are possible without slow replicas, the client first waits for these votes.
+    /// - Otherwise, if a slow replica is connected, the client repeats the request at once.
+    /// - If no slow replica is connected, the client need not repeat the request, because the others report the result.
     fn schedule_retry(&mut self, step: &Step<'_>) {
         let shared = &step.shared;
         let missing = self.missing(step);
-        let is_straggler =
-            |replica: &&ReplicaId| shared.late_voters.is_straggler(**replica, step.now);
-        let late: Vec<_> = missing.iter().filter(is_straggler).collect();
+        let is_slow = |replica: &&ReplicaId| shared.late_voters.is_slow(**replica, step.now);
+        let late: Vec<_> = missing.iter().filter(is_slow).collect();
         let can_be_fast =
             self.voted.len() + missing.len() - late.len() >= step.size().fast_quorum();
         let due_at = match late.iter().any(|late| shared.rtt.is_connected(**late)) {

@@ -32,7 +32,7 @@ pub(super) struct EndSessions {
 #[derive(Debug)]
 struct SessionReport {
     live: BTreeSet<Session>,
-    gone: BTreeSet<Session>,
+    disconnected: BTreeSet<Session>,
 }
 
 impl EndSessions {
@@ -65,12 +65,18 @@ impl EndSessions {
         let (size, me) = (step.size(), step.shared.me.session);
         let reports = self.reports.values();
         let has_crashed = |session: &Session| {
-            let keeping = reports.clone().filter(|r| r.gone.contains(session));
+            let keeping = reports.clone().filter(|r| r.disconnected.contains(session));
             let unseen = reports.clone().filter(|r| !r.live.contains(session));
             keeping.count() >= size.weak_quorum() && unseen.count() >= size.quorum()
         };
-        let gone: BTreeSet<_> = reports.clone().flat_map(|r| &r.gone).copied().collect();
-        let crashed = gone.into_iter().filter(|id| *id != me && has_crashed(id));
+        let disconnected: BTreeSet<_> = reports
+            .clone()
+            .flat_map(|r| &r.disconnected)
+            .copied()
+            .collect();
+        let crashed = disconnected
+            .into_iter()
+            .filter(|id| *id != me && has_crashed(id));
         crashed.take(SESSIONS_ENDED_AT_ONCE_MAX).collect()
     }
 
@@ -93,10 +99,11 @@ impl Operation for EndSessions {
             ReplyBody::Ack => {
                 self.sent.get_mut(&reply.request)?.insert(from);
             }
-            ReplyBody::Sessions { live, gone } => {
+            ReplyBody::Sessions { live, disconnected } => {
                 let live = live.into_iter().collect();
-                let gone = gone.into_iter().collect();
-                self.reports.insert(from, SessionReport { live, gone });
+                let disconnected = disconnected.into_iter().collect();
+                self.reports
+                    .insert(from, SessionReport { live, disconnected });
                 self.end_crashed(step);
             }
             // The replica does not know yet which sessions are connected. A closing client then gives up the query.

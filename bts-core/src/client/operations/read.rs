@@ -146,11 +146,11 @@ impl Reading {
             return;
         };
         let may_change = self.answers.values().any(|answer| answer.may_change);
-        let falls_short = self.stragglers.is_some() && may_change;
+        let falls_short = self.slow.is_some() && may_change;
         if !falls_short && step.now < due_at {
             return wake.at(due_at);
         }
-        if self.stragglers.is_none() {
+        if self.slow.is_none() {
             for late in self.thrifty.missing(step, &self.answers) {
                 step.shared.rtt.on_late(late, step.now);
             }
@@ -319,7 +319,7 @@ impl Reading {
     }
 
     fn on_quorum(&mut self, step: &Step<'_>) {
-        if self.stragglers.is_some() || self.answers.len() < step.size().quorum() {
+        if self.slow.is_some() || self.answers.len() < step.size().quorum() {
             return;
         }
         let took = step.now.since(self.began);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::client::requests::Asked;
 use crate::ids::{ReplicaId, ReplicaSet};
-use crate::stragglers::StragglerDetector;
+use crate::slow_replicas::SlowReplicas;
 use crate::time::{Estimate, Span, Time, WindowedMin};
 
 /// Minimum and maximum time to wait for stragglers after a quorum has answered.
@@ -23,7 +23,7 @@ const LATE_REPLIES_WINDOW: Span = Span::from_millis(10);
 pub(in crate::client) struct RttEstimates {
     connected: ReplicaSet,
     /// The replicas whose replies to reads are often late.
-    stragglers: StragglerDetector,
+    slow: SlowReplicas,
     /// When a late reply of each replica was last counted.
     late_at: BTreeMap<ReplicaId, Time>,
     replicas: BTreeMap<ReplicaId, ReplicaRtt>,
@@ -64,7 +64,7 @@ impl RttEstimates {
     /// Notes that a replica is connected. It no longer counts as slow.
     pub(in crate::client) fn on_connected(&mut self, replica: ReplicaId) {
         self.connected.insert(replica);
-        self.stragglers.on_connected(replica);
+        self.slow.on_connected(replica);
     }
 
     pub(in crate::client) fn on_disconnected(&mut self, replica: ReplicaId) {
@@ -79,12 +79,12 @@ impl RttEstimates {
         let last = self.late_at.get(&replica);
         if last.is_none_or(|last| now.since(*last) >= LATE_REPLIES_WINDOW) {
             self.late_at.insert(replica, now);
-            self.stragglers.on_late(replica, now);
+            self.slow.on_late(replica, now);
         }
     }
 
     pub(in crate::client) fn on_time(&mut self, replica: ReplicaId) {
-        self.stragglers.on_time(replica);
+        self.slow.on_time(replica);
     }
 
     pub(in crate::client) fn on_answer(&mut self, replica: ReplicaId, asked: Asked, now: Time) {
@@ -122,7 +122,7 @@ impl RttEstimates {
 
     /// Returns whether a replica is slow or disconnected.
     pub(in crate::client) fn is_slow(&self, replica: ReplicaId, now: Time) -> bool {
-        !self.connected.contains(replica) || self.stragglers.is_straggler(replica, now)
+        !self.connected.contains(replica) || self.slow.is_slow(replica, now)
     }
 
     /// Chooses the replicas that a thrifty read leaves out if `quorum` answers suffice: the slow ones, and the others in turn.

@@ -139,7 +139,7 @@ impl Context {
             return;
         };
         if let FetchTarget::Decision(id) = target {
-            self.kernel.drop_forgotten_claims(id);
+            self.kernel.drop_forgotten_reports(id);
         }
         let Some(charged_to) = self.key_of(fetch.by) else {
             return;

@@ -20,10 +20,10 @@ pub(crate) struct Journal {
     removals: VecDeque<Removal>,
     removals_max: usize,
     removed_bytes: usize,
-    /// The `SpaceJournal::watermark` of the spaces that are not in `spaces`.
-    watermark: Lsn,
-    /// Lower bound on the watermark of every space, after the replay of a compacted write-ahead log.
-    replay_watermark: Lsn,
+    /// The `SpaceJournal::complete_after` of the spaces that are not in `spaces`.
+    complete_after: Lsn,
+    /// Lower bound on `complete_after` of every space, after the replay of a compacted write-ahead log.
+    replay_complete_after: Lsn,
     /// Whether a replay is running, and has found that records are missing.
     is_replay_incomplete: bool,
 }
@@ -34,7 +34,7 @@ struct SpaceJournal {
     /// Each removed content occurs twice: where it was written, and where it was removed.
     removed: BTreeMap<Position, Removal>,
     /// The journal contains all contents that were removed after this record.
-    watermark: Lsn,
+    complete_after: Lsn,
 }
 
 #[derive(Clone, Debug)]
@@ -115,13 +115,13 @@ impl Journal {
     /// Checks whether the journal may lack events that follow this cursor. If so, returns the record after which the journal is
     /// complete.
     pub(crate) fn gap(&self, space: &SpaceName, cursor: Cursor) -> Option<Lsn> {
-        let watermark = self
+        let complete_after = self
             .spaces
             .get(space)
-            .map_or(self.watermark, |it| it.watermark);
-        let watermark = watermark.max(self.replay_watermark);
-        (watermark > cursor.since && Position::end_of(watermark) > cursor.after)
-            .then_some(watermark)
+            .map_or(self.complete_after, |it| it.complete_after);
+        let complete_after = complete_after.max(self.replay_complete_after);
+        (complete_after > cursor.since && Position::end_of(complete_after) > cursor.after)
+            .then_some(complete_after)
     }
 
     /// Returns true if nothing that matches and that the client may see has arrived after this record. Returns false if something
@@ -172,13 +172,13 @@ impl Journal {
         {
             self.removed_bytes -= oldest.held.bytes();
             let journal = self.of(oldest.held.space());
-            journal.watermark = oldest.at;
+            journal.complete_after = oldest.at;
             for position in oldest.positions() {
                 journal.removed.remove(&position);
             }
             if journal.present.is_empty() && journal.removed.is_empty() {
                 self.spaces.remove(oldest.held.space());
-                self.watermark = oldest.at;
+                self.complete_after = oldest.at;
             }
         }
     }
@@ -186,7 +186,7 @@ impl Journal {
     /// Notes that a replay lacks this record, which was deleted as obsolete.
     pub(super) fn on_missing_record(&mut self, lsn: Lsn) {
         self.is_replay_incomplete = true;
-        self.replay_watermark = lsn;
+        self.replay_complete_after = lsn;
     }
 
     /// Notes that a record may remove a version without containing the decision about that version. If the replay lacks earlier
@@ -194,7 +194,7 @@ impl Journal {
     /// record.
     pub(super) fn on_indirect_removal(&mut self, lsn: Lsn) {
         if self.is_replay_incomplete {
-            self.replay_watermark = lsn;
+            self.replay_complete_after = lsn;
         }
     }
 
@@ -204,7 +204,7 @@ impl Journal {
 
     fn of(&mut self, space: &SpaceName) -> &mut SpaceJournal {
         let new = || SpaceJournal {
-            watermark: self.watermark,
+            complete_after: self.complete_after,
             ..SpaceJournal::default()
         };
         self.spaces.entry(space.clone()).or_insert_with(new)

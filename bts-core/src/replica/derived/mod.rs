@@ -27,7 +27,6 @@ pub(super) struct Derived {
 }
 
 impl Derived {
-    /// Creates the derived state of an empty replica.
     pub(super) fn new(limits: &Limits) -> Self {
         Self {
             indexes: Indexes::default(),
@@ -49,12 +48,12 @@ impl Derived {
 }
 
 impl Observer for Derived {
-    fn on_inserted(&mut self, held: &Arc<PresentContent>, copied_for: Option<PublicKey>) {
+    fn on_inserted(&mut self, held: &Arc<PresentContent>, copy_quota_of: Option<PublicKey>) {
         if !self.is_replaying {
             self.indexes.insert(held);
         }
         self.quotas
-            .add(held.author(), &held.hash(), held.charge(), copied_for);
+            .add(held.author(), &held.hash(), held.charge(), copy_quota_of);
         self.journal.on_written(Arc::clone(held));
     }
 

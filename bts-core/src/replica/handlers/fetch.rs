@@ -56,7 +56,7 @@ pub(in crate::replica) fn on_peer_fetch(
     ctx.send_peer(from, answer);
 }
 
-/// Handles a client's notice that a version is gone: fetches the decision from the peers (E5).
+/// Handles a client's notice that a version is removed: fetches the decision from the peers (E5).
 pub(in crate::replica) fn on_removal_hint(ctx: &mut Context, from: ClientId, id: &VersionId) {
     if ctx.state().is_known(id) {
         let target = FetchTarget::Decision(id.clone());

@@ -175,7 +175,7 @@ impl Replica {
         }
         let creator = content.author();
         let bytes = self.ctx.charge_of_new(&content);
-        let mut copied_for = None;
+        let mut copy_quota_of = None;
         if self.ctx.check_fits(Quota::Own(creator), bytes).is_some() {
             let key = match by {
                 Principal::Client(reader) => reader.key,
@@ -185,16 +185,15 @@ impl Replica {
                 self.ctx.count(counters::COPY_DOES_NOT_FIT);
                 return Err(refused);
             }
-            copied_for = Some(key);
+            copy_quota_of = Some(key);
         }
-        self.insert(content, copied_for);
+        self.insert(content, copy_quota_of);
         Ok(())
     }
 
     /// Inserts a content of version 0, unless the replica holds it or the entry was removed. A second content of one id proves
-    /// that the creator is faulty, and is stored too. If the creator's own quota is full, `copied_for` is the client key
-    /// whose `Quota::Copies` is charged instead.
-    fn insert(&mut self, content: HeldContent, copied_for: Option<PublicKey>) {
+    /// that the creator is faulty, and is stored too.
+    fn insert(&mut self, content: HeldContent, copy_quota_of: Option<PublicKey>) {
         let id = &content.id;
         if !self.ctx.state().lacks(id, &content.hash) {
             return;
@@ -209,7 +208,7 @@ impl Replica {
         }
         let ctx = &mut self.ctx;
         ctx.kernel
-            .insert(content.clone(), copied_for, &mut ctx.derived);
+            .insert(content.clone(), copy_quota_of, &mut ctx.derived);
         self.on_present(&content);
         self.instances.advance(&mut self.ctx, &content.id);
     }

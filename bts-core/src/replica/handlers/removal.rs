@@ -1,7 +1,7 @@
 //! Removals of versions. The replica passes each decision to the kernel, and then tells all other components.
 //!
-//! A decision comes from the replica's own count of votes, or from a peer. A peer may also claim that it has forgotten the
-//! decision (R-6.3, R-4.5a). The replica needs `f+1` such claims, so that one comes from a correct peer.
+//! A decision comes from the replica's own count of votes, or from a peer. A peer may also report that it has forgotten the
+//! decision (R-6.3, R-4.5a). The replica needs `f+1` such reports, so that one comes from a correct peer.
 
 use std::sync::Arc;
 
@@ -62,13 +62,13 @@ impl Replica {
         if self.ctx.state().is_known(id) {
             self.ctx.fetch(target.clone(), Principal::Replica(from));
         }
-        // The limit on open fetches also limits the memory for claims.
+        // The limit on open fetches also limits the memory for reports.
         if self.ctx.fetches.contains(&target) {
-            self.ctx.kernel.note_forgotten_claim(from, id, until);
+            self.ctx.kernel.note_forgotten_report(from, id, until);
         }
         let current = self.ctx.state().current(id);
         if !self.ctx.kernel.is_forgotten_by_peers(id) {
-            // A later decision may have waited for this claim.
+            // A later decision may have waited for this report.
             self.ctx.deferred_for_version.wake(id);
         } else if *id == current {
             self.drop_entry(id);
@@ -131,7 +131,7 @@ impl Replica {
         Applied::Done
     }
 
-    /// Closes the instance of a version that is gone. Ends its offers and fetches, and wakes the messages that waited for it.
+    /// Closes the instance of a version that is removed. Ends its offers and fetches, and wakes the messages that waited for it.
     pub(in crate::replica) fn end_instance(&mut self, id: &VersionId) {
         self.readers.end_offers(id);
         self.expiries.on_removed(&mut self.ctx, id);

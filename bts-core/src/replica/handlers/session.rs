@@ -26,7 +26,8 @@ pub(in crate::replica) fn on_end_session(
         Ok(end) => end,
         Err(invalid) => return ctx.refuse_invalid(from, request, invalid),
     };
-    // Stored ends are limited for each key. Without this check, a client could fill the disks by signing with invented keys (F6).
+    // The number of ended sessions that a replica stores is limited for each key.
+    // Without this check, a client could fill the disks by signing with invented keys (F6).
     if end.key != from.key {
         let why = "a client can only end the sessions of its own client key".to_owned();
         return ctx.refuse(from, request, Refused::Forbidden(why));
@@ -45,7 +46,7 @@ pub(in crate::replica) fn on_relayed_end(
     end: SignedBytes,
 ) {
     match ctx.verifier.end(end) {
-        // A faulty peer can invent keys (F6).
+        // A faulty peer can invent keys (F6). This check stops it only if the policy lists the clients.
         Ok(end) if !ctx.options.configuration.policy().admits(&end.key) => {}
         Ok(end) => _ = end_session(ctx, collector, &end),
         Err(invalid) => ctx.report_invalid(Principal::Replica(from), invalid),
@@ -60,11 +61,11 @@ pub(in crate::replica) fn on_sessions(ctx: &mut Context, from: ClientId, request
     }
     let live = ctx.sessions.live(from.key, ctx.now);
     let open = ctx.state().unended_sessions_of(from.key);
-    let gone = open.map(|open| open.session);
-    let gone = gone.filter(|session| !live.contains(session));
-    let gone = gone.take(SESSIONS_PER_CLIENT_MAX).collect();
+    let disconnected = open.map(|open| open.session);
+    let disconnected = disconnected.filter(|session| !live.contains(session));
+    let disconnected = disconnected.take(SESSIONS_PER_CLIENT_MAX).collect();
     let live = live.into_iter().collect();
-    ctx.reply(from, request, ReplyBody::Sessions { live, gone });
+    ctx.reply(from, request, ReplyBody::Sessions { live, disconnected });
 }
 
 /// Returns a refusal if take requests of this session get no first vote.
@@ -78,8 +79,8 @@ pub(super) fn check_session(ctx: &Context, session: ClientId) -> Option<Refused>
         return None;
     }
     let open = state.unended_sessions_of(session.key);
-    let gone = open.filter(|open| !ctx.sessions.connected().contains(open));
-    (gone.take(limit).count() >= limit).then_some(Refused::TooManySessions)
+    let disconnected = open.filter(|open| !ctx.sessions.connected().contains(open));
+    (disconnected.take(limit).count() >= limit).then_some(Refused::TooManySessions)
 }
 
 /// Ends a session. Returns false if it had ended before.
@@ -88,7 +89,7 @@ fn end_session(ctx: &mut Context, collector: &mut Collector, end: &Verified<EndP
     if ctx.state().has_ended(&session) {
         return false;
     }
-    ctx.kernel.end(end.clone());
+    ctx.kernel.end_session(end.clone());
     ctx.count(counters::SESSION_ENDED);
     collector.check_won(ctx, &session, TakeNumber(0)..TakeNumber(u64::MAX));
     true

@@ -20,7 +20,7 @@ use crate::consensus::certificate::VoteKind;
 use crate::content::{DecidedTake, TakeRequest};
 use crate::counters;
 use crate::ids::{Ballot, ClientId, ReplicaId, RequestId, TakeHash, VersionId};
-use crate::stragglers::StragglerDetector;
+use crate::slow_replicas::SlowReplicas;
 use crate::time::{Estimate, Span};
 use crate::verified::Verified;
 
@@ -32,7 +32,7 @@ const TIMEOUT_STRETCH_MAX: u64 = 8;
 /// The timeout of a higher ballot is at most 64 times as long as that of ballot 0. After a long outage, recoveries must not wait
 /// as long as the outage lasted.
 const TIMEOUT_DOUBLINGS_MAX: u32 = 6;
-/// The timeout of ballot 0 grows to this multiple of the time that decisions seldom exceed, up to `TIMEOUT_STRETCH_MAX`.
+/// The timeout of ballot 0 grows to this multiple of a high estimate of the decision latency, up to `TIMEOUT_STRETCH_MAX`.
 const TIMEOUT_SLACK: u64 = 2;
 
 #[derive(Debug, Default)]
@@ -48,7 +48,7 @@ pub(super) struct Instances {
     /// How long it takes to decide an instance without a recovery.
     decision_time: Estimate,
     /// Which peers give their first votes in time.
-    stragglers: StragglerDetector,
+    slow: SlowReplicas,
 }
 
 impl Instances {

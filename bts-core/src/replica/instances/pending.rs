@@ -20,7 +20,7 @@ const CLIENTS_MAX: usize = 64;
 /// Minimum time to wait for missing first votes while a client or a read waits for the end of the instance.
 const MISSING_AFTER: Span = Span::from_millis(20);
 
-/// The cause of an instance that a vote or promise has opened: a public key, and the replica that sent the message. Each pair may
+/// The public key and the sending replica that are charged when a vote or promise opens an instance. Each pair may
 /// open a limited number of instances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::replica) struct Opener {
@@ -117,7 +117,7 @@ impl Pending {
     pub(super) fn expect_votes(&mut self, size: ClusterSize, now: Time, timeout: Span) {
         let (most, has_competition) = self.votes.leading();
         let is_waiting = most >= size.quorum() || has_competition;
-        if is_waiting && self.is_awaited() && !self.are_votes_late {
+        if is_waiting && self.is_urgent() && !self.are_votes_late {
             let took = now.since(self.opened_at);
             let after = took.max(MISSING_AFTER).min(timeout);
             self.votes_due.get_or_insert(now + after);
@@ -171,7 +171,7 @@ impl Pending {
     }
 
     /// Returns whether the instance is urgent: a client or a read waits for it, or take requests compete.
-    pub(super) fn is_awaited(&self) -> bool {
+    pub(super) fn is_urgent(&self) -> bool {
         self.is_awaited || self.takes.len() > 1
     }
 

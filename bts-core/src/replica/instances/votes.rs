@@ -53,8 +53,8 @@ impl Instances {
     }
 
     fn queue_vote(&mut self, ctx: &Context, vote: DurableVote) {
-        let is_awaited = self.pending.get(vote.id()).is_some_and(Pending::is_awaited);
-        let at_once = vote.kind() != VoteKind::First || is_awaited || !self.can_decide_fast(ctx);
+        let is_urgent = self.pending.get(vote.id()).is_some_and(Pending::is_urgent);
+        let at_once = vote.kind() != VoteKind::First || is_urgent || !self.can_decide_fast(ctx);
         let send_at = match at_once {
             true => ctx.now,
             false => ctx.now + SEND_AFTER,
@@ -109,7 +109,7 @@ impl Instances {
                 ctx.report_conflicting_votes(conflict);
             }
             if is_in_time {
-                self.stragglers.on_time(from);
+                self.slow.on_time(from);
             }
             counted.insert(id);
         }
@@ -187,7 +187,7 @@ impl Instances {
         }
         for peer in self.missing_votes(ctx, id) {
             if peer != ctx.options.id {
-                self.stragglers.on_late(peer, ctx.now);
+                self.slow.on_late(peer, ctx.now);
             }
         }
         let times_out_at = ctx.now + self.timeout_of(ctx, own.promised());
@@ -221,7 +221,7 @@ impl Instances {
     }
 
     fn is_responsive(&self, ctx: &Context, peer: ReplicaId) -> bool {
-        ctx.connected.contains(peer) && !self.stragglers.is_straggler(peer, ctx.now)
+        ctx.connected.contains(peer) && !self.slow.is_slow(peer, ctx.now)
     }
 
     /// Returns the take request that these votes name. If it is not known, the replica asks its peers for it.

@@ -7,18 +7,16 @@
 //! | `expiry.rs` | An expiry gets a vote only after `q` replicas have announced it. |
 //! | `removal.rs` | A version is removed only by its decision, or after `f+1` peers have forgotten that decision. |
 //! | `collect.rs` | A decision is forgotten only when nobody needs it. |
-//! | `attestations.rs` | Acknowledgements and reports of votes and removals are true. Replies to reads are not checked here. |
-//! | `outbox.rs` | No message leaves before the records that it depends on are durable, except hints to clients that take. |
+//! | `state_reports.rs` | Acknowledgements and reports of votes and removals are true. Replies to reads are not checked here. |
+//! | `outbox.rs` | No message leaves before the records that it depends on are durable, except replies that only suggest entries to take. |
 //! | `record.rs`, `restore.rs`, `state.rs` | A restart restores all that was logged. |
 //!
-//! The kernel deletes three things without a record: the decisions of forgotten swaps, unused watermarks, and votes about versions
+//! The kernel deletes three things without a record: swap decisions that it forgets, unused watermarks, and votes about versions
 //! that were removed without a decision. If a replay restores them, the replica deletes them again.
 //!
 //! The kernel counts unsigned messages itself, and accepts the votes of others only as verified certificates. It trusts its
-//! callers to report correctly who sent an unsigned message, and which records are synced. [`Kernel::promise`] has one further
-//! precondition.
+//! callers to report correctly who sent an unsigned message, and which records are synced.
 
-mod attestations;
 mod collect;
 mod expiry;
 mod observer;
@@ -27,6 +25,7 @@ mod record;
 mod removal;
 mod restore;
 mod state;
+mod state_reports;
 mod voting;
 
 use std::collections::BTreeMap;
@@ -49,7 +48,7 @@ pub(crate) use outbox::{DurableVote, EntryReply};
 use record::Mutation;
 pub use record::Record;
 pub(crate) use removal::DecisionOrder;
-use removal::ForgottenClaims;
+use removal::ForgottenReports;
 pub use restore::{BadRecord, Logged, Unreplayable, WalReader};
 pub(crate) use state::{DurableState, VerifiedRecord};
 pub(crate) use voting::{AllowedTake, FirstVoteOutcome, VotableTake};
@@ -63,7 +62,7 @@ pub(crate) struct Kernel {
     outbox: Outbox,
     // The following fields hold what others have said without a signature. A restart loses them, which only causes delays.
     expiry_tallies: ExpiryTallies,
-    forgotten_claims: ForgottenClaims,
+    forgotten_reports: ForgottenReports,
     reported_watermarks: BTreeMap<ClientId, TakeNumber>,
 }
 
@@ -86,7 +85,7 @@ impl Kernel {
             state: DurableState::default(),
             outbox: Outbox::default(),
             expiry_tallies: ExpiryTallies::default(),
-            forgotten_claims: ForgottenClaims::new(),
+            forgotten_reports: ForgottenReports::new(),
             reported_watermarks: BTreeMap::new(),
         }
     }
@@ -95,19 +94,18 @@ impl Kernel {
         &self.state
     }
 
-    /// Stores a content that `out` wrote. Panics if the content is a replacement, or if its entry was removed. If `copied_for` is
-    /// set, that client key's quota for copies is charged instead of the creator's own quota.
+    /// Stores a content that `out` wrote. Panics if the content is a replacement, or if its entry was removed.
     pub(crate) fn insert(
         &mut self,
         content: HeldContent,
-        copied_for: Option<PublicKey>,
+        copy_quota_of: Option<PublicKey>,
         observer: &mut dyn Observer,
     ) {
-        self.log_observed(&Mutation::Entry(content, copied_for), observer);
+        self.log_observed(&Mutation::Entry(content, copy_quota_of), observer);
     }
 
     /// Stores the end of a session.
-    pub(crate) fn end(&mut self, end: Verified<EndPayload>) {
+    pub(crate) fn end_session(&mut self, end: Verified<EndPayload>) {
         self.log(&Mutation::Ended(end));
     }
 

@@ -8,8 +8,7 @@ use crate::replica::present::PresentContent;
 
 /// Receives the mutations of the durable state, in order. An observer cannot influence them.
 pub(crate) trait Observer {
-    /// A content became present. If `copied_for` is set, that client key's quota for copies is charged instead of the author's own
-    /// quota.
+    /// A content became present.
     fn on_inserted(&mut self, _held: &Arc<PresentContent>, _copied_for: Option<PublicKey>) {}
 
     /// The record `lsn` removed a content.
@@ -27,7 +26,7 @@ pub(crate) trait Observer {
     /// A replay lacks this record, which was deleted as obsolete.
     fn on_missing_record(&mut self, _lsn: Lsn) {}
 
-    /// This record may remove a version whose own decision it does not contain.
+    /// The record `lsn` may remove a version without logging the decision about that version.
     fn on_indirect_removal(&mut self, _lsn: Lsn) {}
 }
 

@@ -32,7 +32,7 @@ pub enum Record {
     CommitVote(QuorumCertificate, SignedBytes),
     /// A version was taken. The replacement, if any, became present in the same step.
     Decided(Decision),
-    /// The entries in these inclusive ranges of counters are gone, and the decisions that ended them are forgotten.
+    /// The entries in these inclusive ranges of counters are removed, and the decisions that ended them are forgotten.
     Forgot(CreatorSession, Vec<(u64, u64)>),
     /// All take requests of the session below this number are settled.
     Settled(ClientId, TakeNumber),
@@ -79,8 +79,8 @@ impl Mutation {
     pub(super) fn from_record(own: &Verifier, record: Record) -> Result<Self, InvalidMessage> {
         let takes = |takes: Vec<SignedBytes>| takes.into_iter().map(|take| own.take(take));
         Ok(match record {
-            Record::Entry(signed, copied_for) => {
-                Self::Entry(HeldContent::from_entry(own.entry(signed)?), copied_for)
+            Record::Entry(signed, copy_quota_of) => {
+                Self::Entry(HeldContent::from_entry(own.entry(signed)?), copy_quota_of)
             }
             Record::FirstVote(take) => Self::FirstVote(own.take(take)?),
             Record::Entered(promise, named) => {
@@ -130,8 +130,8 @@ impl Mutation {
 
     pub(super) fn to_record(&self) -> Record {
         match self {
-            Self::Entry(content, copied_for) => match &content.proof {
-                ContentProof::Entry(entry) => Record::Entry(entry.signed().clone(), *copied_for),
+            Self::Entry(content, copy_quota_of) => match &content.proof {
+                ContentProof::Entry(entry) => Record::Entry(entry.signed().clone(), *copy_quota_of),
                 ContentProof::Replacement(_) => panic!("only a decision inserts a replacement"),
             },
             Self::FirstVote(take) => Record::FirstVote(take.signed().clone()),

@@ -12,7 +12,7 @@ use crate::quorum::reached_by;
 use crate::replica::ranges::CreatorSession;
 
 /// The `until` of each `Forgotten` message received, by version and peer.
-pub(super) type ForgottenClaims = BTreeMap<VersionId, BTreeMap<ReplicaId, u64>>;
+pub(super) type ForgottenReports = BTreeMap<VersionId, BTreeMap<ReplicaId, u64>>;
 
 /// The place of a decision in the order of its entry's versions (R-4.5a).
 pub(crate) enum DecisionOrder {
@@ -27,15 +27,15 @@ pub(crate) enum DecisionOrder {
 pub(crate) struct NextDecision(Arc<DecidedTake>);
 
 impl Kernel {
-    /// Notes that a peer says it has forgotten the decisions about the versions from `id` to before `until`.
-    pub(crate) fn note_forgotten_claim(&mut self, from: ReplicaId, id: &VersionId, until: u64) {
-        let claims = self.forgotten_claims.entry(id.clone()).or_default();
-        claims.insert(from, until);
+    /// Notes that a peer says it has forgotten the decisions about the versions in `id.version()..until`.
+    pub(crate) fn note_forgotten_report(&mut self, from: ReplicaId, id: &VersionId, until: u64) {
+        let reports = self.forgotten_reports.entry(id.clone()).or_default();
+        reports.insert(from, until);
     }
 
-    /// Drops the claims about a version whose decision the replica no longer fetches.
-    pub(crate) fn drop_forgotten_claims(&mut self, id: &VersionId) {
-        self.forgotten_claims.remove(id);
+    /// Drops the reports about a version whose decision the replica no longer fetches.
+    pub(crate) fn drop_forgotten_reports(&mut self, id: &VersionId) {
+        self.forgotten_reports.remove(id);
     }
 
     /// Returns whether `f+1` peers have forgotten all decisions from this version on, including the one that ended the entry.
@@ -96,7 +96,7 @@ impl Kernel {
     /// the decisions exist, and their winners know of them.
     fn forgotten_until(&self, id: &VersionId) -> Option<u64> {
         let size = self.configuration().size();
-        let claims = self.forgotten_claims.get(id)?;
-        reached_by(size.weak_quorum(), claims.values().copied())
+        let reports = self.forgotten_reports.get(id)?;
+        reached_by(size.weak_quorum(), reports.values().copied())
     }
 }

@@ -69,8 +69,8 @@ impl DurableState {
     /// an earlier vote, promise or removal.
     pub(super) fn apply(&mut self, lsn: Lsn, mutation: &Mutation, observer: &mut dyn Observer) {
         match mutation {
-            Mutation::Entry(content, copied_for) => {
-                self.insert(content, lsn, *copied_for, observer)
+            Mutation::Entry(content, copy_quota_of) => {
+                self.insert(content, lsn, *copy_quota_of, observer)
             }
             Mutation::FirstVote(take) => self.first_vote(lsn, take),
             Mutation::Entered(promise, takes) => {
@@ -297,7 +297,7 @@ impl DurableState {
         &mut self,
         content: &HeldContent,
         lsn: Lsn,
-        copied_for: Option<PublicKey>,
+        copy_quota_of: Option<PublicKey>,
         observer: &mut dyn Observer,
     ) {
         assert!(
@@ -305,7 +305,7 @@ impl DurableState {
             "a removed entry is never inserted: {content:?}"
         );
         if let Some(held) = self.present.insert(content, lsn) {
-            observer.on_inserted(&held, copied_for);
+            observer.on_inserted(&held, copy_quota_of);
         }
     }
 

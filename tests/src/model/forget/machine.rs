@@ -114,7 +114,7 @@ const HIDDEN: &[&str] = &[
     "positions_left",
     "opened_at",
     "send_at",
-    "stragglers",
+    "slow",
     "decision_time",
     "times_out_at",
     "repeat_at",

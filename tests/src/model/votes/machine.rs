@@ -176,7 +176,7 @@ const HIDDEN: &[&str] = &[
     "anti_entropy",
     "counters",
     "decision_time",
-    "stragglers",
+    "slow",
     "refused",
     "streams",
     "order",

@@ -79,7 +79,7 @@ impl Lister {
         let (tuples, is_complete) = list(&self.space, lengths).await?;
         if is_search {
             self.next_search = Instant::now() + SEARCH_INTERVAL;
-            // Always lists the length 0, so that the console notices a lost quorum even in an empty space.
+            // Always lists tuples with zero fields, so that the console notices a lost quorum even in an empty space.
             self.lengths = [0].into();
         }
         self.lengths

@@ -38,7 +38,7 @@ impl VerifiedRecord {
         record: Record,
         last: &mut Option<Arc<CreatorSession>>,
     ) -> Result<Self, InvalidMessage> {
-        let Record::Entry(signed, copied_for) = record else {
+        let Record::Entry(signed, copy_quota_of) = record else {
             return Ok(Self(Parsed::Other(Mutation::from_record(
                 verifier, record,
             )?)));
@@ -47,7 +47,7 @@ impl VerifiedRecord {
         last.take_if(|session| session.seq_of(&entry.id).is_none());
         let session = last.get_or_insert_with(|| Arc::new(CreatorSession::of(&entry.id).0));
         let packed = EntryToInsert::pack(&entry, Arc::clone(session));
-        Ok(Self(Parsed::Entry(packed, copied_for)))
+        Ok(Self(Parsed::Entry(packed, copy_quota_of)))
     }
 
     pub(crate) fn decision(&self) -> Option<&DecidedTake> {
@@ -94,10 +94,10 @@ impl DurableState {
         observer: &mut dyn Observer,
     ) -> Result<(), Conflict> {
         match record.0 {
-            Parsed::Entry(entry, copied_for) => {
+            Parsed::Entry(entry, copy_quota_of) => {
                 self.undecided(&entry.id())?;
                 if let Some(held) = self.present.load(entry, lsn) {
-                    observer.on_inserted(&held, copied_for);
+                    observer.on_inserted(&held, copy_quota_of);
                 }
             }
             Parsed::Other(mutation) => match self.action_for(&mutation)? {

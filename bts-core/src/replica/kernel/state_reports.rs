@@ -45,7 +45,7 @@ impl Kernel {
         }
     }
 
-    /// Tells a client that a version is removed.
+    /// Tells a client that a version is removed. Panics if it is not.
     pub(crate) fn reply_removed(&mut self, to: ReplyTo, id: &VersionId) {
         assert!(
             self.state.is_removed(id),
@@ -111,8 +111,8 @@ impl Kernel {
     /// Sends any other message. If it must wait for the disk, it leaves when everything logged so far is durable.
     pub(crate) fn send(&mut self, message: Outgoing) {
         assert!(
-            !is_attestation(&message),
-            "only the kernel attests to its state"
+            !is_state_report(&message),
+            "only the kernel reports its state"
         );
         self.outbox.send(message);
     }
@@ -123,7 +123,7 @@ impl Kernel {
     }
 }
 
-fn is_attestation(message: &Outgoing) -> bool {
+fn is_state_report(message: &Outgoing) -> bool {
     match message {
         Outgoing::Client(_, reply) => matches!(
             reply.body,
