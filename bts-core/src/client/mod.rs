@@ -2,9 +2,6 @@
 //!
 //! The client repeats its requests until they are answered or no longer needed. `step.rs` has the methods that operations use for
 //! this.
-//!
-//! Replicas report one version of an entry, and a take removes that version. Where the difference does not matter, the comments of
-//! this module say "entry" for the reported version.
 
 mod candidates;
 mod contents;
@@ -84,7 +81,7 @@ pub struct Options {
     pub configuration: Arc<Configuration>,
     pub key: SigningKey,
     pub session: Session,
-    /// Maximum number of entries that each replica reports in one read.
+    /// Maximum number of versions that each replica reports in one read.
     pub candidates: u8,
     /// Time after which an unanswered request is repeated. It doubles with each repetition.
     pub resend: Span,
@@ -179,8 +176,8 @@ impl Client {
 
     /// Signs the waiting messages. The caller then sends everything in `out`.
     pub fn sign(&mut self, now: Time, out: &mut Outputs) {
-        // Terminates: if the entry of a signed take request is removed, the operation chooses another one, and each iteration leaves
-        // fewer candidates.
+        // Terminates: if the version that a signed take request names is removed, the operation chooses another one, and each
+        // iteration leaves fewer candidates.
         loop {
             let signed = self.shared.sign_waiting();
             if signed.is_empty() {
@@ -313,7 +310,7 @@ impl Client {
         }
     }
 
-    /// Wakes operations that waited while another operation of this client tried to take the same entry.
+    /// Wakes operations that waited while another operation of this client tried to take the same version.
     fn wake_unblocked(&mut self, now: Time, out: &mut Outputs) {
         while let Some(op_id) = self.shared.taken_versions.next_unblocked() {
             self.step(now, op_id, out, |_, _| None);

@@ -184,7 +184,7 @@ pub enum Outcome {
     Declined(FoundEntry),
     /// Nothing matched at some instant during the operation. For a compare-and-swap: the version is removed.
     None,
-    /// One part of the entries that match, and where this part ends. `None` means that it is the last part.
+    /// One part of the versions that match, and where this part ends. `None` means that it is the last part.
     Listed(Vec<FoundEntry>, Option<Digest>),
     /// The version that a key had at some instant during the operation.
     Current(KeyVersion),

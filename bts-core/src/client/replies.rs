@@ -1,16 +1,16 @@
-//! What the client remembers of each replica's replies: its answer to a read, its report about an entry, and its refusal.
+//! What the client remembers of each replica's replies: its answer to a read, its report about a version, and its refusal.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::ids::{AbsenceCheckId, ContentHash, ReplicaId, ReplicaSet};
 use crate::limits::CONTENTS_PER_STATUS_MAX;
-use crate::message::{EntryStatus, Refused, ReplyBody};
+use crate::message::{Refused, ReplyBody, VersionStatus};
 use crate::quorum::ClusterSize;
 
-/// A replica's answer to round 1 of a read, without the entries.
+/// A replica's answer to round 1 of a read, without the versions.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Answer {
-    /// Whether the answer may change: the replica reported an entry, or could not tell whether there is one.
+    /// Whether the answer may change: the replica reported a version, or could not tell whether there is one.
     pub(super) may_change: bool,
     /// The absence check that began with the answer, if nothing matches.
     pub(super) empty: Option<AbsenceCheckId>,
@@ -68,16 +68,16 @@ pub(super) fn temporary_refusal(body: &ReplyBody) -> Option<Refused> {
 
 /// The state of a version at one replica, as this replica reports it.
 #[derive(Clone, Debug)]
-pub(super) struct EntryReport {
+pub(super) struct VersionReport {
     pub(super) contents: BTreeSet<ContentHash>,
     /// Whether the replica has voted or promised in the instance, so that the version may be taken already.
     pub(super) is_contested: bool,
     pub(super) is_reserved: bool,
 }
 
-impl EntryReport {
+impl VersionReport {
     /// Converts the state that a replica reports. Returns `None` if it names more contents than a reply may.
-    pub(super) fn of(status: EntryStatus) -> Option<Self> {
+    pub(super) fn of(status: VersionStatus) -> Option<Self> {
         let fits = status.contents.len() <= CONTENTS_PER_STATUS_MAX;
         fits.then(|| Self {
             contents: status.contents.into_iter().collect(),

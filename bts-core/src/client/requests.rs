@@ -45,7 +45,7 @@ struct OpenRequest {
     /// request again on the next connection, even if it was answered.
     stays_registered: bool,
     /// When the request was first sent, or `None` if its RTT is no longer measured. Repetitions by the timer do not end the
-    /// measurement. Otherwise a replica that is always slower than the timer would never be measured.
+    /// measurement. Otherwise a replica that always answers after the timer has fired would never be measured.
     sent_at: Option<Time>,
     /// Replicas whose RTT is not measured, because they were asked later.
     asked_later: Vec<ReplicaId>,

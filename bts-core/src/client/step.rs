@@ -36,8 +36,8 @@ pub(super) struct Shared {
     pub(super) requests: Requests,
     pub(super) takes: TakeNumbers,
     pub(super) rtt: RttEstimates,
-    /// The replicas whose votes are often late. `rtt` tracks late replies to reads.
-    pub(super) late_voters: SlowReplicas,
+    /// The replicas that are slow to vote: their first votes are often late. `rtt` tracks those that are slow to answer reads.
+    pub(super) slow_voters: SlowReplicas,
     pub(super) taken_versions: TakenVersions,
     pub(super) prefetch: Prefetch,
     /// Operations to begin in the background.
@@ -65,7 +65,7 @@ impl Shared {
             requests: Requests::default(),
             takes: TakeNumbers::default(),
             rtt: RttEstimates::default(),
-            late_voters: SlowReplicas::default(),
+            slow_voters: SlowReplicas::default(),
             taken_versions: TakenVersions::default(),
             prefetch: Prefetch::default(),
             background: Vec::new(),

@@ -11,7 +11,7 @@ pub(super) struct Backoff {
 }
 
 /// The longest interval, unless the round trip takes longer. A blocked `in` depends on repetitions: replicas report a limited
-/// number of entries to it, and then wait for the next request.
+/// number of versions to it, and then wait for the next request.
 const BACKOFF_MAX: Span = Span::from_millis(5_000);
 
 impl Backoff {

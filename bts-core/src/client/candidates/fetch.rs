@@ -1,5 +1,5 @@
-//! Fetches a content of which the client knows only the hash. The client first asks one of the replicas that report the entry, and
-//! then all of them (R-4.2, D5).
+//! Fetches a content of which the client knows only the hash. The client first asks one of the replicas that report the version,
+//! and then all of them (R-4.2, D5).
 
 use std::collections::BTreeMap;
 
@@ -14,7 +14,7 @@ const TIMEOUT: Span = Span::from_millis(20);
 /// Maximum number of requests whose answers still count. The client closes older ones.
 const OPEN_MAX: usize = 8;
 
-/// The requests for the contents of one entry.
+/// The requests for the contents of one version.
 #[derive(Debug)]
 pub(super) struct Fetch {
     open: Vec<OpenFetch>,

@@ -1,4 +1,4 @@
-//! The entries that an operation may return or take, and the order in which it tries them.
+//! The versions that an operation may return or take, and the order in which it tries them.
 
 mod fetch;
 mod reports;
@@ -8,7 +8,7 @@ mod writeback;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, VecDeque};
 
-use super::optimizations::prefetch::ReadyEntry;
+use super::optimizations::prefetch::ReadyVersion;
 use super::step::Step;
 use super::timer::Wake;
 use crate::codec;
@@ -17,21 +17,21 @@ use crate::ids::{ReplicaSet, RequestId, SpaceName, VersionId};
 use crate::message::{ClientBody, FoundEntry, Refused};
 use crate::template::Template;
 use crate::time::Span;
-use view::EntryView;
+use view::VersionView;
 
-/// Maximum number of dropped entries that an operation remembers.
+/// Maximum number of dropped versions that an operation remembers.
 const DROPPED_MAX: usize = 1024;
-/// How long the client leaves an entry to another client for which it is reserved.
+/// How long the client leaves a version to another client for which it is reserved.
 const RESERVED_WAIT: Span = Span::from_millis(250);
 
-/// The entries that replicas have reported to one operation.
+/// The versions that replicas have reported to one operation.
 #[derive(Debug)]
 pub(super) struct Candidates {
     pub(super) space: SpaceName,
     pub(super) template: Template,
-    /// Whether the operation looks for entries to take.
+    /// Whether the operation looks for versions to take.
     pub(super) is_take: bool,
-    pub(super) views: BTreeMap<VersionId, EntryView>,
+    pub(super) views: BTreeMap<VersionId, VersionView>,
     pub(super) dropped: BTreeMap<VersionId, Dropped>,
     /// The ids in `dropped`, the oldest first.
     dropped_order: VecDeque<VersionId>,
@@ -39,7 +39,7 @@ pub(super) struct Candidates {
     start: u64,
 }
 
-/// The reason why an entry is no longer a candidate.
+/// The reason why a version is no longer a candidate.
 #[derive(Debug)]
 pub(super) enum Dropped {
     /// `f+1` replicas say that it was removed.
@@ -65,14 +65,14 @@ impl Candidates {
         self.start = start;
     }
 
-    /// Returns the entries that a take can use at once, and closes all requests about candidates.
-    pub(super) fn into_ready(self, step: &mut Step<'_>) -> Vec<ReadyEntry> {
+    /// Returns the versions that a take can use at once, and closes all requests about candidates.
+    pub(super) fn into_ready(self, step: &mut Step<'_>) -> Vec<ReadyVersion> {
         let views = self.views.into_values();
         views.filter_map(|view| view.into_ready(step)).collect()
     }
 
-    /// Drops entries outside the range of a listing, and entries that too few of the `finished` replicas report. Keeps the
-    /// replacements of swaps. Otherwise a listing during a swap would often miss both the old and the new tuple.
+    /// Drops versions outside the range of a listing, and versions that too few of the `finished` replicas report. Keeps
+    /// the replacements of swaps. Otherwise a listing during a swap would often miss both the old and the new tuple.
     pub(super) fn keep_listed(
         &mut self,
         step: &mut Step<'_>,
@@ -91,13 +91,13 @@ impl Candidates {
         }
     }
 
-    /// Adds a prefetched entry.
-    pub(super) fn with(mut self, view: EntryView) -> Self {
+    /// Adds a prefetched version.
+    pub(super) fn with(mut self, view: VersionView) -> Self {
         self.views.insert(view.id.clone(), view);
         self
     }
 
-    /// Drops entries that other operations of this client have taken.
+    /// Drops versions that other operations of this client have taken.
     fn drop_taken(&mut self, step: &mut Step<'_>) {
         let taken_versions = &step.shared.taken_versions;
         let taken = self.views.keys().filter(|id| taken_versions.has_taken(id));
@@ -117,7 +117,7 @@ impl Candidates {
         self.views.is_empty()
     }
 
-    /// Returns the first present entry in hash order, beginning at `start`.
+    /// Returns the first version in hash order, beginning at `start`, that is present and uncontested at `q` replicas.
     pub(super) fn first_present(
         &mut self,
         step: &mut Step<'_>,
@@ -129,7 +129,7 @@ impl Candidates {
             .map(|(choice, _)| choice)
     }
 
-    /// Returns all present entries.
+    /// Returns all versions that are present and uncontested at `q` replicas.
     pub(super) fn all_present(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Vec<FoundEntry> {
         self.present_with_distance(step, wake)
             .into_iter()
@@ -137,8 +137,8 @@ impl Candidates {
             .collect()
     }
 
-    /// Returns the entry to take next: the first one in hash order. Entries that are reserved for other clients are skipped for
-    /// `RESERVED_WAIT`, and then come after the unreserved ones. Entries that replicas have refused to this client come last.
+    /// Returns the version to take next: the first one in hash order. Versions that are reserved for other clients are skipped for
+    /// `RESERVED_WAIT`, and then come after the unreserved ones. Versions that replicas have refused to this client come last.
     pub(super) fn choose(
         &mut self,
         step: &mut Step<'_>,
@@ -171,18 +171,18 @@ impl Candidates {
         best.map(|(_, choice)| choice)
     }
 
-    /// Determines which candidates are present. Fetches missing contents, and writes back entries that fewer than `q` replicas
-    /// report.
+    /// Determines which candidates are present and uncontested at `q` replicas. Fetches missing contents, and writes back versions
+    /// that fewer than `q` replicas report as uncontested.
     ///
     /// A write-back costs as much as a take. So the client runs one write-back at a time for each reporting replica, unless
-    /// `all_at_once` is set. The client begins with the entries that most replicas report. A faulty replica that reports many
-    /// removed entries then cannot delay the other entries.
+    /// `all_at_once` is set. The client begins with the versions that most replicas report. A faulty replica that reports many
+    /// removed versions then cannot delay the other versions.
     pub(super) fn resolve(&mut self, step: &mut Step<'_>, all_at_once: bool, wake: &mut Wake) {
         self.drop_taken(step);
         let size = step.size();
         let mut too_few_holders = Vec::new();
         for view in self.views.values_mut() {
-            // Another operation is trying to take the entry, and will find out whether it is present.
+            // Another operation is trying to take the version, and will find out whether it was removed.
             if step
                 .shared
                 .taken_versions
@@ -220,7 +220,7 @@ impl Candidates {
         }
     }
 
-    /// Returns whether a candidate is left that the client can neither return nor drop yet. Ignores entries that fewer than `f+1`
+    /// Returns whether a candidate is left that the client can neither return nor drop yet. Ignores versions that fewer than `f+1`
     /// replicas report and whose content is unknown.
     pub(super) fn has_unresolved(&self, step: &Step<'_>) -> bool {
         let size = step.size();
@@ -245,7 +245,7 @@ impl Candidates {
         self.remember(id, Dropped::Removed);
     }
 
-    /// Drops an entry that `f+1` replicas refuse to store (E6).
+    /// Drops a version that `f+1` replicas refuse to store (E6).
     pub(super) fn drop_refused(&mut self, step: &mut Step<'_>, id: &VersionId) {
         if let Some(mut view) = self.views.remove(id) {
             view.close_requests(step);
@@ -264,8 +264,8 @@ impl Candidates {
         }
     }
 
-    /// Returns the entries that are present at `q` replicas (R-4.2a), each with its distance from `start` in hash order. If the
-    /// client lacks the content of such an entry, fetches the content instead.
+    /// Returns the versions that are present and uncontested at `q` replicas (R-4.2a), each with its distance from `start` in hash
+    /// order. If the client lacks the content of such a version, fetches the content instead.
     fn present_with_distance(
         &mut self,
         step: &mut Step<'_>,
@@ -305,7 +305,7 @@ mod tests {
     use super::*;
     use crate::ids::{PublicKey, Seq, Session};
 
-    /// If the client forgot an entry that it has just dropped, it would write the entry back again and again.
+    /// If the client forgot a version that it has just dropped, it would write the version back again and again.
     #[test]
     fn candidates_oldest_dropped_entry_is_forgotten_first() {
         let space = SpaceName::new("jobs").expect("a name");

@@ -1,9 +1,9 @@
-//! Applies replies to the candidates of an operation: reports of entries, contents, and removals.
+//! Applies replies to the candidates of an operation: reports of versions, contents, and removals.
 
-use super::view::EntryView;
+use super::view::VersionView;
 use super::{Candidates, Dropped};
 use crate::client::contents::UnverifiedContent;
-use crate::client::replies::EntryReport;
+use crate::client::replies::VersionReport;
 use crate::client::step::Step;
 use crate::content::Content;
 use crate::ids::{ContentHash, ReplicaId, RequestId, VersionId};
@@ -15,12 +15,12 @@ use crate::time::Time;
 /// The client ignores further new matches from a replica that has reported this many candidates.
 const CANDIDATES_PER_REPLICA_MAX: usize = 4 * CANDIDATES_MAX;
 
-/// A well-formed report of one entry.
+/// A well-formed report of one version.
 struct WellFormedReport {
     id: VersionId,
     hash: ContentHash,
     full: Option<Disclosed<Content>>,
-    report: EntryReport,
+    report: VersionReport,
 }
 
 impl Candidates {
@@ -57,7 +57,7 @@ impl Candidates {
 
     /// Returns whether the client ignores further new matches from this replica.
     pub(in crate::client) fn has_too_many_from(&self, from: ReplicaId) -> bool {
-        let reports = |view: &&EntryView| view.reports.contains_key(&from);
+        let reports = |view: &&VersionView| view.reports.contains_key(&from);
         self.views.values().filter(reports).count() >= CANDIDATES_PER_REPLICA_MAX
     }
 
@@ -121,7 +121,7 @@ impl Candidates {
             );
             return None;
         }
-        let Some(mut report) = EntryReport::of(status) else {
+        let Some(mut report) = VersionReport::of(status) else {
             step.accuse(from, format_args!("reported too many contents of {id}"));
             return None;
         };
@@ -151,7 +151,7 @@ impl Candidates {
             Some(Dropped::Refused) => return,
             None => {}
         }
-        let new = || EntryView::new(report.id.clone(), step.now, resolve_at);
+        let new = || VersionView::new(report.id.clone(), step.now, resolve_at);
         let view = self.views.entry(report.id.clone()).or_insert_with(new);
         view.reports.insert(from, report.report);
         if let Some(Disclosed(content)) = report.full {
@@ -160,7 +160,7 @@ impl Candidates {
         }
     }
 
-    /// Forgets all reports of a replica, and the entries that no other replica reports.
+    /// Forgets all reports of a replica, and the versions that no other replica reports.
     fn withdraw(&mut self, step: &mut Step<'_>, from: ReplicaId) {
         self.views.retain(|_, view| {
             view.reports.remove(&from);
@@ -172,14 +172,14 @@ impl Candidates {
         });
     }
 
-    /// Notes that a replica holds an entry that was written back, and that the entry is not contested there.
+    /// Notes that a replica holds a version that was written back, and that the version is not contested there.
     fn on_stored(&mut self, from: ReplicaId, request: RequestId) {
         let Some(view) = self.written_back_by(request) else {
             return;
         };
         let write_back = view.write_back.as_ref();
         let hash = write_back.and_then(|write_back| write_back.sent_by(request));
-        let report = EntryReport {
+        let report = VersionReport {
             contents: hash.into_iter().collect(),
             is_contested: false,
             is_reserved: false,
@@ -197,7 +197,7 @@ impl Candidates {
         }
     }
 
-    /// Drops an entry if `f+1` replicas refuse to store it (E6).
+    /// Drops a version if `f+1` replicas refuse to store it (E6).
     fn on_refused(
         &mut self,
         step: &mut Step<'_>,
@@ -231,14 +231,14 @@ impl Candidates {
         }
     }
 
-    fn written_back_by(&mut self, request: RequestId) -> Option<&mut EntryView> {
+    fn written_back_by(&mut self, request: RequestId) -> Option<&mut VersionView> {
         self.views
             .values_mut()
             .find(|view| view.is_written_back_by(request))
     }
 }
 
-impl EntryView {
+impl VersionView {
     fn is_written_back_by(&self, request: RequestId) -> bool {
         let write_back = self.write_back.as_ref();
         write_back.is_some_and(|write_back| write_back.sent_by(request).is_some())
@@ -248,10 +248,10 @@ impl EntryView {
 /// Records a content of a candidate. `claimed` is the hash that the replica reported, or that the client requested.
 ///
 /// If the client has no right to the content, the content counts as not matching. Otherwise the operation would wait forever,
-/// because correct replicas do not reveal the state of such an entry.
+/// because correct replicas do not reveal the state of such a version.
 fn add_content(
     (template, is_take): (&Template, bool),
-    view: &mut EntryView,
+    view: &mut VersionView,
     step: &mut Step<'_>,
     from: ReplicaId,
     content: Content,

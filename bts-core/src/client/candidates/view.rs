@@ -1,4 +1,4 @@
-//! The reports about one entry, and the rule for when the client may return it (R-4.2a). Reports count even if replicas made them
+//! The reports about one version, and the rule for when the client may return it (R-4.2a). Reports count even if replicas made them
 //! at different times during the operation.
 
 use std::cmp::Reverse;
@@ -7,8 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::fetch::Fetch;
 use super::writeback::WriteBack;
 use crate::client::contents::UnverifiedContent;
-use crate::client::optimizations::prefetch::ReadyEntry;
-use crate::client::replies::{EntryReport, Refusals};
+use crate::client::optimizations::prefetch::ReadyVersion;
+use crate::client::replies::{Refusals, VersionReport};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::content::HeldContent;
@@ -18,17 +18,17 @@ use crate::time::Time;
 
 /// Everything that an operation knows about one version that replicas report.
 #[derive(Debug)]
-pub(in crate::client) struct EntryView {
+pub(in crate::client) struct VersionView {
     pub(in crate::client) id: VersionId,
-    pub(in crate::client) reports: BTreeMap<ReplicaId, EntryReport>,
+    pub(in crate::client) reports: BTreeMap<ReplicaId, VersionReport>,
     pub(in crate::client) contents: BTreeMap<ContentHash, UnverifiedContent>,
     /// Contents that do not match, or that the client has no right to.
     pub(in crate::client) non_matching: BTreeSet<ContentHash>,
     /// Contents that arrived with an invalid proof, each with its sender.
     pub(in crate::client) invalid_proofs: BTreeSet<(ContentHash, ReplicaId)>,
     pub(in crate::client) first_seen: Time,
-    /// When the client begins to fetch the content or to write it back. Until then, it waits for other replicas to report the
-    /// entry.
+    /// When the client begins to fetch the content or to write the version back. Until then, it waits for other replicas to report
+    /// the version.
     pub(in crate::client) resolve_at: Time,
     /// The replicas that say that this version was removed.
     pub(in crate::client) removed_by: ReplicaSet,
@@ -38,7 +38,7 @@ pub(in crate::client) struct EntryView {
     pub(super) write_back: Option<WriteBack>,
 }
 
-impl EntryView {
+impl VersionView {
     pub(in crate::client) fn new(id: VersionId, now: Time, resolve_at: Time) -> Self {
         Self {
             id,
@@ -55,16 +55,16 @@ impl EntryView {
         }
     }
 
-    /// Creates the view of a prefetched entry.
-    pub(in crate::client) fn of_ready(entry: ReadyEntry, now: Time) -> Self {
+    /// Creates the view of a prefetched version.
+    pub(in crate::client) fn of_ready(entry: ReadyVersion, now: Time) -> Self {
         let mut view = Self::new(entry.id, now, now);
         view.reports = entry.reports;
         view.contents.insert(entry.hash, entry.content);
         view
     }
 
-    /// Closes the requests about this entry. Returns the entry if a take can use it at once.
-    pub(in crate::client) fn into_ready(mut self, step: &mut Step<'_>) -> Option<ReadyEntry> {
+    /// Closes the requests about this version. Returns the version if a take can use it at once.
+    pub(in crate::client) fn into_ready(mut self, step: &mut Step<'_>) -> Option<ReadyVersion> {
         self.close_requests(step);
         let size = step.size();
         let hash = self.best_content(size)?;
@@ -76,7 +76,7 @@ impl EntryView {
             let is_holder = holders.contains(*replica);
             report.contents.retain(|held| is_holder && *held == hash);
         }
-        Some(ReadyEntry {
+        Some(ReadyVersion {
             content: self.contents.remove(&hash)?,
             id: self.id,
             hash,
@@ -84,13 +84,13 @@ impl EntryView {
         })
     }
 
-    /// Returns whether this is an open fetch or write-back of the entry.
+    /// Returns whether this is an open fetch or write-back of the version.
     pub(in crate::client) fn owns(&self, request: RequestId) -> bool {
         let written = self.write_back.as_ref().and_then(|w| w.sent_by(request));
         written.is_some() || self.fetch.wanted_by(request).is_some()
     }
 
-    /// Closes the requests about this entry. Another operation can then continue with it.
+    /// Closes the requests about this version. Another operation can then continue with it.
     pub(in crate::client) fn close_requests(&mut self, step: &mut Step<'_>) {
         std::mem::take(&mut self.fetch).close(step);
         if let Some(write_back) = self.write_back.take() {
@@ -125,7 +125,7 @@ impl EntryView {
         self.holdings(hash).map(|(replica, _)| replica)
     }
 
-    fn holdings(&self, hash: ContentHash) -> impl Iterator<Item = (ReplicaId, &EntryReport)> {
+    fn holdings(&self, hash: ContentHash) -> impl Iterator<Item = (ReplicaId, &VersionReport)> {
         let all = self.reports.iter();
         let all = all.map(|(replica, report)| (*replica, report));
         all.filter(move |(replica, report)| {
@@ -143,13 +143,13 @@ impl EntryView {
             .retain(|(hash, _)| reported.contains(hash));
     }
 
-    /// Returns whether the client may return the entry with this content: `q` replicas hold it, and report the entry as
+    /// Returns whether the client may return the version with this content: `q` replicas hold it, and report the version as
     /// uncontested (R-4.2a).
     pub(in crate::client) fn is_present(&self, size: ClusterSize, hash: ContentHash) -> bool {
         self.uncontested_holders(hash).count() >= size.quorum()
     }
 
-    /// Returns the replicas that hold this content, and report the entry as uncontested.
+    /// Returns the replicas that hold this content, and report the version as uncontested.
     pub(in crate::client) fn uncontested_holders(
         &self,
         hash: ContentHash,
@@ -158,7 +158,7 @@ impl EntryView {
         uncontested.map(|(replica, _)| replica)
     }
 
-    /// Returns whether `f+1` replicas have reserved the entry for another client.
+    /// Returns whether `f+1` replicas have reserved the version for another client.
     pub(in crate::client) fn is_reserved(&self, size: ClusterSize) -> bool {
         let reserved = self.reports.values().filter(|report| report.is_reserved);
         reserved.count() >= size.weak_quorum()
@@ -174,8 +174,8 @@ impl EntryView {
         self.fetch.ask(step, &self.id, hash, holders, wake);
     }
 
-    /// Writes the entry back (R-4.2b). The client sends it to the replicas that lack it, or that report it as contested. If between
-    /// 1 and `f` replicas say that the entry was removed, the client sends it to all replicas that have not said so.
+    /// Writes the version back (R-4.2b). The client sends it to the replicas that lack it, or that report it as contested. If
+    /// between 1 and `f` replicas say that the version was removed, the client sends it to all replicas that have not said so.
     pub(in crate::client) fn write_back(
         &mut self,
         step: &mut Step<'_>,

@@ -1,6 +1,6 @@
-//! Write-back of an entry that fewer than `q` replicas report (R-4.2b). The client sends the entry to the others, until `q` hold
-//! it or it turns out to be removed. The replacement of a swap is sent with the whole decision, so that replicas also remove the old
-//! tuple (A7).
+//! Write-back of a version that fewer than `q` replicas report as uncontested (R-4.2b). The client sends the version to the others,
+//! until `q` hold it or it turns out to be removed. The replacement of a swap is sent with the whole decision, so that replicas
+//! also remove the old version (A7).
 
 use crate::client::step::Step;
 use crate::client::timer::{Backoff, Wake};
@@ -22,7 +22,7 @@ pub(super) struct WriteBack {
     /// The replicas that the newest request went to.
     asked: ReplicaSet,
     retry: Backoff,
-    /// Until this time, the client does not begin to write back other entries that only the same replicas report.
+    /// Until this time, the client does not begin to write back other versions that only the same replicas report.
     /// `Candidates::resolve` explains why.
     pub(super) exclusive_until: Time,
 }

@@ -20,7 +20,7 @@ use crate::verified::Verified;
 /// Time after which the client repeats its take request, to show the replicas that it still waits. The time doubles with each
 /// repetition.
 const RETRY_INTERVAL: Span = Span::from_millis(200);
-/// Minimum time for which the client waits for `F` votes after `q` replicas have voted.
+/// Minimum time for which the client waits for `F` first votes after `q` replicas have voted.
 const RETRY_AFTER_QUORUM: Span = Span::from_millis(10);
 
 /// After this time without replies from `q` replicas, the client assumes that another client with the same client key may have
@@ -30,7 +30,7 @@ const SESSION_SUSPECT_AFTER: Span = Span::from_millis(SESSION_LINGERS_MS / 2);
 /// A take request that was sent, and the replies to it.
 #[derive(Debug)]
 pub(super) struct Attempt {
-    /// The content to take, for replicas that lack it.
+    /// The content of the version to take, for replicas that lack it.
     content: Option<UnverifiedContent>,
     take: Verified<TakeRequest>,
     began: Time,
@@ -51,7 +51,7 @@ pub(super) struct Attempt {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum AttemptOutcome {
     Won {
-        /// Whether `F` replicas voted for the request. Then probably no other client competes for the entry.
+        /// Whether the take request got `F` first votes. Then probably no other client competes for the version.
         at_once: bool,
     },
     Lost,
@@ -167,7 +167,7 @@ impl Attempt {
             ReplyBody::Voted => {
                 let is_new = self.voted.insert(from);
                 if is_new && !self.is_repeated {
-                    step.shared.late_voters.on_time(from);
+                    step.shared.slow_voters.on_time(from);
                 }
                 if is_new && self.voted.len() == size.quorum() {
                     self.schedule_retry(step);
@@ -220,7 +220,7 @@ impl Attempt {
         if self.retry.fires(step.now, step.timeout()) {
             if !self.is_repeated && self.voted.len() >= step.size().quorum() {
                 for late in self.missing(step) {
-                    step.shared.late_voters.on_late(late, step.now);
+                    step.shared.slow_voters.on_late(late, step.now);
                 }
             }
             self.is_repeated = true;
@@ -232,13 +232,13 @@ impl Attempt {
     /// Decides when to repeat the take request after `q` replicas have voted for it. The replicas answer a repetition when they
     /// know which request has won.
     ///
-    /// - If `F` votes are possible without slow replicas, the client first waits for these votes.
-    /// - Otherwise, if a slow replica is connected, the client repeats the request at once.
-    /// - If no slow replica is connected, the client need not repeat the request, because the others report the result.
+    /// - If `F` first votes are possible without slow replicas, the client first waits for these votes.
+    /// - Otherwise, if a slow straggler is connected, the client repeats the request at once.
+    /// - If no slow straggler is connected, the client need not repeat the request, because the others report the result.
     fn schedule_retry(&mut self, step: &Step<'_>) {
         let shared = &step.shared;
         let missing = self.missing(step);
-        let is_slow = |replica: &&ReplicaId| shared.late_voters.is_slow(**replica, step.now);
+        let is_slow = |replica: &&ReplicaId| shared.slow_voters.is_slow(**replica, step.now);
         let late: Vec<_> = missing.iter().filter(is_slow).collect();
         let can_be_fast =
             self.voted.len() + missing.len() - late.len() >= step.size().fast_quorum();
@@ -253,15 +253,15 @@ impl Attempt {
         self.retry = Backoff::starting(due_at.min(self.retry.due_at()), RETRY_INTERVAL);
     }
 
-    /// Returns the replicas that have not told this client that they voted.
+    /// Returns the replicas that have not told this client that they voted. Once `q` have, these are the stragglers.
     fn missing(&self, step: &Step<'_>) -> Vec<ReplicaId> {
         let all = step.everyone();
         all.filter(|replica| !self.voted.contains(*replica))
             .collect()
     }
 
-    /// Sends the content to a replica that lacks it. A replica that reported the entry may have lost it in a crash, because replies
-    /// to the `Read` of a take do not wait for the disk.
+    /// Sends the content to a replica that lacks it. A replica that reported the version may have lost it in a crash, because
+    /// replies to the `Read` of a take do not wait for the disk.
     fn send_content(&mut self, step: &mut Step<'_>, to: ReplicaId) {
         let content = verified(step, &mut self.content, &self.take.id);
         if content.is_some() && step.set_body(self.request, to, request_of(&self.take, content)) {

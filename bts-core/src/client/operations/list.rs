@@ -1,4 +1,4 @@
-//! Lists one part of the entries that match: those that were present throughout the listing, and some that came or went
+//! Lists one part of the versions that match: those that were present throughout the listing, and some that came or went
 //! meanwhile. A part is a range of the hashes of ids, and is about as long as one page of a correct replica.
 //!
 //! The client requests pages in rounds, until `q` replicas have reached the end of the part. Otherwise a faulty replica that
@@ -40,16 +40,16 @@ pub(super) struct List {
 enum Page {
     /// The client has requested the page after this hash.
     Asked(RequestId, Option<Digest>),
-    /// The replica has sent all entries up to this point.
+    /// The replica has sent all versions up to this point.
     Sent(End),
 }
 
 /// The end of a page or of a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum End {
-    /// More entries may follow after this hash.
+    /// More versions may follow after this hash.
     At(Digest),
-    /// No entries follow.
+    /// No versions follow.
     Last,
 }
 
@@ -85,7 +85,7 @@ impl List {
         list
     }
 
-    /// Ignores further pages, and drops entries that too few replicas have listed.
+    /// Ignores further pages, and drops versions that too few replicas have listed.
     fn end_pages(&mut self, step: &mut Step<'_>) {
         let finished = self.finished();
         for page in std::mem::take(&mut self.pages).into_values() {
@@ -93,7 +93,7 @@ impl List {
                 step.close(request);
             }
         }
-        // A faulty replica may report entries of other parts, which the client would then return twice.
+        // A faulty replica may report versions of other parts, which the client would then return twice.
         let is_in_range = |hash| self.after < Some(hash) && Some(End::At(hash)) <= self.end;
         self.candidates.keep_listed(step, finished, is_in_range);
     }
@@ -106,7 +106,7 @@ impl List {
         })
     }
 
-    /// Returns the replicas that have sent all entries of this part.
+    /// Returns the replicas that have sent all versions of this part.
     fn finished(&self) -> ReplicaSet {
         let has_finished = |(_, sent): &(ReplicaId, End)| self.end.is_some_and(|end| *sent >= end);
         self.sent()
@@ -151,8 +151,8 @@ impl List {
         }
     }
 
-    /// Requests the next pages once `q` replicas have answered. So a faulty replica cannot send many more entries than the
-    /// correct ones.
+    /// Requests the next pages once `q` replicas have answered. So a faulty replica cannot send many more versions than the correct
+    /// ones.
     fn begin_round(&mut self, step: &mut Step<'_>) {
         let mut sent: Vec<_> = self.sent().collect();
         if sent.len() < step.size().quorum() {
@@ -189,7 +189,7 @@ impl Operation for List {
         None
     }
 
-    /// Returns the entries once `q` replicas have finished and the client knows which candidates are present.
+    /// Returns the versions once `q` replicas have finished and the client knows which candidates it may return.
     fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
         let wait_until = self.wait_until?;
         if !self.pages.is_empty() {

@@ -1,5 +1,5 @@
 //! `rdp` and `rd`, and the read with which `inp`, `in` and swaps begin. After each reply, the client checks whether it can
-//! return an entry (R-4.2a), or has proved that nothing matches (R-4.2c). Replicas report later matches to `rd` and `in`.
+//! return a version (R-4.2a), or has proved that nothing matches (R-4.2c). Replicas report later matches to `rd` and `in`.
 
 use std::sync::Arc;
 
@@ -19,17 +19,17 @@ use crate::message::{Candidate, ClientBody, ReadMode, ReadRequest, Refused, Repl
 use crate::template::Template;
 use crate::time::{Span, Time};
 
-/// The search for a matching entry, which reads and takes share.
+/// The search for a matching version, which reads and takes share.
 #[derive(Debug)]
 pub(super) struct Reading {
     pub(super) candidates: Candidates,
     /// The request of round 1.
     request: RequestId,
-    /// Whether the client has sent round 1. A take that begins with a prefetched entry may never need to.
+    /// Whether the client has sent round 1. A take that begins with a prefetched version may never need to.
     is_asked: bool,
     thrifty: ThriftyQuorum,
     mode: ReadMode,
-    /// Maximum number of entries that each replica reports.
+    /// Maximum number of versions that each replica reports.
     count: usize,
     answers: Answers,
     absence: Absence,
@@ -41,7 +41,7 @@ pub(super) struct Reading {
     stragglers: Option<Stragglers>,
 }
 
-/// How long the client waits for other replies after a quorum has answered.
+/// How long the client waits for stragglers: the replicas that have not answered once a quorum has.
 #[derive(Debug)]
 struct Stragglers {
     wait: Span,
@@ -75,7 +75,7 @@ impl Reading {
         Self::begin_with(step, space, template, mode, count)
     }
 
-    /// Begins a read that asks each replica for at most `count` entries.
+    /// Begins a read that asks each replica for at most `count` versions.
     pub(super) fn begin_with(
         step: &mut Step<'_>,
         space: SpaceName,
@@ -140,17 +140,18 @@ impl Reading {
         step.ask_each(self.request, bodies);
     }
 
-    /// Asks the other replicas if the thrifty quorum is too slow, or reports an entry that the client cannot return yet (R-4.2e).
+    /// Asks the other replicas if the thrifty quorum has not sufficed in time, or reports a version that the client cannot return
+    /// yet (R-4.2e).
     fn extend_quorum(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
         let Some(due_at) = self.thrifty.due_at() else {
             return;
         };
         let may_change = self.answers.values().any(|answer| answer.may_change);
-        let falls_short = self.slow.is_some() && may_change;
+        let falls_short = self.stragglers.is_some() && may_change;
         if !falls_short && step.now < due_at {
             return wake.at(due_at);
         }
-        if self.slow.is_none() {
+        if self.stragglers.is_none() {
             for late in self.thrifty.missing(step, &self.answers) {
                 step.shared.rtt.on_late(late, step.now);
             }
@@ -252,7 +253,7 @@ impl Reading {
         }
     }
 
-    /// Asks replicas again sooner, because an attempt to take an entry has failed.
+    /// Asks replicas again sooner, because an attempt to take a version has failed.
     pub(super) fn retry_soon(&mut self, now: Time) {
         if let Some(stragglers) = &mut self.stragglers {
             stragglers.retry = Backoff::starting(now + stragglers.wait, stragglers.wait);
@@ -301,14 +302,14 @@ impl Reading {
         self.on_quorum(step);
     }
 
-    /// Records an entry that a replica has reported as a new match.
+    /// Records a version that a replica has reported as a new match.
     fn on_new_match(&mut self, step: &mut Step<'_>, from: ReplicaId, candidate: Candidate) {
         if self.candidates.has_too_many_from(from) {
             return;
         }
         let wait = self.stragglers.as_ref().map(|stragglers| stragglers.wait);
         let wait = wait.unwrap_or_else(|| straggler_wait(step.now.since(self.began)));
-        // The entry is probably still on its way from its author to the other replicas.
+        // The version is probably still on its way from its author to the other replicas.
         let resolve_at = step.now + wait.max(step.timeout());
         let added = self
             .candidates
@@ -319,7 +320,7 @@ impl Reading {
     }
 
     fn on_quorum(&mut self, step: &Step<'_>) {
-        if self.slow.is_some() || self.answers.len() < step.size().quorum() {
+        if self.stragglers.is_some() || self.answers.len() < step.size().quorum() {
             return;
         }
         let took = step.now.since(self.began);
@@ -336,7 +337,7 @@ impl Reading {
         self.absence.set_timeouts(wait, took);
     }
 
-    /// Returns whether the client has waited long enough for further replies.
+    /// Returns whether the client has waited long enough for stragglers, and for answers to round 2.
     fn is_wait_over(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> bool {
         let Some(stragglers) = &mut self.stragglers else {
             return false;
@@ -382,7 +383,7 @@ impl Reading {
     }
 }
 
-/// Returns the hash from which this request searches. It differs between requests, so clients find different entries.
+/// Returns the hash from which this request searches. It differs between requests, so clients find different versions.
 fn read_start(step: &Step<'_>, request: RequestId) -> u64 {
     Hasher::new(Domain::ReadStart)
         .part(&step.shared.me.key.0)

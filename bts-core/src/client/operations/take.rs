@@ -32,11 +32,11 @@ pub(super) struct Take {
 
 #[derive(Debug)]
 enum Stage {
-    /// The client looks for an entry.
+    /// The client looks for a version.
     Choosing,
-    /// The take request for this entry waits to be signed.
+    /// The take request for this version waits to be signed.
     Signing(Box<TakeRequest>, Box<FoundEntry>),
-    /// The take request for this entry was sent, so it may win.
+    /// The take request for this version was sent, so it may win.
     Taking(Box<Attempt>, Box<FoundEntry>),
     /// The callback declined the tuple. Before the operation returns the tuple, an `rdp` checks that it is present.
     Declining(Box<Reading>),
@@ -85,7 +85,7 @@ impl Take {
         self.finish(step, outcome)
     }
 
-    /// Begins to take an entry. Returns an outcome if the operation ends instead.
+    /// Begins to take a version. Returns an outcome if the operation ends instead.
     fn try_take(&mut self, step: &mut Step<'_>, choice: FoundEntry) -> Option<Outcome> {
         if let Some(refused) = self.refused.get(&choice.id) {
             return Some(Outcome::Refused(refused.clone()));
@@ -172,7 +172,7 @@ impl Take {
 }
 
 impl Operation for Take {
-    /// Sends the signed take request, unless the entry has been removed meanwhile.
+    /// Sends the signed take request, unless the version has been removed meanwhile.
     fn on_signed(&mut self, step: &mut Step<'_>, signed: SignedBytes) {
         let (take, choice) = match std::mem::replace(&mut self.stage, Stage::Choosing) {
             Stage::Signing(take, choice) => (take, choice),

@@ -1,11 +1,11 @@
-//! Lets a take begin with a prefetched entry, and request candidates for the next takes while the replicas vote (R-4.3c). This
+//! Lets a take begin with a prefetched version, and request candidates for the next takes while the replicas vote (R-4.3c). This
 //! only saves time. The candidates are kept in `client/optimizations/prefetch.rs`.
 
 use super::attempt::Attempt;
 use super::read::Reading;
 use crate::client::candidates::Candidates;
-use crate::client::candidates::view::EntryView;
-use crate::client::optimizations::prefetch::{Origin, Query, ReadyEntry};
+use crate::client::candidates::view::VersionView;
+use crate::client::optimizations::prefetch::{Origin, Query, ReadyVersion};
 use crate::client::step::Step;
 use crate::ids::{ReplicaId, RequestId, SpaceName, VersionId};
 use crate::message::{ReadMode, Reply};
@@ -15,15 +15,15 @@ use crate::time::Time;
 #[derive(Debug)]
 pub(super) struct TakePrefetch {
     query: Query,
-    /// The prefetched entry that the take began with, until an attempt fails.
+    /// The prefetched version that the take began with, until an attempt fails.
     began_with: Option<VersionId>,
     /// The read that requests candidates for the next takes.
     next: Option<Reading>,
 }
 
 impl TakePrefetch {
-    /// Begins the read of a take. If there is a prefetched entry, the read asks the replicas only after the take has failed to
-    /// win this entry.
+    /// Begins the read of a take. If there is a prefetched version, the read asks the replicas only after the take has failed to
+    /// win this version.
     pub(super) fn begin_reading(
         step: &mut Step<'_>,
         space: SpaceName,
@@ -38,7 +38,7 @@ impl TakePrefetch {
         let began_with = ready.as_ref().map(|entry| entry.id.clone());
         let reading = match ready {
             Some(entry) => {
-                let view = EntryView::of_ready(entry, now);
+                let view = VersionView::of_ready(entry, now);
                 let candidates = Candidates::new(space, template, true).with(view);
                 Reading::with_candidates(step, candidates, mode)
             }
@@ -53,7 +53,7 @@ impl TakePrefetch {
     }
 
     /// Requests candidates for the next takes, if the client takes in a loop. The client sends this read after the take request, so
-    /// that replicas do not report the same entry again.
+    /// that replicas do not report the same version again.
     pub(super) fn on_sent(&mut self, step: &mut Step<'_>) {
         if self.next.is_some() {
             return;
@@ -91,7 +91,7 @@ impl TakePrefetch {
         }
     }
 
-    /// Notes that an attempt to take this entry has failed. If the take began with it, drops the other prefetched candidates.
+    /// Notes that an attempt to take this version has failed. If the take began with it, drops the other prefetched candidates.
     pub(super) fn on_failed(&mut self, step: &mut Step<'_>, id: &VersionId) {
         if self.began_with.take().is_some_and(|first| first == *id) {
             step.shared.prefetch.on_lost(&self.query);
@@ -116,14 +116,14 @@ impl TakePrefetch {
             let ready = candidates.into_ready(step);
             self.share(step, asked_at, ready, Origin::Reported);
         }
-        // If other clients competed for the entry, this client leaves the replacement to them.
+        // If other clients competed for the version, this client leaves the replacement to them.
         if at_once && let Some(replacement) = self.own_replacement(step, attempt) {
             self.share(step, now, vec![replacement], Origin::OwnReplacement);
         }
     }
 
     /// Returns the replacement of a swap, if it matches and this client may take it.
-    fn own_replacement(&self, step: &Step<'_>, attempt: &Attempt) -> Option<ReadyEntry> {
+    fn own_replacement(&self, step: &Step<'_>, attempt: &Attempt) -> Option<ReadyVersion> {
         let (take, hash) = (attempt.take(), attempt.replacement_hash());
         let replacement = take.replacement.as_ref()?;
         let (id, (_, template)) = (take.id.next(), &self.query);
@@ -131,11 +131,11 @@ impl TakePrefetch {
         let policy = step.shared.options.configuration.policy();
         let is_usable = template.matches(&replacement.tuple)
             && policy.may_take(me, id.space(), replacement.attributes.as_ref());
-        is_usable.then(|| ReadyEntry::of_replacement(*me, replacement, id, hash, step.everyone()))
+        is_usable.then(|| ReadyVersion::of_replacement(*me, replacement, id, hash, step.everyone()))
     }
 
     /// Offers candidates to all operations of this client.
-    fn share(&self, step: &mut Step<'_>, asked_at: Time, ready: Vec<ReadyEntry>, origin: Origin) {
+    fn share(&self, step: &mut Step<'_>, asked_at: Time, ready: Vec<ReadyVersion>, origin: Origin) {
         let shared = &mut *step.shared;
         let taken_versions = &shared.taken_versions;
         shared

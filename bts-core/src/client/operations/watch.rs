@@ -14,7 +14,7 @@ use crate::message::{ClientBody, Cursor, JournalPage, Reply, ReplyBody, WatchReq
 use crate::quorum::reached_by;
 use crate::time::{Span, Time};
 
-/// How long a watch waits for the other replicas before it starts, after `q` have answered. A later answer counts as a gap.
+/// How long a watch waits for stragglers before it starts, after `q` replicas have answered. A later answer counts as a gap.
 const START_WAIT: Span = Span::from_millis(100);
 /// Minimum time between two requests to a replica. It lets events form batches, and limits the work that a faulty replica causes.
 const PAUSE_MIN: Span = Span::from_millis(2);

@@ -1,15 +1,15 @@
-//! Prefetches candidates for clients that take in a loop (R-4.3c). While the client takes an entry, it asks replicas for further
-//! ones, so that the next take of the same template can skip the read. The replacement of the client's own swap also becomes a
-//! candidate.
+//! Prefetches candidates for clients that take in a loop (R-4.3c). While the client takes a version, it asks replicas for further
+//! candidates, so that the next take of the same template can skip the read. The replacement of the client's own swap also becomes
+//! a candidate.
 //!
 //! All operations of the client share the candidates. The number that the client requests doubles when a take wins a prefetched
-//! entry, and falls to 1 when another client has taken one. Only takes use the candidates. A read needs reports that are younger
+//! version, and falls to 1 when another client has taken one. Only takes use the candidates. A read needs reports that are younger
 //! than the operation, and so does a proof that nothing matches.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use crate::client::contents::UnverifiedContent;
-use crate::client::replies::EntryReport;
+use crate::client::replies::VersionReport;
 use crate::client::taken_versions::TakenVersions;
 use crate::content::NewTuple;
 use crate::ids::{ContentHash, PublicKey, ReplicaId, SpaceName, VersionId};
@@ -17,9 +17,9 @@ use crate::limits::CANDIDATES_MAX;
 use crate::template::Template;
 use crate::time::{Span, Time};
 
-/// How long the client uses prefetched candidates. This is shorter than their reservation, unless replicas answer slowly.
+/// How long the client uses prefetched candidates. This is shorter than their reservation, unless the RTT is long.
 const FRESH_FOR: Span = Span::from_millis(40);
-/// How long the client uses prefetched candidates if no other client seems to take matching entries.
+/// How long the client uses prefetched candidates if no other client seems to take matching versions.
 const FRESH_FOR_LONG: Span = Span::from_millis(500);
 /// Maximum number of templates for which a client keeps candidates.
 const TEMPLATES_MAX: usize = 512;
@@ -38,14 +38,14 @@ pub(in crate::client) enum Origin {
     OwnReplacement,
 }
 
-/// An entry that a take can use at once, because `q` replicas hold its content and report it as uncontested, or because it is the
+/// A version that a take can use at once, because `q` replicas hold its content and report it as uncontested, or because it is the
 /// replacement of this client's own swap.
 #[derive(Debug)]
-pub(in crate::client) struct ReadyEntry {
+pub(in crate::client) struct ReadyVersion {
     pub(in crate::client) id: VersionId,
     pub(in crate::client) hash: ContentHash,
     pub(in crate::client) content: UnverifiedContent,
-    pub(in crate::client) reports: BTreeMap<ReplicaId, EntryReport>,
+    pub(in crate::client) reports: BTreeMap<ReplicaId, VersionReport>,
 }
 
 /// The prefetched candidates for each space and template.
@@ -59,7 +59,7 @@ struct Prefetched {
     /// When the last take won.
     won_at: Time,
     /// The candidates, and when the client asked for each, the oldest first.
-    candidates: VecDeque<(Time, ReadyEntry)>,
+    candidates: VecDeque<(Time, ReadyVersion)>,
     /// How many candidates the client requests at once.
     depth: usize,
     /// Until this time, no other operation requests more candidates.
@@ -69,7 +69,7 @@ struct Prefetched {
     is_exhausted: bool,
 }
 
-impl ReadyEntry {
+impl ReadyVersion {
     /// Returns the replacement of this client's own swap. Each replica holds it as soon as it has applied the swap.
     pub(in crate::client) fn of_replacement(
         author: PublicKey,
@@ -78,7 +78,7 @@ impl ReadyEntry {
         hash: ContentHash,
         replicas: impl Iterator<Item = ReplicaId>,
     ) -> Self {
-        let report = EntryReport {
+        let report = VersionReport {
             contents: BTreeSet::from([hash]),
             is_contested: false,
             is_reserved: false,
@@ -133,7 +133,7 @@ impl Prefetch {
         now: Time,
         timeout: Span,
         taken_versions: &TakenVersions,
-    ) -> Option<ReadyEntry> {
+    ) -> Option<ReadyVersion> {
         let prefetched = self.by_query.get_mut(query)?;
         let fresh_for = prefetched.fresh_for(timeout);
         while let Some((asked_at, entry)) = prefetched.candidates.pop_front() {
@@ -170,7 +170,7 @@ impl Prefetch {
         }
     }
 
-    /// Notes that a take has failed to win a prefetched entry. Drops the other candidates.
+    /// Notes that a take has failed to win a prefetched version. Drops the other candidates.
     pub(in crate::client) fn on_lost(&mut self, query: &Query) {
         if let Some(prefetched) = self.by_query.get_mut(query) {
             prefetched.depth = 1;
@@ -183,7 +183,7 @@ impl Prefetch {
         &mut self,
         query: &Query,
         asked_at: Time,
-        mut entries: Vec<ReadyEntry>,
+        mut entries: Vec<ReadyVersion>,
         origin: Origin,
         taken_versions: &TakenVersions,
     ) {

@@ -1,5 +1,5 @@
-//! RTT estimates, and the timeouts that follow from them: how long the client waits for replicas, and which ones are too slow to
-//! wait for.
+//! RTT estimates, and the timeouts that follow from them: how long the client waits for replicas, and which ones are slow, so that
+//! it does not wait for them.
 
 use std::collections::BTreeMap;
 
@@ -125,8 +125,8 @@ impl RttEstimates {
         !self.connected.contains(replica) || self.slow.is_slow(replica, now)
     }
 
-    /// Chooses the replicas that a thrifty read leaves out if `quorum` answers suffice: the slow ones, and the others in turn.
-    /// Leaves out none if fewer than `quorum` are fast.
+    /// Chooses the replicas that a thrifty read leaves out if `quorum` answers suffice: those that are slow or disconnected, and
+    /// the others in turn. Leaves out none if there are fewer than `quorum` others.
     pub(in crate::client) fn leave_out(
         &mut self,
         all: Vec<ReplicaId>,
@@ -154,7 +154,7 @@ impl RttEstimates {
         }
     }
 
-    /// Returns one of these replicas, round robin. Skips slow ones, unless all are slow.
+    /// Returns one of these replicas, round robin. Skips slow and disconnected ones, unless there are no others.
     pub(in crate::client) fn pick(
         &mut self,
         among: impl IntoIterator<Item = ReplicaId>,
