@@ -301,12 +301,12 @@ pub struct Candidate {
     pub hash: ContentHash,
     /// The content, if the client asked this replica for whole tuples.
     pub full: Option<Disclosed<Content>>,
-    pub status: EntryStatus,
+    pub status: VersionStatus,
 }
 
 /// The state of a version at one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EntryStatus {
+pub struct VersionStatus {
     /// The hashes of the contents that the replica holds.
     pub contents: Vec<ContentHash>,
     /// Whether the replica has voted or promised in the instance of the version, so that the version may be taken already.

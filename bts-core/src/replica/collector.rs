@@ -9,7 +9,7 @@ use super::context::Context;
 use super::kernel::WaitsFor;
 use super::timers::Timer;
 use crate::counters;
-use crate::ids::{ClientId, ReplicaId, TakeNumber, VersionId};
+use crate::ids::{ClientId, ReplicaId, TakeHash, TakeNumber, VersionId};
 use crate::message::{FetchTarget, PeerMessage};
 use crate::time::{Span, Time};
 
@@ -107,10 +107,19 @@ impl Collector {
         }
     }
 
-    /// Notes that a peer has logged a decision.
-    pub(super) fn on_peer_applied(&mut self, ctx: &mut Context, id: &VersionId, from: ReplicaId) {
-        ctx.kernel.note_applied_by(id, [from]);
-        self.check(ctx, id.clone());
+    /// Notes that a peer has logged a decision. Returns whether this replica keeps the same one.
+    pub(super) fn on_peer_applied(
+        &mut self,
+        ctx: &mut Context,
+        id: &VersionId,
+        hash: TakeHash,
+        from: ReplicaId,
+    ) -> bool {
+        let is_same = ctx.kernel.note_applied_by(id, hash, from);
+        if is_same {
+            self.check(ctx, id.clone());
+        }
+        is_same
     }
 
     fn ask_later(&mut self, ctx: &mut Context, id: HashedId) {

@@ -57,13 +57,10 @@ impl Streams {
 
     /// Adds an applied decision to this replica's stream.
     pub(super) fn add(&mut self, ctx: &mut Context, decided: &Arc<DecidedTake>) {
-        let (id, hash) = (decided.id().clone(), decided.hash());
-        let early = self.take_early(&id);
-        if let Some(kept) = ctx.state().kept(&id) {
-            self.last = kept.lsn;
-            let same_take = early.into_iter().filter(|(_, said)| *said == hash);
-            ctx.kernel
-                .note_applied_by(&id, same_take.map(|(peer, _)| peer));
+        let id = decided.id();
+        self.last = ctx.state().kept(id).map_or(self.last, |kept| kept.lsn);
+        for (peer, hash) in self.take_early(id) {
+            ctx.kernel.note_applied_by(id, hash, peer);
         }
     }
 
@@ -155,13 +152,11 @@ impl Streams {
         id: &VersionId,
         hash: TakeHash,
     ) -> bool {
-        let known = ctx.state().decision(id).map(|decided| decided.hash());
-        match known {
-            Some(known) if known == hash => collector.on_peer_applied(ctx, id, from),
-            Some(_) => ctx.count(counters::OTHER_DECISION_APPLIED),
-            None => {}
+        let is_kept = ctx.state().kept(id).is_some();
+        if is_kept && !collector.on_peer_applied(ctx, id, hash, from) {
+            ctx.count(counters::OTHER_DECISION_APPLIED);
         }
-        known.is_some()
+        is_kept
     }
 
     /// Sends this replica's stream to a peer again, from this number.

@@ -1,7 +1,7 @@
 //! Replies of replicas about entries.
 
 use bts_core::ids::AbsenceCheckId;
-use bts_core::message::{Candidate, Disclosed, EntryStatus, Refused, ReplyBody};
+use bts_core::message::{Candidate, Disclosed, Refused, ReplyBody, VersionStatus};
 
 use crate::harness::Entry;
 
@@ -11,9 +11,9 @@ pub(crate) fn by_hash(entry: &Entry) -> Candidate {
         id: entry.id.clone(),
         hash: entry.hash,
         full: None,
-        status: EntryStatus {
+        status: VersionStatus {
             contents: vec![entry.hash],
-            ..EntryStatus::default()
+            ..VersionStatus::default()
         },
     }
 }

@@ -12,9 +12,9 @@ use bts_core::ids::{
     SpaceName, TakeHash, TakeNumber, VersionId,
 };
 use bts_core::message::{
-    Blocked, Candidate, ClientBody, ClientRequest, Disclosed, EntryStatus, FetchReply, FetchTarget,
-    Hello, HelloReply, HelloRole, PeerMessage, Proposal, ReadMode, ReadRequest, Refused, Reply,
-    ReplyBody, Since, StatusReport, TakeMessage,
+    Blocked, Candidate, ClientBody, ClientRequest, Disclosed, FetchReply, FetchTarget, Hello,
+    HelloReply, HelloRole, PeerMessage, Proposal, ReadMode, ReadRequest, Refused, Reply, ReplyBody,
+    Since, StatusReport, TakeMessage, VersionStatus,
 };
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{FieldType, Tuple};
@@ -147,7 +147,7 @@ impl Samples {
             id: self.id(),
             hash: self.hash(),
             full: Some(Disclosed(Content::Signed(self.entry.signed().clone()))),
-            status: EntryStatus {
+            status: VersionStatus {
                 contents: vec![self.hash()],
                 is_contested: false,
                 is_reserved: true,

@@ -6,8 +6,10 @@ use bts_core::content::{Attributes, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::expiry::Expiry;
 use bts_core::ids::VersionId;
-use bts_core::message::PeerMessage;
+use bts_core::message::{FetchReply, PeerMessage};
+use bts_core::replica::Record;
 use bts_core::{codec, key};
+use bts_test_signing::statement;
 
 use crate::initial_state::next_configuration;
 use crate::keys::unwritten;
@@ -185,6 +187,31 @@ fn expiry_r85_take_gets_no_vote_before_the_replica_agrees() {
     say_expired(&mut world, &[1, 2], 0, &target);
     let votes = world.votes_of(0, VoteKind::Prepare);
     assert!(!votes.is_empty() && votes.iter().all(|vote| vote.hash == expiry.hash()));
+}
+
+/// A restart treats a logged expiry request as agreed. So a promise does not name one that the replica knows only from votes.
+#[test]
+fn expiry_r85_promise_names_no_premature_request() {
+    // Hashes rank the take requests of disconnected clients, so the expiry request comes first for some of these numbers.
+    for number in 0..8 {
+        let (mut world, client, target) = expiring(&[0], u64::MAX);
+        let verifier = &world.keys.verifier;
+        let content = verifier.content(target.content.clone(), &target.id);
+        let expiry = verifier.expiry_take(&content.expect("a valid entry"));
+        world.disconnect(&client);
+        let votes = statement(&target.id, 1, expiry.hash());
+        world.votes(&[1, 2, 3], 0, VoteKind::Prepare, &votes);
+        world.pass(SECOND.times(3));
+        let fetched = FetchReply::Take(expiry.signed().clone());
+        world.peer(1, 0, PeerMessage::FetchReply(fetched));
+        let take = client.take(&target, number);
+        world.promises(&[1, 2], 0, 1, &take);
+        let named = world.log_of(0).iter().find_map(|(_, record)| match record {
+            Record::Entered(_, takes) => Some(takes.clone()),
+            _ => None,
+        });
+        assert_eq!(named, Some(vec![take]));
+    }
 }
 
 #[test]

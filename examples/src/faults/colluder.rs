@@ -9,8 +9,8 @@ use bts_core::content::{Content, EntryPayload, TakeRequest};
 use bts_core::crypto::sign::{Kind, SignedBytes, SigningContext};
 use bts_core::ids::{AbsenceCheckId, ClientId, ContentHash, ReplicaId, Seq, Session, VersionId};
 use bts_core::message::{
-    Candidate, ClientBody, ClientRequest, Disclosed, EntryStatus, PeerMessage, ReadRequest, Reply,
-    ReplyBody, Since,
+    Candidate, ClientBody, ClientRequest, Disclosed, PeerMessage, ReadRequest, Reply, ReplyBody,
+    Since, VersionStatus,
 };
 use bts_core::replica::{Input, Outgoing, Outputs, Replica};
 use bts_core::time::Time;
@@ -131,7 +131,7 @@ impl Colluder {
                 id,
                 hash: ContentHash(context.wait().leaf(Kind::Entry, &writer, &payload)),
                 full: Some(Disclosed(Content::Signed(SignedBytes::unsigned(payload)))),
-                status: EntryStatus::default(),
+                status: VersionStatus::default(),
             }
         };
         let numbered = (0..).zip(wrong.iter());

@@ -4,7 +4,7 @@
 use bts_core::codec;
 use bts_core::content::{Content, EntryPayload};
 use bts_core::ids::{AbsenceCheckId, ContentHash, TakeHash, VersionId};
-use bts_core::message::{Candidate, Disclosed, EntryStatus, PeerMessage, Reply, ReplyBody};
+use bts_core::message::{Candidate, Disclosed, PeerMessage, Reply, ReplyBody, VersionStatus};
 use bts_core::replica::Outgoing;
 
 use super::counterfeit::{add_invented, falsify_certificates};
@@ -116,7 +116,7 @@ pub(super) fn invent(context: &mut LiarContext) -> Option<Candidate> {
     Some(uncontested((*id).clone(), *hash, full))
 }
 
-fn falsify(context: &mut LiarContext, id: &VersionId, status: &mut EntryStatus) {
+fn falsify(context: &mut LiarContext, id: &VersionId, status: &mut VersionStatus) {
     match context.rng.below(4) {
         0 => status.is_reserved = !status.is_reserved,
         1 => {

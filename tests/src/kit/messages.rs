@@ -4,7 +4,7 @@ use bts_core::content::Content;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{ContentHash, RequestId, TakeNumber, VersionId};
 use bts_core::message::{
-    Candidate, ClientBody, ClientRequest, Disclosed, EntryStatus, TakeMessage,
+    Candidate, ClientBody, ClientRequest, Disclosed, TakeMessage, VersionStatus,
 };
 
 /// Returns a request of a client that has settled none of its take requests.
@@ -23,9 +23,9 @@ pub fn take_message(take: SignedBytes, content: Option<Content>) -> ClientBody {
 
 /// Returns the report of an entry that has one content, and is neither contested nor reserved.
 pub fn uncontested(id: VersionId, hash: ContentHash, full: Option<Content>) -> Candidate {
-    let status = EntryStatus {
+    let status = VersionStatus {
         contents: vec![hash],
-        ..EntryStatus::default()
+        ..VersionStatus::default()
     };
     Candidate {
         id,

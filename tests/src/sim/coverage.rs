@@ -11,7 +11,7 @@ use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Attributes, TakeRequest};
 use bts_core::ids::{Ballot, TakeNumber};
 use bts_core::message::{
-    EntryStatus, FetchTarget, PeerMessage, Proposal, Refused, ReplyBody, Since,
+    FetchTarget, PeerMessage, Proposal, Refused, ReplyBody, Since, VersionStatus,
 };
 use bts_core::quorum::ClusterSize;
 use bts_core::replica::Event;
@@ -302,7 +302,7 @@ impl Coverage {
         }
     }
 
-    fn note_status(&mut self, status: &EntryStatus) {
+    fn note_status(&mut self, status: &VersionStatus) {
         if status.is_contested {
             self.mark("read sees a contested entry");
         }

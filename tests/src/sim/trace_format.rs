@@ -7,7 +7,7 @@ use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteBatch, 
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Decision, EndPayload, EntryPayload, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::message::{Candidate, ClientBody, EntryStatus, FetchReply, PeerMessage, ReplyBody};
+use bts_core::message::{Candidate, ClientBody, FetchReply, PeerMessage, ReplyBody, VersionStatus};
 
 use crate::check::history::{short, short_template};
 use crate::kit::node::Message;
@@ -213,7 +213,7 @@ fn candidate(of: &Candidate) -> String {
     format!("{}{full} {}", of.id, status(&of.status))
 }
 
-fn status(of: &EntryStatus) -> String {
+fn status(of: &VersionStatus) -> String {
     let mut text = format!("{{{}", list(&of.contents));
     if of.is_contested {
         text += " contested";

@@ -39,8 +39,12 @@ impl Replica {
             Ok(decided) => {
                 self.apply_or_defer(by, &decided);
                 if from != self.ctx.options.id {
-                    self.collector
-                        .on_peer_applied(&mut self.ctx, decided.id(), from);
+                    self.collector.on_peer_applied(
+                        &mut self.ctx,
+                        decided.id(),
+                        decided.hash(),
+                        from,
+                    );
                 }
             }
             Err(invalid) => self.ctx.report_invalid(by, invalid),
@@ -53,7 +57,7 @@ impl Replica {
         self.anti_entropy.note_answer(from);
         if self.ctx.state().kept(id).is_some() {
             self.ctx.kernel.note_forgotten_by(id, from);
-            return self.collector.on_peer_applied(&mut self.ctx, id, from);
+            return self.collector.check(&mut self.ctx, id.clone());
         }
         if self.ctx.state().is_removed(id) {
             return;

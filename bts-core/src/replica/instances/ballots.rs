@@ -64,6 +64,7 @@ impl Instances {
         let known = self.pending.get(id).into_iter();
         let known = known.flat_map(|pending| pending.takes.values());
         let others = known.filter(|take| first.is_none_or(|first| first.hash() != take.hash()));
+        let others = others.filter(|take| !ctx.kernel.is_premature(take));
         let best = others.min_by_key(|take| rank_with_ties(ctx, take));
         first.into_iter().chain(best).cloned().collect()
     }

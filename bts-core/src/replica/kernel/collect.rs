@@ -7,7 +7,7 @@ use std::ops::Range;
 use super::Kernel;
 use super::observer::Observer;
 use super::record::Mutation;
-use crate::ids::{ClientId, ReplicaId, TakeNumber, VersionId};
+use crate::ids::{ClientId, ReplicaId, TakeHash, TakeNumber, VersionId};
 use crate::limits::RANGES_PER_RECORD_MAX;
 use crate::replica::ranges::{CreatorSession, RemovedRanges};
 
@@ -29,20 +29,25 @@ pub(crate) struct Collectable {
 }
 
 impl Kernel {
-    /// Notes that peers have logged a kept decision. A restart loses this note, which only delays garbage collection.
+    /// Notes that a peer has logged a decision for the take request `hash`. Returns whether this replica keeps the same decision. A
+    /// restart loses this note, which only delays garbage collection.
     pub(crate) fn note_applied_by(
         &mut self,
         id: &VersionId,
-        peers: impl IntoIterator<Item = ReplicaId>,
-    ) {
-        if let Some(kept) = self.state.kept_mut(id) {
-            kept.applied.extend(peers);
-        }
+        hash: TakeHash,
+        peer: ReplicaId,
+    ) -> bool {
+        let same = self
+            .state
+            .kept_mut(id)
+            .filter(|kept| kept.decided.hash() == hash);
+        same.map(|kept| kept.applied.insert(peer)).is_some()
     }
 
-    /// Notes that a peer has forgotten a kept decision. A restart loses this note too.
+    /// Notes that a peer has logged and then forgotten a kept decision. A restart loses this note too.
     pub(crate) fn note_forgotten_by(&mut self, id: &VersionId, peer: ReplicaId) {
         if let Some(kept) = self.state.kept_mut(id) {
+            kept.applied.insert(peer);
             kept.forgot.insert(peer);
         }
     }

@@ -57,14 +57,15 @@ impl Kernel {
     }
 
     /// Enters a higher ballot, and returns the promise with the take requests that it names (R-5.1b). The promise reports the
-    /// first vote and the prepared certificate. The caller may pass an expiry request only after `q` replicas have announced it
-    /// or voted for it, because a restart treats every logged expiry request as agreed.
+    /// first vote and the prepared certificate. It leaves out premature expiry requests, because a restart treats every
+    /// logged one as agreed.
     pub(crate) fn promise(
         &mut self,
         id: &VersionId,
         ballot: Ballot,
-        takes: Vec<Verified<TakeRequest>>,
+        mut takes: Vec<Verified<TakeRequest>>,
     ) -> (SignedPromise, Vec<Verified<TakeRequest>>) {
+        takes.retain(|take| !self.is_premature(take));
         let names = takes.iter().map(|take| take.hash());
         let names = names.take(TAKES_PER_PROMISE_MAX).collect();
         let payload = PromisePayload::of(id, self.state.acceptor(id), ballot, names);
@@ -173,7 +174,8 @@ impl Kernel {
             && !self.is_premature(take)
     }
 
-    fn is_premature(&self, take: &TakeRequest) -> bool {
+    /// Returns whether this is an expiry request that fewer than `q` replicas have announced.
+    pub(crate) fn is_premature(&self, take: &TakeRequest) -> bool {
         take.is_expiry() && !self.expiry_tallies.is_agreed(take)
     }
 }

@@ -10,7 +10,9 @@ use crate::counters;
 use crate::hash::Digest;
 use crate::ids::{AbsenceCheckId, ClientId, ContentHash, Lsn, RequestId, SpaceName, VersionId};
 use crate::limits::{CANDIDATES_MAX, NOTIFICATIONS_PER_WAITER_MAX, WAITING_SHAPES_PER_CLIENT_MAX};
-use crate::message::{Candidate, ClientBody, EntryStatus, ReadRequest, Refused, ReplyBody, Since};
+use crate::message::{
+    Candidate, ClientBody, ReadRequest, Refused, ReplyBody, Since, VersionStatus,
+};
 use crate::replica::context::{Context, Deferred, Need, Page};
 use crate::replica::derived::index::Viewer;
 use crate::replica::kernel::EntryReply;
@@ -218,13 +220,13 @@ impl Readers {
         id: &VersionId,
         content: &ContentHash,
         asker: ClientId,
-    ) -> EntryStatus {
+    ) -> VersionStatus {
         let asked = ctx.state().holds(id, content).then_some(*content);
         let others = ctx.state().hashes(id).filter(|hash| hash != content);
         let contents = asked.into_iter().chain(others);
         let contents = contents.take(ctx.options.limits.contents_per_status);
         let reserved = self.reserved_for(id, ctx.now);
-        EntryStatus {
+        VersionStatus {
             contents: contents.collect(),
             is_contested: ctx.state().is_contested(id),
             is_reserved: reserved.is_some_and(|(client, _)| client != asker),

@@ -11,8 +11,8 @@ use bts_core::ids::{
 };
 use bts_core::key;
 use bts_core::message::{
-    Candidate, Disclosed, EntryStatus, FetchReply, FetchTarget, Proposal, RangeContents, ReadMode,
-    ReadRequest, Refused, ReplyBody, Since, TakeMessage,
+    Candidate, Disclosed, FetchReply, FetchTarget, Proposal, RangeContents, ReadMode, ReadRequest,
+    Refused, ReplyBody, Since, TakeMessage, VersionStatus,
 };
 use bts_core::tuple::Tuple;
 
@@ -372,8 +372,8 @@ impl RandomMessages<'_> {
         })
     }
 
-    fn status(&mut self, id: &VersionId) -> EntryStatus {
-        EntryStatus {
+    fn status(&mut self, id: &VersionId) -> VersionStatus {
+        VersionStatus {
             contents: self.one_or_several(|random| random.hash(id)),
             is_contested: self.rng.chance(300),
             is_reserved: self.rng.chance(200),

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use bts_core::client::{Handle, Input, Op, Outcome, Outputs};
 use bts_core::content::Content;
 use bts_core::ids::ReplicaId;
-use bts_core::message::{Candidate, Disclosed, EntryStatus, Reply, ReplyBody};
+use bts_core::message::{Candidate, Disclosed, Reply, ReplyBody, VersionStatus};
 use bts_core::time::Span;
 
 use super::Bounds;
@@ -89,7 +89,7 @@ fn candidate(messages: &Messages, content: u8, is_contested: bool) -> Candidate 
         id: messages.cluster.id.clone(),
         hash: *hash,
         full: Some(Disclosed(Content::Signed(entry.clone()))),
-        status: EntryStatus {
+        status: VersionStatus {
             contents: messages.contents.iter().map(|(hash, _)| *hash).collect(),
             is_contested,
             is_reserved: false,
