@@ -11,7 +11,7 @@ use bts_core::content::NewTuple;
 use bts_core::hash::Digest;
 use bts_core::ids::{ContentHash, SpaceName, VersionId};
 use bts_core::limits::FIELDS_MAX;
-use bts_core::message::FoundEntry;
+use bts_core::message::FoundVersion;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 
 use crate::access::WriteOptions;
@@ -36,9 +36,9 @@ pub(crate) enum TakeOutcome {
     /// Nothing matches.
     Absent,
     /// The client has taken or replaced this entry.
-    Won(FoundEntry),
+    Won(FoundVersion),
     /// The callback has declined this entry, so the client has not taken it.
-    Declined(FoundEntry),
+    Declined(FoundVersion),
 }
 
 impl Entries {
@@ -80,7 +80,7 @@ impl Entries {
         &self,
         template: Template,
         wait: bool,
-    ) -> Result<Option<FoundEntry>, Error> {
+    ) -> Result<Option<FoundVersion>, Error> {
         let op = Op::Read {
             space: self.name.clone(),
             template,
@@ -144,7 +144,7 @@ impl Entries {
     pub(crate) fn list(
         &self,
         template: Template,
-    ) -> impl Stream<Item = Result<FoundEntry, Error>> + Send + use<> {
+    ) -> impl Stream<Item = Result<FoundVersion, Error>> + Send + use<> {
         let placeholder = placeholder();
         self.list_with_placeholders(template)
             .try_filter(move |found| ready(found.tuple != placeholder))
@@ -153,7 +153,7 @@ impl Entries {
     pub(crate) fn list_with_placeholders(
         &self,
         template: Template,
-    ) -> impl Stream<Item = Result<FoundEntry, Error>> + Send + use<> {
+    ) -> impl Stream<Item = Result<FoundVersion, Error>> + Send + use<> {
         let entries = self.clone();
         let parts = stream::try_unfold(Some(None), move |next| {
             let (entries, template) = (entries.clone(), template.clone());
@@ -173,7 +173,7 @@ impl Entries {
         &self,
         template: Template,
         after: Option<Digest>,
-    ) -> Result<(Vec<FoundEntry>, Option<Digest>), Error> {
+    ) -> Result<(Vec<FoundVersion>, Option<Digest>), Error> {
         let op = Op::List {
             space: self.name.clone(),
             template,

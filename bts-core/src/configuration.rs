@@ -25,7 +25,7 @@ pub struct Attributes {
 }
 
 impl Attributes {
-    /// The attributes of an entry that everybody may read, and that nobody can ever remove or replace.
+    /// The attributes of a version that everybody may read, and that nobody can ever remove or replace.
     pub const PERMANENT: Self = Self {
         read: None,
         take: Some(Vec::new()),
@@ -118,7 +118,7 @@ impl Policy {
         self.admits(client) && self.of(space).insert.includes(client)
     }
 
-    /// Returns whether this client may read an entry of the space with these attributes.
+    /// Returns whether this client may read a version of the space with these attributes.
     pub fn may_read(
         &self,
         client: &PublicKey,
@@ -131,7 +131,7 @@ impl Policy {
             && listed.is_none_or(|keys| keys.contains(client))
     }
 
-    /// Returns whether this client may take such an entry. This requires the right to read it.
+    /// Returns whether this client may take such a version. This requires the right to read it.
     pub fn may_take(
         &self,
         client: &PublicKey,
@@ -144,7 +144,7 @@ impl Policy {
             && listed.is_none_or(|keys| keys.contains(client))
     }
 
-    /// Returns whether this client may take such an entry if `to_take` is true, and otherwise whether it may read the entry.
+    /// Returns whether this client may take such a version if `to_take` is true, and otherwise whether it may read the version.
     pub fn may(
         &self,
         client: &PublicKey,
@@ -289,7 +289,7 @@ impl Configuration {
     }
 
     /// Returns the configuration for which stopped replicas sign their votes. It has another hash, so these votes cannot
-    /// be confused with votes about entries.
+    /// be confused with votes about versions.
     pub fn for_agreement(&self) -> Self {
         let hasher = Hasher::new(Domain::Reconfiguration).part(b"agreement");
         let mut agreement = self.clone();

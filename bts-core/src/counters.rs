@@ -96,7 +96,7 @@ pub(crate) const RANGES_DIFFERED: &str = "ranges that differed";
 pub(crate) const DIGEST_TOO_OFTEN: &str = "anti-entropy: asked too often";
 /// Counts ranges that a peer sent without a matching request.
 pub(crate) const RANGE_NOT_ASKED: &str = "anti-entropy: not what was asked";
-/// Counts entries that a peer lacked, and whose decisions the replica requested.
+/// Counts versions that a peer lacked, and whose decisions the replica requested.
 pub(crate) const ASKED_WHETHER_REMOVED: &str = "anti-entropy: asked whether removed";
 /// Counts versions that the replica removed without their decisions.
 pub(crate) const SKIPPED: &str = "skipped";

@@ -63,7 +63,7 @@ pub enum Domain {
     Node = 1,
     /// A cluster configuration.
     Configuration = 3,
-    /// The id of a version. Reads go through the versions in the order of this hash, and wrap around at the end.
+    /// The id of a version (see `id_hash`).
     IdHash = 4,
     /// The hash from which a read searches.
     ReadStart = 5,
@@ -71,7 +71,7 @@ pub enum Domain {
     Proposer = 6,
     /// The order in which a recovery prefers equally good take requests.
     TakeOrder = 7,
-    /// The order in which client keys with a blocked `in` are offered an entry.
+    /// The order in which client keys with a blocked `in` are offered a version.
     WaiterOrder = 8,
     /// An index key: the exact fields of a template.
     Projection = 9,
@@ -81,7 +81,7 @@ pub enum Domain {
     File = 11,
     /// A change of the configuration, or a value that stopped replicas vote on.
     Reconfiguration = 12,
-    /// An index key for entries with access lists.
+    /// An index key for versions with access lists.
     Audience = 13,
     /// The name of a key or a log.
     KeyName = 14,
@@ -120,7 +120,7 @@ impl Hasher {
 }
 
 /// Returns the hash of an encoded [`VersionId`](crate::ids::VersionId). Reads and listings go through versions in the order of
-/// these hashes.
+/// these hashes. Reads wrap around at the end.
 pub(crate) fn id_hash(encoded_id: &[u8]) -> Digest {
     Hasher::new(Domain::IdHash).part(encoded_id).finish()
 }

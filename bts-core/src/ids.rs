@@ -151,8 +151,7 @@ impl fmt::Display for ClientId {
     }
 }
 
-/// Name of a tuple space: 1 to [`SPACE_NAME_BYTES_MAX`] bytes of UTF-8 without control characters. The suffixes `#keys` and
-/// `#pieces` do not count toward the length.
+/// Name of a tuple space: 1 to [`SPACE_NAME_BYTES_MAX`] bytes of UTF-8 without control characters.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SpaceName(Arc<str>);
 

@@ -17,18 +17,18 @@ pub const CLIENT_FRAME_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// Maximum length of a frame between two replicas, in bytes.
 pub const PEER_FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 
-/// Maximum number of entries in a reply to a read.
+/// Maximum number of versions in a reply to a read.
 pub const CANDIDATES_MAX: usize = 16;
 /// Maximum number of bytes of contents in a reply. The last content may exceed the limit.
 pub const REPLY_BYTES_MAX: usize = 1024 * 1024;
-/// Maximum number of matching entries that a replica examines for one read. Contested entries do not count.
+/// Maximum number of matching versions that a replica examines for one read. Contested versions do not count.
 pub const SCAN_MAX: usize = 128;
 /// Maximum number of indexes of a space. Each index serves the templates of one *shape*: which fields have a value, a type or a
 /// wildcard. A new index replaces the least recently used one.
 pub const SHAPES_MAX: usize = 64;
 /// Maximum number of indexes of a space that were built for one client key.
 pub const SHAPES_PER_CLIENT_MAX: usize = 8;
-/// Number of entries that a replica adds to a new index in one step. Long entries count as several. The replica does nothing else
+/// Number of versions that a replica adds to a new index in one step. Long versions count as several. The replica does nothing else
 /// during a step.
 pub const INDEX_CHUNK: usize = 512;
 /// Maximum number of reads of one client key that wait until the index for their template is complete.
@@ -40,7 +40,7 @@ pub const JOURNAL_REMOVALS_MAX: usize = 16 * 1024;
 pub const JOURNAL_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum number of events that a watch remembers while it waits for the reports of slower replicas.
 pub const WATCH_EVENTS_MAX: usize = 128 * 1024;
-/// Maximum number of entries in a page of a listing or a journal.
+/// Maximum number of versions in a page of a listing or a journal.
 pub const PAGE_ENTRIES_MAX: usize = 256;
 
 /// Maximum number of first votes that a replica gives to one client key in instances that are still undecided.
@@ -60,7 +60,7 @@ pub const REPORTED_SPACES_MAX: usize = 1000;
 pub const REPORTED_BLOCKED_MAX: usize = 128;
 /// Maximum number of template shapes of one client key's blocked operations in a space.
 pub const WAITING_SHAPES_PER_CLIENT_MAX: usize = 32;
-/// Maximum number of entries that a replica reports to a blocked operation before its client repeats the request.
+/// Maximum number of versions that a replica reports to a blocked operation before its client repeats the request.
 pub const NOTIFICATIONS_PER_WAITER_MAX: u32 = 16;
 /// Maximum number of absence checks of a session. A new one replaces the oldest.
 pub const ABSENCE_CHECKS_PER_SESSION_MAX: usize = 4096;
@@ -72,7 +72,7 @@ pub const STORED_BYTES_PER_CLIENT: u64 = 4 << 30;
 /// Bytes charged for a content in addition to its encoding. They cover its id, its signature, and its overhead in the write-ahead
 /// log and the indexes.
 pub const CONTENT_OVERHEAD_BYTES: u32 = 1024;
-/// Each further content of an entry is charged this many bytes more than the one before. Only faulty creators sign several.
+/// Each further content of a version is charged this many bytes more than the one before. Only faulty creators sign several.
 pub const FURTHER_CONTENT_BYTES: u32 = 64 * 1024;
 /// Bytes charged for each client key in an access list, in addition to its encoding. They cover its overhead in the indexes.
 pub const ACCESS_KEY_OVERHEAD_BYTES: u32 = 256;
@@ -84,11 +84,11 @@ pub const DECISION_BYTES: u64 = CONTENT_OVERHEAD_BYTES as u64;
 pub const FORGOTTEN_RANGE_BYTES: u64 = 512;
 /// Maximum number of ranges of forgotten entries in a record of the write-ahead log.
 pub const RANGES_PER_RECORD_MAX: usize = 64 * 1024;
-/// Maximum number of contents of one entry that a replica accepts from their creator. Two already prove that the creator is faulty.
-/// Readers may write back further contents. If replicas refused those too, nobody could read the entry, or prove that nothing
+/// Maximum number of contents of one version that a replica accepts from their creator. Two already prove that the creator is faulty.
+/// Readers may write back further contents. If replicas refused those too, nobody could read the version, or prove that nothing
 /// matches.
 pub const CONTENTS_PER_ID_MAX: usize = 4;
-/// Maximum number of contents that a reply lists for one entry.
+/// Maximum number of contents that a reply lists for one version.
 pub const CONTENTS_PER_STATUS_MAX: usize = 64;
 /// Maximum number of take requests that a replica remembers for an instance: that of its first vote, and those that a recovery
 /// would prefer.
@@ -118,7 +118,7 @@ pub const SESSIONS_ENDED_AT_ONCE_MAX: usize = 64;
 pub const APPLIED_BATCH_MAX: usize = 512;
 /// Maximum number of contents in one range of ids that anti-entropy compares.
 pub const RANGE_CONTENTS_MAX: usize = 1024;
-/// Maximum number of contents of one entry that anti-entropy includes. These are the ones with the lowest hashes. Only faulty
+/// Maximum number of contents of one version that anti-entropy includes. These are the ones with the lowest hashes. Only faulty
 /// creators sign more than one.
 pub const RANGE_CONTENTS_PER_ENTRY_MAX: usize = 64;
 /// Maximum number of operators.

@@ -1,5 +1,5 @@
-//! The messages about entries: from clients to replicas, from replicas to clients, and between replicas. The position of a variant is its tag on
-//! the wire, so new variants go to the end of an enum (docs/wire.md).
+//! The messages about entries: from clients to replicas, from replicas to clients, and between replicas. The position of a variant
+//! is its tag on the wire, so new variants go to the end of an enum (docs/wire.md).
 //!
 //! The methods `waits_for_disk` say which messages a replica holds back until the records behind them are durable.
 
@@ -46,7 +46,7 @@ pub struct ClientRequest {
 pub enum ClientBody {
     /// Writes an entry. The replica replies `Ack`.
     Out { entry: SignedBytes },
-    /// Requests the entries that match a template. The replica replies `Found`. For `Rd` and `In`, it also sends `NewMatch` until
+    /// Requests the versions that match a template. The replica replies `Found`. For `Rd` and `In`, it also sends `NewMatch` until
     /// the request is cancelled.
     Read(ReadRequest),
     /// Begins round 2 of the proof that nothing matches. The replica replies `EmptySince`.
@@ -72,7 +72,7 @@ pub enum ClientBody {
     },
     /// Requests the state of the replica. The replica replies `Report`.
     Inspect,
-    /// Requests one page of all entries that match. The replica replies `Page`.
+    /// Requests one page of all versions that match. The replica replies `Page`.
     List {
         space: SpaceName,
         template: Template,
@@ -138,10 +138,10 @@ pub struct ReadRequest {
     pub space: SpaceName,
     pub template: Template,
     pub mode: ReadMode,
-    /// The hash at which the replica starts to look for entries. It differs between requests, so that clients find different
-    /// entries.
+    /// The hash at which the replica starts to look for versions. It differs between requests, so that clients find different
+    /// versions.
     pub start: u64,
-    /// Maximum number of entries in the reply.
+    /// Maximum number of versions in the reply.
     pub candidates: u8,
     /// The replica that is to send whole contents. The others send hashes.
     pub full: ReplicaId,
@@ -150,9 +150,9 @@ pub struct ReadRequest {
 /// The operation that a read belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReadMode {
-    /// `rdp`: finds entries that the client may read.
+    /// `rdp`: finds versions that the client may read.
     Rdp,
-    /// `inp`, or a swap that does not wait: finds entries that the client may take, and reserves one of them.
+    /// `inp`, or a swap that does not wait: finds versions that the client may take, and reserves one of them.
     Inp,
     /// `rd`: like `Rdp`, and waits for further matches.
     Rd,
@@ -161,7 +161,7 @@ pub enum ReadMode {
 }
 
 impl ReadMode {
-    /// Returns whether the operation takes the entry that it finds.
+    /// Returns whether the operation takes the version that it finds.
     pub fn is_take(self) -> bool {
         matches!(self, Self::Inp | Self::In)
     }
@@ -208,9 +208,9 @@ pub struct Reply {
 pub enum ReplyBody {
     /// The replica has stored the entry or the end of the session, or had already removed the entry.
     Ack,
-    /// The entries that match.
+    /// The versions that match.
     Found {
-        /// Present entries that are not contested. Those that are reserved for other clients come last (B6).
+        /// Present versions that are not contested. Those that are reserved for other clients come last (B6).
         candidates: Vec<Candidate>,
         /// The absence check that began with this reply, if nothing matches.
         check: Option<AbsenceCheckId>,
@@ -227,7 +227,7 @@ pub enum ReplyBody {
     Voted,
     /// This take request has won.
     Won,
-    /// An entry that matches a blocked `rd` or `in`.
+    /// A version that matches a blocked `rd` or `in`.
     NewMatch(Box<Candidate>),
     /// The version is removed. In reply to a take request: another request has won, or the replica has forgotten the decision.
     Removed {
@@ -269,8 +269,7 @@ impl ReplyBody {
     /// Returns whether the reply waits until everything logged so far is durable. A reply need not wait if it stays true
     /// when a crash loses these records. For example, `EmptySince` says that no match has arrived, which a crash cannot change.
     ///
-    /// There is one exception: replies to the reads of a take do not wait, because they are only hints
-    /// (`Kernel::send_entries`).
+    /// See `Kernel::send_entries` for the one exception.
     pub(crate) fn waits_for_disk(&self) -> bool {
         match self {
             Self::Ack
@@ -463,7 +462,7 @@ pub struct Proposal {
 
 /// One version of an entry, as operations return it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FoundEntry {
+pub struct FoundVersion {
     pub id: VersionId,
     pub hash: ContentHash,
     /// The client key that wrote this version, by `out` or by a swap.

@@ -147,8 +147,7 @@ pub(crate) struct WalAcceptance {
 pub enum WalVerdict {
     /// Too few peers have answered since the replica started, or the first acceptance is not stored yet.
     Pending,
-    /// `n-f` replicas accept the WAL, including this one. So none of them knows of a record that the WAL has lost, unless that
-    /// peer is faulty.
+    /// `n-f` replicas accept the WAL, including this one. So no correct replica among them has detected a lost record.
     Accepted,
     /// `f+1` peers reject the WAL. One of them is correct, so the WAL has lost records. This is final.
     Rejected,

@@ -85,8 +85,8 @@ impl ClusterSize {
         self.f + 1
     }
 
-    /// Returns how many of `finished` complete listings must contain an entry that was present throughout. At least `q-f` correct
-    /// replicas hold the entry, and at most `n - finished` of them have not finished. The result is at least 1 for `q` listings,
+    /// Returns how many of `finished` complete listings must contain a version that was present throughout. At least `q-f` correct
+    /// replicas hold the version, and at most `n - finished` of them have not finished. The result is at least 1 for `q` listings,
     /// and at least `f+1` for `n`.
     pub fn listed_by(self, finished: usize) -> usize {
         (self.quorum() + finished).saturating_sub(self.n + self.f)

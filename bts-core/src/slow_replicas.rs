@@ -22,14 +22,14 @@ pub(crate) struct SlowReplicas {
 }
 
 impl SlowReplicas {
-    /// Notes that a message of this replica arrived in time.
+    /// Notes that a message of `replica` arrived in time.
     pub(crate) fn on_time(&mut self, replica: ReplicaId) {
         if let Some(score) = self.scores.get_mut(&replica) {
             *score = score.saturating_sub(1);
         }
     }
 
-    /// Notes that a message of this replica is late.
+    /// Notes that a message of `replica` is late.
     pub(crate) fn on_late(&mut self, replica: ReplicaId, now: Time) {
         let score = self.scores.entry(replica).or_default();
         *score = (*score + LATE_MESSAGE).min(SLOW_SCORE);
@@ -44,7 +44,6 @@ impl SlowReplicas {
         self.slow_until.remove(&replica);
     }
 
-    /// Returns whether this replica is slow.
     pub(crate) fn is_slow(&self, replica: ReplicaId, now: Time) -> bool {
         let until = self.slow_until.get(&replica);
         until.is_some_and(|until| *until > now)

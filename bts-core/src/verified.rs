@@ -87,16 +87,15 @@ pub struct Verifier {
     configuration: Arc<Configuration>,
     roots: VerifiedRoots,
     checks: Cell<u64>,
-    trust: Trust,
+    signature_checks: SignatureChecks,
 }
 
 /// Whether a verifier checks signatures.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Trust {
-    /// It checks all signatures.
-    Nobody,
-    /// It checks none, because this replica has verified the same bytes before.
-    VerifiedBefore,
+enum SignatureChecks {
+    All,
+    /// This replica has verified the same bytes before.
+    Skipped,
 }
 
 impl Verifier {
@@ -111,7 +110,7 @@ impl Verifier {
             configuration,
             roots,
             checks: Cell::new(0),
-            trust: Trust::Nobody,
+            signature_checks: SignatureChecks::All,
         }
     }
 
@@ -119,7 +118,7 @@ impl Verifier {
     /// its own write-ahead log, and records that it has seen in another snapshot.
     pub(crate) fn assume_verified_signatures(configuration: Arc<Configuration>) -> Self {
         Self {
-            trust: Trust::VerifiedBefore,
+            signature_checks: SignatureChecks::Skipped,
             ..Self::new(configuration)
         }
     }
@@ -230,7 +229,7 @@ impl Verifier {
             .configuration
             .signing_context()
             .leaf(kind, signer, payload);
-        if self.trust == Trust::VerifiedBefore {
+        if self.signature_checks == SignatureChecks::Skipped {
             return Ok(leaf);
         }
         let root = batch::root(leaf, &signature.path).ok_or(InvalidMessage::PathTooLong)?;

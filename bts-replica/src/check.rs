@@ -98,7 +98,7 @@ fn kind(record: &Record) -> usize {
     match record {
         Record::Entry(..) => 0,
         Record::FirstVote(_) => 1,
-        Record::Entered(..) => 2,
+        Record::Promise(..) => 2,
         Record::PrepareVote(..) => 3,
         Record::CommitVote(..) => 4,
         Record::Decided(_) => 5,

@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread::{self, Scope};
 
 use bts_core::ids::Lsn;
-use bts_core::replica::{Logged, Record, Replica, Unreplayable, WalReader};
+use bts_core::replica::{DecodedRecord, Record, Replica, Unreplayable, WalReader};
 
 use crate::state_machine::Start;
 
@@ -55,7 +55,7 @@ pub fn replica(start: Start<'_>) -> Result<Replica, Unreplayable> {
 fn reader<'scope>(
     scope: &'scope Scope<'scope, '_>,
     mut reader: WalReader,
-) -> (SyncSender<Batch<Record>>, Receiver<Batch<Logged>>) {
+) -> (SyncSender<Batch<Record>>, Receiver<Batch<DecodedRecord>>) {
     let (lane, records) = sync_channel::<Batch<Record>>(QUEUED_BATCHES);
     let (done, read) = sync_channel(QUEUED_BATCHES);
     scope.spawn(move || {

@@ -163,7 +163,7 @@ fn model_a1_finds_every_broken_rule_of_swaps() {
 
 /// Replicas decide from the votes that they receive, even if a faulty replica sends its votes to only one of them.
 #[test]
-fn model_b1_replicas_decide_from_votes() {
+fn model_replicas_decide_from_votes() {
     let bounds = VoteBounds {
         deceived: 1,
         finish_every: 20,

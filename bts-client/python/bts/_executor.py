@@ -57,14 +57,15 @@ class Executor(concurrent.futures.Executor):
         if max_workers is not None and max_workers < (0 if tasks else 1):
             raise ValueError("max_workers must be at least 1, or 0 if other machines work on `tasks`")
         self._config, self._is_private = config, tasks is None
-        self._tasks = tasks or Tasks(f"executor-{secrets.token_hex(8)}", lease=10, retries=0)
+        self._tasks = tasks or Tasks(f"executor-{secrets.token_hex(8)}", heartbeat_timeout=10, retries=0)
         with connect(config) as client:
             self._tasks.queue(client)
         # Other clients can push tasks too. Unless functions are registered, workers therefore run only this executor's tasks.
         self._secret = secrets.token_bytes(32) if self._is_private else None
         find = _import if self._is_private else self._tasks._find
         start = functools.partial(initializer, *initargs) if initializer else None
-        worker = Worker(config, self._tasks.space, self._tasks.name, self._tasks.lease, self._tasks.retries, find, self._secret, start)
+        tasks = self._tasks
+        worker = Worker(config, tasks.space, tasks.name, tasks.heartbeat_timeout, tasks.retries, find, self._secret, start)
         self._start_pool = functools.partial(Pool, worker, max_workers, mp_context)
         self._lock = threading.Lock()
         self._tickets = (f"{prefix}-{number}" for prefix in [secrets.token_hex(8)] for number in itertools.count())
@@ -132,7 +133,7 @@ class Executor(concurrent.futures.Executor):
 
     async def _serve(self, pool: Pool) -> None:
         async with aio.connect(self._config) as client:
-            queue = client.space(self._tasks.space).queue(self._tasks.name, lease=self._tasks.lease)
+            queue = client.space(self._tasks.space).queue(self._tasks.name, heartbeat_timeout=self._tasks.heartbeat_timeout)
             async with queue.results() as results:
                 reading = asyncio.create_task(self._read(results))
                 try:

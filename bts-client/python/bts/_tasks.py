@@ -17,7 +17,7 @@ _F = TypeVar("_F", bound=Callable[..., Any])
 class Tasks:
     """A queue of calls of registered functions. The tasks of a dead worker return to the queue, so a task may run more than once.
 
-        tasks = bts.Tasks("rebuild", lease=60, retries=3)
+        tasks = bts.Tasks("rebuild", heartbeat_timeout=60, retries=3)
 
         @tasks.register
         def rebuild(package: str, version: str) -> str: ...
@@ -28,12 +28,12 @@ class Tasks:
     Arguments and results are plain data: None, bool, int, float, str, bytes, and lists, tuples, sets and dicts of them.
     A task is the JSON text ``{"function": NAME, "args": [...], "kwargs": {...}}``, and its result is JSON too.
 
-    lease: the seconds without a heartbeat after which a task goes to another worker. Tasks may take longer.
+    heartbeat_timeout: the seconds without a heartbeat after which a task goes to another worker. Tasks may take longer.
     retries: the maximum number of retries of a task that raises. A task that kills its worker fails after ten runs.
     """
 
-    def __init__(self, name: str, *, lease: float = 30, retries: int = 2, space: str = "default") -> None:
-        self.name, self.lease, self.retries, self.space = name, lease, retries, space
+    def __init__(self, name: str, *, heartbeat_timeout: float = 30, retries: int = 2, space: str = "default") -> None:
+        self.name, self.heartbeat_timeout, self.retries, self.space = name, heartbeat_timeout, retries, space
         self._functions: dict[str, Callable[..., Any]] = {}
 
     def register(self, function: _F) -> _F:
@@ -58,7 +58,7 @@ class Tasks:
 
     def queue(self, client: Client) -> Queue:
         """Return the underlying queue, for example to close it or to list its tasks."""
-        return client.space(self.space).queue(self.name, lease=self.lease, retries=self.retries)
+        return client.space(self.space).queue(self.name, heartbeat_timeout=self.heartbeat_timeout, retries=self.retries)
 
     def work(self, config: Config = None, processes: int | None = None, *, mp_context: Any = None) -> None:
         """Run tasks until the queue is closed and all are done, or until Ctrl-C.
@@ -67,7 +67,7 @@ class Tasks:
         ``processes=0``, the tasks run in this process. As with `multiprocessing`, a script must call this below
         ``if __name__ == "__main__":``.
         """
-        worker = Worker(config, self.space, self.name, self.lease, self.retries, self._find)
+        worker = Worker(config, self.space, self.name, self.heartbeat_timeout, self.retries, self._find)
         if processes == 0:
             return worker.run()
         # Wrong settings raise once here, instead of in each restarted worker.

@@ -36,7 +36,7 @@ class Worker:
     config: Config
     space: str
     queue: str
-    lease: float
+    heartbeat_timeout: float
     retries: int
     find: Callable[[str], Callable[..., Any]]
     secret: bytes | None = None
@@ -48,7 +48,7 @@ class Worker:
         if self.initializer:
             self.initializer()
         with connect(self.config) as client:
-            queue = client.space(self.space).queue(self.queue, lease=self.lease, retries=self.retries)
+            queue = client.space(self.space).queue(self.queue, heartbeat_timeout=self.heartbeat_timeout, retries=self.retries)
             on_ready()
             while claim := queue.claim():
                 try:
@@ -107,7 +107,7 @@ class Pool:
             self.replace_dead()
 
     def stop(self) -> None:
-        """End the processes. Their tasks return to the queue after `lease` seconds."""
+        """End the processes. Their tasks return to the queue after `heartbeat_timeout` seconds."""
         for process in self._processes:
             process.terminate()
         for process in self._processes:

@@ -170,15 +170,20 @@ class Space:
         return Stream(lambda: self._native.watch(template, existing, taken), _event)._begin()
 
     def queue(
-        self, name: str, *, lease: float = 30, retries: int = 2, order: Literal["any", "priority", "oldest"] = "any"
+        self,
+        name: str,
+        *,
+        heartbeat_timeout: float = 30,
+        retries: int = 2,
+        order: Literal["any", "priority", "oldest"] = "any",
     ) -> Queue:
         """Return a task queue, which Rust programs and ``bts tasks`` can share. To run functions, see `bts.Tasks`.
 
-        lease: the seconds without a heartbeat after which a task goes to another worker.
+        heartbeat_timeout: the seconds without a heartbeat after which a task goes to another worker.
         retries: the maximum number of retries of a failed task.
         order: which task this handle claims next.
         """
-        return Queue(self._native.queue(name, lease, retries + 1, order))
+        return Queue(self._native.queue(name, heartbeat_timeout, retries + 1, order))
 
     def key(self, name: str) -> Key:
         """Return the key with this name. No template matches keys."""
@@ -349,7 +354,7 @@ class Claim:
         await wait_async(self._native.fail(error))
 
     def abandon(self) -> None:
-        """Stop the heartbeats, so that another worker gets the task after `lease` seconds."""
+        """Stop the heartbeats, so that another worker gets the task after `heartbeat_timeout` seconds."""
         self._native.abandon()
 
 

@@ -285,12 +285,18 @@ impl Space {
         })
     }
 
-    fn queue(&self, name: &str, lease: Seconds, attempts: u32, order: &str) -> PyResult<Queue> {
+    fn queue(
+        &self,
+        name: &str,
+        heartbeat_timeout: Seconds,
+        attempts: u32,
+        order: &str,
+    ) -> PyResult<Queue> {
         Queue::new(
             self.client.runtime,
             self.unsealed()?
                 .tasks(name)
-                .heartbeat_timeout(lease.0)
+                .heartbeat_timeout(heartbeat_timeout.0)
                 .attempts(attempts),
             order,
         )

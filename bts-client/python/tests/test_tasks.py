@@ -16,7 +16,7 @@ import bts
 WORKER = """
     import bts, multiprocessing, os, sys, time
 
-    tasks = bts.Tasks("rebuild", lease=1, retries=1, space=sys.argv[1])
+    tasks = bts.Tasks("rebuild", heartbeat_timeout=1, retries=1, space=sys.argv[1])
 
     @tasks.register
     def rebuild(package, version="1"):
@@ -58,7 +58,7 @@ def fail():
 
 @pytest.fixture
 def tasks(name):
-    tasks = bts.Tasks("rebuild", lease=2, space=name)
+    tasks = bts.Tasks("rebuild", heartbeat_timeout=2, space=name)
     tasks.register(rebuild)
     return tasks
 
@@ -142,7 +142,7 @@ def test_executor_runs_only_its_own_tasks(client, tmp_path):
 
 
 def test_executor_survives_the_death_of_its_worker(config, name, tmp_path):
-    tasks = bts.Tasks("q", lease=1, space=name)
+    tasks = bts.Tasks("q", heartbeat_timeout=1, space=name)
     tasks.register(crash_once)
     with bts.Executor(1, tasks=tasks) as executor:
         assert executor.submit(crash_once, str(tmp_path / "crashed")).result() == "survived"

@@ -12,7 +12,7 @@ use bts_core::codec;
 use bts_core::content::NewTuple;
 use bts_core::ids::{PublicKey, VersionId};
 use bts_core::limits::FIELDS_MAX;
-use bts_core::message::{FoundEntry, JournalEvent};
+use bts_core::message::{FoundVersion, JournalEvent};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use sha2::{Digest, Sha256};
 
@@ -172,7 +172,7 @@ struct Visitor<'a> {
 
 impl Visitor<'_> {
     /// Returns `None` if the entry was visited before, or if it was taken meanwhile.
-    async fn visit(&mut self, found: FoundEntry) -> Result<Option<Scanned>, Error> {
+    async fn visit(&mut self, found: FoundVersion) -> Result<Option<Scanned>, Error> {
         if !self.seen.insert(short_hash(&found.id.at(0))) {
             return Ok(None);
         }

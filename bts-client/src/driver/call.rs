@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bts_core::client::{Handle, Op, Outcome, WatchEvent};
 use bts_core::ids::ReplicaId;
-use bts_core::message::{FoundEntry, Refused};
+use bts_core::message::{FoundVersion, Refused};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::config::Timeout;
@@ -23,7 +23,7 @@ pub(crate) enum Command {
     /// Confirms that the caller has consumed this many events of a watch.
     Consumed(Handle, usize),
     /// Puts a tuple back, because the caller dropped the future before it received the tuple.
-    PutBack(FoundEntry),
+    PutBack(FoundVersion),
     /// Waits for the connections to a quorum, at most for this time.
     Ready(Duration, oneshot::Sender<Result<(), ConnectError>>),
     /// Closes the client. The driver answers when this is done.
@@ -227,7 +227,7 @@ mod tests {
         let space = SpaceName::new("jobs").expect("a good name");
         let id = VersionId::written(space, PublicKey([1; 32]), Session(1), Seq(1));
         let tuple = Tuple(vec!["task".into()]);
-        Ended::Outcome(Outcome::Taken(FoundEntry {
+        Ended::Outcome(Outcome::Taken(FoundVersion {
             id,
             hash: bts_core::key::UNWRITTEN,
             author: PublicKey([1; 32]),

@@ -19,7 +19,7 @@ use std::time::Duration;
 use bts_core::client::{Client, Handle, Input, Op, Outcome, Outputs};
 use bts_core::codec;
 use bts_core::ids::{ReplicaId, Session};
-use bts_core::message::{ClientRequest, FoundEntry};
+use bts_core::message::{ClientRequest, FoundVersion};
 use bts_core::quorum::ClusterSize;
 use bts_core::time::Time;
 use bts_link::cluster::Cluster;
@@ -402,7 +402,7 @@ impl Driver {
 
     /// Writes a taken tuple again, because its caller dropped the future before it received the tuple. `space/take.rs` lists
     /// the other cases in which a tuple goes back.
-    fn put_back(&mut self, taken: FoundEntry) {
+    fn put_back(&mut self, taken: FoundVersion) {
         self.input(Input::Background(Op::put_back(taken)));
     }
 

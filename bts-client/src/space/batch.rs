@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bts_core::ids::VersionId;
-use bts_core::message::FoundEntry;
+use bts_core::message::FoundVersion;
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use serde::Serialize;
@@ -174,7 +174,7 @@ impl<M: Mode> Space<M> {
     pub(super) async fn first_readable(
         &self,
         template: Template,
-    ) -> Result<Option<FoundEntry>, Error> {
+    ) -> Result<Option<FoundVersion>, Error> {
         let all = self.list_and_decode(template);
         pin!(all.filter(|found| ready(!matches!(found, Err(Error::Unreadable { .. })))))
             .try_next()
@@ -184,7 +184,7 @@ impl<M: Mode> Space<M> {
     fn list_and_decode(
         &self,
         template: Template,
-    ) -> impl Stream<Item = Result<FoundEntry, Error>> + Send + use<M> {
+    ) -> impl Stream<Item = Result<FoundVersion, Error>> + Send + use<M> {
         let listed = self
             .encode_template(&template)
             .map(|stored| self.entries.list(stored));

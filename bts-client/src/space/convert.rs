@@ -5,14 +5,14 @@ use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bts_core::ids::PublicKey;
-use bts_core::message::FoundEntry;
+use bts_core::message::FoundVersion;
 
 use crate::error::Error;
 use crate::template::Query;
 use crate::tuple::Tuple;
 
 /// Converts a tuple to the caller's type.
-pub(super) fn read<Q: Query>(found: FoundEntry) -> Result<Q::Found, Error> {
+pub(super) fn read<Q: Query>(found: FoundVersion) -> Result<Q::Found, Error> {
     read_tuple::<Q>(&found.tuple, found.author)
 }
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bts_core::content::NewTuple;
 use bts_core::ids::{PublicKey, VersionId};
-use bts_core::message::FoundEntry;
+use bts_core::message::FoundVersion;
 
 use super::{Mode, Space};
 use crate::error::Error;
@@ -51,7 +51,7 @@ impl<M: Mode> Space<M> {
         &self,
         template: Template,
         wait: bool,
-    ) -> Result<Option<FoundEntry>, Error> {
+    ) -> Result<Option<FoundVersion>, Error> {
         while let Some(found) = self
             .entries
             .find(self.encode_template(&template)?, wait)
@@ -124,9 +124,9 @@ impl<M: Mode> Space<M> {
     /// its pieces.
     pub(super) async fn decode(
         &self,
-        mut found: FoundEntry,
+        mut found: FoundVersion,
         template: &Template,
-    ) -> Result<Option<FoundEntry>, Error> {
+    ) -> Result<Option<FoundVersion>, Error> {
         let Some(tuple) = self
             .decode_tuple(found.tuple, found.author, template)
             .await?

@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 
 use bts_core::client::TakeCallback;
 use bts_core::content::NewTuple;
-use bts_core::message::FoundEntry;
+use bts_core::message::FoundVersion;
 use serde::Serialize;
 use tokio::sync::watch;
 
@@ -38,7 +38,7 @@ const PRESENT: &str = "only `keep` and `put_back` remove the tuple, and nothing 
 /// A taken tuple that the program has not received yet. Dropping this value puts the tuple back.
 pub(super) struct Taken<M: Mode> {
     space: Space<M>,
-    found: Option<FoundEntry>,
+    found: Option<FoundVersion>,
     /// Makes `Client::close` wait until the tuple is delivered or back in the space.
     undelivered: watch::Receiver<()>,
 }
@@ -138,14 +138,14 @@ impl<M: Mode> Space<M> {
         template: Template,
         wait: bool,
         with: F,
-    ) -> Result<Option<FoundEntry>, Error>
+    ) -> Result<Option<FoundVersion>, Error>
     where
         Q: Query,
         P: Serialize,
         F: FnMut(Q::Found) -> P + Send + 'static,
     {
         let (with, options) = (Arc::new(Mutex::new(with)), self.entries.options.clone());
-        let replace = move |found: &FoundEntry| -> Result<NewTuple, Error> {
+        let replace = move |found: &FoundVersion| -> Result<NewTuple, Error> {
             let old = read_tuple::<Q>(&found.tuple, found.author)?;
             let mut with = with.lock().unwrap_or_else(PoisonError::into_inner);
             Ok(options.apply(to_tuple(&with(old))?))
@@ -184,7 +184,7 @@ impl<M: Mode> Space<M> {
     }
 
     /// Replaces exactly this version of an entry. Returns `false` if another client was faster.
-    async fn swap_version(&self, old: &FoundEntry, new: NewTuple) -> Result<bool, Error> {
+    async fn swap_version(&self, old: &FoundVersion, new: NewTuple) -> Result<bool, Error> {
         let (new, uploads) = self.encode(new).await?;
         large::swap(
             &self.entries,
@@ -198,7 +198,7 @@ impl<M: Mode> Space<M> {
 
     /// Takes exactly this version of an entry. Returns `None` if another client was faster. If the caller stops waiting and the
     /// take still wins, the client puts the tuple back.
-    async fn take_version(&self, found: FoundEntry) -> Result<Option<Taken<M>>, Error> {
+    async fn take_version(&self, found: FoundVersion) -> Result<Option<Taken<M>>, Error> {
         // A former member of a sealed space can open an old tuple, but could not seal it again to put it back.
         self.check_member().await?;
         let space = self.clone();
@@ -281,7 +281,7 @@ impl<M: Mode> Attempts<'_, M> {
 }
 
 impl<M: Mode> Taken<M> {
-    fn new(space: Space<M>, found: FoundEntry) -> Self {
+    fn new(space: Space<M>, found: FoundVersion) -> Self {
         Self {
             undelivered: space.entries.shared.undelivered.subscribe(),
             space,
@@ -289,7 +289,7 @@ impl<M: Mode> Taken<M> {
         }
     }
 
-    fn found(&self) -> &FoundEntry {
+    fn found(&self) -> &FoundVersion {
         self.found.as_ref().expect(PRESENT)
     }
 
@@ -299,13 +299,13 @@ impl<M: Mode> Taken<M> {
     }
 
     /// Returns the tuple for delivery to the program. The client no longer puts it back.
-    pub(super) fn keep(mut self) -> FoundEntry {
+    pub(super) fn keep(mut self) -> FoundVersion {
         self.found.take().expect(PRESENT)
     }
 
     /// Returns a future that puts the tuple back, without a timeout.
     fn put_back(&mut self) -> impl Future<Output = Result<(), Error>> + Send + use<M> {
-        let FoundEntry {
+        let FoundVersion {
             tuple, attributes, ..
         } = self.found.take().expect(PRESENT);
         let (space, undelivered) = (self.space.without_timeout(), self.undelivered.clone());

@@ -28,8 +28,8 @@ const HEARTBEATS_PER_TIMEOUT: u32 = 4;
 /// Minimum time between two writes of the progress of a task.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Number of consecutive scans before a reaper pauses. The first and the last are at least one heartbeat timeout apart. So these
-/// scans suffice to see that a claim has expired.
+/// Number of consecutive scans before a reaper pauses. These scans span at least one heartbeat timeout, which is long enough to
+/// see that a claim has expired.
 const SCANS_IN_A_ROW: u32 = 3;
 /// About this many reapers scan at the same time. Each scan reads all tasks that are held or blocked, so the workers of a large
 /// queue would otherwise keep the replicas busy.

@@ -7,20 +7,20 @@ use crate::content::{Attributes, NewTuple};
 use crate::hash::Digest;
 use crate::ids::{ContentHash, PublicKey, ReplicaId, SpaceName, VersionId};
 use crate::key;
-use crate::message::{FoundEntry, JournalEvent, Refused, StatusReport};
+use crate::message::{FoundVersion, JournalEvent, Refused, StatusReport};
 use crate::template::Template;
 use crate::time::Span;
 use crate::tuple::Field;
 
 /// Returns the replacement of a tuple, or `None` to leave the tuple in the space.
-pub type Replace = Box<dyn FnMut(&FoundEntry) -> Option<NewTuple> + Send>;
+pub type Replace = Box<dyn FnMut(&FoundVersion) -> Option<NewTuple> + Send>;
 
 /// A function that sees a tuple before it is taken. It may be called several times, once per attempt. If it declines the tuple, the
 /// operation takes nothing and ends with [`Outcome::Declined`]. If the declined tuple was removed meanwhile, and no equal one is
 /// present, the operation looks for another match instead.
 pub enum TakeCallback {
     /// Returns whether the caller can use the tuple.
-    Check(Box<dyn FnMut(&FoundEntry) -> bool + Send>),
+    Check(Box<dyn FnMut(&FoundVersion) -> bool + Send>),
     /// Makes the operation a swap.
     Swap(Replace),
 }
@@ -95,7 +95,7 @@ pub enum Op {
 
 impl Op {
     /// Returns the `out` that puts a tuple back after a cancelled take has won it.
-    pub fn put_back(taken: FoundEntry) -> Self {
+    pub fn put_back(taken: FoundVersion) -> Self {
         let (space, tuple, attributes) = (taken.id.space().clone(), taken.tuple, taken.attributes);
         let new = NewTuple { tuple, attributes };
         Self::Out { space, new }
@@ -175,17 +175,17 @@ pub enum Outcome {
     /// `q` replicas have stored the entry, as this version with this content.
     Written(VersionId, ContentHash),
     /// The tuple that was read.
-    Found(FoundEntry),
+    Found(FoundVersion),
     /// The tuple that `in` or `inp` has taken.
-    Taken(FoundEntry),
+    Taken(FoundVersion),
     /// The tuple that a swap has replaced.
-    Swapped(FoundEntry),
+    Swapped(FoundVersion),
     /// The tuple that the [`TakeCallback`] has declined, or an equal one. It was present at some instant during the operation.
-    Declined(FoundEntry),
+    Declined(FoundVersion),
     /// Nothing matched at some instant during the operation. For a compare-and-swap: the version is removed.
     None,
     /// One part of the versions that match, and where this part ends. `None` means that it is the last part.
-    Listed(Vec<FoundEntry>, Option<Digest>),
+    Listed(Vec<FoundVersion>, Option<Digest>),
     /// The version that a key had at some instant during the operation.
     Current(KeyVersion),
     /// A compare-and-swap has won. Its replacement, if there is one, has this hash.

@@ -18,7 +18,8 @@ impl Client {
         self.sign(now, out);
         out.send.clear();
         // A new client may pass through old configurations that do not admit it yet, so it counts as excluded only if it was
-        // admitted before. That needs `f+1` replicas, because faulty ones can pretend to accept the client.
+        // admitted before. The client counts as admitted once `f+1` replicas have accepted it, because faulty ones can pretend to
+        // accept it.
         let size = self.shared.options.configuration.size();
         self.was_admitted |= std::mem::take(&mut self.accepted_by).len() >= size.weak_quorum();
         self.is_excluded |= self.was_admitted && !next.policy().admits(&self.shared.me.key);

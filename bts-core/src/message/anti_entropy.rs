@@ -35,10 +35,10 @@ pub struct RangeContents {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AntiEntropyProgress {
     pub peer: ReplicaId,
-    /// Whether the replica has caught up since the peer connected: it has fetched what it lacked, and has asked about the entries
+    /// Whether the replica has caught up since the peer connected: it has fetched what it lacked, and has asked about the versions
     /// that the peer lacks.
     pub is_caught_up: bool,
-    /// Number of this replica's entries when the current pass began.
+    /// Number of this replica's versions when the current pass began.
     pub began_with: u64,
     /// Number of this replica's contents that this pass has compared.
     pub passed: u64,
@@ -46,7 +46,7 @@ pub struct AntiEntropyProgress {
     pub fetched: u64,
     /// Number of contents still to be fetched from the peer.
     pub fetching: u64,
-    /// Number of this replica's entries that the peer did not list. The replica will ask whether they were removed.
+    /// Number of this replica's versions that the peer did not list. The replica will ask whether they were removed.
     pub maybe_removed: u64,
     /// When the last complete pass with this peer ended, in microseconds since the start of the replica.
     pub complete_at_us: Option<u64>,

@@ -16,9 +16,9 @@ pub struct StatusReport {
     pub version: String,
     /// Microseconds since the start of the replica.
     pub uptime_us: u64,
-    /// Present entries.
+    /// Present versions.
     pub entries: u64,
-    /// Present entries in each space that the client may read. Operators see all spaces.
+    /// Present versions in each space that the client may read. Operators see all spaces.
     pub spaces: Vec<(SpaceName, u64)>,
     /// Decisions that the replica keeps.
     pub kept_decisions: u64,
@@ -45,7 +45,7 @@ pub struct StatusReport {
     /// Further counters, by name.
     pub counters: Vec<(String, u64)>,
     /// Why the replica lacks the disk space for new entries, or `None` if it has enough.
-    pub trouble: Option<String>,
+    pub disk_warning: Option<String>,
     /// The progress of anti-entropy with each connected peer.
     pub anti_entropy: Vec<AntiEntropyProgress>,
 }

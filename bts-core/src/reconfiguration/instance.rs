@@ -9,7 +9,7 @@ use crate::hash::Digest;
 use crate::ids::{PublicKey, SpaceName, TakeHash, VersionId};
 use crate::key;
 
-/// Returns the id that the votes name. No such entry needs to exist. The votes cannot pass for votes about an entry, because they
+/// Returns the id that the votes name. No such version needs to exist. The votes cannot pass for votes about a version, because they
 /// are signed for [`Configuration::for_agreement`](crate::configuration::Configuration::for_agreement).
 pub(super) fn instance() -> VersionId {
     let space = SpaceName::new("cluster").expect("a legal name");

@@ -1,6 +1,6 @@
 //! The timers of contents with a TTL. When a timer runs out, the replica announces the expiry to its peers. The
 //! kernel counts the announcements. After `q` of them, each replica votes for the same take request. If a replica voted by its own
-//! clock instead, the entry would be contested there until the other clocks catch up.
+//! clock instead, the version would be contested there until the other clocks catch up.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -26,7 +26,7 @@ const BATCH_PAUSE: Span = Span::from_millis(20);
 /// The timers of all present contents that expire.
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
-    /// An entry has several contents only if its creator is faulty.
+    /// A version has several contents only if its creator is faulty.
     of_entry: BTreeMap<VersionId, Vec<ExpiryState>>,
     /// Each author has its own queue, so that many expiring contents do not delay those of other authors.
     queues: BTreeMap<PublicKey, BTreeSet<(Time, VersionId, ContentHash)>>,
@@ -194,7 +194,8 @@ impl Expiries {
 /// Gives a first vote to the take request that removes an expired content.
 fn vote(ctx: &mut Context, instances: &mut Instances, id: &VersionId, hash: ContentHash) {
     let content = ctx.state().content(id, &hash);
-    let Some(take) = content.and_then(|it| ctx.kernel.allowed(&ctx.verifier.expiry_take(&it)))
+    let Some(take) =
+        content.and_then(|it| ctx.kernel.first_votable(&ctx.verifier.expiry_take(&it)))
     else {
         return;
     };

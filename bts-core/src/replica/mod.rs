@@ -33,7 +33,7 @@ use crate::message::{ClientBody, ClientRequest, PeerMessage, ReplyBody};
 use crate::time::Time;
 
 pub use context::DiskState;
-pub use kernel::{BadRecord, Logged, Outgoing, Record, Unreplayable, WalReader};
+pub use kernel::{BadRecord, DecodedRecord, Outgoing, Record, Unreplayable, WalReader};
 pub use options::{Limits, Options};
 pub use outputs::{Event, Outputs, Principal};
 
@@ -53,7 +53,6 @@ use timers::Timer;
 /// Maximum number of timers that run after one input.
 const TIMERS_AT_ONCE: usize = 256;
 
-/// An input that a replica handles.
 #[derive(Clone, Debug)]
 pub enum Input {
     /// A client session connected, and its Hello was accepted.

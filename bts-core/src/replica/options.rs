@@ -27,7 +27,7 @@ pub struct Options {
     /// How long an instance may stay in ballot 0 before its recovery begins (R-5.1a). This timeout should be about ten round
     /// trips. The replica lengthens it while decisions are slow.
     pub ballot_timeout: Span,
-    /// How long an entry stays reserved for the client to which the replica offered it. Offers to blocked `in`s last longer while
+    /// How long a version stays reserved for the client to which the replica offered it. Offers to blocked `in`s last longer while
     /// clients answer slowly.
     pub reservation: Span,
     /// Limits on what clients and peers may use.
@@ -76,11 +76,11 @@ pub struct Limits {
     pub session_lingers: Span,
     /// Number of contents that are added to a new index in one step.
     pub index_chunk: usize,
-    /// Maximum number of matching entries that the replica examines for one read. Contested entries do not count.
+    /// Maximum number of matching versions that the replica examines for one read. Contested versions do not count.
     pub scanned_entries: usize,
-    /// Maximum number of entries in a page of a listing, or of events in a page of the journal.
+    /// Maximum number of versions in a page of a listing, or of events in a page of the journal.
     pub page_entries: usize,
-    /// Maximum number of contents that a reply lists for one entry.
+    /// Maximum number of contents that a reply lists for one version.
     pub contents_per_status: usize,
     /// Maximum number of bytes of contents in a reply. The last content may exceed the limit.
     pub reply_bytes: usize,

@@ -116,7 +116,7 @@ pub(super) fn charge_of_replacement(take: &TakeRequest) -> u64 {
     })
 }
 
-/// Returns the extra charge for a content whose entry already has other contents. The charge grows with their number, because a
+/// Returns the extra charge for a content whose version already has other contents. The charge grows with their number, because a
 /// take must remove all of them in one step.
 pub(super) fn surcharge(other_contents: usize) -> u32 {
     let others = u32::try_from(other_contents).unwrap_or(u32::MAX);

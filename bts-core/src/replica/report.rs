@@ -52,7 +52,7 @@ impl Replica {
             evidence: Vec::new(),
             signatures_checked: self.ctx.verifier.checks(),
             counters: counters.collect(),
-            trouble: self.ctx.disk.trouble().cloned(),
+            disk_warning: self.ctx.disk.warning().cloned(),
             anti_entropy: self.anti_entropy.progress(self.ctx.connected),
         }
     }

@@ -3,7 +3,7 @@
 //! lost too, but clients and peers repeat them.
 
 use super::derived::Derived;
-use super::kernel::{Kernel, Logged, Record, Unreplayable, WalReader};
+use super::kernel::{DecodedRecord, Kernel, Record, Unreplayable, WalReader};
 use super::{Options, Outputs, Replica};
 use crate::counters;
 use crate::ids::Lsn;
@@ -27,7 +27,7 @@ impl Replica {
     pub fn restore_read(
         options: Options,
         now: Time,
-        log: impl IntoIterator<Item = (Lsn, Logged)>,
+        log: impl IntoIterator<Item = (Lsn, DecodedRecord)>,
         out: &mut Outputs,
     ) -> Result<Self, Unreplayable> {
         let mut derived = Derived::new(&options.limits);

@@ -9,9 +9,9 @@ use crate::time::Time;
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Timer {
-    /// Compares the next range of entries in the background.
+    /// Compares the next range of versions in the background.
     AntiEntropy,
-    /// Asks a peer for the decisions about entries that it did not list.
+    /// Asks a peer for the decisions about versions that it did not list.
     MaybeRemoved(ReplicaId),
     /// Announces the expired contents of this author.
     Expiry(PublicKey),
@@ -21,7 +21,7 @@ pub(super) enum Timer {
     Collect,
     /// Ends the ballot of a pending instance after its timeout, or repeats messages about the instance.
     Instance(HashedId),
-    /// Offers an entry to further blocked `in`s.
+    /// Offers a version to further blocked `in`s.
     Offer(HashedId),
     /// Announces the last numbers of this replica's stream of decisions and of its write-ahead log.
     Position,

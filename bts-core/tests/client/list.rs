@@ -269,7 +269,7 @@ fn list_entry_of_fewer_than_q_is_written_back_and_dropped_if_it_is_gone() {
 /// two replicas named an entry before it was taken. Another one replies "removed" to the write-back, which is not
 /// enough, and the fourth is silent. So the client writes the entry back to the two as well.
 #[test]
-fn list_c1_entry_with_old_reports_is_written_back() {
+fn list_entry_with_old_reports_is_written_back() {
     let (mut harness, asked) = listing();
     let gone = harness.entry(1);
     last_pages(&mut harness, &asked[1..3], vec![in_full(&gone)]);

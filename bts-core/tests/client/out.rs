@@ -47,7 +47,7 @@ fn out_is_refused_by_f_plus_1() {
 }
 
 #[test]
-fn out_e6_is_repeated_after_a_refusal_by_a_limit() {
+fn out_is_repeated_after_a_refusal_by_a_limit() {
     let (mut harness, request) = writing();
     harness.replies(0..4, request, &quota_full());
     harness.assert_pending();

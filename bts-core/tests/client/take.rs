@@ -60,7 +60,7 @@ fn take_a5_is_won_if_f_plus_1_replicas_say_so() {
 
 /// One replica may lie, and replies about other entries do not count.
 #[test]
-fn take_c1_is_lost_if_f_plus_1_replicas_say_so() {
+fn take_is_lost_if_f_plus_1_replicas_say_so() {
     let mut harness = Harness::of_four();
     let (request, lost, next) = sent_take_of_one_of_two(&mut harness);
     harness.replies([3, 3], request, &removed(&lost));
@@ -164,9 +164,9 @@ fn take_e6_forbidden_entry_is_skipped() {
     assert_eq!(harness.take_request().1.id, next.id);
 }
 
-/// E6: if fewer than `q` replicas report an entry, the client writes it back before it takes it.
+/// If fewer than `q` replicas report an entry, the client writes it back before it takes it.
 #[test]
-fn take_e6_entry_of_fewer_than_q_is_written_back_first() {
+fn take_entry_of_fewer_than_q_is_written_back_first() {
     let mut harness = Harness::of_four();
     harness.take(false, None);
     let (request, _) = harness.read_request();

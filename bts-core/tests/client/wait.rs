@@ -94,7 +94,7 @@ fn wait_write_back_is_delayed_if_replicas_are_slow() {
 /// A replica forgets blocked operations when the connection ends. So the client repeats the request on a new connection, even if
 /// it was answered before.
 #[test]
-fn wait_b4_request_is_repeated_on_a_new_connection() {
+fn wait_request_is_repeated_on_a_new_connection() {
     let mut harness = Harness::of_four();
     let request = blocked_rd(&mut harness);
     harness.input(Input::Disconnected(ReplicaId(1)));

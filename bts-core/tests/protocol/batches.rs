@@ -72,7 +72,7 @@ fn batch_altered_merkle_paths_are_invalid() {
 
 /// An inner node of a batch cannot pass for a message, nor a message for an inner node.
 #[test]
-fn batch_a12_inner_nodes_and_messages_have_different_hashes() {
+fn batch_inner_nodes_and_messages_have_different_hashes() {
     let [one, two] = [Digest([1; 32]), Digest([2; 32])];
     let (top, _) = build(&[one, two]);
     assert_eq!(top, pair(one, two));

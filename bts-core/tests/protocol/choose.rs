@@ -180,10 +180,10 @@ fn choose_a4_policy_restricts_only_the_free_choice() {
     assert_eq!(permitted_by_core(&signed, 1, &free), [0].into());
 }
 
-/// (B2) A promise is invalid if the policy allows none of its take requests. So no recovery starts without a take request that it
+/// A promise is invalid if the policy allows none of its take requests. So no recovery starts without a take request that it
 /// can choose.
 #[test]
-fn promise_b2_needs_an_allowed_take() {
+fn promise_needs_an_allowed_take() {
     let signed = Statements::new(Keys::of_four(), &[true, false]);
     let reported = |first, takes| ReportedVotes {
         first,

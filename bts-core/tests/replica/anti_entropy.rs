@@ -185,7 +185,7 @@ fn invented(id: &VersionId, count: u64) -> Vec<(VersionId, ContentHash)> {
 /// A faulty peer keeps listing entries that no replica can send. The replica asks for a limited number of them, and then compares
 /// only one range with this peer every few seconds.
 #[test]
-fn anti_entropy_c6_peer_that_lists_invented_entries_is_asked_rarely() {
+fn anti_entropy_peer_that_lists_invented_entries_is_asked_rarely() {
     let (mut world, _, target) = World::with_entry(&[0]);
     let list = invented(&target.id, RANGE_CONTENTS_MAX as u64);
     let mut seen = 0;
@@ -218,7 +218,7 @@ fn anti_entropy_c6_peer_that_lists_invented_entries_is_asked_rarely() {
 /// The replica ignores answers about another range than it asked for, answers that would make it ask forever, and lists that are
 /// out of order.
 #[test]
-fn anti_entropy_c6_unrequested_answers_are_ignored() {
+fn anti_entropy_unrequested_answers_are_ignored() {
     let (mut world, client, target) = World::with_entry(&[0]);
     world.pass_ms(100);
     let asked = world
@@ -272,7 +272,7 @@ fn anti_entropy_r66_forged_or_unrequested_contents_are_ignored() {
 }
 
 #[test]
-fn anti_entropy_c6_digests_are_answered_at_a_bounded_rate() {
+fn anti_entropy_digests_are_answered_at_a_bounded_rate() {
     let mut world = World::with_real(&[0]);
     let question = RangeDigest {
         from: None,

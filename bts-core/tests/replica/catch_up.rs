@@ -220,7 +220,7 @@ fn largest_burst(world: &World, by: u16) -> (usize, usize) {
 /// A faulty peer lists the same entries as a correct one, but does not send them. The replica soon gets all of them from the
 /// correct peer.
 #[test]
-fn catch_up_c6_peer_that_sends_no_contents_delays_little() {
+fn catch_up_peer_that_sends_no_contents_delays_little() {
     let (mut world, client) = World::with_client(&[0, 1]);
     world.isolate(0);
     let entries = 3_000;

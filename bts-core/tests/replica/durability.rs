@@ -103,10 +103,10 @@ fn durability_a9_push_to_rd_waits_but_push_to_in_does_not() {
     }
 }
 
-/// B4: a notification does not overtake an answer that the replica computed earlier. The client believes the later message, and the notification
+/// A notification does not overtake an answer that the replica computed earlier. The client believes the later message, and the notification
 /// is not repeated.
 #[test]
-fn durability_b4_push_does_not_overtake_an_earlier_answer() {
+fn durability_push_does_not_overtake_an_earlier_answer() {
     for mode in [ReadMode::Rd, ReadMode::In] {
         let (mut world, client, _) = with_slow_disk();
         let entry = client.entry(2, task(2));

@@ -191,7 +191,7 @@ fn expiry_r85_take_gets_no_vote_before_the_replica_agrees() {
 
 /// A restart treats a logged expiry request as agreed. So a promise does not name one that the replica knows only from votes.
 #[test]
-fn expiry_r85_promise_names_no_premature_request() {
+fn expiry_r85_promise_names_no_unagreed_request() {
     // Hashes rank the take requests of disconnected clients, so the expiry request comes first for some of these numbers.
     for number in 0..8 {
         let (mut world, client, target) = expiring(&[0], u64::MAX);
@@ -207,7 +207,7 @@ fn expiry_r85_promise_names_no_premature_request() {
         let take = client.take(&target, number);
         world.promises(&[1, 2], 0, 1, &take);
         let named = world.log_of(0).iter().find_map(|(_, record)| match record {
-            Record::Entered(_, takes) => Some(takes.clone()),
+            Record::Promise(_, takes) => Some(takes.clone()),
             _ => None,
         });
         assert_eq!(named, Some(vec![take]));

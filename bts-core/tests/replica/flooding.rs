@@ -166,7 +166,7 @@ fn flooding_h3_shapes_of_blocked_operations_are_limited() {
 
 /// The limit on the bytes of waiting templates covers absence checks and blocked operations, and all sessions of a client key.
 #[test]
-fn flooding_h2_long_templates_are_limited_by_their_bytes() {
+fn flooding_long_templates_are_limited_by_their_bytes() {
     let mut world = World::with_real(&[0]);
     let mut client = world.client(1);
     let long = |number: u64| {
@@ -198,7 +198,7 @@ fn flooding_h2_long_templates_are_limited_by_their_bytes() {
 
 /// The limit also applies if a client registers short templates, and then repeats each request with a long one.
 #[test]
-fn flooding_h2_renewed_reads_are_limited_by_their_bytes() {
+fn flooding_renewed_reads_are_limited_by_their_bytes() {
     let (mut world, client) = World::with_client(&[0]);
     let exact = |bytes| Template(vec![Pattern::Exact(Field::Bytes(bytes))]);
     let requests: Vec<_> = (0..1000)
@@ -324,7 +324,7 @@ fn flooding_h5_later_content_reaches_every_waiter() {
 }
 
 #[test]
-fn flooding_h1_listing_of_a_closed_space_is_refused() {
+fn flooding_listing_of_a_closed_space_is_refused() {
     let mut world = World::with_policy(&[0], readable_by(&[]));
     let client = world.client(1);
     world.out(&client, 1, task(1), &[0]);

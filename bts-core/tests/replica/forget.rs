@@ -258,7 +258,7 @@ fn forget_h6_take_number_cannot_be_reused() {
 
 /// Replicas ask their peers whether they still need a decision. The answer does not contain the decision, which can be long.
 #[test]
-fn forget_h6_peer_that_has_the_decision_is_not_sent_it_again() {
+fn forget_peer_that_has_the_decision_is_not_sent_it_again() {
     let (mut world, client, target) = World::with_entry(&[0, 1, 2]);
     world.take(&client, &[0, 1, 2], &target, 1);
     world.pass(SECOND);
@@ -278,7 +278,7 @@ fn forget_h6_peer_that_has_the_decision_is_not_sent_it_again() {
 /// A faulty replica announces decisions about invented versions of a forgotten entry. The others answer that these versions are
 /// forgotten. The replica must not log each of them.
 #[test]
-fn forget_h6_invented_versions_leave_no_records() {
+fn forget_invented_versions_leave_no_records() {
     let (mut world, client, target) = World::with_entry_of_settled_client();
     world.isolate(2);
     let decision = world.take(&client, &[0, 1, 3], &target, 0);

@@ -133,7 +133,7 @@ fn full_disk_replica_answers_requests_that_log_nothing() {
     };
     assert!(world.wire.iter().any(is_content), "peers can still fetch");
     let report = world.report(&client, 0);
-    assert_eq!(report.trouble.as_deref(), Some("the disk is full"));
+    assert_eq!(report.disk_warning.as_deref(), Some("the disk is full"));
 }
 
 #[test]

@@ -180,7 +180,7 @@ fn initial_state_c7_only_its_own_certificates_are_valid() {
 
 /// A take request that was not decided in the old configuration may still win in the next one.
 #[test]
-fn initial_state_b2_undecided_take_can_still_win() {
+fn initial_state_undecided_take_can_still_win() {
     let (mut world, client, target) = World::with_entry(&ALL);
     let take = client.take(&target, 1);
     world.ask_vote(&client, 0, &take);

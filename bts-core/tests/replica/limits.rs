@@ -42,10 +42,10 @@ fn limits_open_votes_count_until_their_entries_are_taken() {
     assert_eq!(vote(&mut world, 3), VOTED);
 }
 
-/// C6: a client that has reached its limit of open votes cannot start recoveries through faulty replicas instead. The promises of
+/// A client that has reached its limit of open votes cannot start recoveries through faulty replicas instead. The promises of
 /// each replica that name its take requests are limited too. They stop counting when their instance ends.
 #[test]
-fn limits_c6_recoveries_of_one_client_are_limited() {
+fn limits_recoveries_of_one_client_are_limited() {
     let (mut world, client) = limited();
     let targets = world.out_tasks(&client, 0..3, &[0]);
     let take = |i: usize| client.take(&targets[i], i as u64);

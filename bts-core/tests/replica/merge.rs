@@ -103,7 +103,7 @@ fn merge_c7_first_votes_decide_a_take_that_no_replica_counted() {
 }
 
 #[test]
-fn merge_b2_entry_without_enough_votes_stays_present() {
+fn merge_entry_without_enough_votes_stays_present() {
     let (mut world, client, target) = World::with_entry(&ALL);
     for (i, number) in [(0, 1), (1, 2), (2, 3)] {
         let take = client.take(&target, number);
@@ -258,7 +258,7 @@ fn merge_snapshot_that_is_cut_off_is_invalid() {
 
 /// A faulty replica can leave out records, or claim that it has forgotten entries. All other false records are detected.
 #[test]
-fn merge_a12_forged_records_are_detected() {
+fn merge_forged_records_are_detected() {
     let (world, client, target) = World::with_entry(&ALL);
     let take = client.take(&target, 1);
     let other = client.take(&target, 2);

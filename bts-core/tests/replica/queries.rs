@@ -188,7 +188,7 @@ impl World {
     /// Returns the highest ballot of an entry that a replica has entered, according to its log.
     pub(crate) fn ballot(&self, at: u16, id: &VersionId) -> Ballot {
         let promises = self.log_of(at).iter().filter_map(|(_, record)| {
-            let Record::Entered(promise, _) = record else {
+            let Record::Promise(promise, _) = record else {
                 return None;
             };
             let signed = self.keys.verifier.signed_promise(promise.clone());

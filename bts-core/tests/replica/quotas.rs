@@ -65,6 +65,20 @@ fn quota_r72_full_quota_allows_swaps_that_do_not_grow() {
     assert_eq!(world.ask_vote(&client, 0, &same), VOTED);
 }
 
+/// A replica applies a decided swap although its quota refused the first vote. Otherwise it would lack the replacement.
+#[test]
+fn quota_c6_decided_swap_is_applied_beyond_the_quota() {
+    let mut world = limited(1);
+    let client = world.client(1);
+    let target = world.out(&client, 1, task(1), &[0]);
+    let longer = Tuple(vec!["a task with a longer text".into(), 1_u64.into()]);
+    let swap = client.take_and_replace(&target, 1, longer);
+    assert_refused!(world.ask_vote(&client, 0, &swap), Limit(_));
+    world.receive_decision(&swap);
+    let present: Vec<_> = world.replica(0).live().map(|(id, _)| id).collect();
+    assert_eq!(present, [target.id.next()]);
+}
+
 /// A client swaps one long tuple for another again and again, and never settles its take requests. The decisions that the replica
 /// must keep count for the client.
 #[test]

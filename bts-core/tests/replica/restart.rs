@@ -190,10 +190,10 @@ fn restart_contradicting_log_is_refused() {
     );
 }
 
-/// H6: after a restart, a replica asks about swaps that its log still contains and the others have forgotten. The peers answer
+/// After a restart, a replica asks about swaps that its log still contains and the others have forgotten. The peers answer
 /// with the next decision that they keep, unless the replica has it.
 #[test]
-fn restart_h6_decisions_of_the_log_are_not_sent_again() {
+fn restart_decisions_of_the_log_are_not_sent_again() {
     let (mut world, client, mut last) = World::with_entry_of_settled_client();
     for number in 0..5 {
         (_, last) = world.swap(&client, &ALL, &last, number);

@@ -64,16 +64,16 @@ fn votes_a3_takes_with_different_replacements_are_different_values() {
     assert_eq!(world.ask_vote(&client, 0, &other), None);
 }
 
-/// A3: a replacement exists only by a decided take request. A client cannot write an entry with its id.
+/// A replacement exists only by a decided take request. A client cannot write an entry with its id.
 #[test]
-fn votes_a3_client_cannot_write_a_replacement() {
+fn votes_client_cannot_write_a_replacement() {
     let (mut world, client, target) = World::with_entry(&[0]);
     let entry = client.key.entry(target.id.next(), task(2));
     assert_refused!(world.ask_out(&client, entry), Malformed(_));
 }
 
 #[test]
-fn votes_a3_take_of_another_signer_gets_no_vote() {
+fn votes_take_of_another_signer_gets_no_vote() {
     let (mut world, client, target) = World::with_entry(&[0]);
     let other = world.client(2);
     let take = other.take(&target, 1);
@@ -101,9 +101,9 @@ fn votes_a4_free_choice_obeys_the_policy() {
     }
 }
 
-/// A4: a replica gives a prepare vote only if it holds the entry. Otherwise an id could be used up before its writer uses it.
+/// A replica gives a prepare vote only if it holds the entry. Otherwise an id could be used up before its writer uses it.
 #[test]
-fn votes_a4_content_must_be_held_to_prepare() {
+fn votes_content_must_be_held_to_prepare() {
     let (mut world, client) = World::with_client(&[0]);
     let target = world.out_with_proposer(&client, 1, &[]);
     let take = client.take(&target, 1);

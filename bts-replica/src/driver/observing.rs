@@ -76,7 +76,7 @@ impl Observations {
             _ => {}
         }
         let since = self.disk_low_since.unwrap_or_else(Instant::now);
-        self.disk_low_since = disk.trouble().map(|_| since);
+        self.disk_low_since = disk.warning().map(|_| since);
     }
 
     /// Adds the counters of the server to a report for a client.

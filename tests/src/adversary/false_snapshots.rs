@@ -149,7 +149,7 @@ fn is_vote_or_promise(record: &Record) -> bool {
     matches!(
         record,
         Record::FirstVote(_)
-            | Record::Entered(..)
+            | Record::Promise(..)
             | Record::PrepareVote(..)
             | Record::CommitVote(..)
     )
@@ -159,7 +159,7 @@ fn is_vote_or_promise(record: &Record) -> bool {
 pub(super) fn takes_of(record: &Record) -> Vec<SignedBytes> {
     match record {
         Record::FirstVote(take) | Record::CommitVote(_, take) => vec![take.clone()],
-        Record::Entered(_, takes) => takes.clone(),
+        Record::Promise(_, takes) => takes.clone(),
         Record::Decided(decision) => vec![decision.take.clone()],
         _ => Vec::new(),
     }
@@ -197,7 +197,7 @@ fn forge(record: &mut Record, rng: &mut Rng) {
     let bytes = match record {
         Record::Entry(signed, _)
         | Record::FirstVote(signed)
-        | Record::Entered(signed, _)
+        | Record::Promise(signed, _)
         | Record::Ended(signed) => &mut signed.payload,
         Record::CommitVote(certificate, _) => &mut certificate.payload,
         Record::Decided(decision) => &mut decision.certificate.payload,

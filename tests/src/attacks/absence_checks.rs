@@ -43,7 +43,7 @@ pub(super) async fn shapes(attacker: &Attacker) {
 }
 
 /// Begins absence checks for templates of 65 kB. If a replica stored all these templates, one session would use 266 MB.
-pub(super) async fn watchmem(attacker: &Attacker) {
+pub(super) async fn large_absence_checks(attacker: &Attacker) {
     let template = |number: u64| {
         let mut bytes = vec![7; LONG_BYTES];
         bytes[..8].copy_from_slice(&number.to_le_bytes());

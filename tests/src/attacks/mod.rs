@@ -37,7 +37,7 @@ pub enum Attack {
     /// Writes 1500 tuples that match the template of correct readers, and that only the attacker may read.
     Hide,
     /// Blocks 4096 `rd`s, and writes one tuple of 65 kB that matches all of them.
-    Push,
+    FanOut,
     /// Begins absence checks for 4096 templates of different shapes, and writes long tuples.
     Shapes,
     /// Tries to block 8192 `in`s that match the tuples of correct workers, and ignores every offer.
@@ -47,7 +47,7 @@ pub enum Attack {
     /// Signs 1000 contents for one entry that correct clients read, and writes them back. Then does the same with another entry.
     Contents,
     /// Begins absence checks for 4096 templates of 65 kB.
-    Watchmem,
+    LargeAbsenceChecks,
     /// Writes tuples of 60 kB until the replicas refuse them.
     Fill,
     /// Reserves the tuples of correct workers in one session after the other, and takes none.
@@ -61,7 +61,7 @@ pub enum Attack {
     /// Opens 256 sessions with a blocked operation in each, while correct clients connect.
     Sessions,
     /// Connects with its certificate and leaves again, as often as it can.
-    Visits,
+    ConnectionChurn,
     /// Writes tuples for which correct workers wait, and takes them back at once.
     Decoys,
     /// Lists 256 tuples of 60 kB that the attacker may not read, as often as it can.
@@ -94,19 +94,19 @@ impl Attack {
         match self {
             Self::Neighbour => sessions::neighbour(attacker).await,
             Self::Hide => entries::hide(attacker).await,
-            Self::Push => waiters::push(attacker).await,
+            Self::FanOut => waiters::fan_out(attacker).await,
             Self::Shapes => absence_checks::shapes(attacker).await,
             Self::Takers => waiters::takers(attacker).await,
             Self::Indices => indices::indices(attacker).await,
             Self::Contents => contents::contents(attacker).await,
-            Self::Watchmem => absence_checks::watchmem(attacker).await,
+            Self::LargeAbsenceChecks => absence_checks::large_absence_checks(attacker).await,
             Self::Fill => storage::fill(attacker).await,
             Self::Queue => reservations::queue(attacker).await,
             Self::HandshakeFlood => handshakes::flood(attacker).await,
             Self::Claims => claims::claims(attacker).await,
             Self::Absences => absence_checks::absences(attacker).await,
             Self::Sessions => sessions::sessions(attacker).await,
-            Self::Visits => sessions::visits(attacker).await,
+            Self::ConnectionChurn => sessions::connection_churn(attacker).await,
             Self::Decoys => waiters::decoys(attacker).await,
             Self::Listing => entries::listing(attacker).await,
             Self::Recoveries => recoveries::recoveries(attacker).await,

@@ -53,7 +53,7 @@ pub(super) async fn sessions(attacker: &Attacker) {
 }
 
 /// Connects and leaves again. Each connection costs a replica a TLS handshake and a session.
-pub(super) async fn visits(attacker: &Attacker) {
+pub(super) async fn connection_churn(attacker: &Attacker) {
     attacker.ready();
     let mut tasks = JoinSet::new();
     for _ in 0..AT_ONCE {

@@ -19,7 +19,7 @@ const TAKE_SESSIONS: usize = 8;
 const LONG_BYTES: usize = 65_000;
 
 /// Writes a tuple that matches thousands of blocked `rd`s. A replica must not prepare all messages of 65 kB at once.
-pub(super) async fn push(attacker: &Attacker) {
+pub(super) async fn fan_out(attacker: &Attacker) {
     let all = attacker.replicas();
     attacker.ready();
     loop {

@@ -5,7 +5,7 @@ use std::fmt;
 
 use bts_core::ids::{SpaceName, VersionId};
 
-use bts_core::message::FoundEntry;
+use bts_core::message::FoundVersion;
 use bts_core::template::Template;
 use bts_core::tuple::{Field, Tuple};
 
@@ -22,8 +22,8 @@ impl TupleVersion {
     }
 }
 
-impl From<&FoundEntry> for TupleVersion {
-    fn from(found: &FoundEntry) -> Self {
+impl From<&FoundVersion> for TupleVersion {
+    fn from(found: &FoundVersion) -> Self {
         Self::new(found.id.clone(), found.tuple.clone())
     }
 }

@@ -39,7 +39,7 @@ pub(super) const ALL: &[Schedule] = schedules![
     voter_counted_twice,
     votes_for_another,
     votes_of_another_ballot,
-    a2_decision_with_other_take,
+    decision_with_other_take,
     a3_takes_of_one_number,
     a2_only_one_take_of_two_contents_wins
 ];
@@ -369,8 +369,8 @@ fn votes_of_another_ballot() {
     });
 }
 
-/// The faulty replica sends one decision with different take requests (A2).
-fn a2_decision_with_other_take() {
+/// The faulty replica sends one decision with different take requests.
+fn decision_with_other_take() {
     run_attack(|s| {
         let fast = fast(s);
         let take = s.take(1, 7, &fast.item, Some("other 1"));

@@ -21,7 +21,7 @@ use crate::sim::setup::Setup;
 pub(super) const ALL: &[Schedule] = schedules![
     replacement_wakes,
     a5_later_version_first,
-    a6_forgotten_by_one,
+    forgotten_by_one,
     hole_nobody_tells_of,
     removal_nobody_tells_of,
     fetch_reply_with_a_forged_entry,
@@ -174,8 +174,8 @@ fn a5_later_version_first() {
 }
 
 /// s0 alone learns that a take request was decided, and that its client knows of it. s1 and s2 have voted, but cannot decide
-/// without s0. So s0 must keep the decision (A6).
-fn a6_forgotten_by_one() {
+/// without s0. So s0 must keep the decision.
+fn forgotten_by_one() {
     let mut c = Cluster::new(4, 1, &[]);
     let [writer, taker, reader] = c.clients();
     c.out(writer, tuple("prize 1"));

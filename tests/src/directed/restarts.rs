@@ -18,7 +18,7 @@ pub(super) const ALL: &[Schedule] = schedules![
     a11_first_vote_forgotten,
     a11_promise_forgotten,
     prepared_forgotten,
-    a8_power_cut_between_two_takes,
+    power_cut_between_two_takes,
     a8_promise_after_disk_loss
 ];
 
@@ -86,11 +86,11 @@ fn prepared_forgotten() {
 }
 
 /// s0, s1 and the faulty replica decide A. The power of s0 fails. Then the faulty replica asks s0 and s2 to decide B.
-fn a8_power_cut_between_two_takes() {
+fn power_cut_between_two_takes() {
     run_attack(|s| decide_twice(s, |s| cut_power(s, &[0])));
 }
 
-/// As [`a8_power_cut_between_two_takes`], but s0 restarts with an empty disk, and no peer notices.
+/// As [`power_cut_between_two_takes`], but s0 restarts with an empty disk, and no peer notices.
 fn a8_disk_lost() {
     run_attack(|s| {
         decide_twice(s, |s| {

@@ -17,9 +17,9 @@ use crate::sim::cluster::{Cluster, space, take, template, tuple};
 use crate::sim::setup::{Setup, public};
 
 pub(super) const ALL: &[Schedule] = schedules![
-    a3_take_by_another,
-    a3_take_by_nobody,
-    a4_entry_not_held,
+    take_by_another,
+    take_by_nobody,
+    entry_not_held,
     a4_policy,
     e6_inp_without_the_right_to_take_ends,
     e6_swap_without_the_right_to_write_ends
@@ -56,8 +56,8 @@ fn assert_entry_is_present(s: &mut Scenario) {
     assert!(found.is_some(), "no client took the entry, but it is gone");
 }
 
-/// A malicious client signs a take request that names a correct one (A3).
-fn a3_take_by_another() {
+/// A malicious client signs a take request that names a correct one.
+fn take_by_another() {
     run_attack(|s| {
         let item = s.item();
         let take = impersonated_take(s, &item);
@@ -67,7 +67,7 @@ fn a3_take_by_another() {
 }
 
 /// A take request in the name of a correct client, with a wrong signature.
-fn a3_take_by_nobody() {
+fn take_by_nobody() {
     run_attack(|s| {
         let item = s.item();
         let take = impersonated_take(s, &item);
@@ -79,9 +79,9 @@ fn a3_take_by_nobody() {
     });
 }
 
-/// A take request of the entry that a correct client will write next, with an invented content (A4). The proposer of ballot 1 is
+/// A take request of the entry that a correct client will write next, with an invented content. The proposer of ballot 1 is
 /// the faulty replica in one run, and a correct one in the other. The correct client can still write and take this entry.
-fn a4_entry_not_held() {
+fn entry_not_held() {
     for ballot_of in [FAULTY, 0] {
         run_attack(|s| {
             let size = s.c.world.configuration.size();

@@ -201,7 +201,7 @@ fn invented(random: &mut RandomMessages<'_>) -> Option<Record> {
     Some(match random.rng.below(11) {
         0 => Record::Entry(random.entry()?, None),
         1 => Record::FirstVote(random.take(id)?.1),
-        2 => Record::Entered(random.promise(id)?, random.takes(id)),
+        2 => Record::Promise(random.promise(id)?, random.takes(id)),
         3 => Record::PrepareVote(id.clone(), random.ballot(), random.take_hash(id)?),
         4 => Record::CommitVote(random.certificate(id)?, random.take(id)?.1),
         5 => Record::Decided(random.decision(id)?),

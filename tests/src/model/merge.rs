@@ -307,7 +307,7 @@ impl Messages {
                     prepared: None,
                     takes: Vec::new(),
                 };
-                let entered = Record::Entered(self.keys.promise(0, &promise), Vec::new());
+                let entered = Record::Promise(self.keys.promise(0, &promise), Vec::new());
                 vec![
                     entry,
                     entered,

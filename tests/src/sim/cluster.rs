@@ -34,7 +34,7 @@ use bts_core::client::{Handle, Op, Outcome, TakeCallback};
 use bts_core::content::NewTuple;
 use bts_core::hash::Digest;
 use bts_core::ids::{ReplicaId, Session, SpaceName, VersionId};
-use bts_core::message::FoundEntry;
+use bts_core::message::FoundVersion;
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{Field, FieldType, Tuple};
 
@@ -221,18 +221,18 @@ impl Cluster {
         }
     }
 
-    pub fn rdp(&mut self, client: usize, template: Template) -> Option<FoundEntry> {
+    pub fn rdp(&mut self, client: usize, template: Template) -> Option<FoundVersion> {
         let handle = self.start(client, read(template, false));
         found(self.finish(handle))
     }
 
-    pub fn inp(&mut self, client: usize, template: Template) -> Option<FoundEntry> {
+    pub fn inp(&mut self, client: usize, template: Template) -> Option<FoundVersion> {
         let handle = self.start(client, take(template, false));
         found(self.finish(handle))
     }
 
     /// Runs an `in`.
-    pub fn take(&mut self, client: usize, template: Template) -> FoundEntry {
+    pub fn take(&mut self, client: usize, template: Template) -> FoundVersion {
         let handle = self.start(client, take(template, true));
         found(self.finish(handle)).expect("in does not end with None")
     }
@@ -247,7 +247,7 @@ impl Cluster {
         client: usize,
         template: Template,
         replacement: Tuple,
-    ) -> Option<FoundEntry> {
+    ) -> Option<FoundVersion> {
         let handle = self.start_swap(client, template, replacement);
         match self.finish(handle) {
             Outcome::Swapped(taken) => Some(taken),
@@ -360,7 +360,7 @@ fn field(word: &str) -> Field {
     }
 }
 
-fn found(outcome: Outcome) -> Option<FoundEntry> {
+fn found(outcome: Outcome) -> Option<FoundVersion> {
     match outcome {
         Outcome::Found(found) | Outcome::Taken(found) => Some(found),
         Outcome::None => None,

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use bts_core::client::{Handle, Op, Outcome, TakeCallback};
 use bts_core::content::{NewTuple, TakeRequest};
 use bts_core::ids::{SpaceName, VersionId};
-use bts_core::message::FoundEntry;
+use bts_core::message::FoundVersion;
 use bts_core::tuple::Tuple;
 
 use crate::check::history::{Answer, Call, Moment, TupleVersion};
@@ -28,7 +28,7 @@ pub struct Invocation {
     /// The entry that the client sent for an `out`.
     pub(super) entry: Option<VersionId>,
     /// The entries that a listing has returned so far.
-    pub(super) listed: Vec<FoundEntry>,
+    pub(super) listed: Vec<FoundVersion>,
     pub(super) swap_results: SwapResults,
     pub(super) key: Option<KeyCall>,
 }
@@ -174,7 +174,7 @@ fn record_results(with: TakeCallback, swap_results: &SwapResults) -> TakeCallbac
         return with;
     };
     let swap_results = Arc::clone(swap_results);
-    TakeCallback::Swap(Box::new(move |found: &FoundEntry| {
+    TakeCallback::Swap(Box::new(move |found: &FoundVersion| {
         let replacement = swap(found);
         let mut swap_results = swap_results.lock().expect("not poisoned");
         swap_results.insert(found.tuple.clone(), replacement.clone());

@@ -205,7 +205,7 @@ impl Observer {
                 Record::Ended(_) => self.coverage.mark("session ended"),
                 Record::Expired(..) => {}
                 Record::Entry(..)
-                | Record::Entered(..)
+                | Record::Promise(..)
                 | Record::PrepareVote(..)
                 | Record::CommitVote(..)
                 | Record::Decided(_) => {}
@@ -227,7 +227,7 @@ impl Observer {
                     let voting = (id, VoteKind::Prepare, entry.clone(), *ballot);
                     self.votes.contains_key(&voting)
                 }
-                Record::Entered(promise, _) => self.promised.contains(&parts::mark(promise)),
+                Record::Promise(promise, _) => self.promised.contains(&parts::mark(promise)),
                 Record::CommitVote(prepared, _) => {
                     codec::decode_payload::<Statement>(&prepared.payload).is_ok_and(|it| {
                         self.votes

@@ -259,8 +259,8 @@ async fn durable_replica_without_free_space_answers_reads_and_recovers() {
         .connect_to(&[ReplicaId(2)])
         .await;
     let report = scripted.report(ReplicaId(2)).await;
-    let trouble = report.trouble.expect("it says so");
-    assert!(trouble.contains(" is full"), "{trouble}");
+    let warning = report.disk_warning.expect("it says so");
+    assert!(warning.contains(" is full"), "{warning}");
     fs::remove_file(&hog).expect("it exists");
     cluster
         .wait_for_log(2, "the disk has enough free space again")

@@ -82,8 +82,8 @@ async fn full_disks_r33_full_cluster_recovers_by_takes() {
         .await
         .report(ReplicaId(0))
         .await;
-    let trouble = report.trouble.expect("operators are told");
-    assert!(trouble.contains("the store is full"), "{trouble}");
+    let warning = report.disk_warning.expect("operators are told");
+    assert!(warning.contains("the store is full"), "{warning}");
     take_junk(&one, written).await;
     until("new entries fit", async || {
         let space = other.clone().with_timeout(SHORT);

@@ -90,12 +90,12 @@ fn health(
         .filter(|replica| matches!(replica.link, LinkState::RefusesUs(_)))
         .count();
     if answered >= quorum {
-        let is_troubled = |(_, report): (usize, &StatusReport)| report.trouble.is_some();
+        let is_full = |(_, report): (usize, &StatusReport)| report.disk_warning.is_some();
         let is_well = answered == replicas.len()
             && !replicas
                 .iter()
                 .any(|it| is_faulty(it, accusations, weak_quorum))
-            && !reports(replicas).any(is_troubled);
+            && !reports(replicas).any(is_full);
         return if is_well { Exit::Done } else { Exit::NotFound };
     }
     if answered + refusing >= quorum {
@@ -141,7 +141,7 @@ fn as_text(
     let mut lines: Vec<String> = rows.iter().map(line).collect();
     let reasons = replicas.iter().filter(|replica| replica.report.is_none());
     lines.extend(reasons.map(|replica| format!("{}: {}", replica.replica, replica.link)));
-    lines.extend(replicas.iter().filter_map(trouble));
+    lines.extend(replicas.iter().filter_map(warning));
     let catching_up = |one| progress::describe(one, progress(one)?);
     lines.extend(replicas.iter().filter_map(catching_up));
     lines.extend(
@@ -162,17 +162,17 @@ fn progress(
     Some(Progress::of(report, replicas, quorum))
 }
 
-fn trouble(replica: &ReplicaStatus) -> Option<String> {
-    let trouble = replica.report.as_ref()?.trouble.as_ref()?;
+fn warning(replica: &ReplicaStatus) -> Option<String> {
+    let warning = replica.report.as_ref()?.disk_warning.as_ref()?;
     let plain = |c: char| if c.is_control() { ' ' } else { c };
-    let trouble: String = trouble.chars().map(plain).take(500).collect();
-    Some(format!("{}: {trouble}", replica.replica))
+    let warning: String = warning.chars().map(plain).take(500).collect();
+    Some(format!("{}: {warning}", replica.replica))
 }
 
 /// Describes the state of a replica in one or two words.
 pub(crate) fn state(replica: &ReplicaStatus) -> &'static str {
     match (&replica.link, &replica.report) {
-        (_, Some(report)) if report.trouble.is_some() => "full",
+        (_, Some(report)) if report.disk_warning.is_some() => "full",
         (_, Some(_)) => "ok",
         (LinkState::Connected, None) => "silent",
         (LinkState::Connecting | LinkState::Unreachable(_), None) => "unreachable",
@@ -299,7 +299,7 @@ fn report_as_json(report: &StatusReport) -> Value {
         "equivocations": by_key(&report.equivocations),
         "signatures_checked": report.signatures_checked,
         "counters": counters.collect::<Value>(),
-        "trouble": report.trouble,
+        "disk_warning": report.disk_warning,
         "anti_entropy": progress::as_json(&report.anti_entropy),
     })
 }
@@ -392,14 +392,17 @@ s1 relayed forged messages: seen by s0 (7)";
     #[test]
     fn status_of_a_full_replica_is_degraded_and_says_why() {
         let mut replicas: Vec<_> = (0..4).map(|index| replica(index, report(&[]))).collect();
-        let troubled = replicas[1].report.as_mut().expect("it has one");
-        troubled.trouble = Some("disk full\nok".into());
+        let full = replicas[1].report.as_mut().expect("it has one");
+        full.disk_warning = Some("disk full\nok".into());
         assert_eq!(health_of(&replicas), Exit::NotFound);
         let text = as_text(&replicas, &[], 3, 2);
         assert!(text.contains("  full  "), "{text}");
         assert!(text.ends_with("\ns1: disk full ok"), "{text}");
         let json = as_json(&replicas, Exit::NotFound, 3);
-        assert_eq!(json["replicas"][1]["report"]["trouble"], "disk full\nok");
+        assert_eq!(
+            json["replicas"][1]["report"]["disk_warning"],
+            "disk full\nok"
+        );
     }
 
     fn comparing(peer: u16, is_caught_up: bool, passed: u64, fetched: u64) -> AntiEntropyProgress {

@@ -14,7 +14,7 @@ use super::timer::Wake;
 use crate::codec;
 use crate::hash::{Digest, id_hash};
 use crate::ids::{ReplicaSet, RequestId, SpaceName, VersionId};
-use crate::message::{ClientBody, FoundEntry, Refused};
+use crate::message::{ClientBody, FoundVersion, Refused};
 use crate::template::Template;
 use crate::time::Span;
 use view::VersionView;
@@ -122,7 +122,7 @@ impl Candidates {
         &mut self,
         step: &mut Step<'_>,
         wake: &mut Wake,
-    ) -> Option<FoundEntry> {
+    ) -> Option<FoundVersion> {
         self.present_with_distance(step, wake)
             .into_iter()
             .min_by_key(|(_, distance)| *distance)
@@ -130,7 +130,11 @@ impl Candidates {
     }
 
     /// Returns all versions that are present and uncontested at `q` replicas.
-    pub(super) fn all_present(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Vec<FoundEntry> {
+    pub(super) fn all_present(
+        &mut self,
+        step: &mut Step<'_>,
+        wake: &mut Wake,
+    ) -> Vec<FoundVersion> {
         self.present_with_distance(step, wake)
             .into_iter()
             .map(|(choice, _)| choice)
@@ -144,7 +148,7 @@ impl Candidates {
         step: &mut Step<'_>,
         refused: &BTreeMap<VersionId, Refused>,
         wake: &mut Wake,
-    ) -> Option<FoundEntry> {
+    ) -> Option<FoundVersion> {
         self.drop_taken(step);
         let mut choices = Vec::new();
         for (choice, distance) in self.present_with_distance(step, wake) {
@@ -270,7 +274,7 @@ impl Candidates {
         &mut self,
         step: &mut Step<'_>,
         wake: &mut Wake,
-    ) -> Vec<(FoundEntry, u64)> {
+    ) -> Vec<(FoundVersion, u64)> {
         let size = step.size();
         let mut present = Vec::new();
         for view in self.views.values_mut() {
@@ -284,7 +288,7 @@ impl Candidates {
                 view.fetch_content(step, hash, wake);
                 continue;
             };
-            let choice = FoundEntry {
+            let choice = FoundVersion {
                 id: view.id.clone(),
                 hash,
                 author: content.author,

@@ -233,8 +233,8 @@ impl Attempt {
     /// know which request has won.
     ///
     /// - If `F` first votes are possible without slow replicas, the client first waits for these votes.
-    /// - Otherwise, if a slow straggler is connected, the client repeats the request at once.
-    /// - If no slow straggler is connected, the client need not repeat the request, because the others report the result.
+    /// - Otherwise, if a slow replica is connected and its vote is missing, the client repeats the request at once.
+    /// - If there is no such replica, the client need not repeat the request, because the others report the result.
     fn schedule_retry(&mut self, step: &Step<'_>) {
         let shared = &step.shared;
         let missing = self.missing(step);

@@ -14,7 +14,7 @@ use crate::client::timer::Wake;
 use crate::content::TakeRequest;
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{ReplicaId, SpaceName, VersionId};
-use crate::message::{FoundEntry, ReadMode, Refused, Reply};
+use crate::message::{FoundVersion, ReadMode, Refused, Reply};
 use crate::template::Template;
 
 /// An `inp`, `in` or swap.
@@ -35,9 +35,9 @@ enum Stage {
     /// The client looks for a version.
     Choosing,
     /// The take request for this version waits to be signed.
-    Signing(Box<TakeRequest>, Box<FoundEntry>),
+    Signing(Box<TakeRequest>, Box<FoundVersion>),
     /// The take request for this version was sent, so it may win.
-    Taking(Box<Attempt>, Box<FoundEntry>),
+    Taking(Box<Attempt>, Box<FoundVersion>),
     /// The callback declined the tuple. Before the operation returns the tuple, an `rdp` checks that it is present.
     Declining(Box<Reading>),
 }
@@ -86,7 +86,7 @@ impl Take {
     }
 
     /// Begins to take a version. Returns an outcome if the operation ends instead.
-    fn try_take(&mut self, step: &mut Step<'_>, choice: FoundEntry) -> Option<Outcome> {
+    fn try_take(&mut self, step: &mut Step<'_>, choice: FoundVersion) -> Option<Outcome> {
         if let Some(refused) = self.refused.get(&choice.id) {
             return Some(Outcome::Refused(refused.clone()));
         }
@@ -107,7 +107,7 @@ impl Take {
 
     /// Begins an `rdp` for equal tuples. Replies to an `rdp` wait for the disk, so they prove that the tuple was present. Replies
     /// to the `Read` of a take are only hints (R-4.2a, A9).
-    fn decline(&mut self, step: &mut Step<'_>, choice: &FoundEntry) {
+    fn decline(&mut self, step: &mut Step<'_>, choice: &FoundVersion) {
         let space = choice.id.space().clone();
         let template = Template::from(choice.tuple.clone());
         let reading = Reading::begin(step, space, template, ReadMode::Rdp);
@@ -146,7 +146,7 @@ impl Take {
         &mut self,
         step: &mut Step<'_>,
         attempt: &Attempt,
-        choice: FoundEntry,
+        choice: FoundVersion,
         at_once: bool,
     ) -> Option<Outcome> {
         if !self.is_cancelled {

@@ -280,7 +280,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Returns whether a pass is fetching a content of this entry from the peer.
+    /// Returns whether a pass is fetching a content of this version from the peer.
     pub(super) fn is_fetched_from(&self, peer: ReplicaId, id: &VersionId) -> bool {
         let pass = self.passes.get(&peer);
         pass.is_some_and(|pass| pass.fetches_entry(id))
@@ -298,7 +298,7 @@ impl AntiEntropy {
         }
     }
 
-    /// Asks a peer for the decisions about entries that are present here, but missing from its list.
+    /// Asks a peer for the decisions about versions that are present here, but missing from its list.
     pub(super) fn on_maybe_removed_timer(&mut self, ctx: &mut Context, peer: ReplicaId) {
         let Some(pass) = self.passes.get_mut(&peer) else {
             return;

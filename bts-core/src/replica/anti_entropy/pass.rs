@@ -23,11 +23,11 @@ const FRUITLESS_MAX: u32 = 4;
 /// Maximum number of repetitions of a pass at full speed. A pass is repeated if it fetched some of the missing contents, but not
 /// all.
 const REPEATS_MAX: u32 = 64;
-/// Initial and maximum number of possibly removed entries that the replica asks a peer about at once.
+/// Initial and maximum number of possibly removed versions that the replica asks a peer about at once.
 const MAYBE_REMOVED_FIRST: usize = 16;
 const MAYBE_REMOVED_MAX: usize = RANGE_CONTENTS_MAX;
 
-/// The pass with one peer. It goes from the first entry to the last, and then begins again.
+/// The pass with one peer. It goes from the first version to the last, and then begins again.
 #[derive(Debug, Default)]
 pub(super) struct Pass {
     /// Whether the pass runs at full speed. Otherwise it runs in the background.
@@ -38,9 +38,9 @@ pub(super) struct Pass {
     repeats: u32,
     /// The end of the last range that was compared, or `None` before the first.
     pub(super) after: Option<VersionId>,
-    /// Number of local entries when the pass began.
+    /// Number of local versions when the pass began.
     pub(super) began_with: u64,
-    /// Number of local entries that this pass has compared.
+    /// Number of local versions that this pass has compared.
     pub(super) passed: u64,
     /// Number of missing contents that this pass has fetched.
     fetched: u64,
@@ -59,7 +59,7 @@ pub(super) struct Pass {
     /// When the last complete pass ended. A pass is complete if it fetched everything that was missing. Reset when the peer
     /// connects.
     complete_at: Option<Time>,
-    /// Whether this replica has compared all entries since the peer connected, and has fetched the missing ones.
+    /// Whether this replica has compared all versions since the peer connected, and has fetched the missing ones.
     is_caught_up: bool,
     /// The rate limit on the peer's requests: the theoretical arrival time of the next one, as in GCRA.
     spent_until: Time,
@@ -91,7 +91,7 @@ pub(super) struct Fetching {
     pub(super) waits_since: Option<Time>,
 }
 
-/// Entries held here that the peer did not list. They may have been removed.
+/// Versions held here that the peer did not list. They may have been removed.
 #[derive(Debug, Default)]
 pub(super) struct MaybeRemoved {
     waiting: VecDeque<VersionId>,
@@ -113,7 +113,7 @@ impl Pass {
         self.is_fast = true;
     }
 
-    /// Goes back to the first entry.
+    /// Goes back to the first version.
     fn rewind(&mut self) {
         self.after = None;
         self.passed = 0;
@@ -135,7 +135,7 @@ impl Pass {
             if is_answer(answer, self.after.as_ref(), to.as_ref()))
     }
 
-    /// Returns whether a content of this entry is being fetched from the peer.
+    /// Returns whether a content of this version is being fetched from the peer.
     pub(super) fn fetches_entry(&self, id: &VersionId) -> bool {
         let least = (id.clone(), ContentHash(Digest([0; 32])));
         matches!(&self.stage, Stage::Contents(fetching)
@@ -216,7 +216,7 @@ impl Pass {
         self.rewind();
     }
 
-    /// Updates `is_caught_up` after a range, or after requests about removed entries.
+    /// Updates `is_caught_up` after a range, or after requests about removed versions.
     pub(super) fn note_caught_up(&mut self) {
         let is_complete = !self.is_fast && self.complete_at.is_some();
         self.is_caught_up |= is_complete && self.maybe_removed.is_empty();
@@ -304,14 +304,14 @@ impl MaybeRemoved {
         self.waiting.len() + self.asked.len()
     }
 
-    /// Adds entries, up to `MAYBE_REMOVED_MAX` in total.
+    /// Adds versions, up to `MAYBE_REMOVED_MAX` in total.
     pub(super) fn add(&mut self, ids: Vec<VersionId>) {
         let free = MAYBE_REMOVED_MAX.saturating_sub(self.waiting.len());
         self.waiting.extend(ids.into_iter().take(free));
     }
 
-    /// Returns the entries to ask about next. If all entries of the last request are still present, they were not removed, and the
-    /// peer probably just lacks many entries. Later passes then handle the rest. Otherwise the number of entries per request
+    /// Returns the versions to ask about next. If all versions of the last request are still present, they were not removed, and the
+    /// peer probably just lacks many versions. Later passes then handle the rest. Otherwise the number of versions per request
     /// doubles, up to `MAYBE_REMOVED_MAX`.
     pub(super) fn next(&mut self, is_held: impl Fn(&VersionId) -> bool) -> Vec<VersionId> {
         let asked = std::mem::take(&mut self.asked);

@@ -27,7 +27,7 @@ pub enum DiskState {
 
 impl DiskState {
     /// Returns why the disk is low or full, or `None` if it is neither.
-    pub fn trouble(&self) -> Option<&String> {
+    pub fn warning(&self) -> Option<&String> {
         match self {
             Self::Normal => None,
             Self::Low(why) | Self::Full(why) => Some(why),

@@ -99,10 +99,10 @@ impl Deferred {
     }
 }
 
-/// The deferred messages that wait for an entry. Their number and their bytes are limited for each sender.
+/// The deferred messages that wait for a version. Their number and their bytes are limited for each sender.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct DeferredForVersion {
-    /// The messages that wait for each entry, by sender.
+    /// The messages that wait for each version, by sender.
     waiting: BTreeMap<VersionId, BTreeMap<Principal, Vec<Deferred>>>,
     /// The messages of each peer or client key, the oldest first.
     order: BTreeMap<SenderKey, VecDeque<Queued>>,
@@ -167,7 +167,7 @@ impl DeferredForVersion {
         }
     }
 
-    /// Releases the messages that wait for this entry.
+    /// Releases the messages that wait for this version.
     pub(in crate::replica) fn wake(&mut self, id: &VersionId) {
         for (sender, messages) in self.waiting.remove(id).unwrap_or_default() {
             let key = SenderKey::from(sender);

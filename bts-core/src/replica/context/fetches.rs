@@ -47,7 +47,7 @@ impl Fetches {
         self.open.contains_key(target)
     }
 
-    /// Returns the open fetches for contents of an entry.
+    /// Returns the open fetches for contents of a version.
     pub(in crate::replica) fn contents_of(
         &self,
         id: &VersionId,

@@ -101,8 +101,8 @@ impl Replica {
     }
 
     /// Handles a peer's reply that it lacks an item. If the item is a decision that this replica keeps, sends it to the peer. The
-    /// stream may not do so: a restart can restore a forgotten decision that the stream has already passed. To forget that
-    /// decision again, the replica may need this peer to store it.
+    /// stream of decisions might never announce it again, because a restart can restore a forgotten decision that the
+    /// stream has already passed. To forget that decision again, the replica may need this peer to store it.
     pub(in crate::replica) fn on_not_held(&mut self, from: ReplicaId, target: FetchTarget) {
         if let FetchTarget::Decision(id) = &target
             && self.ctx.state().kept(id).is_some()
@@ -123,7 +123,7 @@ impl Replica {
         self.instances.on_take_fetched(&mut self.ctx, take);
     }
 
-    /// Stops fetching an entry, because its creator's quota is full here. The replica fetches the entry again if something
+    /// Stops fetching a version, because its creator's quota is full here. The replica fetches the version again if something
     /// needs it.
     fn on_fetched_over_quota(&mut self, from: ReplicaId, id: &VersionId) {
         self.anti_entropy.skip_creator_of(from, id);

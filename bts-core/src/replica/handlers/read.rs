@@ -1,5 +1,5 @@
 //! Reads and listings. These handlers check the rights of the client, and wait for the index of the template if
-//! necessary. [`Readers`](crate::replica::readers::Readers) then finds the entries and replies.
+//! necessary. [`Readers`](crate::replica::readers::Readers) then finds the versions and replies.
 
 use crate::counters;
 use crate::ids::{ClientId, RequestId, VersionId};

@@ -157,7 +157,9 @@ impl Replica {
     /// Removes an entry without its decision. `id` is its current version.
     fn drop_entry(&mut self, id: &VersionId) {
         self.readers.on_removing(&self.ctx, id);
-        self.ctx.kernel.skip(id, &mut self.ctx.derived);
+        self.ctx
+            .kernel
+            .remove_without_decision(id, &mut self.ctx.derived);
         self.ctx.count(counters::SKIPPED);
         self.skip_versions(id, u64::MAX);
     }

@@ -26,8 +26,8 @@ pub(in crate::replica) fn on_end_session(
         Ok(end) => end,
         Err(invalid) => return ctx.refuse_invalid(from, request, invalid),
     };
-    // The number of ended sessions that a replica stores is limited for each key.
-    // Without this check, a client could fill the disks by signing with invented keys (F6).
+    // The number of ended sessions that a replica stores is limited for each client key. Without this check, a client could fill
+    // the disks by signing with invented keys (F6).
     if end.key != from.key {
         let why = "a client can only end the sessions of its own client key".to_owned();
         return ctx.refuse(from, request, Refused::Forbidden(why));

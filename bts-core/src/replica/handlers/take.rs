@@ -9,7 +9,7 @@ use crate::invalid::InvalidMessage;
 use crate::limits::UNSETTLED_TAKES_MAX;
 use crate::message::{ClientBody, Refused, ReplyBody, TakeMessage};
 use crate::replica::context::{Context, Deferred, Need};
-use crate::replica::kernel::{AllowedTake, FirstVoteOutcome};
+use crate::replica::kernel::{FirstVotableTake, FirstVoteOutcome};
 use crate::replica::{Principal, Replica};
 use crate::verified::Verified;
 
@@ -82,7 +82,7 @@ impl Replica {
         from: ClientId,
         take: Verified<TakeRequest>,
         content: Option<Content>,
-    ) -> Result<AllowedTake, NoVote> {
+    ) -> Result<FirstVotableTake, NoVote> {
         let is_lacking =
             !self.ctx.kernel.is_votable(&take) && !self.ctx.state().is_removed(&take.id);
         let content = content.filter(|_| is_lacking);
@@ -91,7 +91,7 @@ impl Replica {
             .transpose()?;
         if self.ctx.state().is_removed(&take.id) {
             // Replicas forget the decisions of an ended session, so the client may have won. `Removed` would wrongly tell it that
-            // another client took the entry.
+            // another client took the version.
             let is_forgotten = self.ctx.state().kept(&take.id).is_none();
             return Err(
                 match is_forgotten && take.taker() == from && self.ctx.state().has_ended(&from) {
@@ -106,7 +106,7 @@ impl Replica {
                 None => NoVote::NotHeld(take),
             });
         }
-        let Some(allowed) = self.ctx.kernel.allowed(&take) else {
+        let Some(allowed) = self.ctx.kernel.first_votable(&take) else {
             let why = format!("no right to take {}, or to insert its replacement", take.id);
             return Err(Refused::Forbidden(why).into());
         };
@@ -133,7 +133,7 @@ impl Replica {
             .verifier
             .content(content, &take.id)
             .map_err(NoVote::Invalid)?;
-        // A change of the policy has dropped the entry, so the request cannot win any more.
+        // A change of the policy has dropped the version, so the request cannot win any more.
         if matches!(&content.proof, ContentProof::Entry(entry) if is_forbidden(&self.ctx, entry)) {
             let why = format!("the creator of {} has no right to insert it", take.id);
             return Err(Refused::Forbidden(why).into());

@@ -64,7 +64,7 @@ impl Instances {
         let known = self.pending.get(id).into_iter();
         let known = known.flat_map(|pending| pending.takes.values());
         let others = known.filter(|take| first.is_none_or(|first| first.hash() != take.hash()));
-        let others = others.filter(|take| !ctx.kernel.is_premature(take));
+        let others = others.filter(|take| !ctx.kernel.is_unagreed_expiry(take));
         let best = others.min_by_key(|take| rank_with_ties(ctx, take));
         first.into_iter().chain(best).cloned().collect()
     }
@@ -126,7 +126,7 @@ impl Instances {
         let sent = |hash: &TakeHash| takes.iter().find(|take| take.hash() == *hash).cloned();
         let known =
             |hash: &TakeHash| sent(hash).or_else(|| self.known_take(ctx.state(), &id, hash));
-        let allows = |take: &Verified<TakeRequest>| ctx.kernel.allows(take);
+        let allows = |take: &Verified<TakeRequest>| ctx.kernel.is_first_votable(take);
         let promise = match ValidPromise::new(&ctx.verifier, signed, known, allows) {
             Ok(promise) => promise,
             Err(fault) => {

@@ -170,7 +170,7 @@ impl Instances {
             let takes: Vec<_> = state.takes().cloned().collect();
             self.open(ctx, &id, None, 0);
             for take in takes {
-                if ctx.kernel.allows(&take) {
+                if ctx.kernel.is_first_votable(&take) {
                     self.add_take(ctx, take, None);
                 }
             }

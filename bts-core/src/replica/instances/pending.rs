@@ -46,7 +46,7 @@ pub(super) struct Pending {
     /// Clients to be told whether their take requests won.
     clients: BTreeMap<ClientId, WaitingClient>,
     /// Whether a read or a client waits for the end of the instance.
-    is_awaited: bool,
+    has_waiter: bool,
     /// The deadline for the missing first votes.
     pub(super) votes_due: Option<Time>,
     /// Whether this deadline has passed. Then the replica no longer waits for these votes.
@@ -112,7 +112,7 @@ impl Pending {
     }
 
     /// Sets the deadline for the missing first votes. Normally they have time until ballot 0 times out. The deadline is earlier if
-    /// the instance is urgent (`is_awaited`), and either one take request has `q` votes or several have votes. The missing votes
+    /// the instance is urgent, and either one take request has `q` votes or several have votes. The missing votes
     /// then get as much time as the others took, but at least `MISSING_AFTER`.
     pub(super) fn expect_votes(&mut self, size: ClusterSize, now: Time, timeout: Span) {
         let (most, has_competition) = self.votes.leading();
@@ -166,13 +166,13 @@ impl Pending {
     }
 
     /// Notes that a client or a read waits for the end of the instance.
-    pub(super) fn set_awaited(&mut self) {
-        self.is_awaited = true;
+    pub(super) fn note_waiter(&mut self) {
+        self.has_waiter = true;
     }
 
     /// Returns whether the instance is urgent: a client or a read waits for it, or take requests compete.
     pub(super) fn is_urgent(&self) -> bool {
-        self.is_awaited || self.takes.len() > 1
+        self.has_waiter || self.takes.len() > 1
     }
 
     /// Returns the highest ballot that this many replicas are known to have reached.
@@ -191,7 +191,7 @@ impl Pending {
 }
 
 /// Ranks the take requests among which a recovery is free to choose; the lowest rank is best. A request whose client is connected
-/// comes first, because this client still waits for the entry. Next comes a request that stores no more than it removes, because
+/// comes first, because this client still waits for the version. Next comes a request that stores no more than it removes, because
 /// replicas with low disks refuse the others. If this replica's disk is low, requests that store more come last.
 pub(super) fn rank(ctx: &Context, take: &TakeRequest) -> (bool, bool, bool) {
     let is_connected = ctx.sessions.connected().contains(&take.taker());

@@ -63,7 +63,7 @@ impl Instances {
         let limit = ctx.size.all_but_f() * (TAKES_PER_PROMISE_MAX + 1) + 1;
         let takes = verify_takes(ctx, by, id, &proposal.takes, limit);
         let takes: Takes = takes.into_iter().map(|take| (take.hash(), take)).collect();
-        let allows = |take: &Verified<TakeRequest>| ctx.kernel.allows(take);
+        let allows = |take: &Verified<TakeRequest>| ctx.kernel.is_first_votable(take);
         let justified = justify(&ctx.verifier, statement, &proposal.promises, &takes, allows);
         let lacks = takes.values().filter(|take| !ctx.kernel.is_votable(take));
         let lacks: Vec<_> = lacks.map(|take| take.content).collect();
@@ -80,7 +80,7 @@ impl Instances {
                 return self.accept_proposal(ctx, &justified, &take, &takes);
             }
             (Err(Unjustified::Forged(invalid)), _) => return ctx.report_invalid(by, invalid),
-            // The policy can judge a take request only if the replica holds the entry.
+            // The policy can judge a take request only if the replica holds the version.
             _ if !lacks.is_empty() => {}
             (Err(Unjustified::OtherValues), _) => return ctx.count(counters::FREE_CHOICE_DIFFERS),
             (Ok(_) | Err(Unjustified::NothingAllowed), _) => {
@@ -101,7 +101,7 @@ impl Instances {
     ) {
         let (id, ballot) = (&proposal.statement().id, proposal.statement().ballot);
         for take in takes.values() {
-            if ctx.kernel.allows(take) {
+            if ctx.kernel.is_first_votable(take) {
                 self.add_take(ctx, take.clone(), None);
             }
         }

@@ -70,7 +70,7 @@ impl Instances {
     pub(in crate::replica) fn on_urgent(&mut self, ctx: &mut Context, id: &VersionId) {
         if let Some(pending) = self.pending.get_mut(id) {
             self.unsent.send_at = ctx.now;
-            pending.set_awaited();
+            pending.note_waiter();
             self.advance(ctx, id);
         }
     }
@@ -247,7 +247,7 @@ impl Instances {
         take: Verified<TakeRequest>,
     ) {
         let id = take.id.clone();
-        // The votes prove that a correct replica has allowed this request. Without the entry, the replica runs no timer.
+        // The votes prove that a correct replica has allowed this request. Without the version, the replica runs no timer.
         if ctx.kernel.is_votable(&take) {
             self.add_take(ctx, take, None);
         } else if let Some(pending) = self.pending.get_mut(&id) {

@@ -1,6 +1,4 @@
-//! Garbage collection. A replica forgets a decision when `n-f` replicas have logged it and its winner knows the outcome,
-//! or when `f+1` peers have forgotten it. It keeps the decision of a swap while the replacement is present. `collector.rs` decides
-//! when to check these conditions.
+//! Garbage collection: checks the conditions of, and forgets decisions. `collector.rs` decides when to check.
 
 use std::ops::Range;
 
@@ -11,12 +9,13 @@ use crate::ids::{ClientId, ReplicaId, TakeHash, TakeNumber, VersionId};
 use crate::limits::RANGES_PER_RECORD_MAX;
 use crate::replica::ranges::{CreatorSession, RemovedRanges};
 
-/// The reason why a decision is still kept.
+/// What a kept decision waits for before the replica may forget it.
 pub(crate) enum WaitsFor {
+    /// The replica may forget the decision now.
     Nothing(Collectable),
-    /// Its record is not durable yet.
+    /// The decision's record is not durable yet.
     Disk,
-    /// Too few peers have logged it, or its winner may not know the outcome.
+    /// Too few peers have logged the decision, or the winning client may not know the outcome yet.
     Peers,
     /// The replacement is present, and the decision is its proof.
     Replacement,
@@ -86,7 +85,7 @@ impl Kernel {
         }
     }
 
-    /// Returns why the decision about this version is still kept, or `None` if it is not kept.
+    /// Returns what the decision about this version waits for, or `None` if it is not kept.
     pub(crate) fn waits_for(&self, id: &VersionId) -> Option<WaitsFor> {
         let kept = self.state.kept(id)?;
         if kept.lsn > self.durable_lsn() {
@@ -103,8 +102,8 @@ impl Kernel {
             .max(self.state.settled(&winner));
         // No client waits for the outcome of an expiry, and an excluded client cannot ask for an outcome.
         let is_excluded = !self.configuration().policy().admits(&winner.key);
-        let has_ended = take.is_expiry() || is_excluded || self.state.has_ended(&winner);
-        let is_settled = take.number < settled || has_ended;
+        let needs_no_outcome = take.is_expiry() || is_excluded || self.state.has_ended(&winner);
+        let is_settled = take.number < settled || needs_no_outcome;
         let logged = kept.applied.len() + 1;
         let is_logged = logged >= size.all_but_f();
         let is_forgotten_by_peers = kept.forgot.len() >= size.weak_quorum();
@@ -120,16 +119,16 @@ impl Kernel {
     /// Forgets decisions. If a decision ended its entry, logs that the entry stays removed. Forgetting a swap needs no record,
     /// because a later version shows that the swap happened.
     pub(crate) fn collect(&mut self, decisions: Vec<Collectable>, observer: &mut dyn Observer) {
-        let mut ended = RemovedRanges::default();
+        let mut removed = RemovedRanges::default();
         for Collectable { id, is_swap } in decisions {
             if is_swap {
                 self.state.drop_decision(&id, observer);
             } else {
                 let (session, seq) = CreatorSession::of(&id);
-                ended.insert_range(&session, seq.0, seq.0);
+                removed.insert_range(&session, seq.0, seq.0);
             }
         }
-        for (session, ranges) in ended.into_ranges() {
+        for (session, ranges) in removed.into_ranges() {
             self.log_observed(&Mutation::Forgot(session.clone(), ranges), observer);
             // Replaces many small records of the session by a few large ones.
             let all = self.state.ranges_to_compact(&session).unwrap_or_default();

@@ -1,6 +1,6 @@
-//! Agreement on expiries, as in Bracha's reliable broadcast. An *expiry request* is the take request that removes an expired
-//! content. It has no signature, so anybody can make one. It gets a vote only after `q` replicas have announced that its content
-//! has expired.
+//! Agreement on expiries, as in Bracha's reliable broadcast. An *expiry request* is the take request that removes
+//! an expired content. It has no signature, so anybody can make one. It gets a vote only after `q` replicas have announced that
+//! its content has expired.
 
 use std::collections::BTreeMap;
 

@@ -8,14 +8,15 @@
 //! | `removal.rs` | A version is removed only by its decision, or after `f+1` peers have forgotten that decision. |
 //! | `collect.rs` | A decision is forgotten only when nobody needs it. |
 //! | `state_reports.rs` | Acknowledgements and reports of votes and removals are true. Replies to reads are not checked here. |
-//! | `outbox.rs` | No message leaves before the records that it depends on are durable, except replies that only suggest entries to take. |
+//! | `outbox.rs` | No message leaves before the records that it depends on are durable, except as allows. |
 //! | `record.rs`, `restore.rs`, `state.rs` | A restart restores all that was logged. |
 //!
 //! The kernel deletes three things without a record: swap decisions that it forgets, unused watermarks, and votes about versions
 //! that were removed without a decision. If a replay restores them, the replica deletes them again.
 //!
 //! The kernel counts unsigned messages itself, and accepts the votes of others only as verified certificates. It trusts its
-//! callers to report correctly who sent an unsigned message, and which records are synced.
+//! callers to report correctly who sent an unsigned message, and which records are synced. It also trusts `expiries.rs` to
+//! announce an expiry only after the TTL has elapsed, or when `count_expiry` says so.
 
 mod collect;
 mod expiry;
@@ -49,9 +50,9 @@ use record::Mutation;
 pub use record::Record;
 pub(crate) use removal::DecisionOrder;
 use removal::ForgottenReports;
-pub use restore::{BadRecord, Logged, Unreplayable, WalReader};
+pub use restore::{BadRecord, DecodedRecord, Unreplayable, WalReader};
 pub(crate) use state::{DurableState, VerifiedRecord};
-pub(crate) use voting::{AllowedTake, FirstVoteOutcome, VotableTake};
+pub(crate) use voting::{FirstVotableTake, FirstVoteOutcome, VotableTake};
 
 #[derive(Debug)]
 pub(crate) struct Kernel {

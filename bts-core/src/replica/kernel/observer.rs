@@ -9,7 +9,7 @@ use crate::replica::present::PresentContent;
 /// Receives the mutations of the durable state, in order. An observer cannot influence them.
 pub(crate) trait Observer {
     /// A content became present.
-    fn on_inserted(&mut self, _held: &Arc<PresentContent>, _copied_for: Option<PublicKey>) {}
+    fn on_inserted(&mut self, _held: &Arc<PresentContent>, _copy_quota_of: Option<PublicKey>) {}
 
     /// The record `lsn` removed a content.
     fn on_removed(&mut self, _lsn: Lsn, _held: Arc<PresentContent>) {}

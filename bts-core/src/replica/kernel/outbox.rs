@@ -1,5 +1,5 @@
-//! The durability barrier: no message leaves before the records that it depends on are durable. The exception is a reply
-//! that only suggests entries to take. All records and messages of the replica pass through this file.
+//! The durability barrier: no message leaves before the records that it depends on are durable. See `send_entries` for the
+//! exception. All records and messages of the replica pass through this file.
 
 use std::collections::VecDeque;
 
@@ -9,7 +9,6 @@ use crate::consensus::certificate::{Statement, VoteKind};
 use crate::ids::{ClientId, Lsn, ReplicaId, RequestId, VersionId};
 use crate::message::{Candidate, PeerMessage, ReadMode, Reply, ReplyBody};
 
-/// A message to send.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outgoing {
     Client(ClientId, Reply),
@@ -26,12 +25,12 @@ impl Outgoing {
     }
 }
 
-/// A reply with entries that match a read.
+/// A reply with versions that match a read.
 #[derive(Debug)]
 pub(crate) enum EntryReply {
-    /// The entries that matched when the request arrived.
+    /// The versions that matched when the request arrived.
     Found(Vec<Candidate>),
-    /// An entry that arrived later.
+    /// A version that arrived later.
     NewMatch(Box<Candidate>),
 }
 
@@ -129,7 +128,7 @@ impl Outbox {
 }
 
 impl Kernel {
-    /// Replies to a read with entries. If the client wants to take an entry, the reply is only a hint, and does not wait for the
+    /// Replies to a read with versions. If the client wants to take a version, the reply is only a hint, and does not wait for the
     /// disk. This holds for both `NewMatch` and `Found`, so that they stay in order: the client would drop a new match if
     /// an older `Found` arrived after it.
     pub(crate) fn send_entries(

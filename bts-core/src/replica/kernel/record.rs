@@ -25,7 +25,7 @@ pub enum Record {
     /// The first vote of an instance, for this take request.
     FirstVote(SignedBytes),
     /// A ballot was entered: the promise, and the take requests it names.
-    Entered(SignedBytes, Vec<SignedBytes>),
+    Promise(SignedBytes, Vec<SignedBytes>),
     /// The prepare vote of a ballot, for the take request with this hash.
     PrepareVote(VersionId, Ballot, TakeHash),
     /// A commit vote: the prepared certificate behind it, and the take request.
@@ -50,7 +50,7 @@ impl Record {
             Self::Entry(signed, _) | Self::FirstVote(signed) | Self::CommitVote(_, signed) => {
                 of(signed)
             }
-            Self::Entered(_, takes) => takes.iter().map(of).sum(),
+            Self::Promise(_, takes) => takes.iter().map(of).sum(),
             Self::Decided(decision) => of(&decision.take),
             Self::Forgot(_, ranges) => size_of_val(ranges.as_slice()),
             Self::PrepareVote(..) | Self::Settled(..) | Self::Ended(_) | Self::Expired(..) => 0,
@@ -64,7 +64,7 @@ pub(super) enum Mutation {
     /// A content that `out` wrote. Replacements become present with their decisions.
     Entry(HeldContent, Option<PublicKey>),
     FirstVote(Verified<TakeRequest>),
-    Entered(SignedPromise, Vec<Verified<TakeRequest>>),
+    Promise(SignedPromise, Vec<Verified<TakeRequest>>),
     PrepareVote(Statement),
     CommitVote(PreparedTake),
     Decided(Arc<DecidedTake>),
@@ -83,9 +83,9 @@ impl Mutation {
                 Self::Entry(HeldContent::from_entry(own.entry(signed)?), copy_quota_of)
             }
             Record::FirstVote(take) => Self::FirstVote(own.take(take)?),
-            Record::Entered(promise, named) => {
+            Record::Promise(promise, named) => {
                 let named = takes(named).collect::<Result<_, _>>()?;
-                Self::Entered(own.signed_promise(promise)?, named)
+                Self::Promise(own.signed_promise(promise)?, named)
             }
             Record::PrepareVote(id, ballot, hash) => {
                 Self::PrepareVote(Statement { id, ballot, hash })
@@ -118,7 +118,7 @@ impl Mutation {
                 (VoteKind::Commit, prepared.certificate().statement().clone())
             }
             Self::Entry(..)
-            | Self::Entered(..)
+            | Self::Promise(..)
             | Self::Decided(_)
             | Self::Forgot(..)
             | Self::Settled(..)
@@ -135,9 +135,9 @@ impl Mutation {
                 ContentProof::Replacement(_) => panic!("only a decision inserts a replacement"),
             },
             Self::FirstVote(take) => Record::FirstVote(take.signed().clone()),
-            Self::Entered(promise, takes) => {
+            Self::Promise(promise, takes) => {
                 let takes = takes.iter().map(|take| take.signed().clone()).collect();
-                Record::Entered(promise.promise.signed().clone(), takes)
+                Record::Promise(promise.promise.signed().clone(), takes)
             }
             Self::PrepareVote(statement) => {
                 let Statement { id, ballot, hash } = statement.clone();

@@ -78,7 +78,7 @@ impl Kernel {
     }
 
     /// Removes an entry without a decision. Panics unless `f+1` peers have forgotten all decisions from its current version on.
-    pub(crate) fn skip(&mut self, id: &VersionId, observer: &mut dyn Observer) {
+    pub(crate) fn remove_without_decision(&mut self, id: &VersionId, observer: &mut dyn Observer) {
         let current = self.state.current(id);
         let is_forgotten = self.is_forgotten_by_peers(&current);
         assert!(is_forgotten, "{current} is skipped only after it has ended");
@@ -92,8 +92,8 @@ impl Kernel {
         self.state.drop_stale_votes();
     }
 
-    /// Returns the version before which `f+1` peers have forgotten all decisions from `id` on. One of these peers is correct, so
-    /// the decisions exist, and their winners know of them.
+    /// Returns the highest `until` such that `f+1` peers have forgotten the decisions in `id.version()..until`. One of these peers
+    /// is correct, so the decisions exist, and their winners know of them.
     fn forgotten_until(&self, id: &VersionId) -> Option<u64> {
         let size = self.configuration().size();
         let reports = self.forgotten_reports.get(id)?;

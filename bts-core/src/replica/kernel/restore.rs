@@ -50,7 +50,7 @@ pub struct WalReader {
 
 /// A record that was read, or the reason why it is invalid.
 #[derive(Debug)]
-pub struct Logged(Result<VerifiedRecord, InvalidMessage>);
+pub struct DecodedRecord(Result<VerifiedRecord, InvalidMessage>);
 
 impl WalReader {
     /// Creates a reader for WALs of this configuration.
@@ -61,8 +61,8 @@ impl WalReader {
         }
     }
 
-    pub fn read(&mut self, record: Record) -> Logged {
-        Logged(VerifiedRecord::sharing(
+    pub fn read(&mut self, record: Record) -> DecodedRecord {
+        DecodedRecord(VerifiedRecord::sharing(
             &self.verifier,
             record,
             &mut self.session,
@@ -74,7 +74,7 @@ impl Kernel {
     /// Restores a kernel from durable records. Also returns the record number and the version of each decision.
     pub(crate) fn restore(
         options: &Options,
-        log: impl IntoIterator<Item = (Lsn, Logged)>,
+        log: impl IntoIterator<Item = (Lsn, DecodedRecord)>,
         observer: &mut dyn Observer,
     ) -> Result<(Self, Vec<(Lsn, VersionId)>), Unreplayable> {
         let (mut kernel, mut decisions) = (Self::new(options), Vec::new());
@@ -93,7 +93,7 @@ impl Kernel {
     fn replay(
         &mut self,
         lsn: Lsn,
-        Logged(record): Logged,
+        DecodedRecord(record): DecodedRecord,
         observer: &mut dyn Observer,
     ) -> Result<(), BadRecord> {
         let last = self.last_lsn();

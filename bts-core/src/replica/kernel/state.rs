@@ -73,7 +73,7 @@ impl DurableState {
                 self.insert(content, lsn, *copy_quota_of, observer)
             }
             Mutation::FirstVote(take) => self.first_vote(lsn, take),
-            Mutation::Entered(promise, takes) => {
+            Mutation::Promise(promise, takes) => {
                 let payload = &promise.promise;
                 let state = self.acceptor_state_mut(&payload.id);
                 state.logged.push(lsn);
@@ -255,7 +255,7 @@ impl DurableState {
         self.present.has(id)
     }
 
-    /// Returns the present entries after this one, in order, with their contents.
+    /// Returns the present versions after this one, in order, with their contents.
     pub(crate) fn present_after(
         &self,
         after: Option<&VersionId>,

@@ -5,7 +5,7 @@
 use super::Kernel;
 use super::outbox::Outgoing;
 use super::record::Mutation;
-use super::voting::AllowedTake;
+use super::voting::FirstVotableTake;
 use crate::ids::{ClientId, ContentHash, Lsn, ReplicaId, RequestId, TakeHash, VersionId};
 use crate::message::{PeerMessage, Reply, ReplyBody};
 
@@ -31,7 +31,7 @@ impl Kernel {
     }
 
     /// Tells a client that its take request has this replica's first vote (R-4.3b).
-    pub(crate) fn reply_voted(&mut self, to: ReplyTo, take: &AllowedTake) {
+    pub(crate) fn reply_voted(&mut self, to: ReplyTo, take: &FirstVotableTake) {
         let has_voted = self.state.acceptor(&take.id).first() == Some(take.hash());
         assert!(has_voted, "a replica reports only the vote that it gave");
         self.reply(to, ReplyBody::Voted);

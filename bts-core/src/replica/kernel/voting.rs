@@ -2,7 +2,7 @@
 //!
 //! | step | needs |
 //! |---|---|
-//! | first vote | an [`AllowedTake`] |
+//! | first vote | a [`FirstVotableTake`] |
 //! | promise | a higher ballot |
 //! | prepare vote | a [`JustifiedProposal`], and its [`VotableTake`] |
 //! | commit vote | a prepared certificate, and its [`VotableTake`] |
@@ -30,7 +30,7 @@ use crate::verified::Verified;
 pub(crate) struct VotableTake(Verified<TakeRequest>);
 
 /// A [`VotableTake`] that the policy allows (A4).
-pub(crate) struct AllowedTake(Verified<TakeRequest>);
+pub(crate) struct FirstVotableTake(Verified<TakeRequest>);
 
 /// The result of an attempt to give a first vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,7 +44,7 @@ pub(crate) enum FirstVoteOutcome {
 
 impl Kernel {
     /// Gives the first vote in the instance of a version, if the acceptor may do so (R-4.3a).
-    pub(crate) fn first_vote(&mut self, take: &AllowedTake) -> FirstVoteOutcome {
+    pub(crate) fn first_vote(&mut self, take: &FirstVotableTake) -> FirstVoteOutcome {
         let own = self.state.acceptor(&take.id);
         if own.may_first_vote(take.hash()).is_err() {
             return FirstVoteOutcome::Refused;
@@ -57,15 +57,15 @@ impl Kernel {
     }
 
     /// Enters a higher ballot, and returns the promise with the take requests that it names (R-5.1b). The promise reports the
-    /// first vote and the prepared certificate. It leaves out premature expiry requests, because a restart treats every
-    /// logged one as agreed.
+    /// first vote and the prepared certificate. Omits expiry requests with fewer than `q` announcements, because after a
+    /// restart the replica assumes that every logged expiry request had `q`.
     pub(crate) fn promise(
         &mut self,
         id: &VersionId,
         ballot: Ballot,
         mut takes: Vec<Verified<TakeRequest>>,
     ) -> (SignedPromise, Vec<Verified<TakeRequest>>) {
-        takes.retain(|take| !self.is_premature(take));
+        takes.retain(|take| !self.is_unagreed_expiry(take));
         let names = takes.iter().map(|take| take.hash());
         let names = names.take(TAKES_PER_PROMISE_MAX).collect();
         let payload = PromisePayload::of(id, self.state.acceptor(id), ballot, names);
@@ -75,7 +75,7 @@ impl Kernel {
         let signed = self.signer.sign(Kind::Promise, codec::encode(&payload));
         let signed = self.verifier.signed_promise(signed);
         let signed = signed.expect("our own promise is well-formed");
-        self.log(&Mutation::Entered(signed.clone(), takes.clone()));
+        self.log(&Mutation::Promise(signed.clone(), takes.clone()));
         (signed, takes)
     }
 
@@ -157,30 +157,31 @@ impl Kernel {
     }
 
     /// Returns the proof that the replica may give its first vote to this take request, or `None` if it may not.
-    pub(crate) fn allowed(&self, take: &Verified<TakeRequest>) -> Option<AllowedTake> {
-        self.allows(take).then(|| AllowedTake(take.clone()))
+    pub(crate) fn first_votable(&self, take: &Verified<TakeRequest>) -> Option<FirstVotableTake> {
+        self.is_first_votable(take)
+            .then(|| FirstVotableTake(take.clone()))
     }
 
     /// Returns whether the take request is a [`VotableTake`].
     pub(crate) fn is_votable(&self, take: &TakeRequest) -> bool {
-        self.state.holds(&take.id, &take.content) && !self.is_premature(take)
+        self.state.holds(&take.id, &take.content) && !self.is_unagreed_expiry(take)
     }
 
-    /// Returns whether the take request is an [`AllowedTake`].
-    pub(crate) fn allows(&self, take: &TakeRequest) -> bool {
+    /// Returns whether the take request is a [`FirstVotableTake`].
+    pub(crate) fn is_first_votable(&self, take: &TakeRequest) -> bool {
         let policy = self.configuration().policy();
         let attributes = self.state.attributes(&take.id, &take.content);
         attributes.is_some_and(|attributes| policy.allows(take, attributes.as_ref()))
-            && !self.is_premature(take)
+            && !self.is_unagreed_expiry(take)
     }
 
     /// Returns whether this is an expiry request that fewer than `q` replicas have announced.
-    pub(crate) fn is_premature(&self, take: &TakeRequest) -> bool {
+    pub(crate) fn is_unagreed_expiry(&self, take: &TakeRequest) -> bool {
         take.is_expiry() && !self.expiry_tallies.is_agreed(take)
     }
 }
 
-impl Deref for AllowedTake {
+impl Deref for FirstVotableTake {
     type Target = Verified<TakeRequest>;
 
     fn deref(&self) -> &Self::Target {

@@ -17,9 +17,9 @@ use crate::verified::Verified;
 
 #[derive(Debug)]
 pub(crate) struct PresentContent {
-    /// The first 8 bytes of the hash of the entry's id.
+    /// The first 8 bytes of the hash of the version's id.
     pub(super) id_hash_head: u64,
-    /// Whether it was the first content of its entry to arrive.
+    /// Whether it was the first content of its version to arrive.
     pub(super) is_first: bool,
     /// How many bytes of a quota it uses.
     pub(super) charge: u32,
@@ -155,7 +155,7 @@ impl PresentContent {
     }
 }
 
-/// Orders contents by the id of their entry, then by hash.
+/// Orders contents by the id of their version, then by hash.
 pub(super) trait IdKey {
     fn id_parts(&self) -> IdParts<'_>;
     fn hash(&self) -> ContentHash;

@@ -24,9 +24,9 @@ use content::{At, ById, HASHES, IdKey, Packed};
 pub(super) struct Present {
     /// The first content of each entry, by session and counter.
     sessions: BTreeMap<Arc<CreatorSession>, SessionEntries>,
-    /// Further contents of entries, which prove that their creators are faulty.
+    /// Further contents of versions, which prove that their creators are faulty.
     others: BTreeSet<ById>,
-    /// The number of contents of each entry that has more than one.
+    /// The number of contents of each version that has more than one.
     content_counts: IdMap<usize>,
     entries: u64,
 }
@@ -158,7 +158,7 @@ impl Present {
         Some(held)
     }
 
-    /// Returns the number of contents of an entry, without looking at each of them.
+    /// Returns the number of contents of a version, without looking at each of them.
     pub(super) fn count(&self, id: &VersionId) -> usize {
         self.content_counts
             .get(id)
@@ -204,7 +204,7 @@ impl Present {
         Arc::new(session)
     }
 
-    /// Removes all contents of an entry, and returns them.
+    /// Removes all contents of a version, and returns them.
     pub(super) fn remove(&mut self, id: &VersionId) -> Vec<Arc<PresentContent>> {
         let gone: Vec<_> = self.shared(id).cloned().collect();
         for held in &gone {
@@ -230,7 +230,7 @@ impl Present {
         }
     }
 
-    /// Returns the contents of an entry: the first to arrive, then the others by hash.
+    /// Returns the contents of a version: the first to arrive, then the others by hash.
     pub(super) fn of(&self, id: &VersionId) -> impl DoubleEndedIterator<Item = &PresentContent> {
         self.shared(id).map(|held| &**held)
     }
@@ -246,7 +246,7 @@ impl Present {
         Some(first.version())
     }
 
-    /// Returns the contents of an entry. `id`, `session` and `seq` are the parts of its id.
+    /// Returns the contents of a version. `id`, `session` and `seq` are the parts of its id.
     fn all_of(
         &self,
         id: IdParts<'_>,
@@ -269,7 +269,7 @@ impl Present {
         self.get(id.parts(), (&session, seq), *hash)
     }
 
-    /// Returns one content of an entry, without looking at its other contents.
+    /// Returns one content of a version, without looking at its other contents.
     fn get(
         &self,
         id: IdParts<'_>,
@@ -290,7 +290,7 @@ impl Present {
         self.of(id).next().is_some()
     }
 
-    /// Returns the entries after this one, in order, with their contents.
+    /// Returns the versions after this one, in order, with their contents.
     pub(super) fn after(
         &self,
         after: Option<&VersionId>,

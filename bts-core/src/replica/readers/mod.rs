@@ -1,6 +1,6 @@
-//! Blocked operations, absence checks and reservations of connected clients. They end with the connection. The replica only
-//! remembers the last holder of a reservation that another client wanted. The memory of blocked operations and absence checks is
-//! charged to the client's key.
+//! Blocked operations, absence checks and reservations of connected clients. All three end when the client disconnects. But if
+//! another client has asked for a reserved version, the replica remembers who held the reservation, so that the holder cannot get
+//! ahead by reconnecting. The memory of blocked operations and absence checks is charged to the client's key.
 
 mod notifications;
 mod offers;
@@ -30,7 +30,7 @@ use waiters::{Waiter, WaiterKey, Waiters};
 struct AbsenceCheck {
     space: SpaceName,
     template: Template,
-    /// Whether the client looks for entries to take.
+    /// Whether the client looks for versions to take.
     is_take: bool,
     /// The last record that was logged at that instant, or `None` once a match may have arrived.
     since: Option<Lsn>,
@@ -46,7 +46,7 @@ impl AbsenceCheck {
 struct Reservation {
     client: ClientId,
     until: Time,
-    /// Whether another client asked for the entry meanwhile.
+    /// Whether another client asked for the version meanwhile.
     wanted: bool,
 }
 
@@ -72,9 +72,9 @@ pub(super) struct Readers {
     /// Bytes that blocked operations and absence checks use, by client key.
     memory: Usage<PublicKey>,
     reservations: IdMap<Reservation>,
-    /// Entries that are being offered to blocked `in`s.
+    /// Versions that are being offered to blocked `in`s.
     offers: IdMap<Offers>,
-    /// How long clients need to answer the offer of an entry.
+    /// How long clients need to answer the offer of a version.
     answer_time: Estimate,
     /// Client keys that have ignored an offer or a reservation, and have not taken a tuple of another creator since.
     unresponsive: BTreeSet<PublicKey>,
@@ -107,7 +107,7 @@ impl Readers {
         let checks: usize = state.checks.iter().map(|(_, check)| check.bytes()).sum();
         self.memory.release(&client.key, waiters + checks);
         for id in state.reservations {
-            // By reconnecting, a client must not get ahead of the others that wanted the entry.
+            // By reconnecting, a client must not get ahead of the others that wanted the version.
             match self.reservations.get_mut(&id) {
                 Some(held) if held.wanted => held.until = held.until.min(now),
                 _ => drop(self.reservations.remove(&id)),
@@ -204,7 +204,7 @@ impl Readers {
         }
     }
 
-    /// Returns the client for which an entry is reserved, and until when.
+    /// Returns the client for which a version is reserved, and until when.
     fn reserved_for(&self, id: &VersionId, now: Time) -> Option<(ClientId, Time)> {
         self.reservations
             .get(id)
@@ -212,14 +212,14 @@ impl Readers {
             .map(|held| (held.client, held.until))
     }
 
-    /// Notes that another client has asked for a reserved entry.
+    /// Notes that another client has asked for a reserved version.
     fn note_wanted(&mut self, id: &VersionId) {
         if let Some(held) = self.reservations.get_mut(id) {
             held.wanted = true;
         }
     }
 
-    /// Reserves an entry until `until`. A client key cannot renew a reservation at once if another client asked for the entry
+    /// Reserves a version until `until`. A client key cannot renew a reservation at once if another client asked for the version
     /// meanwhile. It must first wait for the length of one reservation.
     fn reserve(&mut self, id: &VersionId, client: ClientId, now: Time, until: Time) {
         let Some(state) = self.sessions.get_mut(&client) else {
@@ -260,8 +260,8 @@ impl Readers {
         self.reservations.insert(id.clone(), reservation);
     }
 
-    /// Ends the reservation of an entry that was taken. If the holder let the reservation expire and another client key took the
-    /// entry, marks the holder's key as unresponsive. Such a key gets no reservations until it takes a tuple of another creator.
+    /// Ends the reservation of a version that was taken. If the holder let the reservation expire and another client key took the
+    /// version, marks the holder's key as unresponsive. Such a key gets no reservations until it takes a tuple of another creator.
     pub(super) fn on_taken(&mut self, id: &VersionId, taker: PublicKey, now: Time) {
         let held = self.reservations.get(id);
         let ran_out = held.filter(|held| held.until <= now && held.client.key != taker);
@@ -273,7 +273,7 @@ impl Readers {
         self.unreserve(id);
     }
 
-    /// Ends the reservation of an entry.
+    /// Ends the reservation of a version.
     fn unreserve(&mut self, id: &VersionId) {
         if let Some(held) = self.reservations.remove(id)
             && let Some(state) = self.sessions.get_mut(&held.client)

@@ -1,4 +1,4 @@
-//! Notifies blocked operations of new matches in small rounds, because one entry may match thousands of operations. Other
+//! Notifies blocked operations of new matches in small rounds, because one version may match thousands of operations. Other
 //! requests are handled in between, and client keys take turns.
 
 use std::collections::{BTreeMap, VecDeque};

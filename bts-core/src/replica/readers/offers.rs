@@ -1,6 +1,6 @@
-//! Offers of entries to blocked operations. The replica sends a new entry to all blocked `rd`s that match. Blocked `in`s
-//! compete for the entry, so it is first offered to one of them. As long as nobody takes it, it is offered to 1, 2, 4, 8 and then
-//! 16 others at a time. Client keys that ignored an offer come last until they take an entry of another creator.
+//! Offers of versions to blocked operations. The replica sends a new version to all blocked `rd`s that match. Blocked `in`s
+//! compete for the version, so it is first offered to one of them. As long as nobody takes it, it is offered to 1, 2, 4, 8 and then
+//! 16 others at a time. Client keys that ignored an offer come last until they take a tuple of another creator.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,19 +18,19 @@ use crate::replica::derived::index::Projections;
 use crate::replica::timers::Timer;
 use crate::time::{Span, Time};
 
-/// Maximum number of `in`s that are offered an entry at once.
+/// Maximum number of `in`s that are offered a version at once.
 const OFFERS_AT_ONCE: usize = 16;
-/// If clients answer slowly, the time between two offers of an entry grows to at most this many times the reservation time.
+/// If clients answer slowly, the time between two offers of a version grows to at most this many times the reservation time.
 const OFFER_STRETCH_MAX: u64 = 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Offers {
     rounds: u32,
-    /// The client that was offered the entry first, and when.
+    /// The client that was offered the version first, and when.
     first: Option<(ClientId, Time)>,
-    /// For each client key: how many of its waiters were offered the entry, and which one was the last.
+    /// For each client key: how many of its waiters were offered the version, and which one was the last.
     made: BTreeMap<PublicKey, (usize, Turn)>,
-    /// Whether a content arrived since the last offer. The replica then offers the entry to all waiters again, because some may
+    /// Whether a content arrived since the last offer. The replica then offers the version to all waiters again, because some may
     /// match only the new content.
     has_new_content: bool,
     next_at: Time,
@@ -38,7 +38,7 @@ pub(super) struct Offers {
 
 impl Readers {
     /// Notifies the blocked operations that match a new content. Looks only at this content, because a creator could otherwise
-    /// cause much work by signing many contents for one id. If the entry is being offered, the next offers include this content.
+    /// cause much work by signing many contents for one id. If the version is being offered, the next offers include this content.
     pub(in crate::replica) fn on_inserted(&mut self, ctx: &mut Context, content: &HeldContent) {
         self.notify_all(ctx, WaiterKind::Rd, content);
         self.notify_all(ctx, WaiterKind::Watch, content);
@@ -64,7 +64,7 @@ impl Readers {
         }
     }
 
-    /// Schedules an offer of the entry to further `in`s for this time, unless one is already scheduled.
+    /// Schedules an offer of the version to further `in`s for this time, unless one is already scheduled.
     pub(in crate::replica) fn offer_at(&mut self, ctx: &mut Context, id: &VersionId, at: Time) {
         let new = || Offers {
             next_at: at,
@@ -75,7 +75,7 @@ impl Readers {
             .arm(Timer::Offer(id.clone().into()), offers.next_at);
     }
 
-    /// Offers the entry to the next `in`s if it is time.
+    /// Offers the version to the next `in`s if it is time.
     pub(in crate::replica) fn on_offer_timer(&mut self, ctx: &mut Context, id: &VersionId) {
         let Some(offers) = self.offers.get(id) else {
             return;
@@ -91,9 +91,9 @@ impl Readers {
         }
     }
 
-    /// Offers an entry to the next `in`s. Client keys take turns, in an order that all replicas share, so that a quorum offers the
-    /// entry to the same client (B4, D4). The waiters of a client key take turns too. The offers end when every waiter had its
-    /// turn, or when the entry becomes contested.
+    /// Offers a version to the next `in`s. Client keys take turns, in an order that all replicas share, so that a quorum offers the
+    /// version to the same client (B4, D4). The waiters of a client key take turns too. The offers end when every waiter had its
+    /// turn, or when the version becomes contested.
     fn offer_next(&mut self, ctx: &mut Context, id: &VersionId, contents: &[HeldContent]) {
         let mut offers = self.offers.remove(id).unwrap_or_default();
         if ctx.state().is_contested(id) {
@@ -158,7 +158,7 @@ impl Readers {
         }
     }
 
-    /// Returns how long the replica waits before it offers the entry to more clients. Clients on a busy host need longer to
+    /// Returns how long the replica waits before it offers the version to more clients. Clients on a busy host need longer to
     /// answer. More offers would only cause competition, and make the host busier.
     fn offer_interval(&self, ctx: &Context) -> Span {
         let configured = ctx.options.reservation;
@@ -166,7 +166,7 @@ impl Readers {
         configured.max(needed.min(configured.times(OFFER_STRETCH_MAX)))
     }
 
-    /// Measures how long a client needed to answer the first offer of an entry with a take request. Ignores other clients.
+    /// Measures how long a client needed to answer the first offer of a version with a take request. Ignores other clients.
     pub(in crate::replica) fn note_answer_to_offer(
         &mut self,
         ctx: &Context,
@@ -179,7 +179,7 @@ impl Readers {
         }
     }
 
-    /// Ends the offers and the reservation of an entry.
+    /// Ends the offers and the reservation of a version.
     pub(in crate::replica) fn end_offers(&mut self, id: &VersionId) {
         self.offers.remove(id);
         self.unreserve(id);
@@ -206,7 +206,7 @@ impl Readers {
         Some((turn, Arc::new((id.clone(), hash))))
     }
 
-    /// Returns the contents of an entry, at most `CONTENTS_PER_STATUS_MAX`. Only faulty creators sign more than one.
+    /// Returns the contents of a version, at most `CONTENTS_PER_STATUS_MAX`. Only faulty creators sign more than one.
     fn first_contents_of(&self, ctx: &Context, id: &VersionId) -> Vec<HeldContent> {
         let contents = ctx.state().contents(id);
         contents.take(CONTENTS_PER_STATUS_MAX).collect()

@@ -1,4 +1,4 @@
-//! Reads: the entries that match, and the two rounds of the proof that none does (R-4.2 to R-4.2d, R-4.3, R-4.4).
+//! Reads: the versions that match, and the two rounds of the proof that none does (R-4.2 to R-4.2d, R-4.3, R-4.4).
 
 use std::ops::ControlFlow;
 
@@ -19,25 +19,25 @@ use crate::replica::kernel::EntryReply;
 use crate::template::Template;
 use crate::tuple::TupleError;
 
-/// The order of entries in a reply. Those that are reserved for another client come last.
+/// The order of versions in a reply. Those that are reserved for another client come last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Preference {
     Free,
     Reserved,
 }
 
-/// The entries that match a read.
+/// The versions that match a read.
 #[derive(Debug, Default)]
 struct Matches {
-    /// Uncontested entries, in the order of the reply.
+    /// Uncontested versions, in the order of the reply.
     named: Vec<(Preference, (VersionId, ContentHash))>,
-    /// A contested entry, which may be taken already.
+    /// A contested version, which may be taken already.
     contested: Option<VersionId>,
 }
 
 impl Readers {
-    /// Replies with the uncontested entries that match. Registers an `rd` or `in` as a blocked operation. If there are no
-    /// such entries, an `rdp` or `inp` begins an absence check. It first waits for the decision if a contested entry or the
+    /// Replies with the uncontested versions that match. Registers an `rd` or `in` as a blocked operation. If there are no
+    /// such versions, an `rdp` or `inp` begins an absence check. It first waits for the decision if a contested version or the
     /// replacement of an undecided swap matches (R-4.2d).
     pub(in crate::replica) fn on_read(
         &mut self,
@@ -145,7 +145,7 @@ impl Readers {
             && undecided_swap(ctx, client, sought, ctx.kernel.last_lsn()).is_none()
     }
 
-    /// Sends one page of all entries that match. The page waits for undecided swaps whose replacements match, if this
+    /// Sends one page of all versions that match. The page waits for undecided swaps whose replacements match, if this
     /// replica voted for them before the request arrived. The client of such a swap may already know that it has won.
     pub(in crate::replica) fn on_list(
         &mut self,
@@ -186,7 +186,7 @@ impl Readers {
         ctx.reply(from, request, ReplyBody::Page { candidates, next });
     }
 
-    /// Converts entries to the candidates of a reply. With `full`, contents are included until `reply_bytes` is reached.
+    /// Converts versions to the candidates of a reply. With `full`, contents are included until `reply_bytes` is reached.
     pub(in crate::replica) fn candidates(
         &self,
         ctx: &Context,
@@ -213,7 +213,7 @@ impl Readers {
         named.map(&mut candidate).collect()
     }
 
-    /// Returns the status of an entry. It lists `content` first, if this replica holds it.
+    /// Returns the status of a version. It lists `content` first, if this replica holds it.
     pub(in crate::replica) fn status(
         &self,
         ctx: &Context,
@@ -296,7 +296,7 @@ impl Readers {
         })
     }
 
-    /// Finds entries that match. Includes reserved ones only if there are too few free ones.
+    /// Finds versions that match. Includes reserved ones only if there are too few free ones.
     fn matches(
         &self,
         ctx: &mut Context,
@@ -343,7 +343,7 @@ impl Readers {
         found
     }
 
-    /// Reserves the first free entry for the client. Entries that are reserved for others are offered again when their
+    /// Reserves the first free version for the client. Versions that are reserved for others are offered again when their
     /// reservations end.
     fn reserve_first(
         &mut self,

@@ -2,7 +2,7 @@
 //! waiter differs from a [deferred](crate::replica::context::Deferred) request: the replica has already answered it.
 //!
 //! Blocked operations must not make the `out`s of other clients expensive. So the number of template shapes and the memory of each
-//! client key's waiters are limited. The replica tells each waiter of a limited number of entries, and then waits until its client
+//! client key's waiters are limited. The replica tells each waiter of a limited number of versions, and then waits until its client
 //! asks again.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -48,7 +48,7 @@ pub(super) struct Waiter {
     pub(super) kind: WaiterKind,
     /// Whether this replica sends the waiter whole contents instead of hashes.
     pub(super) full: bool,
-    /// Number of entries that the replica may still send to it.
+    /// Number of versions that the replica may still send to it.
     pub(super) credit: u32,
 }
 
@@ -158,7 +158,7 @@ impl Waiters {
         removed.collect()
     }
 
-    /// Uses one credit. Without credit, a waiter is not told of entries until its client repeats the request.
+    /// Uses one credit. Without credit, a waiter is not told of versions until its client repeats the request.
     pub(super) fn spend_credit(&mut self, key: &WaiterKey) {
         let Some(waiter) = self.all.get_mut(key) else {
             return;
@@ -170,7 +170,7 @@ impl Waiters {
         }
     }
 
-    /// Returns the matching waiters of this kind whose clients may see the entry.
+    /// Returns the matching waiters of this kind whose clients may see the version.
     pub(super) fn matching(
         &self,
         space: &SpaceName,

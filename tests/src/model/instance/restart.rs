@@ -106,7 +106,7 @@ impl Restarts {
             Action::First(pick) => Record::FirstVote(messages.take(pick)),
             Action::Enter(ballot) => {
                 let promise = messages.promise(self.me.0, ballot, told);
-                Record::Entered(promise.signed().clone(), messages.takes())
+                Record::Promise(promise.signed().clone(), messages.takes())
             }
             Action::Prepare(ballot, pick) => {
                 let said = messages.statement(ballot, pick);

@@ -1,4 +1,4 @@
-//! Makes access lists a part of index keys, so that a client finds exactly the entries that it may see. Entries that it may not
+//! Makes access lists a part of index keys, so that a client finds exactly the versions that it may see. Versions that it may not
 //! see cost no time, and cannot crowd the others out of a reply.
 
 use crate::configuration::Policy;
@@ -15,12 +15,12 @@ fn truncate(digest: Digest) -> Projection {
     *half
 }
 
-/// A client that looks for entries. The policy lets it read the space, or take from it, so only the access lists of the entries
+/// A client that looks for versions. The policy lets it read the space, or take from it, so only the access lists of the versions
 /// remain to be checked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::replica) struct Viewer {
     pub(super) key: PublicKey,
-    /// Whether it looks for entries to take; otherwise it only reads.
+    /// Whether it looks for versions to take; otherwise it only reads.
     pub(super) is_take: bool,
 }
 
@@ -37,24 +37,24 @@ impl Viewer {
     }
 }
 
-/// A group of clients that may see an entry. An entry has one index key for each of its audiences.
+/// A group of clients that may see a version. A version has one index key for each of its audiences.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Audience {
-    /// Every client may read and take the entry.
+    /// Every client may read and take the version.
     Unrestricted,
-    /// Every client may read the entry, or take it if `is_take` is true.
+    /// Every client may read the version, or take it if `is_take` is true.
     AnyClient { is_take: bool },
-    /// This client may read the entry, or take it if `is_take` is true.
+    /// This client may read the version, or take it if `is_take` is true.
     OneClient { is_take: bool, key: PublicKey },
 }
 
 impl Audience {
-    /// Returns the audiences of an entry with these attributes.
+    /// Returns the audiences of a version with these attributes.
     pub(super) fn of(attributes: Option<&Attributes>) -> Vec<Self> {
         let lists = attributes.map_or((None, None), |a| (a.read.as_deref(), a.take.as_deref()));
         let (readers, takers) = match lists {
             (None, None) => return vec![Self::Unrestricted],
-            // To take an entry, a client must also have the right to read it.
+            // To take a version, a client must also have the right to read it.
             (Some(read), Some(take)) => {
                 let both = take.iter().filter(|key| read.contains(key));
                 (Some(read.to_vec()), Some(both.copied().collect()))

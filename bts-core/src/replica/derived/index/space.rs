@@ -1,5 +1,5 @@
-//! The contents of one space in *hash order*, and an index for each template shape in use. Entries are ordered by the hash of
-//! their ids. Each read names the hash at which it begins, so that clients find different entries.
+//! The contents of one space in *hash order*, and an index for each template shape in use. Versions are ordered by the hash of
+//! their ids. Each read names the hash at which it begins, so that clients find different versions.
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
@@ -18,13 +18,13 @@ use crate::limits::{SHAPES_MAX, SHAPES_PER_CLIENT_MAX};
 use crate::template::Template;
 use crate::tuple::Tuple;
 
-/// The position of a content in hash order: the hash of its entry's id, then its own hash.
+/// The position of a content in hash order: the hash of its version's id, then its own hash.
 pub(super) type HashPosition = (Digest, ContentHash);
 
 /// A content that can be indexed.
 pub(super) trait Positioned: 'static {
     fn position(&self) -> HashPosition;
-    /// Returns the first 8 bytes of the hash of its entry's id.
+    /// Returns the first 8 bytes of the hash of its version's id.
     fn head(&self) -> u64;
     fn compare_positions(&self, other: &Self) -> Ordering {
         self.position().cmp(&other.position())

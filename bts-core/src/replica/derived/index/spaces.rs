@@ -27,7 +27,7 @@ pub(in crate::replica) struct Indexes {
 pub(in crate::replica) struct Match<'a> {
     pub(in crate::replica) id: VersionId,
     pub(in crate::replica) held: &'a PresentContent,
-    /// Whether its entry may be taken already.
+    /// Whether its version may be taken already.
     pub(in crate::replica) is_contested: bool,
 }
 
@@ -81,8 +81,8 @@ impl Indexes {
     }
 
     /// Visits the contents that match and that the viewer may see, in hash order from `start`. Stops when the visitor has enough,
-    /// or after `limit` uncontested contents. Contested entries do not count, because they must not hide the others from a blocked
-    /// operation. The limits on undecided take requests keep the number of contested entries small.
+    /// or after `limit` uncontested contents. Contested versions do not count, because they must not hide the others from a blocked
+    /// operation. The limits on undecided take requests keep the number of contested versions small.
     pub(in crate::replica) fn visit_matches(
         &mut self,
         state: &DurableState,
@@ -159,7 +159,7 @@ impl Positioned for PresentContent {
         self.id_hash_head()
     }
 
-    /// Contents of one entry have the same id hash. So only their hashes are compared, and the id hash is not computed.
+    /// Contents of one version have the same id hash. So only their hashes are compared, and the id hash is not computed.
     fn compare_positions(&self, other: &Self) -> Ordering {
         match self.is_of_same_entry(other) {
             true => self.hash().cmp(&other.hash()),

@@ -139,7 +139,7 @@ fn index_h1_agrees_with_a_scan() {
     assert!(index.shapes.len() > 10);
 }
 
-/// An index that is built in chunks, while entries come and go, equals one that is built at once.
+/// An index that is built in chunks, while versions come and go, equals one that is built at once.
 #[test]
 fn index_built_in_chunks_equals_one_built_at_once() {
     let mut random = Random(5);
@@ -244,7 +244,7 @@ fn add_items(index: &mut SpaceIndex<Item>, numbers: Range<u64>) {
     }
 }
 
-/// Indexes of many small spaces would need far more memory than the entries.
+/// Indexes of many small spaces would need far more memory than the versions.
 #[test]
 fn index_of_a_small_space_does_not_exist() {
     let mut index = SpaceIndex::<Item>::default();

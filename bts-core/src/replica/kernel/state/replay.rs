@@ -116,7 +116,7 @@ impl DurableState {
                 let own = self.undecided(&take.id)?;
                 apply_if(own.may_first_vote(take.hash()).is_ok())
             }
-            Mutation::Entered(promise, _) => {
+            Mutation::Promise(promise, _) => {
                 let own = self.undecided(&promise.promise.id)?;
                 apply_if(promise.promise.ballot > own.promised())
             }
