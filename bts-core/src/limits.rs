@@ -120,7 +120,7 @@ pub const APPLIED_BATCH_MAX: usize = 512;
 pub const RANGE_CONTENTS_MAX: usize = 1024;
 /// Maximum number of contents of one version that anti-entropy includes. These are the ones with the lowest hashes. Only faulty
 /// creators sign more than one.
-pub const RANGE_CONTENTS_PER_ENTRY_MAX: usize = 64;
+pub const RANGE_CONTENTS_PER_VERSION_MAX: usize = 64;
 /// Maximum number of operators.
 pub const OPERATORS_MAX: usize = 64;
 /// Maximum length of an encoded change of the configuration. A public key in the policy takes 33 bytes.
@@ -142,4 +142,4 @@ const _: () = assert!(PROPOSE_BYTES_MAX < PEER_FRAME_BYTES_MAX);
 /// The longest list of contents in a message of anti-entropy. An id has a space, a public key and three numbers.
 const RANGE_CONTENTS_BYTES_MAX: usize = RANGE_CONTENTS_MAX * (SPACE_NAME_BYTES_MAX + 64 + 64);
 const _: () = assert!(RANGE_CONTENTS_BYTES_MAX < PEER_FRAME_BYTES_MAX);
-const _: () = assert!(RANGE_CONTENTS_PER_ENTRY_MAX < RANGE_CONTENTS_MAX);
+const _: () = assert!(RANGE_CONTENTS_PER_VERSION_MAX < RANGE_CONTENTS_MAX);

@@ -269,7 +269,7 @@ impl ReplyBody {
     /// Returns whether the reply waits until everything logged so far is durable. A reply need not wait if it stays true
     /// when a crash loses these records. For example, `EmptySince` says that no match has arrived, which a crash cannot change.
     ///
-    /// See `Kernel::send_entries` for the one exception.
+    /// See `Kernel::send_matches` for the one exception.
     pub(crate) fn waits_for_disk(&self) -> bool {
         match self {
             Self::Ack

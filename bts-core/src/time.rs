@@ -92,7 +92,6 @@ impl fmt::Display for Span {
 pub(crate) struct Estimate(Option<(u64, u64)>);
 
 impl Estimate {
-    /// Adds a measurement.
     pub(crate) fn note(&mut self, took: Span) {
         let took = took.as_micros();
         let Some((mean, deviation)) = self.0 else {

@@ -307,7 +307,7 @@ impl TaskTuple {
         next.fail_if_too_large()
     }
 
-    /// Returns `None`, which removes a task whose result was confirmed. A failed task stays instead, so that it can be retried.
+    /// Returns the task in the state `Failed` if it has failed. Otherwise returns `None`, which removes it.
     pub(crate) fn confirmed(self) -> Option<Self> {
         self.notes.has_failed.then(|| self.next(State::Failed, ""))
     }

@@ -40,7 +40,7 @@ pub struct AntiEntropyProgress {
     pub is_caught_up: bool,
     /// Number of this replica's versions when the current pass began.
     pub began_with: u64,
-    /// Number of this replica's contents that this pass has compared.
+    /// Number of this replica's versions that this pass has compared.
     pub passed: u64,
     /// Number of contents fetched in this pass.
     pub fetched: u64,

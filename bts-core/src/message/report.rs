@@ -16,9 +16,9 @@ pub struct StatusReport {
     pub version: String,
     /// Microseconds since the start of the replica.
     pub uptime_us: u64,
-    /// Present versions.
+    /// Present entries.
     pub entries: u64,
-    /// Present versions in each space that the client may read. Operators see all spaces.
+    /// Present entries in each space that the client may read. Operators see all spaces.
     pub spaces: Vec<(SpaceName, u64)>,
     /// Decisions that the replica keeps.
     pub kept_decisions: u64,

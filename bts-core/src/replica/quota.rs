@@ -23,7 +23,8 @@ pub(super) struct Quotas {
     used: BTreeMap<Quota, u64>,
     /// The contents that are charged to `Copies`, each with the client key that is charged.
     copies: BTreeMap<ContentHash, PublicKey>,
-    /// The replacement quota of each client key: the bytes of removed replacements that kept decisions still contain.
+    /// Each client key's use of its replacement quota, which limits the replaced tuples that kept decisions still contain
+    ///
     removed_replacements: BTreeMap<PublicKey, i64>,
 }
 

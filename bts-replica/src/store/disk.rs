@@ -1,4 +1,4 @@
-//! The store on disk: an append-only log. Each batch takes one write and one sync.
+//! The store on disk: an append-only log. A batch takes one write and one sync, unless it exceeds `BATCH_BYTES_MAX` and is split.
 
 #[cfg(test)]
 mod for_tests;

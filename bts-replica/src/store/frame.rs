@@ -1,5 +1,5 @@
-//! The frames of which the log files consist. Each batch is one frame. The hash of a frame proves that it belongs to its file and
-//! position.
+//! The frames of which the log files consist. Each batch is one frame, or one for each part if the batch is split. The hash of a
+//! frame proves that it belongs to its file and position.
 //!
 //! | bytes | content |
 //! |---|---|

@@ -16,7 +16,6 @@ use bts_examples::workers::{Worker, settings_of_worker};
 use bts_examples::{Result, Target};
 use clap::Parser;
 
-/// If a worker stops responding, another one gets its task after one to two of these timeouts.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {

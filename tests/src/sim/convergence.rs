@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bts_core::ids::{ContentHash, ReplicaId, VersionId};
-use bts_core::limits::RANGE_CONTENTS_PER_ENTRY_MAX;
+use bts_core::limits::RANGE_CONTENTS_PER_VERSION_MAX;
 use bts_core::message::ClientBody;
 
 use super::intercepts::Interception;
@@ -76,14 +76,14 @@ impl Run {
     }
 }
 
-/// Leaves out entries with more contents than anti-entropy compares (`RANGE_CONTENTS_PER_ENTRY_MAX`). Only a faulty writer signs
+/// Leaves out entries with more contents than anti-entropy compares (`RANGE_CONTENTS_PER_VERSION_MAX`). Only a faulty writer signs
 /// that many.
 fn skip_excess_contents(wanted: &mut Live) {
     let mut contents: BTreeMap<VersionId, usize> = BTreeMap::new();
     for (id, _) in &*wanted {
         *contents.entry(id.clone()).or_default() += 1;
     }
-    wanted.retain(|(id, _)| contents[id] <= RANGE_CONTENTS_PER_ENTRY_MAX);
+    wanted.retain(|(id, _)| contents[id] <= RANGE_CONTENTS_PER_VERSION_MAX);
 }
 
 /// Maps an `Out` to a number below 1000, the same for all its copies. Returns `None` for other messages.

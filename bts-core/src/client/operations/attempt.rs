@@ -24,7 +24,7 @@ const RETRY_INTERVAL: Span = Span::from_millis(200);
 const RETRY_AFTER_QUORUM: Span = Span::from_millis(10);
 
 /// After this time without replies from `q` replicas, the client assumes that another client with the same client key may have
-/// ended its session. Other clients wait twice as long before they do so, which leaves a margin for clocks that differ.
+/// ended its session. Other clients wait twice as long before they end a session.
 const SESSION_SUSPECT_AFTER: Span = Span::from_millis(SESSION_LINGERS_MS / 2);
 
 /// A take request that was sent, and the replies to it.

@@ -16,8 +16,8 @@ use crate::message::{ClientBody, Refused, Reply, ReplyBody};
 /// The state of an operation that ends sessions.
 #[derive(Debug)]
 pub(super) struct EndSessions {
-    /// Whether the client's own session ends too. If so, the operation does not look for crashed sessions once a replica replies
-    /// that it has just started.
+    /// Whether the client is closing, and so ends its own session too. A closing client stops looking for crashed sessions if a
+    /// replica replies `Refused::Starting`.
     own: bool,
     /// The request for the sessions of this client key. `None` once `q` replicas have answered.
     query: Option<RequestId>,

@@ -283,7 +283,7 @@ impl AntiEntropy {
     /// Returns whether a pass is fetching a content of this version from the peer.
     pub(super) fn is_fetched_from(&self, peer: ReplicaId, id: &VersionId) -> bool {
         let pass = self.passes.get(&peer);
-        pass.is_some_and(|pass| pass.fetches_entry(id))
+        pass.is_some_and(|pass| pass.fetches_version(id))
     }
 
     /// Notes that a peer sent something. Its pass continues at the end of the current input.

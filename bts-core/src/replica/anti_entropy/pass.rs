@@ -136,7 +136,7 @@ impl Pass {
     }
 
     /// Returns whether a content of this version is being fetched from the peer.
-    pub(super) fn fetches_entry(&self, id: &VersionId) -> bool {
+    pub(super) fn fetches_version(&self, id: &VersionId) -> bool {
         let least = (id.clone(), ContentHash(Digest([0; 32])));
         matches!(&self.stage, Stage::Contents(fetching)
             if fetching.asked.range(least..).next().is_some_and(|(of, _)| of == id))

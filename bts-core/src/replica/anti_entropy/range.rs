@@ -4,7 +4,7 @@ use super::Item;
 use crate::codec;
 use crate::hash::{Domain, Hasher};
 use crate::ids::VersionId;
-use crate::limits::{RANGE_CONTENTS_MAX, RANGE_CONTENTS_PER_ENTRY_MAX};
+use crate::limits::{RANGE_CONTENTS_MAX, RANGE_CONTENTS_PER_VERSION_MAX};
 use crate::message::{RangeContents, RangeDigest};
 use crate::replica::kernel::DurableState;
 
@@ -34,7 +34,7 @@ impl OwnRange {
         for (id, contents) in entries.take_while(|(id, _)| to.is_none_or(|to| id <= to)) {
             let mut hashes: Vec<_> = contents.iter().map(|held| held.hash()).collect();
             hashes.sort_unstable();
-            hashes.truncate(RANGE_CONTENTS_PER_ENTRY_MAX);
+            hashes.truncate(RANGE_CONTENTS_PER_VERSION_MAX);
             if range.items.len() + hashes.len() > RANGE_CONTENTS_MAX {
                 range.to = range.items.last().map(|(id, _)| id.clone());
                 break;
@@ -74,7 +74,7 @@ pub(super) fn is_answer(
     };
     let is_within =
         |id: &VersionId| from.is_none_or(|from| id > from) && to.is_none_or(|to| id <= to);
-    let is_full = items.len() + RANGE_CONTENTS_PER_ENTRY_MAX > RANGE_CONTENTS_MAX;
+    let is_full = items.len() + RANGE_CONTENTS_PER_VERSION_MAX > RANGE_CONTENTS_MAX;
     let ends_there = items.last().map(|(id, _)| id) == answer.upto.as_ref();
     items.len() <= RANGE_CONTENTS_MAX
         && items.is_sorted_by(|one, other| one < other)

@@ -68,10 +68,10 @@ impl Replica {
         }
         // The limit on open fetches also limits the memory for reports.
         if self.ctx.fetches.contains(&target) {
-            self.ctx.kernel.note_forgotten_report(from, id, until);
+            self.ctx.kernel.note_forgotten_range(from, id, until);
         }
         let current = self.ctx.state().current(id);
-        if !self.ctx.kernel.is_forgotten_by_peers(id) {
+        if !self.ctx.kernel.peers_forgot_entry(id) {
             // A later decision may have waited for this report.
             self.ctx.deferred_for_version.wake(id);
         } else if *id == current {

@@ -27,7 +27,7 @@ pub(in crate::replica) fn on_end_session(
         Err(invalid) => return ctx.refuse_invalid(from, request, invalid),
     };
     // The number of ended sessions that a replica stores is limited for each client key. Without this check, a client could fill
-    // the disks by signing with invented keys (F6).
+    // the disks by signing with invented client keys (F6).
     if end.key != from.key {
         let why = "a client can only end the sessions of its own client key".to_owned();
         return ctx.refuse(from, request, Refused::Forbidden(why));
@@ -46,7 +46,7 @@ pub(in crate::replica) fn on_relayed_end(
     end: SignedBytes,
 ) {
     match ctx.verifier.end(end) {
-        // A faulty peer can invent keys (F6). This check stops it only if the policy lists the clients.
+        // A faulty peer can invent client keys (F6). This check stops it only if the policy lists the clients.
         Ok(end) if !ctx.options.configuration.policy().admits(&end.key) => {}
         Ok(end) => _ = end_session(ctx, collector, &end),
         Err(invalid) => ctx.report_invalid(Principal::Replica(from), invalid),

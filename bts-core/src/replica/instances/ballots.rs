@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::Instances;
-use super::pending::{Opener, Pending, Promised, rank, rank_with_ties};
+use super::pending::{Opener, Pending, Promised, rank, total_rank};
 use crate::consensus::ballot::proposer;
 use crate::consensus::choose::{Choice, choose, values_behind};
 use crate::consensus::promise::{PromiseFault, SignedPromise, ValidPromise};
@@ -65,7 +65,7 @@ impl Instances {
         let known = known.flat_map(|pending| pending.takes.values());
         let others = known.filter(|take| first.is_none_or(|first| first.hash() != take.hash()));
         let others = others.filter(|take| !ctx.kernel.is_unagreed_expiry(take));
-        let best = others.min_by_key(|take| rank_with_ties(ctx, take));
+        let best = others.min_by_key(|take| total_rank(ctx, take));
         first.into_iter().chain(best).cloned().collect()
     }
 

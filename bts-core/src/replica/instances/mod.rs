@@ -216,8 +216,13 @@ impl Instances {
                 let may_propose = proposer == ctx.options.id || ctx.connected.contains(proposer);
                 // The ballot of an unreachable proposer times out at once, but only in its first turn. Otherwise replicas could
                 // race through the ballots while no proposer is reachable.
-                let is_skipped = !may_propose && promised.0 as usize <= ctx.size.ballot_proposers();
-                let timeout = if is_skipped { Span::default() } else { timeout };
+                let is_unreachable =
+                    !may_propose && promised.0 as usize <= ctx.size.ballot_proposers();
+                let timeout = if is_unreachable {
+                    Span::default()
+                } else {
+                    timeout
+                };
                 pending.times_out_at.get_or_insert(ctx.now + timeout);
             }
         } else if !has_commit_vote {

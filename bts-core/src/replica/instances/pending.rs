@@ -20,7 +20,7 @@ const CLIENTS_MAX: usize = 64;
 /// Minimum time to wait for missing first votes while a client or a read waits for the end of the instance.
 const MISSING_AFTER: Span = Span::from_millis(20);
 
-/// The public key and the sending replica that are charged when a vote or promise opens an instance. Each pair may
+/// The account that an open instance counts against: a public key and the sending replica. Each account may
 /// open a limited number of instances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::replica) struct Opener {
@@ -132,7 +132,7 @@ impl Pending {
                 .takes
                 .values()
                 .filter(|take| Some(take.hash()) != first);
-            let worst = others.max_by_key(|take| rank_with_ties(ctx, take));
+            let worst = others.max_by_key(|take| total_rank(ctx, take));
             if let Some(worst) = worst.map(|take| take.hash()) {
                 self.takes.remove(&worst);
             }
@@ -203,6 +203,6 @@ pub(super) fn rank(ctx: &Context, take: &TakeRequest) -> (bool, bool, bool) {
 }
 
 /// Ranks take requests so that no two are equal.
-pub(super) fn rank_with_ties(ctx: &Context, take: &Verified<TakeRequest>) -> impl Ord + use<> {
+pub(super) fn total_rank(ctx: &Context, take: &Verified<TakeRequest>) -> impl Ord + use<> {
     (rank(ctx, take), order(&take.id, &take.client, take.hash()))
 }

@@ -45,7 +45,7 @@ use expiry::ExpiryTallies;
 pub(crate) use observer::Observer;
 use outbox::Outbox;
 pub use outbox::Outgoing;
-pub(crate) use outbox::{DurableVote, EntryReply};
+pub(crate) use outbox::{DurableVote, MatchReply};
 use record::Mutation;
 pub use record::Record;
 pub(crate) use removal::DecisionOrder;

@@ -30,5 +30,4 @@ pub(crate) trait Observer {
     fn on_indirect_removal(&mut self, _lsn: Lsn) {}
 }
 
-/// Ignores all mutations.
 impl Observer for () {}

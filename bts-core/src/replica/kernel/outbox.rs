@@ -1,4 +1,4 @@
-//! The durability barrier: no message leaves before the records that it depends on are durable. See `send_entries` for the
+//! The durability barrier: no message leaves before the records that it depends on are durable. See `send_matches` for the
 //! exception. All records and messages of the replica pass through this file.
 
 use std::collections::VecDeque;
@@ -27,7 +27,7 @@ impl Outgoing {
 
 /// A reply with versions that match a read.
 #[derive(Debug)]
-pub(crate) enum EntryReply {
+pub(crate) enum MatchReply {
     /// The versions that matched when the request arrived.
     Found(Vec<Candidate>),
     /// A version that arrived later.
@@ -131,18 +131,18 @@ impl Kernel {
     /// Replies to a read with versions. If the client wants to take a version, the reply is only a hint, and does not wait for the
     /// disk. This holds for both `NewMatch` and `Found`, so that they stay in order: the client would drop a new match if
     /// an older `Found` arrived after it.
-    pub(crate) fn send_entries(
+    pub(crate) fn send_matches(
         &mut self,
         (to, request): (ClientId, RequestId),
         mode: ReadMode,
-        reply: EntryReply,
+        reply: MatchReply,
     ) {
         let body = match reply {
-            EntryReply::Found(candidates) => ReplyBody::Found {
+            MatchReply::Found(candidates) => ReplyBody::Found {
                 candidates,
                 check: None,
             },
-            EntryReply::NewMatch(candidate) => ReplyBody::NewMatch(candidate),
+            MatchReply::NewMatch(candidate) => ReplyBody::NewMatch(candidate),
         };
         let reply = Outgoing::Client(to, Reply { request, body });
         match mode.is_take() {

@@ -19,8 +19,7 @@ use crate::verified::{Verified, Verifier};
 /// stays the same.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Record {
-    /// A content of an entry. If its creator's own quota was full, the record names the client key whose quota for copies is
-    /// charged instead. This may be the creator.
+    /// A content of an entry, and the client key whose copy quota it uses, if any.
     Entry(SignedBytes, Option<PublicKey>),
     /// The first vote of an instance, for this take request.
     FirstVote(SignedBytes),

@@ -28,7 +28,7 @@ pub(crate) struct NextDecision(Arc<DecidedTake>);
 
 impl Kernel {
     /// Notes that a peer says it has forgotten the decisions about the versions in `id.version()..until`.
-    pub(crate) fn note_forgotten_report(&mut self, from: ReplicaId, id: &VersionId, until: u64) {
+    pub(crate) fn note_forgotten_range(&mut self, from: ReplicaId, id: &VersionId, until: u64) {
         let reports = self.forgotten_reports.entry(id.clone()).or_default();
         reports.insert(from, until);
     }
@@ -39,7 +39,7 @@ impl Kernel {
     }
 
     /// Returns whether `f+1` peers have forgotten all decisions from this version on, including the one that ended the entry.
-    pub(crate) fn is_forgotten_by_peers(&self, id: &VersionId) -> bool {
+    pub(crate) fn peers_forgot_entry(&self, id: &VersionId) -> bool {
         self.forgotten_until(id) == Some(u64::MAX)
     }
 
@@ -80,20 +80,24 @@ impl Kernel {
     /// Removes an entry without a decision. Panics unless `f+1` peers have forgotten all decisions from its current version on.
     pub(crate) fn remove_without_decision(&mut self, id: &VersionId, observer: &mut dyn Observer) {
         let current = self.state.current(id);
-        let is_forgotten = self.is_forgotten_by_peers(&current);
-        assert!(is_forgotten, "{current} is skipped only after it has ended");
+        let is_forgotten = self.peers_forgot_entry(&current);
+        assert!(
+            is_forgotten,
+            "fewer than f+1 peers have forgotten {current}"
+        );
         self.expiry_tallies.remove(&current);
         let (session, seq) = CreatorSession::of(&current);
         self.log_observed(&Mutation::Forgot(session, vec![(seq.0, seq.0)]), observer);
     }
 
-    /// Drops the votes and promises about versions that were skipped. This is not logged, because a restart drops them too.
+    /// Drops the votes and promises about versions that were removed without a decision. This is not logged, because a restart
+    /// drops them too.
     pub(crate) fn drop_stale_votes(&mut self) {
         self.state.drop_stale_votes();
     }
 
     /// Returns the highest `until` such that `f+1` peers have forgotten the decisions in `id.version()..until`. One of these peers
-    /// is correct, so the decisions exist, and their winners know of them.
+    /// is correct, so the decisions exist, and no client still needs them.
     fn forgotten_until(&self, id: &VersionId) -> Option<u64> {
         let size = self.configuration().size();
         let reports = self.forgotten_reports.get(id)?;

@@ -185,7 +185,6 @@ impl DurableState {
         !self.is_removed(id) && !self.holds(id, hash)
     }
 
-    /// Returns the content, if it is present.
     pub(crate) fn content(&self, id: &VersionId, hash: &ContentHash) -> Option<HeldContent> {
         self.present.find(id, hash).map(PresentContent::content)
     }

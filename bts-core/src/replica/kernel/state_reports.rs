@@ -112,7 +112,7 @@ impl Kernel {
     pub(crate) fn send(&mut self, message: Outgoing) {
         assert!(
             !is_state_report(&message),
-            "only the kernel reports its state"
+            "a method in state_reports.rs must build this message"
         );
         self.outbox.send(message);
     }

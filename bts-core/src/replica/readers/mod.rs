@@ -76,7 +76,7 @@ pub(super) struct Readers {
     offers: IdMap<Offers>,
     /// How long clients need to answer the offer of a version.
     answer_time: Estimate,
-    /// Client keys that have ignored an offer or a reservation, and have not taken a tuple of another creator since.
+    /// Client keys that are penalized for ignoring a reservation or an offer.
     unresponsive: BTreeSet<PublicKey>,
     next_check: u64,
 }
@@ -261,7 +261,7 @@ impl Readers {
     }
 
     /// Ends the reservation of a version that was taken. If the holder let the reservation expire and another client key took the
-    /// version, marks the holder's key as unresponsive. Such a key gets no reservations until it takes a tuple of another creator.
+    /// version, marks the holder's key as unresponsive.
     pub(super) fn on_taken(&mut self, id: &VersionId, taker: PublicKey, now: Time) {
         let held = self.reservations.get(id);
         let ran_out = held.filter(|held| held.until <= now && held.client.key != taker);

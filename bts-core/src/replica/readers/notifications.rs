@@ -13,7 +13,7 @@ use crate::limits::REPLY_BYTES_MAX;
 use crate::message::{ReadMode, ReplyBody};
 use crate::replica::collections::round_robin::in_turn;
 use crate::replica::context::Context;
-use crate::replica::kernel::EntryReply;
+use crate::replica::kernel::MatchReply;
 use crate::time::{Span, Time};
 
 /// Time between two rounds, for other work.
@@ -112,7 +112,7 @@ impl Readers {
         ctx.count(counters::NEW_MATCHES_SENT);
         let bytes = codec::encoded_len(&candidate);
         ctx.kernel
-            .send_entries(to, mode, EntryReply::NewMatch(Box::new(candidate)));
+            .send_matches(to, mode, MatchReply::NewMatch(Box::new(candidate)));
         bytes
     }
 }

@@ -1,6 +1,6 @@
 //! Offers of versions to blocked operations. The replica sends a new version to all blocked `rd`s that match. Blocked `in`s
 //! compete for the version, so it is first offered to one of them. As long as nobody takes it, it is offered to 1, 2, 4, 8 and then
-//! 16 others at a time. Client keys that ignored an offer come last until they take a tuple of another creator.
+//! 16 others at a time. Client keys that ignored an offer come last, and get the penalty of.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

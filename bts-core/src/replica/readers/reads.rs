@@ -15,7 +15,7 @@ use crate::message::{
 };
 use crate::replica::context::{Context, Deferred, Need, Page};
 use crate::replica::derived::index::Viewer;
-use crate::replica::kernel::EntryReply;
+use crate::replica::kernel::MatchReply;
 use crate::template::Template;
 use crate::tuple::TupleError;
 
@@ -77,7 +77,7 @@ impl Readers {
             self.add_waiter((from, request), waiter);
         }
         ctx.kernel
-            .send_entries((from, request), mode, EntryReply::Found(candidates));
+            .send_matches((from, request), mode, MatchReply::Found(candidates));
     }
 
     /// Begins an absence check, and tells the client that nothing matches (R-4.2c, round 1).

@@ -84,7 +84,8 @@ impl DurableState {
         self.removed.ranges_to_compact(session)
     }
 
-    /// Drops votes and promises about removed versions. They can remain after a replay, or if versions were skipped.
+    /// Drops votes and promises about removed versions. They can remain after a replay, or if versions were removed without a
+    /// decision.
     pub(in crate::replica::kernel) fn drop_stale_votes(&mut self) {
         let gone = |id: &&VersionId| self.is_removed(id);
         let stale: Vec<_> = self.acceptors.keys().filter(gone).cloned().collect();
