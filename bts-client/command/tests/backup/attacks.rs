@@ -47,7 +47,12 @@ async fn backup_reports_poison_and_saves_everything_else() -> Outcome {
         "saved 4 tuples, 2 keys and 1 log values, but not all data",
     ];
     old.expect("ann", "--size-limit 200000 backup all", 1, &problems);
-    old.expect("ann", "backup vault vault", 1, &["\"vault\": refused"]);
+    old.expect(
+        "ann",
+        "backup vault vault",
+        1,
+        &["\"vault\": permission denied"],
+    );
     assert!(fs::metadata(files.path().join("all"))?.len() < 300_000);
     drop(old);
 
@@ -132,7 +137,7 @@ async fn restore_ignores_false_markers_and_overwrites_nothing() -> Outcome {
     let texts = [
         "\"key/taken\" has another value",
         "\"log/taken\" has another value",
-        "\"locked\": refused",
+        "\"locked\": permission denied",
         "restored 1 tuples, 1 keys and 2 log values",
     ];
     new.expect("ann", "restore all --merge", 1, &texts);
