@@ -103,25 +103,17 @@ fn a8_disk_lost() {
 /// s0, s1 and the faulty replica decide A. Then s0 restarts with an empty disk. Its correct peers refuse it, but the faulty replica
 /// accepts it, and asks for a promise. This promise would hide the commit vote of s0, so that ballot 1 could decide B.
 fn a8_promise_after_disk_loss() {
-    // Without s0 and the faulty replica there is no quorum, so no operation can follow the attack.
-    promise_after_disk_loss(&mut Scenario::of(Setup::fault_free(4, 1)));
-}
-
-fn promise_after_disk_loss(s: &mut Scenario) -> Option<()> {
+    let s = &mut Scenario::of(Setup::fault_free(4, 1));
     let item = s.item();
     let (b, a) = s.competing_takes(&item);
-    let one = decide_slowly(s, &item, &a, &[0, 1]).expect("q replicas vote");
+    decide_slowly(s, &item, &a, &[0, 1]).expect("q replicas vote");
     s.c.world.lose_log(ReplicaId(0), None, AWAY_MS * 1_000);
-    s.advance_ms(2 * AWAY_MS);
+    s.advance_ms(BALLOT_TIMEOUT_MS);
     let entry = item.signed.clone();
     send_as_faulty(&mut s.c, &[0], &PeerMessage::Relay { entry });
+    s.advance_ms(AWAY_MS);
     s.announce_takes(&item, 1, &[&b], &[0]);
     s.advance_ms(2 * BALLOT_TIMEOUT_MS);
-    let without_votes = s.promise_of(0, &item, 1)?;
-    let [_, of_s2] = s.enter_ballot(&item, 1, &[&b], [1, 2]);
-    let promises = [without_votes, of_s2, s.false_promise(&item, 1, None, &[&b])];
-    let other = s.lead_ballot(&s.statement(&item, 1, &b), &promises, &[&b], &[1, 2])?;
-    s.decide(&one, &a, &[1]);
-    s.decide(&other, &b, &[2]);
-    Some(())
+    let promise = s.promise_of(0, &item, 1);
+    assert_eq!(promise, None, "a replica that lost its disk stays silent");
 }
