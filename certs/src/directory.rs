@@ -15,7 +15,7 @@ use crate::subject::{Subject, SubjectError};
 
 pub(crate) const AUTHORITY: &str = "ca";
 
-/// What to do if a file already exists.
+/// The treatment of files that already exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Existing {
     /// Keep the file. The call fails before it writes anything. `add_request` is an exception.

@@ -1,4 +1,4 @@
-//! What the client remembers of each replica's replies: its answer to a read, its report about a version, and its refusal.
+//! Holds each replica's latest answer to a read, its report about a version, and its refusal.
 
 use std::collections::{BTreeMap, BTreeSet};
 

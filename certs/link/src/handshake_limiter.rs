@@ -26,7 +26,7 @@ pub(crate) struct HandshakeLimiter {
     state: Arc<Mutex<State>>,
 }
 
-/// What the listener must do with a connection attempt.
+/// The listener's response to a connection attempt.
 #[derive(Debug)]
 pub(crate) enum Admission {
     /// Start the handshake. The slot is free again when it is dropped.

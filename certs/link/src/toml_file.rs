@@ -35,7 +35,7 @@ pub enum FileError {
         file: String,
         /// The line, from 1.
         line: usize,
-        /// What is wrong, and how to correct it.
+        /// The mistake, and how to correct it.
         reason: String,
     },
 }

@@ -21,7 +21,7 @@ struct Intercept {
     held: Vec<Envelope>,
 }
 
-/// What happens to the messages that a filter picks.
+/// The treatment of the messages that a filter picks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Verdict {
     Hold,

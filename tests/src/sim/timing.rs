@@ -18,7 +18,7 @@ pub(super) struct Timing {
     ticks_at_once: u32,
 }
 
-/// What to do with a tick that was planned for now.
+/// The treatment of a tick that was planned for now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Tick {
     /// Pass it to the machine.

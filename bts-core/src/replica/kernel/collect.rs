@@ -9,7 +9,7 @@ use crate::ids::{ClientId, ReplicaId, TakeHash, TakeNumber, VersionId};
 use crate::limits::RANGES_PER_RECORD_MAX;
 use crate::replica::ranges::{CreatorSession, RemovedRanges};
 
-/// What a kept decision waits for before the replica may forget it.
+/// The condition that must hold before the replica may forget a kept decision.
 pub(crate) enum WaitsFor {
     /// The replica may forget the decision now.
     Nothing(Collectable),

@@ -34,7 +34,7 @@ const TAKEN_STATES_MAX: usize = 5_000_000;
 /// The size of the model, and options of the search.
 #[derive(Clone, Copy, Debug)]
 pub struct ForgetBounds {
-    /// What the winning take request puts in place of the entry.
+    /// The replacement in the winning take request.
     pub in_place: Replacement,
     /// Whether the last correct replica holds the entry at the beginning, like the others.
     pub late_holds: bool,
