@@ -25,7 +25,7 @@ use bts_core::configuration::Allow;
 use bts_core::crypto::sign::Signer;
 use bts_core::hash::Digest;
 use bts_core::quorum::{ClusterSize, reached_by};
-use bts_core::reconfiguration::{InvalidChange, Reply, Request};
+use bts_core::reconfiguration::{ChangeReply, ChangeRequest, InvalidChange};
 use bts_core::verified::Verifier;
 use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::toml_file::FileError;
@@ -109,7 +109,7 @@ pub enum AdminError {
 pub struct Unanswered(pub BTreeMap<String, String>);
 
 /// The latest reply of each replica, by name, or the reason why there is none.
-type Replies = BTreeMap<String, Result<Reply, String>>;
+type Replies = BTreeMap<String, Result<ChangeReply, String>>;
 
 /// The result of polling.
 enum Polled {
@@ -131,8 +131,9 @@ impl Operator {
         };
         loop {
             let needed = operator.size().all_but_f();
-            let is_known =
-                |reply: &Reply| matches!(reply, Reply::Serving { .. } | Reply::Stopped(_));
+            let is_known = |reply: &ChangeReply| {
+                matches!(reply, ChangeReply::Serving { .. } | ChangeReply::Stopped(_))
+            };
             match operator
                 .poll_all(
                     operator.status(),
@@ -145,7 +146,7 @@ impl Operator {
                     replies.retain(|_, it| {
                         matches!(
                             it,
-                            Ok(Reply::Serving {
+                            Ok(ChangeReply::Serving {
                                 has_capacity: false,
                                 ..
                             })
@@ -192,10 +193,10 @@ impl Operator {
         let polled = match self.probe_next_replicas(&approved.change).await? {
             Some(ended) => Polled::Ended(ended),
             None => {
-                let is_pending = |reply: &Reply| matches!(reply, Reply::Serving { .. });
+                let is_pending = |reply: &ChangeReply| matches!(reply, ChangeReply::Serving { .. });
                 let enough = (self.size().all_but_f(), is_pending);
                 self.poll_all(
-                    Request::Approve(Box::new(approved)),
+                    ChangeRequest::Approve(Box::new(approved)),
                     self.change_timeout,
                     enough,
                 )
@@ -236,7 +237,7 @@ impl Operator {
         let identity = self.identity.clone().also_trusting(&next);
         let all = next.configuration().size().all_but_f();
         for (replicas, needed) in [(&new, new.len()), (&change.replicas, all)] {
-            let answers = |reply: &Reply| !matches!(reply, Reply::Refused(_));
+            let answers = |reply: &ChangeReply| !matches!(reply, ChangeReply::Refused(_));
             let to = (&identity, replicas.as_slice());
             match self
                 .poll(to, self.status(), self.connect_timeout, (needed, answers))
@@ -251,7 +252,7 @@ impl Operator {
     }
 
     async fn wait_until_serving(&mut self) -> Result<ApprovalOutcome, AdminError> {
-        let is_serving = |reply: &Reply| matches!(reply, Reply::Serving { .. });
+        let is_serving = |reply: &ChangeReply| matches!(reply, ChangeReply::Serving { .. });
         let enough = (self.size().all_but_f(), is_serving);
         match self
             .poll_all(self.status(), self.change_timeout, enough)
@@ -264,9 +265,9 @@ impl Operator {
 
     async fn poll_all(
         &mut self,
-        request: Request,
+        request: ChangeRequest,
         timeout: Duration,
-        enough: (usize, impl Fn(&Reply) -> bool),
+        enough: (usize, impl Fn(&ChangeReply) -> bool),
     ) -> Result<Polled, AdminError> {
         let replicas: Vec<_> = self.cluster.replicas().map(|(_, it)| it.clone()).collect();
         self.poll(
@@ -282,9 +283,9 @@ impl Operator {
     async fn poll(
         &mut self,
         (identity, replicas): (&LocalIdentity, &[ReplicaInfo]),
-        request: Request,
+        request: ChangeRequest,
         timeout: Duration,
-        (needed, is_expected): (usize, impl Fn(&Reply) -> bool),
+        (needed, is_expected): (usize, impl Fn(&ChangeReply) -> bool),
     ) -> Result<Polled, AdminError> {
         let (sender, mut received) = mpsc::channel(1);
         let (mut tasks, mut replies) = (JoinSet::new(), Replies::new());
@@ -314,7 +315,7 @@ impl Operator {
             .await
             {
                 Ok(Some((name, reply))) => {
-                    if let Ok(Reply::Ended(transition)) = &reply
+                    if let Ok(ChangeReply::Ended(transition)) = &reply
                         && let Ok(next) = self.cluster.after(transition)
                     {
                         self.identity = self.identity.clone().also_trusting(&next);
@@ -329,8 +330,8 @@ impl Operator {
         }
     }
 
-    fn status(&self) -> Request {
-        Request::Status(self.cluster.configuration().hash())
+    fn status(&self) -> ChangeRequest {
+        ChangeRequest::Status(self.cluster.configuration().hash())
     }
 
     fn size(&self) -> ClusterSize {
@@ -341,8 +342,8 @@ impl Operator {
 async fn poll_replica(
     mut poller: Poller,
     name: String,
-    request: Request,
-    replies: mpsc::Sender<(String, Result<Reply, String>)>,
+    request: ChangeRequest,
+    replies: mpsc::Sender<(String, Result<ChangeReply, String>)>,
 ) {
     loop {
         let reply = poller.request(&request).await;
@@ -355,19 +356,21 @@ async fn poll_replica(
 /// Returns the highest number of approvals that `f+1` replicas report.
 fn approvals_in(replies: &Replies, size: ClusterSize) -> usize {
     let approvals = replies.values().filter_map(|reply| match reply {
-        Ok(Reply::Serving { approvals, .. }) => Some(usize::from(*approvals)),
+        Ok(ChangeReply::Serving { approvals, .. }) => Some(usize::from(*approvals)),
         _ => None,
     });
     reached_by(size.weak_quorum(), approvals).unwrap_or(0)
 }
 
 impl Unanswered {
-    fn of(mut replies: Replies, is_expected: impl Fn(&Reply) -> bool) -> Self {
+    fn of(mut replies: Replies, is_expected: impl Fn(&ChangeReply) -> bool) -> Self {
         replies.retain(|_, reply| !reply.as_ref().is_ok_and(&is_expected));
         let reason = |reply| match reply {
-            Ok(Reply::Stopped(_)) => "it has stopped for a change, and waits for its peers".into(),
-            Ok(Reply::Waiting) => "it has not begun this configuration".into(),
-            Ok(Reply::Refused(why)) => printable(&why),
+            Ok(ChangeReply::Stopped(_)) => {
+                "it has stopped for a change, and waits for its peers".into()
+            }
+            Ok(ChangeReply::Waiting) => "it has not begun this configuration".into(),
+            Ok(ChangeReply::Refused(why)) => printable(&why),
             Ok(_) => "unexpected reply".into(),
             Err(why) => why,
         };

@@ -57,7 +57,7 @@ mod watch;
 
 pub use access::Access;
 pub use bts_core::ids::{BadSpaceName, PublicKey, ReplicaId, SpaceName, VersionId};
-pub use bts_core::message::{AntiEntropyProgress, Blocked, StatusReport};
+pub use bts_core::message::{AntiEntropyProgress, ReportedWaiter, StatusReport};
 pub use bts_link::Traffic;
 pub use client::{Client, ReplicaStatus};
 pub use config::{Config, ConfigError};

@@ -404,7 +404,7 @@ async fn space_rd_all_and_tuples_of_any_type() {
     client.close().await;
 }
 
-/// Waits until a quorum of replicas has this many blocked operations.
+/// Waits until a quorum of replicas has this many waiters.
 async fn until_waiting(client: &Client, waiters: u64) {
     let waiting = async {
         loop {

@@ -165,7 +165,8 @@ impl Policy {
         !rights.read.includes(client) || (to_take && !rights.take.includes(client))
     }
 
-    /// Returns the hash of the policy.
+    /// Returns the hash that represents the policy in the configuration's hash. So processes with different policies refuse each
+    /// other.
     pub fn hash(&self) -> Digest {
         Hasher::new(Domain::Configuration)
             .part(b"policy")
@@ -203,7 +204,7 @@ pub struct ReplicaInfo {
     pub key: PublicKey,
 }
 
-/// The state with which a configuration continues the previous one.
+/// The hashes that identify the initial state of a configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Genesis {
     /// Root of the Merkle tree over the decisions of earlier configurations.

@@ -54,7 +54,7 @@ pub(crate) const PROPOSAL_LACKS_TAKE: &str = "proposal lacks its take";
 pub(crate) const PROPOSAL_REFUSED: &str = "proposal refused";
 /// Counts proposals that got no vote, because the proposer knew other take requests than this replica.
 pub(crate) const FREE_CHOICE_DIFFERS: &str = "free choice differs";
-/// Counts proposals that got no vote, because they would use the reserve of the disk.
+/// Counts proposals that got no vote, because they would use the headroom of the disk.
 pub(crate) const FREE_CHOICE_ON_LOW_DISK: &str = "free choice on a low disk";
 /// Counts promises that the replica could not validate.
 pub(crate) const PROMISE_NOT_VALID: &str = "promise not valid";
@@ -75,7 +75,7 @@ pub(crate) const GET_DEFERRED: &str = "get deferred";
 pub(crate) const WRITE_BACK_DEFERRED: &str = "write-back deferred";
 /// Counts write-backs of a content that the replica lacked.
 pub(crate) const WRITE_BACK_STORED: &str = "write-back stored";
-/// Counts new matches that were sent to blocked operations.
+/// Counts new matches that were sent to waiters.
 pub(crate) const NEW_MATCHES_SENT: &str = "new matches sent";
 
 // Catching up, and garbage collection.
@@ -99,19 +99,19 @@ pub(crate) const RANGE_NOT_ASKED: &str = "anti-entropy: not what was asked";
 /// Counts versions that a peer lacked, and whose decisions the replica requested.
 pub(crate) const ASKED_WHETHER_REMOVED: &str = "anti-entropy: asked whether removed";
 /// Counts versions that the replica removed without their decisions.
-pub(crate) const SKIPPED: &str = "skipped";
-/// Counts decisions that the replica has forgotten.
-pub(crate) const FORGOTTEN: &str = "forgotten";
+pub(crate) const REMOVED_WITHOUT_DECISION: &str = "removed without decision";
+/// Counts decisions that the replica has garbage-collected.
+pub(crate) const COLLECTED: &str = "decisions collected";
 /// Counts requests to peers about decisions that the replica has kept for a long time.
-pub(crate) const ASKED_TO_FORGET: &str = "asked to forget";
+pub(crate) const ASKED_ABOUT_OLD_DECISION: &str = "asked about old decisions";
 
 // The disk.
 
 /// Is 1 if the replica started from its write-ahead log.
 pub(crate) const RESTART: &str = "restart";
-/// Counts reports that the disk has enough free space again.
+/// Counts reports that enough disk space is free again.
 pub(crate) const DISK_NORMAL: &str = "disk: normal";
-/// Counts reports that only the reserve of the disk is left.
+/// Counts reports that only the headroom of the disk is left.
 pub(crate) const DISK_LOW: &str = "disk: low";
 /// Counts reports that the disk is full.
 pub(crate) const DISK_FULL: &str = "disk: full";

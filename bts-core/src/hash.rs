@@ -21,7 +21,6 @@ impl Digest {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct FileId {
     pub hash: Digest,
-    /// Number of bytes.
     pub length: u64,
 }
 

@@ -23,5 +23,6 @@ mod slow_replicas;
 pub mod supervisor;
 pub mod template;
 pub mod time;
+pub mod tombstones;
 pub mod tuple;
 pub mod verified;

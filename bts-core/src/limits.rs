@@ -47,20 +47,20 @@ pub const PAGE_ENTRIES_MAX: usize = 256;
 pub const OPEN_VOTES_PER_CLIENT_MAX: usize = 1024;
 /// Maximum number of undecided instances that a replica opens because of the votes of one peer.
 pub const VOTED_INSTANCES_PER_REPLICA_MAX: usize = 16 * 1024;
-/// Maximum number of take requests of a session, counted from its oldest unsettled one.
+/// Size of a session's window of take request numbers. A replica refuses numbers from the watermark plus this size.
 pub const UNSETTLED_TAKES_MAX: u64 = 4096;
-/// Maximum memory for the blocked operations and absence checks of one client key, in bytes. Each counts its template and
+/// Maximum memory for the waiters and absence checks of one client key, in bytes. Each counts its template and
 /// [`WAITER_OVERHEAD_BYTES`], so about 5,000 operations with small templates fit.
 pub const WAITING_BYTES_PER_CLIENT_MAX: usize = 16 * 1024 * 1024;
-/// Bytes that a blocked operation or an absence check needs besides its template.
+/// Bytes that a waiter or an absence check needs besides its template.
 pub const WAITER_OVERHEAD_BYTES: usize = 3072;
-/// Maximum number of spaces that a report lists.
+/// Maximum number of spaces that a status report lists.
 pub const REPORTED_SPACES_MAX: usize = 1000;
-/// Maximum number of blocked operations that a report lists.
-pub const REPORTED_BLOCKED_MAX: usize = 128;
-/// Maximum number of template shapes of one client key's blocked operations in a space.
+/// Maximum number of waiters that a status report lists.
+pub const REPORTED_WAITERS_MAX: usize = 128;
+/// Maximum number of template shapes of one client key's waiters in a space.
 pub const WAITING_SHAPES_PER_CLIENT_MAX: usize = 32;
-/// Maximum number of versions that a replica reports to a blocked operation before its client repeats the request.
+/// Maximum number of versions that a replica reports to a waiter before its client repeats the request.
 pub const NOTIFICATIONS_PER_WAITER_MAX: u32 = 16;
 /// Maximum number of absence checks of a session. A new one replaces the oldest.
 pub const ABSENCE_CHECKS_PER_SESSION_MAX: usize = 4096;
@@ -79,10 +79,10 @@ pub const ACCESS_KEY_OVERHEAD_BYTES: u32 = 256;
 /// Bytes charged to the client of a take request while the decision is kept. Every content costs at least as much, so a client
 /// can always take what it wrote.
 pub const DECISION_BYTES: u64 = CONTENT_OVERHEAD_BYTES as u64;
-/// Bytes charged to the creator for each range of forgotten entries, until the range merges with another one. A session needs only
+/// Bytes charged to the creator for each tombstone range, until the range merges with another one. A session needs only
 /// one range if it writes into one space and all its entries are taken.
-pub const FORGOTTEN_RANGE_BYTES: u64 = 512;
-/// Maximum number of ranges of forgotten entries in a record of the write-ahead log.
+pub const TOMBSTONE_RANGE_BYTES: u64 = 512;
+/// Maximum number of tombstone ranges in a record of the write-ahead log.
 pub const RANGES_PER_RECORD_MAX: usize = 64 * 1024;
 /// Maximum number of contents of one version that a replica accepts from their creator. Two already prove that the creator is faulty.
 /// Readers may write back further contents. If replicas refused those too, nobody could read the version, or prove that nothing
@@ -102,10 +102,10 @@ pub const TAKES_PER_PROMISE_MAX: usize = 2;
 pub const DEFERRED_PER_SENDER_MAX: usize = 64;
 /// Maximum number of open fetches that the messages of one peer or client key have caused.
 pub const FETCHES_PER_SENDER_MAX: usize = 4096;
-/// Maximum number of connected sessions of one client key.
+/// Largest allowed value of the setting `sessions_per_client`. Also bounds a replica's lists of one client key's sessions that
+/// are no longer connected.
 pub const SESSIONS_PER_CLIENT_MAX: usize = 1024;
-/// Maximum number of disconnected sessions of one client key that have not ended. Only sessions that won a kept decision count. At
-/// this number, take requests of new sessions get no first vote.
+/// Maximum number of disconnected sessions of one client key. At this number, new sessions get no first votes.
 pub const DISCONNECTED_SESSIONS_PER_CLIENT_MAX: usize = 1024;
 /// Time for which a session counts as live after its last connection has ended, in milliseconds.
 pub const SESSION_LINGERS_MS: u64 = 60_000;

@@ -1,12 +1,12 @@
 //! The messages about entries: from clients to replicas, from replicas to clients, and between replicas. The position of a variant
 //! is its tag on the wire, so new variants go to the end of an enum (docs/wire.md).
 //!
-//! The methods `waits_for_disk` say which messages a replica holds back until the records behind them are durable.
+//! `properties.rs` says which messages a replica holds back until the records behind them are durable.
 
 mod anti_entropy;
 mod disclosed;
 mod hello;
-mod kind;
+mod properties;
 mod report;
 mod watch;
 
@@ -27,8 +27,7 @@ use crate::tuple::Tuple;
 pub use anti_entropy::{AntiEntropyProgress, RangeContents, RangeDigest};
 pub use disclosed::Disclosed;
 pub use hello::{Hello, HelloReply, HelloRole};
-pub use kind::RequestKind;
-pub use report::{Blocked, StatusReport};
+pub use report::{ReportedWaiter, StatusReport};
 pub use watch::{Cursor, JournalEvent, JournalPage, Position, WatchRequest};
 
 /// A request of a client. The Hello of the connection names the session.
@@ -88,48 +87,6 @@ pub enum ClientBody {
     /// Requests the next events that match a template. The replica replies `Journal`. After the last page, it sends `NewEvents`
     /// when further events arrive.
     Watch(WatchRequest),
-}
-
-impl ClientBody {
-    /// Returns whether a replica keeps this request after its reply, until the client cancels it.
-    pub(crate) fn stays_registered(&self) -> bool {
-        match self {
-            Self::Read(read) => read.mode.waits(),
-            Self::Watch(_) => true,
-            Self::Out { .. }
-            | Self::StillEmpty { .. }
-            | Self::WriteBack { .. }
-            | Self::Take(_)
-            | Self::Fetch { .. }
-            | Self::RemovalHint { .. }
-            | Self::Cancel { .. }
-            | Self::Inspect
-            | Self::List { .. }
-            | Self::EndSession(_)
-            | Self::Sessions
-            | Self::Get { .. } => false,
-        }
-    }
-
-    /// Returns whether a replica may have to store a record to handle this request.
-    pub(crate) fn mutates(&self) -> bool {
-        match self {
-            Self::Out { .. }
-            | Self::WriteBack { .. }
-            | Self::Take(_)
-            | Self::RemovalHint { .. }
-            | Self::EndSession(_) => true,
-            Self::Read(_)
-            | Self::StillEmpty { .. }
-            | Self::Fetch { .. }
-            | Self::Cancel { .. }
-            | Self::Inspect
-            | Self::Sessions
-            | Self::Get { .. }
-            | Self::Watch(_)
-            | Self::List { .. } => false,
-        }
-    }
 }
 
 /// The request of round 1 of a read.
@@ -229,7 +186,7 @@ pub enum ReplyBody {
     Won,
     /// A version that matches a blocked `rd` or `in`.
     NewMatch(Box<Candidate>),
-    /// The version is removed. In reply to a take request: another request has won, or the replica has forgotten the decision.
+    /// The version is removed. In reply to a take request: another request has won, or the decision was garbage-collected.
     Removed {
         id: VersionId,
     },
@@ -263,33 +220,6 @@ pub enum ReplyBody {
     Journal(Box<JournalPage>),
     /// The journal has a new event that matches a watch.
     NewEvents,
-}
-
-impl ReplyBody {
-    /// Returns whether the reply waits until everything logged so far is durable. A reply need not wait if it stays true
-    /// when a crash loses these records. For example, `EmptySince` says that no match has arrived, which a crash cannot change.
-    ///
-    /// See `Kernel::send_matches` for the one exception.
-    pub(crate) fn waits_for_disk(&self) -> bool {
-        match self {
-            Self::Ack
-            | Self::Found { .. }
-            | Self::FetchReply { .. }
-            | Self::Page { .. }
-            | Self::NewMatch(_)
-            | Self::Removed { .. }
-            | Self::Voted
-            | Self::Journal(_)
-            | Self::NewEvents
-            | Self::Won => true,
-            Self::EmptySince { .. }
-            | Self::NotHeld { .. }
-            | Self::Refused(_)
-            | Self::Report(_)
-            | Self::Current(_)
-            | Self::Sessions { .. } => false,
-        }
-    }
 }
 
 /// A version that a replica reports as a match.
@@ -343,7 +273,7 @@ pub enum Refused {
     /// The request contains a message that does not verify.
     #[error("{0}")]
     Forged(String),
-    /// The replica's disk is full, or only its reserve is left. The client may repeat the request later.
+    /// The replica's disk is full, or only its headroom is left. The client may repeat the request later.
     #[error("disk full: {0}")]
     DiskFull(String),
     /// A change of the policy has excluded the client.
@@ -403,8 +333,8 @@ pub enum PeerMessage {
     FetchReply(FetchReply),
     /// The sender does not have what the receiver has requested.
     NotHeld(FetchTarget),
-    /// The sender has forgotten the decisions about the versions from `id` up to, but not including, `until`.
-    Forgotten {
+    /// The sender has garbage-collected the decisions about the versions from `id` up to, but not including, `until`.
+    Collected {
         /// The first of these versions.
         id: VersionId,
         /// The next version whose decision the sender keeps. The sender also sends this decision. `u64::MAX` if no version of the
@@ -424,27 +354,6 @@ pub enum PeerMessage {
     EndSession(SignedBytes),
     /// The sender considers this content expired.
     Expired(VersionId, ContentHash),
-}
-
-impl PeerMessage {
-    /// Returns whether the message waits until everything logged so far is durable. A message need not wait if a crash
-    /// cannot make it false.
-    pub(crate) fn waits_for_disk(&self) -> bool {
-        match self {
-            Self::Applied { .. }
-            | Self::RangeContents(_)
-            | Self::Decide(_)
-            | Self::EndSession(_)
-            | Self::Forgotten { .. }
-            | Self::FetchReply(_)
-            | Self::Promise { .. }
-            | Self::Propose(_)
-            | Self::Relay { .. }
-            | Self::Expired(..)
-            | Self::Votes(_) => true,
-            Self::RangeDigest(_) | Self::Fetch(_) | Self::NotHeld(_) | Self::Resume { .. } => false,
-        }
-    }
 }
 
 /// A proposal with the promises that justify it.

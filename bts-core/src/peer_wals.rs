@@ -160,10 +160,10 @@ impl WalVerdict {
         match input {
             Input::Synced(_) | Input::Disk(_) => true,
             Input::ClientConnected(_)
-            | Input::ClientGone(_)
+            | Input::ClientDisconnected(_)
             | Input::Client(..)
             | Input::PeerConnected(..)
-            | Input::PeerGone(_)
+            | Input::PeerDisconnected(_)
             | Input::Peer(..)
             | Input::Tick => self == Self::Accepted,
         }

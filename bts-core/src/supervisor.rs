@@ -3,8 +3,8 @@
 //! - **Group commit.** The disk writes one batch at a time. The records that arrive meanwhile form the next one.
 //! - **Lost records** (R-1.2). The replica takes part only after its peers have accepted its WAL. The replica in turn stores the
 //!   id and length of a peer's WAL before it accepts that peer.
-//! - **A full disk** (R-3.3). The supervisor tells the replica the [`DiskState`], and checks for free space every second while the
-//!   disk is low or full.
+//! - **A full disk** (R-3.3). The supervisor tells the replica the [`DiskState`], and checks for free disk space every second while
+//!   the disk is low or full.
 //!
 //! The driver reports each event to the supervisor, and then executes each [`Supervisor::next_action`]. The replica gets inputs
 //! only from these actions, and its outputs go through [`Supervisor::append`]. The driver passes each [`Supervisor::next_job`] to
@@ -20,10 +20,10 @@ use crate::quorum::ClusterSize;
 use crate::replica::{DiskState, Input, Outputs, Record};
 use crate::time::{Span, Time};
 
-/// How often the supervisor checks for free space while the disk is low or full.
-const SPACE_CHECK_INTERVAL: Span = Span::from_millis(1000);
+/// How often the supervisor checks for free disk space while the disk is low or full.
+const DISK_CHECK_INTERVAL: Span = Span::from_millis(1000);
 /// Limits on the number and the bytes of the records in the next batch. At either limit, the driver stops receiving. These limits
-/// also bound how much of the disk's reserve new entries can use before the replica refuses them.
+/// also bound how much of the disk's headroom new entries can use before the replica refuses them.
 const BACKLOG_RECORDS_MAX: usize = 16_384;
 const BACKLOG_BYTES_MAX: usize = 4 << 20;
 
@@ -43,8 +43,8 @@ pub struct Supervisor<H> {
     handshakes: Vec<H>,
     running: Option<RunningJob<H>>,
     disk: DiskState,
-    /// When to check for free space, if the disk is low or full.
-    check_space_at: Time,
+    /// When to check for free disk space, if the disk is low or full.
+    check_disk_space_at: Time,
     actions: VecDeque<Action<H>>,
 }
 
@@ -86,12 +86,12 @@ pub struct WriteBatch {
     /// Whether to store that enough peers have accepted this WAL.
     pub accepted: bool,
     /// Whether the write also serves to free space on a low disk. Such a batch is written even if it has no records.
-    pub frees_space: bool,
+    pub frees_disk_space: bool,
 }
 
 #[derive(Debug)]
 struct RunningJob<H> {
-    checks_space: bool,
+    checks_disk_space: bool,
     stores_acceptance: bool,
     /// The handshakes that wait for this job. `None` unless it stores the states of the peers' WALs.
     handshakes: Option<Vec<H>>,
@@ -110,7 +110,7 @@ impl<H> Supervisor<H> {
             handshakes: Vec::new(),
             running: None,
             disk: DiskState::Normal,
-            check_space_at: Time::ZERO,
+            check_disk_space_at: Time::ZERO,
             actions: VecDeque::new(),
         };
         // A replica without peers needs no answers.
@@ -140,7 +140,7 @@ impl<H> Supervisor<H> {
 
     /// Returns when the driver must call [`Self::next_job`] even if no event occurs.
     pub fn deadline(&self) -> Option<Time> {
-        (self.disk != DiskState::Normal && !self.is_busy()).then_some(self.check_space_at)
+        (self.disk != DiskState::Normal && !self.is_busy()).then_some(self.check_disk_space_at)
     }
 
     /// Returns the batch that the next write will store.
@@ -154,26 +154,30 @@ impl<H> Supervisor<H> {
 
     /// Begins the next job, unless one is running or there is nothing to do. Obsolete records alone do not start a write.
     pub fn next_job(&mut self, now: Time) -> Option<Job> {
-        let checks_space = self.deadline().is_some_and(|at| at <= now);
-        if !checks_space && (self.is_busy() || self.disk.is_full()) {
+        let checks_disk_space = self.deadline().is_some_and(|at| at <= now);
+        if !checks_disk_space && (self.is_busy() || self.disk.is_full()) {
             return None;
         }
         if self.disk.is_full() {
             self.running = Some(RunningJob {
-                checks_space,
+                checks_disk_space,
                 stores_acceptance: false,
                 handshakes: None,
             });
             return Some(Job::ProbeDisk);
         }
         let next = &mut self.next_batch;
-        (next.accepted, next.frees_space) = (self.acceptance.must_store(), checks_space);
-        if next.records.is_empty() && next.peers.is_none() && !next.accepted && !next.frees_space {
+        (next.accepted, next.frees_disk_space) = (self.acceptance.must_store(), checks_disk_space);
+        if next.records.is_empty()
+            && next.peers.is_none()
+            && !next.accepted
+            && !next.frees_disk_space
+        {
             return None;
         }
         let handshakes = std::mem::take(&mut self.handshakes);
         self.running = Some(RunningJob {
-            checks_space,
+            checks_disk_space,
             stores_acceptance: next.accepted,
             handshakes: next.peers.is_some().then_some(handshakes),
         });
@@ -189,7 +193,7 @@ impl<H> Supervisor<H> {
                 self.connected.insert(peer, stream_next);
                 self.update_acceptance(|acceptance| acceptance.on_accepted(peer));
             }
-            Input::PeerGone(peer) => _ = self.connected.remove(&peer),
+            Input::PeerDisconnected(peer) => _ = self.connected.remove(&peer),
             Input::Peer(peer, PeerMessage::Applied { durable, .. }) => {
                 self.peer_wals.on_position(peer, durable);
             }
@@ -284,9 +288,9 @@ impl<H> Supervisor<H> {
 
     fn end_job(&mut self, now: Time) -> RunningJob<H> {
         let job = self.running.take().expect("a job is running");
-        if job.checks_space {
+        if job.checks_disk_space {
             // The interval begins now. Otherwise a slow disk would never be idle, and the driver could never shut down.
-            self.check_space_at = now + SPACE_CHECK_INTERVAL;
+            self.check_disk_space_at = now + DISK_CHECK_INTERVAL;
         }
         job
     }
@@ -334,7 +338,7 @@ impl<H> Supervisor<H> {
     }
 
     fn set_disk(&mut self, now: Time, disk: DiskState) {
-        (self.disk, self.check_space_at) = (disk.clone(), now + SPACE_CHECK_INTERVAL);
+        (self.disk, self.check_disk_space_at) = (disk.clone(), now + DISK_CHECK_INTERVAL);
         self.actions.push_back(Action::Deliver(Input::Disk(disk)));
     }
 }

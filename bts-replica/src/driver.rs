@@ -167,7 +167,7 @@ where
         self.execute_actions();
     }
 
-    /// Replaces the connection of a session by a newer one. The old connection's absence checks and blocked operations end.
+    /// Replaces the connection of a session by a newer one. The old connection's absence checks and waiters end.
     fn on_client_opened(&mut self, client: ClientId, connection: Connection) {
         if let Some(old) = self.drop_client(&client) {
             old.closer
@@ -185,7 +185,7 @@ where
     fn drop_client(&mut self, client: &ClientId) -> Option<Connection> {
         let connection = self.clients.remove(client)?;
         self.log_client(EventKind::Disconnected, client, &connection);
-        self.handle(Input::ClientGone(*client));
+        self.handle(Input::ClientDisconnected(*client));
         Some(connection)
     }
 
@@ -209,7 +209,7 @@ where
     fn drop_peer(&mut self, peer: ReplicaId) -> Option<Connection> {
         let connection = self.peers.remove(&peer)?;
         self.log_peer(EventKind::Disconnected, peer);
-        self.handle(Input::PeerGone(peer));
+        self.handle(Input::PeerDisconnected(peer));
         Some(connection)
     }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use bts_core::codec;
 use bts_core::ids::ReplicaId;
 use bts_core::limits::{CLIENT_FRAME_BYTES_MAX, PEER_FRAME_BYTES_MAX};
-use bts_core::reconfiguration::Reply;
+use bts_core::reconfiguration::ChangeReply;
 use bts_link::cluster::ReplicaInfo;
 use bts_link::{Authenticated, FrameReader, Link, LinkError, LinkLimits, ReplicaDialer};
 use tokio::time::{Instant, sleep, timeout};
@@ -180,7 +180,7 @@ impl PeerLink {
                     && let Ok(transition) = codec::decode_client(bytes)
                 {
                     handle
-                        .pass_reply(self.info.key, Reply::Ended(transition))
+                        .pass_reply(self.info.key, ChangeReply::Ended(transition))
                         .await;
                 }
                 Err(error.into())

@@ -29,7 +29,7 @@ use crate::store::{DiskStore, LockedDir, MemoryStore, StateAtOpen, StoreError};
 /// Maximum time for closing all connections.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The default for `stored_bytes_per_client` is the space of the store divided by this.
+/// The default for `stored_bytes_per_client` is the disk space of the store divided by this.
 const CLIENT_FRACTION: u64 = 4;
 
 /// Runs a replica until `shutdown` completes. Then it closes the store and, within a second, all connections.
@@ -210,7 +210,7 @@ pub fn serve<M: StateMachine>(
         })
 }
 
-/// Opens the store of the current configuration. Sets the clients' quota, whose default depends on the store's space.
+/// Opens the store of the current configuration. Sets the clients' quota, whose default depends on the store's disk space.
 fn open_store(settings: &mut Settings) -> Result<Opened, StoreError> {
     let quota = settings.storage.stored_bytes_per_client;
     let Durability::Sync(data_dir) = &settings.durability else {
@@ -230,8 +230,8 @@ fn open_store(settings: &mut Settings) -> Result<Opened, StoreError> {
         .expect("only a replica of the configuration runs");
     let (mut store, found) = DiskStore::open(&dir, &owner)?;
     log_state_at_open(&dir, &store, &found);
-    let space = store.limit_space(settings.store_bytes())?;
-    settings.limits.stored_bytes_per_client = quota.unwrap_or(space / CLIENT_FRACTION);
+    let disk_space = store.limit_disk_space(settings.store_bytes())?;
+    settings.limits.stored_bytes_per_client = quota.unwrap_or(disk_space / CLIENT_FRACTION);
     Ok(Opened {
         incarnation: store.incarnation(),
         peers: store.peers().clone(),

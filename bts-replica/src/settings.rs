@@ -20,7 +20,7 @@ use toml::Spanned;
 
 use crate::store::StoreIdentity;
 
-/// Minimum for `store_bytes`: the smallest reserve, and some space for entries.
+/// Minimum for `store_bytes`: the smallest headroom, and some disk space for entries.
 const STORE_BYTES_MIN: u64 = 48 << 20;
 /// The default for `store_bytes` is at most the host's memory divided by this, because all stored data is also in memory.
 const MEMORY_FRACTION: u64 = 3;
@@ -42,7 +42,7 @@ const CLIENT_BYTES_MIN: u64 = 1 << 20;
 ///
 /// [limits]                                  # optional, like each setting below
 /// open_votes_per_client = 1024              # undecided take requests of one client key
-/// waiting_bytes_per_client = 16777216       # memory for the blocked operations of one client key
+/// waiting_bytes_per_client = 16777216       # memory for the waiters of one client key
 /// store_bytes = 8589934592                  # default: all free disk space, but at most a third of the memory
 /// stored_bytes_per_client = 2147483648      # quota of one client key; default: a quarter of store_bytes
 /// sessions = 4096                           # connected client sessions
@@ -52,7 +52,7 @@ const CLIENT_BYTES_MIN: u64 = 1 << 20;
 /// send_queue_bytes_total = 268435456        # unsent answers for all clients
 ///
 /// [timing]
-/// ballot_timeout_ms = 200                   # how long a take stays undecided before recovery starts; about ten round trips
+/// ballot_timeout_ms = 200                   # how long a take stays undecided before recovery starts
 /// reservation_ms = 50                       # how long an entry is reserved for the client that wants to take it
 /// ```
 #[allow(missing_docs)]

@@ -57,7 +57,7 @@ async fn check_counts_what_a_replica_stored_and_notices_damage() {
     let before = fs::read(&log).expect("it is there");
     let (code, printed) = check(&[&data]);
     assert_eq!(code, Some(0), "{printed}");
-    // The content that was taken may be deleted already, and the decision forgotten.
+    // The content that was taken may be deleted already, and the decision garbage-collected.
     let counts = ["4 contents", "5 contents"];
     assert!(
         counts.iter().any(|count| printed.contains(count)),

@@ -101,7 +101,7 @@ async fn readyz_fails_during_a_change() {
 }
 
 #[tokio::test]
-async fn readyz_fails_if_only_the_reserve_of_the_disk_is_left() {
+async fn readyz_fails_if_only_the_headroom_of_the_disk_is_left() {
     let fixture = Fixture::new(1);
     let (mut settings, http) = with_http(&fixture, 0);
     settings.durability = Durability::Sync(fixture.path().join("data"));

@@ -248,7 +248,7 @@ pub fn create_durable_files(directory: &Path, replicas: u32) -> Result<(), Clust
     Ok(())
 }
 
-/// Loads the settings of a replica, and limits its disk space. Without a limit, the replica would reserve up to 1 GiB.
+/// Loads the settings of a replica, and limits its disk space. Without a limit, the replica would keep up to 1 GiB of headroom.
 fn replica_settings(directory: &Path, index: u32) -> Result<Settings, ClusterError> {
     let mut settings = Settings::load(&settings_path(directory, &format!("replica-{index}")))?;
     settings.storage.store_bytes = Some(STORE_BYTES);

@@ -47,7 +47,7 @@ pub struct Report {
     operations: u64,
     busy: Duration,
     /// Entries that the replica held, and that were taken meanwhile.
-    gone: u64,
+    taken: u64,
     /// Entries that were written meanwhile, and are left.
     lacked: u64,
     /// Time from the start of the replica until it served a client.
@@ -83,7 +83,7 @@ impl fmt::Display for Report {
             "{} operations in {:.0} s while the replica was down: {} of its entries were taken, {} are new",
             self.operations,
             self.busy.as_secs_f64(),
-            self.gone,
+            self.taken,
             self.lacked
         )?;
         writeln!(
@@ -137,7 +137,7 @@ pub async fn run(
     let mut back = Report {
         operations,
         busy,
-        gone: old,
+        taken: old,
         lacked,
         before,
         ..Report::default()
@@ -231,7 +231,7 @@ async fn take(space: &Space, name: &'static str, number: u64) -> Result<(), Fail
     let taken = space.inp(template![name, number, ?Vec<u8>]).await;
     match taken.map_err(|error| format!("inp failed: {error}"))? {
         Some(_) => Ok(()),
-        None => Err(format!("tuple {number} of {name} is gone").into()),
+        None => Err(format!("tuple {number} of {name} is lost").into()),
     }
 }
 

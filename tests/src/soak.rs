@@ -130,7 +130,7 @@ async fn pairs(client: Client, worker: u64, end: Instant, took: Latencies) -> Re
         let taken = space.inp(template![worker, number, ?Vec<u8>]).await;
         match taken.map_err(|error| format!("inp failed: {error}"))? {
             Some(_) => {}
-            None => return Err(format!("tuple {number} of {worker} is gone")),
+            None => return Err(format!("tuple {number} of {worker} is lost")),
         }
         let mut took = took.lock().unwrap_or_else(PoisonError::into_inner);
         took.extend([between - began, between.elapsed()]);

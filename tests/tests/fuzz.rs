@@ -15,7 +15,7 @@ use bts_core::message::{
 };
 use bts_core::reconfiguration::{self, SnapshotReader, encode_records};
 use bts_core::replica::Record;
-use bts_core::replica::ranges::CreatorSession;
+use bts_core::tombstones::CreatorSession;
 use bts_core::tuple::{Field, Tuple};
 use bts_tests::fuzz::faulty::message_from;
 use bts_tests::fuzz::seeds::encode;
@@ -149,11 +149,11 @@ fn fuzz_time_to_verify_a_snapshot_is_linear() {
         let id = entry.at(version);
         Record::PrepareVote(id, Ballot(1), TakeHash(Digest([1; 32])))
     });
-    let gone = (2..u64::from(MANY)).map(|last| {
+    let tombstones = (2..u64::from(MANY)).map(|last| {
         let ranges = vec![(2, last)];
-        Record::Forgot(session.clone(), ranges)
+        Record::Collected(session.clone(), ranges)
     });
-    let file = encode_records(prepared.chain(gone));
+    let file = encode_records(prepared.chain(tombstones));
     let began = Instant::now();
     let snapshot = SnapshotReader::new(&configuration).read(ReplicaId(3), &file, false);
     assert!(snapshot.is_ok());
@@ -220,8 +220,12 @@ fn decoder(target: &str, bytes: &[u8]) -> Option<fn(&[u8]) -> bool> {
             |bytes| is(codec::decode_client::<HelloReply>(bytes)),
         ],
         "reconfigurer" => &[
-            |bytes| is(codec::decode_client::<reconfiguration::Request>(bytes)),
-            |bytes| is(codec::decode_peer::<reconfiguration::Reply>(bytes)),
+            |bytes| {
+                is(codec::decode_client::<reconfiguration::ChangeRequest>(
+                    bytes,
+                ))
+            },
+            |bytes| is(codec::decode_peer::<reconfiguration::ChangeReply>(bytes)),
         ],
         _ => &[],
     };
@@ -240,8 +244,10 @@ fn assert_little_memory(target: &str, bytes: &[u8]) {
             drop(codec::decode_client::<HelloReply>(bytes));
         }
         "reconfigurer" => {
-            drop(codec::decode_client::<reconfiguration::Request>(bytes));
-            drop(codec::decode_peer::<reconfiguration::Reply>(bytes));
+            drop(codec::decode_client::<reconfiguration::ChangeRequest>(
+                bytes,
+            ));
+            drop(codec::decode_peer::<reconfiguration::ChangeReply>(bytes));
         }
         "snapshot" => drop(codec::decode_peer::<Record>(bytes)),
         "payload" => {

@@ -4,10 +4,10 @@
 use bts_core::crypto::sign::Signer;
 use bts_core::ids::{Lsn, Session, SpaceName};
 use bts_core::message::ClientBody;
-use bts_core::replica::ranges::CreatorSession;
 use bts_core::replica::{Input, Outputs, Record, Replica};
 use bts_core::template::{Pattern, Template};
 use bts_core::time::Time;
+use bts_core::tombstones::CreatorSession;
 use bts_core::tuple::FieldType;
 use bts_tests::kit::messages::client_request;
 use bts_tests::live::{SPACE, Share, TUPLE_BYTES};
@@ -103,15 +103,15 @@ fn memory_of_an_entry_in_a_new_session_is_bounded() {
 fn memory_of_taken_entries_is_one_range_for_each_session() {
     let (_, kept) = recovered(|writer| {
         let space = SpaceName::new(SPACE).expect("a valid name");
-        let forgotten = move |session| {
+        let tombstones = move |session| {
             let session = CreatorSession {
                 space: space.clone(),
                 creator: writer.public(),
                 session: Session(session),
             };
-            Record::Forgot(session, vec![(0, 999)])
+            Record::Collected(session, vec![(0, 999)])
         };
-        (0..ENTRIES).map(forgotten)
+        (0..ENTRIES).map(tombstones)
     });
     println!("{kept} bytes per session");
     assert!(kept <= KEPT_OF_ENDED_SESSION_MAX);

@@ -1,7 +1,7 @@
 //! Runs the model check with small bounds, and compares some of the state counts with known values.
 //! `cargo run --release -p bts-tests --bin model` uses larger bounds (docs/verification.md).
 
-use bts_tests::model::forget::{self, BrokenForgetRule, ForgetBounds};
+use bts_tests::model::gc::{self, BrokenGcRule, GcBounds};
 use bts_tests::model::instance::{self, Bounds};
 use bts_tests::model::merge::{self, MergeBounds};
 use bts_tests::model::search::Verdict;
@@ -228,67 +228,67 @@ fn model_r83_finds_every_broken_rule_of_keys() {
     }
 }
 
-/// An entry that was forgotten does not come back, whatever the order of messages is. Late replicas remove it too.
+/// A garbage-collected entry does not come back, whatever the order of messages is. Late replicas remove it too.
 #[test]
-fn model_a5_c1_forgotten_entry_does_not_return() {
-    let verdict = forget::run(&ForgetBounds::default());
+fn model_a5_c1_collected_entry_does_not_return() {
+    let verdict = gc::run(&GcBounds::default());
     assert!(verdict.holds(), "{verdict} {:#?}", verdict.violation);
     assert_eq!((verdict.states, verdict.depth), (10_807, 13));
-    assert_met(&verdict, &["forgotten", "dropped", "finished"]);
+    assert_met(&verdict, &["collected", "dropped", "finished"]);
 }
 
 /// A faulty replica announces a version that does not exist. The others keep the decision that ended the entry.
 #[test]
 fn model_a5_c1_invented_version_does_not_remove_the_decision() {
-    let bounds = ForgetBounds {
+    let bounds = GcBounds {
         invented: true,
         dropped: false,
         states_max: 20_000,
-        ..ForgetBounds::default()
+        ..GcBounds::default()
     };
-    let verdict = forget::run(&bounds);
+    let verdict = gc::run(&bounds);
     assert_eq!(verdict.violation, None);
     assert_met(&verdict, &["finished"]);
 }
 
 /// Shows that the check notices each broken rule of garbage collection, and its later effects.
 #[test]
-fn model_a5_a6_c1_finds_every_broken_rule_of_forgetting() {
+fn model_a5_a6_c1_finds_every_broken_gc_rule() {
     let violation = |broken, strict| {
-        let bounds = ForgetBounds {
+        let bounds = GcBounds {
             strict,
-            ..ForgetBounds::breaking(broken)
+            ..GcBounds::breaking(broken)
         };
-        let (violation, trace) = forget::run(&bounds).violation?;
+        let (violation, trace) = gc::run(&bounds).violation?;
         assert!(!trace.is_empty(), "{bounds:?}");
         Some(violation)
     };
     let unlike = "correct replicas never converge";
-    let unfounded = "an entry is dropped that no correct replica has forgotten";
-    let returned = "a quorum shows an entry that was forgotten";
+    let unfounded = "an entry is dropped that no correct replica has collected";
+    let returned = "a quorum shows an entry that was collected";
     let neither = "readers find neither the entry nor what was put in its place";
     let expected = [
         (
-            BrokenForgetRule::Unsettled,
-            "a decision is forgotten before its winner knows",
+            BrokenGcRule::Unsettled,
+            "a decision is collected before its winner knows",
             Some("nobody can tell the winner any more"),
         ),
         (
-            BrokenForgetRule::Unlogged,
-            "a decision is forgotten that too few have logged",
+            BrokenGcRule::Unlogged,
+            "a decision is collected that too few have logged",
             Some(returned),
         ),
-        (BrokenForgetRule::ReplacementLives, unfounded, Some(neither)),
-        (BrokenForgetRule::OneBelieved, unfounded, Some(unlike)),
-        (BrokenForgetRule::UnknownForgotten, unfounded, Some(unlike)),
+        (BrokenGcRule::ReplacementLives, unfounded, Some(neither)),
+        (BrokenGcRule::OneBelieved, unfounded, Some(unlike)),
+        (BrokenGcRule::UnknownCollected, unfounded, Some(unlike)),
         // This broken rule has no later effect in the model.
         (
-            BrokenForgetRule::RangeNotStored,
+            BrokenGcRule::RangeNotStored,
             "a replica says something else after a restart",
             None,
         ),
     ];
-    assert_eq!(expected.len(), BrokenForgetRule::value_variants().len());
+    assert_eq!(expected.len(), BrokenGcRule::value_variants().len());
     for (broken, at_once, later) in expected {
         assert_eq!(violation(broken, true), Some(at_once), "{broken:?}");
         if later.is_some() {

@@ -288,9 +288,9 @@ impl Server {
             }
             "an echo server ended".into()
         })?;
-        let gone = |_| io::Error::other("the thread of an echo server ended");
+        let ended = |_| io::Error::other("the thread of an echo server ended");
         Ok(Self {
-            address: address.recv().map_err(gone)??,
+            address: address.recv().map_err(ended)??,
             _serving: serving,
         })
     }

@@ -31,10 +31,9 @@ const MARKER_SPACE: &str = "bts-restore#pieces";
 const BEGUN: &str = "begun";
 const DONE: &str = "done";
 
-const VERSIONS_NOTE: &str =
-    "versions of keys and fencing tokens start again: reset the resources that check them";
+const VERSIONS_NOTE: &str = "fencing tokens and the versions of named keys start again: reset the resources that check them";
 const INCOMPLETE_NOTE: &str = "the backup had reported problems, so it may lack data";
-const SEALED_PROBLEM: &str = "its sealed tuples and their key are not restored yet: a member must restore this space with --sealed FOUNDER";
+const SEALED_PROBLEM: &str = "its sealed tuples and their sealing key are not restored yet: a member must restore this space with --sealed FOUNDER";
 const UNREADABLE_PROBLEM: &str = "the access list of a tuple excludes this client: run the restore with --merge as a client on the list";
 
 /// The options of [`restore`].
@@ -117,7 +116,7 @@ struct Restore<'a> {
     /// download them.
     largest: u64,
     old_key: Option<OldKey>,
-    /// The key that seals the restored tuples.
+    /// The sealing key for the restored tuples.
     new_key: Option<SealingKey>,
 }
 
@@ -250,7 +249,7 @@ impl Restore<'_> {
         }
     }
 
-    /// Returns an entry with the new keys of the clients in its access lists, and opens it if it is sealed.
+    /// Returns an entry with the new public keys of the clients in its access lists, and opens it if it is sealed.
     fn adapt(&self, mut entry: Entry) -> Result<Entry, String> {
         for key in entry.read.iter_mut().chain(&mut entry.take).flatten() {
             *key = *self.clients.get(key).unwrap_or(key);
@@ -311,7 +310,7 @@ impl Restore<'_> {
 }
 
 /// Maps the public keys of the old cluster's clients to those of the new cluster's clients with the same names. Leaves out
-/// clients that kept their keys.
+/// clients that kept their public keys.
 fn map_clients_by_name(
     client: &Client,
     header: &Header,
@@ -335,7 +334,7 @@ fn map_clients_by_name(
     }
     if !unknown.is_empty() {
         summary.notes.push(format!(
-            "this cluster has no clients named {}, so access lists keep their old keys",
+            "this cluster has no clients named {}, so access lists keep their old public keys",
             unknown.join(", ")
         ));
     }

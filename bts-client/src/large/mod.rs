@@ -164,7 +164,7 @@ pub(crate) async fn write_by_swap(
     }
 }
 
-/// Replaces a version by a tuple that refers to these uploads. Their pieces then stay until the version `parent` is gone.
+/// Replaces a version by a tuple that refers to these uploads. Their pieces then stay until the version `parent` is removed.
 /// Returns false if another client was faster.
 pub(crate) async fn swap(
     entries: &Entries,
@@ -237,7 +237,7 @@ async fn piece(
 }
 
 impl Upload {
-    /// Keeps the pieces until this version of an entry is gone. Success proves that no piece has expired.
+    /// Keeps the pieces until this version of an entry is removed. Success proves that no piece has expired.
     pub(crate) async fn attach(self, parent: VersionId) -> Result<Attached, Error> {
         let Self {
             space,

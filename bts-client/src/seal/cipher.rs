@@ -6,9 +6,9 @@
 //! | matchable | its type, and the HMAC-SHA-256 of the space, its position, its type and its value |
 //! | secret | its type |
 //!
-//! One more field follows, the *envelope*: the number of the key, a random nonce, and the XChaCha20-Poly1305 encryption of all
-//! hidden values. The envelope authenticates the space, the author and all other stored fields. So nobody without the key can
-//! move a value to another position, tuple or author.
+//! One more field follows, the *envelope*: the number of the sealing key, a random nonce, and the XChaCha20-Poly1305 encryption of
+//! all hidden values. The envelope authenticates the space, the author and all other stored fields. So nobody without the sealing
+//! key can move a value to another position, tuple or author.
 
 use bts_core::codec;
 use bts_core::ids::{PublicKey, SpaceName};
@@ -34,7 +34,7 @@ pub enum Protection {
     Open,
     /// Replicas see a keyed hash of the value. Templates can match the value, and replicas see which values are equal.
     Matchable,
-    /// Replicas see nothing of the value but its length. Templates can match only its type.
+    /// Replicas see only the total length of all hidden values of the tuple. Templates can match only the type.
     Secret,
 }
 
@@ -43,12 +43,12 @@ pub(crate) struct Cipher<'a> {
     pub(crate) space: &'a SpaceName,
     /// The protection of the first fields. All further fields are secret.
     pub(crate) layout: &'a [Protection],
-    /// All keys so far, the oldest first. There is at least one.
+    /// All sealing keys so far, the oldest first. There is at least one.
     pub(crate) keys: &'a [SymmetricKey],
 }
 
 impl Cipher<'_> {
-    /// Seals a tuple with the latest key.
+    /// Seals a tuple with the latest sealing key.
     pub(crate) fn seal(&self, tuple: Tuple, author: PublicKey) -> Result<Tuple, Error> {
         let (mut stored, mut hidden) = (Tuple::default(), Vec::new());
         for (position, field) in tuple.0.into_iter().enumerate() {
@@ -154,7 +154,7 @@ impl Cipher<'_> {
     }
 }
 
-/// Returns the number of the key that a sealed tuple names.
+/// Returns the number of the sealing key that a sealed tuple names.
 pub(crate) fn key_number(stored: &Tuple) -> Option<usize> {
     let number = bytes_of(stored.fields().last()?).first_chunk()?;
     u64::from_le_bytes(*number).try_into().ok()
@@ -162,8 +162,8 @@ pub(crate) fn key_number(stored: &Tuple) -> Option<usize> {
 
 /// Returns whether the last field of a tuple has the form of an envelope.
 pub(crate) fn has_envelope(stored: &Tuple) -> bool {
-    // The shortest envelope has the number of the key, a nonce and an authentication tag. The number is below 2048, because one
-    // record of at most 64 KiB contains all keys, with 32 bytes each.
+    // The shortest envelope has the number of the sealing key, a nonce and an authentication tag. The number is below 2048, because
+    // one record of at most 64 KiB contains all keys, with 32 bytes each.
     matches!(stored.fields().last(), Some(Field::Bytes(it)) if it.len() >= 8 + 24 + 16)
         && key_number(stored).is_some_and(|number| number < 64 * 1024 / 32)
 }

@@ -17,8 +17,8 @@ use crate::value::shortened;
 
 /// Bytes that a pushed task must leave free in its tuple, for the notes of its workers.
 const NOTES_BYTES: usize = 8 * 1024;
-/// The length to which state, version, holder and notes together are padded. A claim that stays within this length does not make
-/// the tuple longer, so replicas with full disks accept it.
+/// Minimum total length of the fields state, version, holder and notes; padding fills the rest. So claiming a task usually does
+/// not lengthen its tuple, and replicas that are low on disk space accept the swap.
 const PADDED_BYTES: usize = 300;
 /// Maximum number of errors that are stored. The latest are kept.
 const ERRORS_MAX: usize = 10;

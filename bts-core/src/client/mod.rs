@@ -105,8 +105,8 @@ pub struct Client {
     accepted_by: ReplicaSet,
     /// Whether a correct replica of an earlier configuration has accepted the client.
     was_admitted: bool,
-    /// Whether a change of the policy has excluded the client. This is final, because the replicas forget the outcomes of its take
-    /// requests.
+    /// Whether a change of the policy has excluded the client. This is final, because the replicas garbage-collect the outcomes of
+    /// its take requests.
     is_excluded: bool,
 }
 

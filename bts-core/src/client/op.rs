@@ -42,6 +42,7 @@ impl fmt::Debug for TakeCallback {
 }
 
 /// An operation that a caller can invoke.
+#[derive(Debug)]
 pub enum Op {
     /// Writes a tuple.
     Out { space: SpaceName, new: NewTuple },
@@ -149,26 +150,6 @@ impl Op {
     }
 }
 
-impl fmt::Debug for Op {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Out { space, new } => write!(f, "out({space}, {:?})", new.tuple),
-            Self::Read { space, wait, .. } => write!(f, "read({space}, wait {wait})"),
-            Self::Take {
-                space, wait, with, ..
-            } => {
-                write!(f, "take({space}, wait {wait}, with {with:?})")
-            }
-            Self::List { space, .. } => write!(f, "list({space})"),
-            Self::Get { id } => write!(f, "get({id})"),
-            Self::CompareAndSwap { id, .. } => write!(f, "compare_and_swap({id})"),
-            Self::Watch { space, .. } => write!(f, "watch({space})"),
-            Self::Inspect => f.write_str("inspect"),
-            Self::End { own } => write!(f, "end(own {own})"),
-        }
-    }
-}
-
 /// The result of an operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
@@ -249,4 +230,30 @@ pub enum WatchEvent {
     Journal(JournalEvent),
     /// The watch may have missed writes or removals before this event.
     Missed,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn takes_have_the_names_of_linda_in_traces() {
+        let name = |wait, with| {
+            let space = SpaceName::new("jobs").expect("a legal name");
+            let template = Template(Vec::new());
+            Op::Take {
+                space,
+                template,
+                wait,
+                with,
+            }
+            .trace_name()
+        };
+        let swap = || TakeCallback::Swap(Box::new(|_| None));
+        assert_eq!(name(true, TakeCallback::any()), Some("in"));
+        assert_eq!(name(false, TakeCallback::any()), Some("inp"));
+        assert_eq!(name(true, swap()), Some("swap"));
+        assert_eq!(name(false, swap()), Some("swapp"));
+        assert_eq!(Op::Inspect.trace_name(), None);
+    }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::timer::Backoff;
 use crate::ids::{ReplicaId, ReplicaSet, RequestId};
-use crate::message::{ClientBody, Reply, ReplyBody};
+use crate::message::{ClientBody, Reply};
 use crate::time::{Span, Time};
 
 /// Identifies an operation within a client, even if it runs in the background.
@@ -41,7 +41,7 @@ struct OpenRequest {
     /// The replicas that were asked, each with the body that it gets.
     bodies: BTreeMap<ReplicaId, Arc<ClientBody>>,
     answered: ReplicaSet,
-    /// Whether this is a blocked operation or a watch. A replica drops these when the connection ends, so the client sends the
+    /// Whether this is a waiter or a watch. A replica drops these when the connection ends, so the client sends the
     /// request again on the next connection, even if it was answered.
     stays_registered: bool,
     /// When the request was first sent, or `None` if its RTT is no longer measured. Repetitions by the timer do not end the
@@ -135,7 +135,7 @@ impl Requests {
         self.operation_of.len()
     }
 
-    /// Returns how many operations wait for the answers of a quorum. Blocked operations and watches do not count, because they wait
+    /// Returns how many operations wait for the answers of a quorum. Waiters and watches do not count, because they wait
     /// for other clients.
     pub(super) fn operations_waiting(&self, quorum: usize) -> usize {
         let newest = self.open.iter().rev().take(COUNTED_MAX);
@@ -176,7 +176,7 @@ impl Requests {
         let operation = self.operation_of(reply.request)?;
         let open = self.get_mut(reply.request)?;
         let may_sync = open.bodies.get(&replica)?.mutates();
-        let is_first = is_answer(&reply.body) && open.answered.insert(replica);
+        let is_first = reply.body.is_answer() && open.answered.insert(replica);
         let is_measured = is_first && !open.asked_later.contains(&replica);
         let sent_at = open.sent_at.filter(|_| is_measured);
         Some((operation, sent_at.map(|at| Asked { at, may_sync })))
@@ -283,13 +283,4 @@ fn messages(
 /// Returns a timer that is due after `interval`, then after twice this time, and so on.
 fn repeat_after(interval: Span, now: Time) -> Backoff {
     Backoff::starting(now + interval, interval.doubled(1))
-}
-
-/// Returns whether a reply answers the request. Temporary refusals do not, and a new match may arrive before the answer.
-fn is_answer(body: &ReplyBody) -> bool {
-    match body {
-        ReplyBody::NewMatch(_) | ReplyBody::NewEvents => false,
-        ReplyBody::Refused(refused) => !refused.is_temporary(),
-        _ => true,
-    }
 }

@@ -75,7 +75,7 @@ impl Shared {
         }
     }
 
-    /// Forgets everything about the replicas of the old configuration, including the open requests to them.
+    /// Clears all state about the replicas of the old configuration, including the open requests to them.
     pub(super) fn reconfigure(&mut self, next: Arc<Configuration>) {
         let mut options = self.options.clone();
         options.configuration = next;

@@ -56,6 +56,12 @@ impl ReplicaSet {
     }
 }
 
+impl From<ReplicaId> for ReplicaSet {
+    fn from(replica: ReplicaId) -> Self {
+        Self(bit(replica))
+    }
+}
+
 impl Extend<ReplicaId> for ReplicaSet {
     fn extend<I: IntoIterator<Item = ReplicaId>>(&mut self, replicas: I) {
         *self = self.union(replicas.into_iter().collect());

@@ -33,7 +33,7 @@ pub enum HelloRole {
         /// Identifies the run of its process, as in [`ReportedWal`](crate::peer_wals::ReportedWal).
         run: u64,
     },
-    /// An operator or a replica that sends [reconfiguration requests](crate::reconfiguration::Request). Its configuration may
+    /// An operator or a replica that sends [reconfiguration requests](crate::reconfiguration::ChangeRequest). Its configuration may
     /// differ. It gets no reply to the Hello.
     Reconfiguration,
 }

@@ -6,7 +6,7 @@ use super::AntiEntropyProgress;
 use crate::codec;
 use crate::evidence::Evidence;
 use crate::ids::{ClientId, PublicKey, ReplicaId, SpaceName};
-use crate::limits::{REPLICAS_MAX, REPORTED_BLOCKED_MAX};
+use crate::limits::{REPLICAS_MAX, REPORTED_WAITERS_MAX};
 use crate::template::Template;
 
 /// The state of a replica, limited to what the receiving client may see. Counters begin at the start of the replica.
@@ -22,11 +22,11 @@ pub struct StatusReport {
     pub spaces: Vec<(SpaceName, u64)>,
     /// Decisions that the replica keeps.
     pub kept_decisions: u64,
-    /// Blocked operations.
+    /// Number of `rd` and `in` that wait for a match.
     pub waiters: u64,
     /// Some blocked `rd` and `in`, in spaces that the client may read. Only operators see those of other clients.
-    #[serde(deserialize_with = "codec::at_most::<REPORTED_BLOCKED_MAX, _, _>")]
-    pub blocked: Vec<Blocked>,
+    #[serde(deserialize_with = "codec::at_most::<REPORTED_WAITERS_MAX, _, _>")]
+    pub blocked: Vec<ReportedWaiter>,
     /// Connected client sessions.
     pub sessions: u64,
     /// Connected peers.
@@ -61,7 +61,7 @@ impl StatusReport {
 
 /// An `rd` or `in` that waits for a tuple.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Blocked {
+pub struct ReportedWaiter {
     pub client: ClientId,
     pub space: SpaceName,
     /// Whether the operation will take the tuple.

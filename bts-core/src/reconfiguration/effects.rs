@@ -16,7 +16,7 @@ use crate::limits::SIGNED_CHANGE_BYTES_MAX;
 
 /// A request to a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request {
+pub enum ChangeRequest {
     /// Asks whether the replica serves the configuration with this hash, has stopped, or has moved on.
     Status(Digest),
     /// Sends approvals of a change. The replica replies as it does to `Status`.
@@ -25,9 +25,9 @@ pub enum Request {
     Fetch { file: Digest, offset: u64 },
 }
 
-/// The reply to a [`Request`].
+/// The reply to a [`ChangeRequest`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reply {
+pub enum ChangeReply {
     /// The replica serves clients.
     Serving {
         /// How many approvals of the requested change the replica holds.
@@ -87,9 +87,9 @@ impl StoppedStatus {
 #[derive(Clone, Debug)]
 pub enum Input {
     /// A request from the holder of this public key. The outputs contain one [`Action::Reply`] or [`Action::ReplyPart`].
-    Request(PublicKey, Request),
+    Request(PublicKey, ChangeRequest),
     /// A reply of the replica with this public key.
-    Reply(PublicKey, Reply),
+    Reply(PublicKey, ChangeReply),
     /// The answer to [`Action::Stop`]: the durable records of the replica, in the form of
     /// [`encode_records`](super::encode_records).
     Stopped(Vec<u8>),
@@ -113,8 +113,8 @@ pub struct Condition {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Sends a request to the replica with this public key, which may be this replica.
-    Send(PublicKey, Request),
-    Reply(Reply),
+    Send(PublicKey, ChangeRequest),
+    Reply(ChangeReply),
     /// Replies with up to [`PART_BYTES`](super::PART_BYTES) of a stored file.
     ReplyPart {
         file: Digest,

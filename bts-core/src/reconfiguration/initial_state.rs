@@ -55,7 +55,7 @@ impl InitialState {
         // These records follow the decisions, because the replacements of swaps may be removed too.
         for (session, ranges) in &merged.removed {
             let parts = ranges.chunks(RANGES_PER_RECORD_MAX);
-            records.extend(parts.map(|part| Record::Forgot(session.clone(), part.to_vec())));
+            records.extend(parts.map(|part| Record::Collected(session.clone(), part.to_vec())));
         }
         for content in merged.written.values() {
             if let ContentProof::Entry(entry) = &content.proof {

@@ -12,7 +12,7 @@ use crate::content::{ContentProof, DecidedTake, HeldContent, TakeRequest};
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{ClientId, ContentHash, TakeNumber, VersionId};
 use crate::quorum::{ClusterSize, reached_by};
-use crate::replica::ranges::{CreatorSession, RemovedRanges};
+use crate::tombstones::{CreatorSession, RemovedRanges};
 use crate::verified::Verified;
 
 /// The reason why snapshots cannot be merged.
@@ -35,7 +35,7 @@ pub enum MergeError {
 /// The state with which the next configuration begins.
 #[derive(Debug, Default)]
 pub struct MergedState {
-    /// Entries that were removed and whose decisions are forgotten, as ranges of their numbers within a session.
+    /// Tombstones: removed entries whose decisions were garbage-collected, as ranges of their numbers within a session.
     pub removed: BTreeMap<CreatorSession, Vec<(u64, u64)>>,
     /// Decisions with their votes.
     pub decided: BTreeMap<VersionId, Arc<DecidedTake>>,
@@ -116,14 +116,14 @@ struct Merge<'a> {
 }
 
 impl Merge<'_> {
-    /// Returns whether `f+1` replicas claim that the entry was removed and that they have forgotten the decision. Up to `f` claims
-    /// may all be lies.
+    /// Returns whether `f+1` replicas report that the entry was removed and that they have collected the decision. Up to `f`
+    /// reports may all be lies.
     fn is_removed(&self, id: &VersionId) -> bool {
-        let claims = self
+        let reports = self
             .snapshots
             .iter()
-            .filter(|snapshot| snapshot.claims_removed(id));
-        claims.count() >= self.size.weak_quorum()
+            .filter(|snapshot| snapshot.reports_removed(id));
+        reports.count() >= self.size.weak_quorum()
     }
 
     fn collect_decisions(&mut self) -> Result<(), MergeError> {
@@ -233,7 +233,7 @@ impl Merge<'_> {
     }
 
     /// Keeps the ends of sessions. One snapshot suffices, because the client key has signed each end. If an ended session could
-    /// continue, it would not learn of its wins: replicas that know the end forget its decisions at once.
+    /// continue, it would not learn of its wins: replicas that know the end collect its decisions at once.
     fn collect_ends(&mut self, policy: &Policy) {
         let ends = self.snapshots.iter().flat_map(|snapshot| &snapshot.ends);
         for (session, end) in ends.filter(|(session, _)| policy.admits(&session.key)) {
@@ -244,21 +244,22 @@ impl Merge<'_> {
         }
     }
 
-    /// Finds the entries that `f+1` snapshots report as removed. Fails if a claim is neither confirmed nor refuted.
+    /// Finds the entries that `f+1` snapshots report as removed. Fails if a removal report is neither confirmed nor refuted
+    ///
     fn find_removed(&mut self) -> Result<(), MergeError> {
-        let claims: Vec<_> = self.snapshots.iter().map(|it| it.removed()).collect();
-        let removed = RemovedRanges::in_at_least(self.size.weak_quorum(), &claims);
+        let reports: Vec<_> = self.snapshots.iter().map(|it| it.removed()).collect();
+        let removed = RemovedRanges::in_at_least(self.size.weak_quorum(), &reports);
         let mut confirmed = removed.clone();
-        // A recovered take request does not confirm a claim. A replica that has forgotten the decision has dropped its votes too,
-        // so the remaining votes may favor the loser.
+        // A recovered take request does not confirm a removal report. A replica that has collected the decision has dropped its
+        // votes too, so the remaining votes may favor the loser.
         let decided = self.merged.decided.iter();
         for (id, _) in decided.filter(|it| it.1.take().replacement.is_none()) {
             let (session, seq) = CreatorSession::of(id);
             confirmed.insert_range(&session, seq.0, seq.0);
         }
         let unrefuted = RemovedRanges::in_at_least(
-            self.size.snapshots_showing_removal_min(claims.len()),
-            &claims,
+            self.size.snapshots_showing_removal_min(reports.len()),
+            &reports,
         );
         for (session, ranges) in unrefuted.into_ranges() {
             let gaps = |(first, last)| confirmed.gaps(&session, first, last);

@@ -24,7 +24,7 @@ mod snapshots;
 
 pub use agreement::{Ballots, Proposal};
 pub use change::{ConfigurationChange, InvalidChange, SignedChange, Successor, Transition};
-pub use effects::{Action, Condition, Input, Outputs, Reply, Request, StoppedStatus};
+pub use effects::{Action, ChangeReply, ChangeRequest, Condition, Input, Outputs, StoppedStatus};
 pub use files::{FileName, FileOp, PART_BYTES, decode_records, encode_records};
 pub use initial_state::InitialState;
 pub use merge::{MergeError, MergedState, merge};

@@ -14,7 +14,9 @@ use ed25519_dalek::SigningKey;
 
 use super::agreement::{Agreement, Ballots};
 use super::change::{InvalidChange, SignedChange, Transition};
-use super::effects::{Action, Condition, Input, Outputs, Reply, Request, StoppedStatus};
+use super::effects::{
+    Action, ChangeReply, ChangeRequest, Condition, Input, Outputs, StoppedStatus,
+};
 use super::files::{Download, FileName, FileOp, Progress};
 use super::snapshot::sign_snapshot;
 use super::snapshots::{Snapshots, Successors};
@@ -163,43 +165,47 @@ impl Reconfigurer {
         self.sources.values().map(|source| source.due).min()
     }
 
-    fn on_request(&mut self, from: PublicKey, request: Request, out: &mut Outputs) -> Action {
+    fn on_request(&mut self, from: PublicKey, request: ChangeRequest, out: &mut Outputs) -> Action {
         let is_peer = self.configuration().replica_of(&from).is_some();
         Action::Reply(match request {
-            _ if self.is_serving() && self.condition.has_lost_records => {
-                Reply::Refused("it has lost records, so it cannot take part in a change".into())
-            }
-            Request::Status(configuration) => self.status(configuration, is_peer),
-            Request::Approve(approved) => match self.on_approve(from, &approved, out) {
+            _ if self.is_serving() && self.condition.has_lost_records => ChangeReply::Refused(
+                "it has lost records, so it cannot take part in a change".into(),
+            ),
+            ChangeRequest::Status(configuration) => self.status(configuration, is_peer),
+            ChangeRequest::Approve(approved) => match self.on_approve(from, &approved, out) {
                 Ok(Some(approvals)) => self.serving(approvals),
                 Ok(None) => self.status(approved.change.after, is_peer),
-                Err(invalid) => Reply::Refused(invalid.to_string()),
+                Err(invalid) => ChangeReply::Refused(invalid.to_string()),
             },
-            Request::Fetch { file, offset } if is_peer => {
+            ChangeRequest::Fetch { file, offset } if is_peer => {
                 return Action::ReplyPart { file, offset };
             }
-            Request::Fetch { .. } => Reply::Refused("only replicas may fetch files".into()),
+            ChangeRequest::Fetch { .. } => {
+                ChangeReply::Refused("only replicas may fetch files".into())
+            }
         })
     }
 
-    fn serving(&self, approvals: u16) -> Reply {
+    fn serving(&self, approvals: u16) -> ChangeReply {
         let has_capacity = !self.condition.lacks_capacity;
-        Reply::Serving {
+        ChangeReply::Serving {
             approvals,
             has_capacity,
         }
     }
 
-    fn status(&self, configuration: Digest, is_peer: bool) -> Reply {
+    fn status(&self, configuration: Digest, is_peer: bool) -> ChangeReply {
         if let Some(transition) = self.transitions.get(&configuration) {
-            return Reply::Ended(Box::new(transition.clone()));
+            return ChangeReply::Ended(Box::new(transition.clone()));
         }
         match &self.phase {
-            _ if configuration != self.configuration().hash() => Reply::Waiting,
+            _ if configuration != self.configuration().hash() => ChangeReply::Waiting,
             Phase::Serving(_) => self.serving(0),
-            Phase::Stopped(it) if is_peer => Reply::Stopped(Some(Box::new(it.status.clone()))),
-            Phase::Stopping(_) | Phase::Stopped(_) => Reply::Stopped(None),
-            Phase::Fetching { .. } | Phase::Standby => Reply::Waiting,
+            Phase::Stopped(it) if is_peer => {
+                ChangeReply::Stopped(Some(Box::new(it.status.clone())))
+            }
+            Phase::Stopping(_) | Phase::Stopped(_) => ChangeReply::Stopped(None),
+            Phase::Fetching { .. } | Phase::Standby => ChangeReply::Waiting,
         }
     }
 
@@ -257,31 +263,34 @@ impl Reconfigurer {
         });
     }
 
-    fn on_reply(&mut self, now: Time, from: PublicKey, reply: Reply, out: &mut Outputs) {
-        let is_refusal = matches!(reply, Reply::Refused(_));
+    fn on_reply(&mut self, now: Time, from: PublicKey, reply: ChangeReply, out: &mut Outputs) {
+        let is_refusal = matches!(reply, ChangeReply::Refused(_));
         match reply {
-            Reply::Part {
+            ChangeReply::Part {
                 file,
                 offset,
                 bytes,
             } => return self.on_part(now, from, (file, offset), &bytes, out),
-            Reply::Ended(transition) => {
+            ChangeReply::Ended(transition) => {
                 if self.on_transition(*transition, out) {
                     return;
                 }
             }
             // The sender is faulty, and polling it would only cost time.
-            Reply::Stopped(Some(status)) if !status.has_legal_size() => {
+            ChangeReply::Stopped(Some(status)) if !status.has_legal_size() => {
                 _ = self.sources.remove(&from)
             }
-            Reply::Stopped(Some(status)) => {
+            ChangeReply::Stopped(Some(status)) => {
                 let sender = self.configuration().replica_of(&from);
                 if let (Phase::Stopped(stopped), Some(sender)) = (&mut self.phase, sender) {
                     stopped.snapshots.on_announced(status.snapshot);
                     stopped.agreement.on_ballots(sender, status.ballots);
                 }
             }
-            Reply::Stopped(None) | Reply::Serving { .. } | Reply::Waiting | Reply::Refused(_) => {}
+            ChangeReply::Stopped(None)
+            | ChangeReply::Serving { .. }
+            | ChangeReply::Waiting
+            | ChangeReply::Refused(_) => {}
         }
         let pause = match self.phase {
             Phase::Standby => REPEAT_AFTER,
@@ -413,14 +422,14 @@ impl Reconfigurer {
         let current = self.configuration().hash();
         for (key, source) in self.sources.iter_mut().filter(|(_, it)| it.due <= now) {
             let request = match (&source.download, &self.phase) {
-                (Some(download), _) => Request::Fetch {
+                (Some(download), _) => ChangeRequest::Fetch {
                     file: download.file.hash,
                     offset: download.offset(),
                 },
                 (None, Phase::Stopped(it)) => {
-                    Request::Approve(Box::new(it.status.approved.clone()))
+                    ChangeRequest::Approve(Box::new(it.status.approved.clone()))
                 }
-                (None, _) => Request::Status(current),
+                (None, _) => ChangeRequest::Status(current),
             };
             source.due = now + REPEAT_AFTER;
             out.actions.push(Action::Send(*key, request));

@@ -17,7 +17,7 @@ use crate::hash::{Digest, FileId};
 use crate::ids::{ClientId, ContentHash, Lsn, ReplicaId, TakeHash, TakeNumber, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::replica::kernel::{DurableState, VerifiedRecord};
-use crate::replica::ranges::RemovedRanges;
+use crate::tombstones::RemovedRanges;
 use crate::verified::{Verified, Verifier};
 
 /// Returns the header of a snapshot: the signed statement that the replica has stopped with the records in this file.
@@ -105,9 +105,9 @@ impl Snapshot {
         self.state.holds(id, hash)
     }
 
-    /// Returns whether the replica claims that the entry was removed, without a decision about this version.
-    pub(super) fn claims_removed(&self, id: &VersionId) -> bool {
-        self.state.forgotten().contains(id) && self.state.kept(id).is_none()
+    /// Returns whether the replica reports that the entry was removed, without a decision about this version.
+    pub(super) fn reports_removed(&self, id: &VersionId) -> bool {
+        self.state.tombstones().contains(id) && self.state.kept(id).is_none()
     }
 
     /// Returns the decisions that the replica kept.
@@ -123,9 +123,9 @@ impl Snapshot {
         contents.map(|held| held.content())
     }
 
-    /// Returns the entries that the replica claims were removed, and whose decisions it has forgotten.
+    /// Returns the entries that the replica reports as removed, and whose decisions it has garbage-collected.
     pub(super) fn removed(&self) -> &RemovedRanges {
-        self.state.forgotten()
+        self.state.tombstones()
     }
 
     /// Returns the instances in which the replica has voted or promised.

@@ -1,4 +1,4 @@
-//! Schedules garbage collection: asks the kernel in batches which decisions can be forgotten, and asks peers about
+//! Schedules garbage collection: asks the kernel in batches which decisions are collectable, and asks peers about
 //! decisions that the replica has kept for a long time.
 
 use std::collections::BTreeSet;
@@ -13,7 +13,7 @@ use crate::ids::{ClientId, ReplicaId, TakeHash, TakeNumber, VersionId};
 use crate::message::{FetchTarget, PeerMessage};
 use crate::time::{Span, Time};
 
-/// Batching delay before the replica checks whether decisions can be forgotten.
+/// Batching delay before the replica checks whether decisions are collectable.
 const COLLECT_AFTER: Span = Span::from_millis(100);
 /// Maximum number of decisions that are checked at once.
 const COLLECT_BATCH_MAX: usize = 4096;
@@ -74,7 +74,7 @@ impl Collector {
         }
     }
 
-    /// Forgets the decisions that nobody needs, and asks peers about old ones.
+    /// Collects the decisions that nobody needs, and asks peers about old ones.
     pub(super) fn on_timer(&mut self, ctx: &mut Context) {
         let mut collectable = Vec::new();
         let mut winners = BTreeSet::new();
@@ -88,7 +88,7 @@ impl Collector {
             winners.insert(kept.decided.take().taker());
             match ctx.kernel.waits_for(id.id()) {
                 Some(WaitsFor::Nothing(decision)) => {
-                    ctx.count(counters::FORGOTTEN);
+                    ctx.count(counters::COLLECTED);
                     self.cancel_request(id.id());
                     collectable.push(decision);
                 }
@@ -141,7 +141,7 @@ impl Collector {
         }
     }
 
-    /// Asks peers about old decisions. A peer answers that it has applied the decision, has forgotten it, or lacks it.
+    /// Asks peers about old decisions. A peer answers that it has applied the decision, has collected it, or lacks it.
     fn ask_due(&mut self, ctx: &mut Context) {
         for _ in 0..ASK_BATCH_MAX {
             let due = self.due.first().filter(|(at, _)| *at <= ctx.now);
@@ -157,14 +157,14 @@ impl Collector {
                 self.check_soon(ctx, id.into());
                 continue;
             }
-            let known = kept.forgot;
+            let known = kept.collected_by;
             for peer in ctx.connected.iter() {
                 if !known.contains(peer) {
                     let request = PeerMessage::Fetch(FetchTarget::Decision(id.id().clone()));
                     ctx.send_peer(peer, request);
                 }
             }
-            ctx.count(counters::ASKED_TO_FORGET);
+            ctx.count(counters::ASKED_ABOUT_OLD_DECISION);
             self.ask_at(ctx, id, after.doubled(1).min(ASK_AFTER_MAX));
         }
     }

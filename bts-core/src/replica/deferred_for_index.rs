@@ -129,8 +129,8 @@ impl DeferredForIndex {
 
     pub(super) fn drop_session(&mut self, from: ClientId) {
         let range = (from, RequestId(0))..=(from, RequestId(u64::MAX));
-        let gone: Vec<_> = self.waiting.range(range).map(|(read, _)| *read).collect();
-        gone.iter().for_each(|read| drop(self.remove(read)));
+        let reads: Vec<_> = self.waiting.range(range).map(|(read, _)| *read).collect();
+        reads.iter().for_each(|read| drop(self.remove(read)));
     }
 
     fn remove(&mut self, read: &WaitingRead) -> Option<Deferred> {

@@ -1,6 +1,7 @@
 //! Disclosure of contents to clients. Replies hold contents as [`Disclosed`], and only this file makes them.
 
 use super::context::Context;
+use super::options::PublicOptions;
 use crate::content::{Content, HeldContent};
 use crate::ids::{ClientId, RequestId, VersionId};
 use crate::message::{Disclosed, Refused};
@@ -22,7 +23,9 @@ impl Context {
         let why = format!("no right to read keys in space {}", id.space().base());
         self.refuse(to, request, Refused::Forbidden(why));
     }
+}
 
+impl PublicOptions {
     /// Returns the content with its proof, if the client may read it.
     pub(super) fn disclose_content(
         &self,
@@ -30,7 +33,7 @@ impl Context {
         content: &HeldContent,
     ) -> Option<Disclosed<Content>> {
         let (space, attributes) = (content.id.space(), content.attributes.as_ref());
-        let policy = self.options.configuration.policy();
+        let policy = self.configuration.policy();
         let may_read = policy.may(&to.key, space, attributes, false);
         may_read.then(|| Disclosed(content.to_wire()))
     }

@@ -19,9 +19,7 @@ mod instances;
 pub(crate) mod kernel;
 mod options;
 mod outputs;
-mod present;
 mod quota;
-pub mod ranges;
 mod readers;
 mod report;
 mod restart;
@@ -58,14 +56,14 @@ pub enum Input {
     /// A client session connected, and its Hello was accepted.
     ClientConnected(ClientId),
     /// The last connection of a client session ended.
-    ClientGone(ClientId),
+    ClientDisconnected(ClientId),
     /// A request of a connected client.
     Client(ClientId, ClientRequest),
     /// The connection to a peer is up. The number says where the peer expects this replica's stream of decisions to continue. It
     /// is `stream_next` in the peer's answer to the Hello.
     PeerConnected(ReplicaId, u64),
     /// The connection to a peer is down.
-    PeerGone(ReplicaId),
+    PeerDisconnected(ReplicaId),
     /// A message that a peer sent on its own connection.
     Peer(ReplicaId, PeerMessage),
     /// All records up to this one are on disk.
@@ -81,7 +79,7 @@ pub struct Replica {
     ctx: Context,
     /// Consensus instances that are not decided yet.
     instances: Instances,
-    /// Reads and blocked operations.
+    /// Reads and waiters.
     readers: Readers,
     /// The streams in which replicas announce the decisions that they have applied.
     streams: Streams,
@@ -131,12 +129,12 @@ impl Replica {
                 self.ctx.sessions.connect(client);
                 self.readers.connect(client, self.ctx.now);
             }
-            Input::ClientGone(client) => self.on_client_gone(client),
+            Input::ClientDisconnected(client) => self.on_client_disconnected(client),
             Input::Client(from, request) => self.on_client(from, request),
             Input::PeerConnected(peer, stream_next) => {
                 self.on_peer_connected(peer, stream_next);
             }
-            Input::PeerGone(peer) => {
+            Input::PeerDisconnected(peer) => {
                 self.ctx.connected.remove(peer);
                 self.anti_entropy.interrupt(peer);
             }
@@ -286,7 +284,7 @@ impl Replica {
             PeerMessage::Fetch(key) => fetch::on_peer_fetch(ctx, &self.instances, from, key),
             PeerMessage::FetchReply(reply) => self.on_fetch_reply(from, reply),
             PeerMessage::NotHeld(key) => self.on_not_held(from, key),
-            PeerMessage::Forgotten { id, until } => self.on_forgotten(from, &id, until),
+            PeerMessage::Collected { id, until } => self.on_collected(from, &id, until),
             PeerMessage::EndSession(end) => {
                 session::on_relayed_end(ctx, &mut self.collector, from, end);
             }
@@ -304,11 +302,11 @@ impl Replica {
         self.ctx.repeat_fetches(peer);
         let pending: Vec<_> = self.instances.ids().cloned().collect();
         for id in pending {
-            self.instances.repeat(&mut self.ctx, &id, &[peer]);
+            self.instances.repeat(&mut self.ctx, &id, peer.into());
         }
     }
 
-    fn on_client_gone(&mut self, client: ClientId) {
+    fn on_client_disconnected(&mut self, client: ClientId) {
         self.ctx.sessions.leave(client, self.ctx.now);
         self.readers.disconnect(client, self.ctx.now);
         self.ctx
@@ -366,7 +364,7 @@ impl Replica {
                 Timer::Instance(id) => self.instances.advance(ctx, id.id()),
                 Timer::Offer(id) => self.readers.on_offer_timer(ctx, id.id()),
                 Timer::Position => self.streams.on_position_timer(ctx),
-                Timer::Skipped => self.drop_skipped_instances(),
+                Timer::StaleInstances => self.close_stale_instances(),
                 Timer::Pass(peer) => self.anti_entropy.on_pass_timer(ctx, peer),
                 Timer::Announce => self.streams.on_announce_timer(ctx),
                 Timer::Votes => {}

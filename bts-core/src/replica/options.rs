@@ -24,8 +24,8 @@ pub struct Options {
     pub run: u64,
     /// The wall clock at `Time::ZERO`, as the time since 1970. Only long TTLs depend on it.
     pub started_at: Span,
-    /// How long an instance may stay in ballot 0 before its recovery begins (R-5.1a). This timeout should be about ten round
-    /// trips. The replica lengthens it while decisions are slow.
+    /// How long an instance may stay in ballot 0 before its recovery begins (R-5.1a). The replica lengthens this timeout while
+    /// decisions are slow.
     pub ballot_timeout: Span,
     /// How long a version stays reserved for the client to which the replica offered it. Offers to blocked `in`s last longer while
     /// clients answer slowly.
@@ -36,7 +36,7 @@ pub struct Options {
     pub roots: VerifiedRoots,
 }
 
-/// The [`Options`] that handlers read. The private key is not among them: only the kernel keeps it.
+/// The [`Options`] that handlers read. They omit the private key, so handlers can sign only through the kernel.
 #[derive(Debug)]
 pub(super) struct PublicOptions {
     pub(super) id: ReplicaId,
@@ -66,11 +66,11 @@ impl From<Options> for PublicOptions {
 pub struct Limits {
     /// Maximum number of undecided first votes for take requests of one client key.
     pub open_votes_per_client: usize,
-    /// Maximum memory for the blocked operations and absence checks of one client key, in bytes.
+    /// Maximum memory for the waiters and absence checks of one client key, in bytes.
     pub waiting_bytes_per_client: usize,
     /// Maximum number of bytes that one client key may store.
     pub stored_bytes_per_client: u64,
-    /// Maximum number of disconnected sessions of one client key that have not ended, and for which the replica keeps decisions.
+    /// Maximum number of disconnected sessions of one client key.
     pub disconnected_sessions_per_client: usize,
     /// How long a session counts as live after its last connection ended.
     pub session_lingers: Span,

@@ -11,7 +11,7 @@ use crate::tuple::Tuple;
 /// The quota to which stored bytes are charged. All quotas of a client key have the same limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Quota {
-    /// The client key's own contents, the kept decisions that it has won, and the ranges of its forgotten entries.
+    /// The client key's own contents, the kept decisions that it has won, and the tombstone ranges of its entries.
     Own(PublicKey),
     /// The copy quota: entries that did not fit into their creator's `Own` quota. A reader pays for an entry that it sends, and
     /// the creator pays for one that comes from a peer.
@@ -76,8 +76,8 @@ impl Quotas {
         self.change_removed_replacements(key, bytes.cast_signed());
     }
 
-    /// Notes that the replica has forgotten a decision whose replacement was removed.
-    pub(super) fn replacement_forgotten(&mut self, key: PublicKey, bytes: u64) {
+    /// Notes that the replica has garbage-collected a decision whose replacement was removed.
+    pub(super) fn replacement_collected(&mut self, key: PublicKey, bytes: u64) {
         self.change_removed_replacements(key, -bytes.cast_signed());
     }
 

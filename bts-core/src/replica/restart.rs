@@ -1,5 +1,5 @@
 //! Restart. The kernel restores the durable state, and the other components derive their state from it. Sessions, absence
-//! checks, blocked operations and reservations are lost. The messages that the replica has received about pending instances are
+//! checks, waiters and reservations are lost. The messages that the replica has received about pending instances are
 //! lost too, but clients and peers repeat them.
 
 use super::derived::Derived;

@@ -66,7 +66,7 @@ impl Streams {
 
     /// Drops the early announcements about the versions in `from.version()..until`. This replica will never apply their
     /// decisions.
-    pub(super) fn on_skipped(&mut self, from: &VersionId, until: u64) {
+    pub(super) fn on_removed_without_decision(&mut self, from: &VersionId, until: u64) {
         let early = self.early.range(from..&from.at(until));
         let early: Vec<_> = early.map(|(id, _)| id.clone()).collect();
         for id in early {
@@ -174,13 +174,10 @@ impl Streams {
         let mut more = false;
         for peer in ctx.connected.iter() {
             let sent = self.sent.get(&peer).copied().unwrap_or_default();
-            let unsent = ctx.state().kept_from(Lsn(sent.0 + 1)).take(batch);
-            let Some((count, (last, _))) = (1..).zip(unsent).last() else {
-                continue;
-            };
-            more |= count == batch;
-            self.sent.insert(peer, last);
-            ctx.kernel.send_applied(peer, sent, count);
+            if let Some((count, last)) = ctx.kernel.send_applied(peer, sent, batch) {
+                more |= count == batch;
+                self.sent.insert(peer, last);
+            }
         }
         if more {
             ctx.effects
@@ -202,9 +199,7 @@ impl Streams {
             return;
         };
         self.positions_left = left;
-        for peer in ctx.connected.iter() {
-            ctx.kernel.send_applied(peer, self.last, 0);
-        }
+        ctx.kernel.send_position(ctx.connected, self.last);
         if left > 0 {
             let after = POSITION_AFTER.doubled(POSITION_TIMES - left);
             ctx.effects.arm(Timer::Position, ctx.now + after);

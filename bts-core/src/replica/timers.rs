@@ -15,9 +15,9 @@ pub(super) enum Timer {
     MaybeRemoved(ReplicaId),
     /// Announces the expired contents of this author.
     Expiry(PublicKey),
-    /// Repeats a fetch.
+    /// Requests the target again if no peer has sent it in time.
     Fetch(FetchTarget),
-    /// Forgets the decisions that nobody needs.
+    /// Garbage-collects the decisions that nobody needs.
     Collect,
     /// Ends the ballot of a pending instance after its timeout, or repeats messages about the instance.
     Instance(HashedId),
@@ -26,7 +26,7 @@ pub(super) enum Timer {
     /// Announces the last numbers of this replica's stream of decisions and of its write-ahead log.
     Position,
     /// Closes the instances of versions that the replica has removed without their decisions.
-    Skipped,
+    StaleInstances,
     /// Continues the anti-entropy pass with a peer.
     Pass(ReplicaId),
     /// Announces the decisions that the replica has applied.
@@ -42,11 +42,11 @@ impl Timer {
             Self::MaybeRemoved(_) => "asking whether entries were removed",
             Self::Expiry(_) => "expiry",
             Self::Fetch(_) => "repetition of a fetch",
-            Self::Collect => "decisions to forget",
+            Self::Collect => "garbage collection",
             Self::Instance(_) => "ballot timeout",
             Self::Offer(_) => "offer to a blocked in",
             Self::Position => "position in the stream",
-            Self::Skipped => "instances of skipped versions",
+            Self::StaleInstances => "stale instances",
             Self::Pass(_) => "anti-entropy with a peer",
             Self::Announce => "applied decisions",
             Self::Votes => "votes to send",

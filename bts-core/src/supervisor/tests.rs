@@ -10,18 +10,18 @@ use crate::ids::{Incarnation, PublicKey};
 
 /// The driver stops only when no job is due.
 #[test]
-fn supervisor_pauses_between_slow_checks_for_space() {
+fn supervisor_pauses_between_slow_checks_for_disk_space() {
     let size = ClusterSize::new(4, 1).expect("a legal size");
     let mut supervisor = Supervisor::<()>::new(size, Peers::new(), true, Lsn(0));
-    let (reserve, mut now) = (DiskState::Low("full".into()), Time::ZERO);
+    let (headroom, mut now) = (DiskState::Low("full".into()), Time::ZERO);
     supervisor.on_restored(now, Lsn(0), "full".into());
     for _ in 0..3 {
         now = supervisor.deadline().expect("the disk is low or full");
         let job = supervisor.next_job(now).expect("a check is due");
-        now = now + SPACE_CHECK_INTERVAL + SPACE_CHECK_INTERVAL;
+        now = now + DISK_CHECK_INTERVAL + DISK_CHECK_INTERVAL;
         match job {
-            Job::ProbeDisk => supervisor.on_disk_probed(now, Some(reserve.clone())),
-            Job::Write(_) => supervisor.on_synced(now, None, reserve.clone()),
+            Job::ProbeDisk => supervisor.on_disk_probed(now, Some(headroom.clone())),
+            Job::Write(_) => supervisor.on_synced(now, None, headroom.clone()),
         }
         assert!(supervisor.next_job(now).is_none());
     }
@@ -108,7 +108,7 @@ impl World {
             24..29 => self.connect(peer),
             29..31 => {
                 self.connected.remove(&peer);
-                self.supervisor.on_input(Input::PeerGone(peer));
+                self.supervisor.on_input(Input::PeerDisconnected(peer));
             }
             31 => {
                 self.rejected_by.insert(peer);
@@ -143,8 +143,8 @@ impl World {
     }
 
     fn wait(&mut self) {
-        self.now = self.now + SPACE_CHECK_INTERVAL;
-        self.supervisor.save_peers(self.now, SPACE_CHECK_INTERVAL);
+        self.now = self.now + DISK_CHECK_INTERVAL;
+        self.supervisor.save_peers(self.now, DISK_CHECK_INTERVAL);
     }
 
     fn start_job(&mut self) {
@@ -271,7 +271,7 @@ impl World {
             }
             Input::Disk(disk) => self.replica.disk = disk,
             Input::PeerConnected(peer, _) => _ = self.replica.connected.insert(peer),
-            Input::PeerGone(peer) => _ = self.replica.connected.remove(&peer),
+            Input::PeerDisconnected(peer) => _ = self.replica.connected.remove(&peer),
             _ if self.is_full() => {}
             _ => {
                 self.replica.logged.0 += 1;

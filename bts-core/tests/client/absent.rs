@@ -147,7 +147,7 @@ fn none_b3_is_returned_although_one_replica_reports_an_entry() {
     assert_eq!(harness.outcome(), Outcome::None);
 }
 
-/// A swap declined the tuple that it found. The tuple is gone when the client reads it again, so the client searches again.
+/// A swap declined the tuple that it found. The tuple is removed before the client reads it again, so the client searches again.
 /// Meanwhile s3 answers the first search late. This answer does not count in the new search.
 #[test]
 fn none_after_a_declined_tuple_needs_new_answers() {

@@ -71,20 +71,20 @@ fn batch_omits_operations_cancelled_before_signing() {
     assert_eq!(harness.settled_below(), TakeNumber(1), "number 0 is used");
 }
 
-/// The chosen entry is gone before the take request is signed. So the client takes the other one.
+/// The chosen entry is removed before the take request is signed. So the client takes the other one.
 #[test]
 fn batch_omits_takes_of_entries_removed_before_signing() {
-    for gone in 0..2 {
+    for taken in 0..2 {
         let mut harness = Harness::of_four();
         let entries = [harness.entry(1), harness.entry(2)];
         let (_, request) = choosing(&mut harness, &entries);
         for from in [0, 3].map(ReplicaId) {
-            let body = removed(&entries[gone]);
+            let body = removed(&entries[taken]);
             harness.input_in_batch(Input::Reply(from, Reply { request, body }));
         }
         harness.sign();
         let (_, take, _) = harness.take_request();
-        assert_eq!(take.id, entries[1 - gone].id);
+        assert_eq!(take.id, entries[1 - taken].id);
     }
 }
 
@@ -164,7 +164,7 @@ fn batch_delay_ignores_time_spent_in_the_client() {
     assert_eq!(harness.client.batch_until(), None);
 }
 
-/// Blocked operations may never send anything again. So the client does not delay a batch for them.
+/// Waiters may never send anything again. So the client does not delay a batch for them.
 #[test]
 fn batch_is_not_delayed_for_blocked_operations() {
     let mut harness = Harness::of_four();

@@ -250,17 +250,17 @@ fn list_replacement_of_one_replica_is_not_missed() {
 }
 
 #[test]
-fn list_entry_of_fewer_than_q_is_written_back_and_dropped_if_it_is_gone() {
+fn list_entry_of_fewer_than_q_is_written_back_and_dropped_if_it_is_removed() {
     let (mut harness, asked) = listing();
-    let (gone, present) = (harness.entry(1), harness.entry(2));
-    let both = vec![in_full(&gone), in_full(&present)];
+    let (taken, present) = (harness.entry(1), harness.entry(2));
+    let both = vec![in_full(&taken), in_full(&present)];
     harness.reply(3, asked[3].1, page(both, None));
     last_pages(&mut harness, &asked[..2], Vec::new());
     harness.pass_ms(25);
     harness.assert_pending();
     let sent = harness.write_backs();
     assert_eq!(sent.len(), 6);
-    harness.replies(0..2, sent[0].1, &removed(&gone));
+    harness.replies(0..2, sent[0].1, &removed(&taken));
     harness.assert_pending();
     harness.replies(0..2, sent[3].1, &ReplyBody::Ack);
     assert_eq!(listed(harness.outcome()), [present.id]);
@@ -271,18 +271,18 @@ fn list_entry_of_fewer_than_q_is_written_back_and_dropped_if_it_is_gone() {
 #[test]
 fn list_entry_with_old_reports_is_written_back() {
     let (mut harness, asked) = listing();
-    let gone = harness.entry(1);
-    last_pages(&mut harness, &asked[1..3], vec![in_full(&gone)]);
+    let taken = harness.entry(1);
+    last_pages(&mut harness, &asked[1..3], vec![in_full(&taken)]);
     harness.reply(3, asked[3].1, page(Vec::new(), None));
     harness.pass_ms(25);
     let sent = harness.write_backs();
     assert_eq!(receivers(&sent), [0, 3], "those that did not name it");
-    harness.reply(3, sent[1].1, removed(&gone));
+    harness.reply(3, sent[1].1, removed(&taken));
     harness.pass_ms(100);
     harness.assert_pending();
     let sent = harness.write_backs();
     let (_, request) = sent.iter().rfind(|(to, _)| *to == 1).expect("asked");
-    harness.reply(1, *request, removed(&gone));
+    harness.reply(1, *request, removed(&taken));
     assert!(listed(harness.outcome()).is_empty());
 }
 

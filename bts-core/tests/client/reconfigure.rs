@@ -53,7 +53,8 @@ fn reconfigure_take_is_repeated_until_its_outcome_is_known() {
     assert!(matches!(harness.outcome(), Outcome::Taken(..)));
 }
 
-/// The replicas forget the outcomes of an excluded client's take requests. So it must not continue, even if it is admitted again.
+/// The replicas garbage-collect the outcomes of an excluded client's take requests. So it must not continue, even if it is admitted
+/// again.
 #[test]
 fn reconfigure_exclusion_ends_all_operations_for_good() {
     let mut harness = Harness::of_four();

@@ -61,7 +61,7 @@ pub(crate) fn empty(check: u64) -> ReplyBody {
     }
 }
 
-/// Returns the reply that the entry is gone.
+/// Returns the reply that the entry is removed.
 pub(crate) fn removed(entry: &Entry) -> ReplyBody {
     let id = entry.id.clone();
     ReplyBody::Removed { id }

@@ -64,7 +64,7 @@ fn sessions_f1_are_ended_only_if_q_replicas_do_not_see_them() {
 /// A faulty replica has already heard of a process that is just starting, and calls its session disconnected. The client does not end
 /// this session.
 #[test]
-fn sessions_f2_are_not_ended_if_one_replica_calls_them_gone() {
+fn sessions_f2_are_not_ended_if_one_replica_calls_them_disconnected() {
     let mut harness = Harness::of_four();
     harness.invoke(Op::End { own: false });
     let (question, _) = asked(&mut harness);

@@ -106,7 +106,7 @@ fn take_declined_takes_nothing() {
 }
 
 #[test]
-fn swap_begins_again_if_the_declined_tuple_is_gone() {
+fn swap_begins_again_if_the_declined_tuple_is_removed() {
     let mut harness = Harness::of_four();
     let entry = harness.entry(1);
     let (search, request) = harness.declining(&entry);

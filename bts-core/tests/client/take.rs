@@ -222,8 +222,8 @@ fn take_e4_requests_contain_the_settled_watermark() {
     assert_eq!(harness.settled_below(), TakeNumber(1));
 }
 
-/// Another process may end the session of a client that is cut off for long. The replicas then forget that the client won,
-/// so "removed" does not mean that it lost.
+/// Another process may end the session of a client that is cut off for long. The replicas then garbage-collect its decisions,
+/// so "removed" does not mean that the client lost.
 #[test]
 fn take_a5_removed_after_a_long_absence_does_not_mean_lost() {
     for (away_ms, is_lost) in [(1_000, true), (40_000, false)] {
@@ -237,7 +237,7 @@ fn take_a5_removed_after_a_long_absence_does_not_mean_lost() {
     }
 }
 
-/// A take frees space, so it must not wait for the client's own swap of the same entry, which exceeds the quota.
+/// A take frees disk space, so it must not wait for the client's own swap of the same entry, which exceeds the quota.
 #[test]
 fn take_does_not_wait_for_a_swap_beyond_the_quota() {
     let mut harness = Harness::of_four();

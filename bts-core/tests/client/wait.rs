@@ -1,4 +1,4 @@
-//! Tests of blocked operations: `rd` and `in`.
+//! Tests of waiters: `rd` and `in`.
 
 use bts_core::client::{Input, Outcome};
 use bts_core::ids::{ReplicaId, RequestId};
@@ -91,7 +91,7 @@ fn wait_write_back_is_delayed_if_replicas_are_slow() {
     assert_eq!(harness.write_backs().len(), 3);
 }
 
-/// A replica forgets blocked operations when the connection ends. So the client repeats the request on a new connection, even if
+/// A replica drops waiters when the connection ends. So the client repeats the request on a new connection, even if
 /// it was answered before.
 #[test]
 fn wait_request_is_repeated_on_a_new_connection() {
@@ -137,9 +137,9 @@ fn wait_r44_pushes_to_an_in_start_its_take() {
     assert_eq!(cancels(&mut harness, request), 4);
 }
 
-/// If all entries that the replicas named are gone, the client asks again. The replicas may hold more matches than they named.
+/// If all entries that the replicas named are removed, the client asks again. The replicas may hold more matches than they named.
 #[test]
-fn wait_request_is_repeated_if_all_candidates_are_gone() {
+fn wait_request_is_repeated_if_all_candidates_are_removed() {
     let mut harness = Harness::of_four();
     harness.take(true, None);
     let entry = harness.entry(1);

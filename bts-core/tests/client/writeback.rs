@@ -42,15 +42,15 @@ fn writeback_r42b_entry_reported_by_fewer_than_q() {
     harness.assert_found(&entry);
 }
 
-/// A faulty replica names entries that are gone, one after the other. A read writes back one of them at a time. Meanwhile it
+/// A faulty replica names removed entries, one after the other. A read writes back one of them at a time. Meanwhile it
 /// writes back the entry that a correct replica reports.
 #[test]
 fn writeback_of_invented_entries_does_not_delay_others() {
     let mut harness = Harness::of_four();
-    let (gone, entry) = ([1, 2, 3].map(|seq| harness.entry(seq)), harness.entry(4));
+    let (taken, entry) = ([1, 2, 3].map(|seq| harness.entry(seq)), harness.entry(4));
     harness.rdp();
     let (request, _) = harness.read_request();
-    harness.reply(3, request, found(gone.iter().map(in_full).collect()));
+    harness.reply(3, request, found(taken.iter().map(in_full).collect()));
     harness.reply(0, request, found_entry(&entry));
     harness.reply(1, request, empty(1));
     harness.pass_ms(10);

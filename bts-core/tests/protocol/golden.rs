@@ -9,7 +9,7 @@ use bts_core::codec::{self, DecodeError};
 use bts_core::consensus::certificate::QuorumCertificate;
 use bts_core::consensus::choose::order;
 use bts_core::hash::Digest;
-use bts_core::message::{ClientRequest, Hello, HelloReply, PeerMessage, Reply};
+use bts_core::message::{ClientBody, ClientRequest, Hello, HelloReply, PeerMessage, Reply};
 use bts_core::reconfiguration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -93,8 +93,8 @@ fn wire_peer_messages_golden_vectors() {
 #[test]
 fn wire_change_golden_vectors() {
     let samples = Samples::new();
-    round_trip::<reconfiguration::Request>(&samples.change_requests());
-    round_trip::<reconfiguration::Reply>(&samples.change_replies());
+    round_trip::<reconfiguration::ChangeRequest>(&samples.change_requests());
+    round_trip::<reconfiguration::ChangeReply>(&samples.change_replies());
     round_trip::<QuorumCertificate>(&[("certificate.inherited", samples.inherited())]);
 }
 
@@ -145,6 +145,13 @@ fn wire_golden_vectors_cover_every_tag() {
     assert_all_tags(samples.hello_replies(), identity);
     assert_all_tags(samples.change_requests(), identity);
     assert_all_tags(samples.change_replies(), identity);
+}
+
+#[test]
+fn wire_request_names_are_all_listed() {
+    let requests = Samples::new().requests().into_iter();
+    let names: BTreeSet<_> = requests.map(|(_, request)| request.body.name()).collect();
+    assert_eq!(names, ClientBody::NAMES.iter().copied().collect());
 }
 
 /// Asserts that the samples contain every variant of the enum that `part` returns.

@@ -12,9 +12,9 @@ use bts_core::ids::{
     SpaceName, TakeHash, TakeNumber, VersionId,
 };
 use bts_core::message::{
-    Blocked, Candidate, ClientBody, ClientRequest, Disclosed, FetchReply, FetchTarget, Hello,
-    HelloReply, HelloRole, PeerMessage, Proposal, ReadMode, ReadRequest, Refused, Reply, ReplyBody,
-    Since, StatusReport, TakeMessage, VersionStatus,
+    Candidate, ClientBody, ClientRequest, Disclosed, FetchReply, FetchTarget, Hello, HelloReply,
+    HelloRole, PeerMessage, Proposal, ReadMode, ReadRequest, Refused, Reply, ReplyBody,
+    ReportedWaiter, Since, StatusReport, TakeMessage, VersionStatus,
 };
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{FieldType, Tuple};
@@ -379,7 +379,7 @@ impl Samples {
             uptime_us: 1 << 40,
             entries: 3,
             spaces: vec![(self.id().space().clone(), 3)],
-            blocked: vec![Blocked {
+            blocked: vec![ReportedWaiter {
                 client: ClientId {
                     key: self.cluster.key(3),
                     session: Session(5),
@@ -416,7 +416,7 @@ impl Samples {
             durable: Lsn(70_010),
         };
         let [content, take_key, _] = self.fetch_keys();
-        let forgotten = PeerMessage::Forgotten {
+        let collected = PeerMessage::Collected {
             id: id(),
             until: u64::MAX,
         };
@@ -438,7 +438,7 @@ impl Samples {
                 PeerMessage::FetchReply(FetchReply::Take(take())),
             ),
             ("peer.not-held", PeerMessage::NotHeld(take_key)),
-            ("peer.forgotten", forgotten),
+            ("peer.collected", collected),
             ("peer.resume", PeerMessage::Resume { next: 70_000 }),
         ];
         messages.extend(self.anti_entropy());

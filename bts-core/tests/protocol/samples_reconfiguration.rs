@@ -5,26 +5,26 @@ use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::crypto::batch::PathStep;
 use bts_core::hash::{Digest, FileId};
 use bts_core::reconfiguration::{
-    Ballots, ConfigurationChange, Reply, Request, SignedChange, StoppedStatus, Successor,
-    Transition, sign_snapshot,
+    Ballots, ChangeReply, ChangeRequest, ConfigurationChange, SignedChange, StoppedStatus,
+    Successor, Transition, sign_snapshot,
 };
 
 use crate::samples::{Named, Samples};
 
 impl Samples {
-    pub(crate) fn change_requests(&self) -> Vec<Named<Request>> {
+    pub(crate) fn change_requests(&self) -> Vec<Named<ChangeRequest>> {
         let (file, offset) = (Digest([4; 32]), 1 << 20);
         vec![
-            ("change.status", Request::Status(Digest([3; 32]))),
+            ("change.status", ChangeRequest::Status(Digest([3; 32]))),
             (
                 "change.approve",
-                Request::Approve(Box::new(self.approved())),
+                ChangeRequest::Approve(Box::new(self.approved())),
             ),
-            ("change.fetch", Request::Fetch { file, offset }),
+            ("change.fetch", ChangeRequest::Fetch { file, offset }),
         ]
     }
 
-    pub(crate) fn change_replies(&self) -> Vec<Named<Reply>> {
+    pub(crate) fn change_replies(&self) -> Vec<Named<ChangeReply>> {
         let state = FileId::of(&[9]);
         let snapshot = sign_snapshot(&self.cluster().replicas[0], state);
         let status = StoppedStatus {
@@ -47,7 +47,7 @@ impl Samples {
             successor,
             certificate: self.inherited(),
         };
-        let part = Reply::Part {
+        let part = ChangeReply::Part {
             file: state.hash,
             offset: 0,
             bytes: vec![9],
@@ -55,16 +55,19 @@ impl Samples {
         vec![
             (
                 "change.serving",
-                Reply::Serving {
+                ChangeReply::Serving {
                     approvals: 1,
                     has_capacity: true,
                 },
             ),
-            ("change.stopped", Reply::Stopped(Some(Box::new(status)))),
-            ("change.ended", Reply::Ended(Box::new(transition))),
-            ("change.waiting", Reply::Waiting),
+            (
+                "change.stopped",
+                ChangeReply::Stopped(Some(Box::new(status))),
+            ),
+            ("change.ended", ChangeReply::Ended(Box::new(transition))),
+            ("change.waiting", ChangeReply::Waiting),
             ("change.part", part),
-            ("change.refused", Reply::Refused("no".into())),
+            ("change.refused", ChangeReply::Refused("no".into())),
         ]
     }
 

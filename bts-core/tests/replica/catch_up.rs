@@ -14,7 +14,7 @@ use bts_test_signing::statement;
 
 use crate::anti_entropy::{PASS_TIME, is_fetch_of_content, is_range_message, list_of_all, traffic};
 use crate::queries::State;
-use crate::signed_messages::{Client, Target, any, applied, forgotten, read, task};
+use crate::signed_messages::{Client, Target, any, applied, collected, read, task};
 use crate::support::{ALL, SECOND, World};
 
 /// Returns the progress of anti-entropy with a peer, as the replica reports it to operators.
@@ -67,7 +67,7 @@ fn catch_up_r66_catching_up_is_reported() {
     assert_eq!((done.fetching, done.maybe_removed), (0, 0));
     assert_eq!(world.replica(0).live().count(), 120);
     // There is no progress to report while the peer is disconnected.
-    world.step(0, Input::PeerGone(ReplicaId(1)));
+    world.step(0, Input::PeerDisconnected(ReplicaId(1)));
     let progress = world.report(&client, 0).anti_entropy;
     assert!(progress.iter().all(|of| of.peer != ReplicaId(1)));
 }
@@ -76,7 +76,7 @@ fn catch_up_r66_catching_up_is_reported() {
 fn is_answer(message: &PeerMessage) -> bool {
     matches!(
         message,
-        PeerMessage::FetchReply(_) | PeerMessage::Decide(_) | PeerMessage::Forgotten { .. }
+        PeerMessage::FetchReply(_) | PeerMessage::Decide(_) | PeerMessage::Collected { .. }
     )
 }
 
@@ -182,20 +182,20 @@ fn catch_up_r66_only_remaining_entries_are_fetched() {
     );
 }
 
-/// The peers have forgotten the decisions that the replica missed, and say only that the entries are gone.
+/// The peers have garbage-collected the decisions that the replica missed, and say only that the entries are removed.
 ///
 /// To try more operations:
-/// `BTS_OUTAGE=100000 cargo test --release -p bts-core --test replica -- --nocapture catch_up_r66_forgotten`
+/// `BTS_OUTAGE=100000 cargo test --release -p bts-core --test replica -- --nocapture catch_up_r66_collected`
 #[test]
-fn catch_up_r66_forgotten_decisions_do_not_prevent_catching_up() {
+fn catch_up_r66_collected_decisions_do_not_prevent_catching_up() {
     let more = option_env!("BTS_OUTAGE");
     let operations = more.map_or(2_000, |more| more.parse().expect("a number"));
     let (mut world, client) = World::with_client(&ALL);
     world.settled.insert(client.at, u64::MAX);
     let outage = Outage::run(&mut world, &client, operations);
     for i in 1..4 {
-        let forgotten = world.counter(&client, i, "forgotten");
-        assert!(forgotten.is_some_and(|count| count * 20 == operations * 13));
+        let collected = world.counter(&client, i, "decisions collected");
+        assert!(collected.is_some_and(|count| count * 20 == operations * 13));
     }
     world.heal();
     outage.await_catch_up(&mut world, &client);
@@ -261,7 +261,7 @@ fn catch_up_peer_that_sends_no_contents_delays_little() {
 }
 
 /// A5: a faulty replica announces a decision about a version that does not exist. The others answer that this version is
-/// forgotten. A late replica must not conclude that the whole entry is, because the winner of the real version does not know yet
+/// collected. A late replica must not conclude that the whole entry is, because the winner of the real version does not know yet
 /// that it won.
 #[test]
 fn catch_up_a5_invented_version_does_not_remove_the_entry() {
@@ -275,10 +275,10 @@ fn catch_up_a5_invented_version_does_not_remove_the_entry() {
     world.assert_state(&client, &[0, 1, 2], &target, State::Decided);
 }
 
-/// A5: the others have forgotten the take request that ended an entry, but they keep an earlier swap, whose winner does not know
+/// A5: the others have collected the decision that ended an entry, but they keep an earlier swap, whose winner does not know
 /// that it won. A late replica must get this swap, or it would tell the winner that it lost.
 #[test]
-fn catch_up_a5_swap_before_a_forgotten_take_is_fetched() {
+fn catch_up_a5_swap_before_a_collected_take_is_fetched() {
     let mut world = World::with_real(&[0, 1, 2]);
     let (writer, winner, last) = (world.client(1), world.client(2), world.client(3));
     let target = world.out(&writer, 1, task(1), &[0, 1, 2]);
@@ -292,7 +292,7 @@ fn catch_up_a5_swap_before_a_forgotten_take_is_fetched() {
         }
     }
     world.pass(SECOND);
-    world.assert_state(&last, &[0], &replacement, State::Forgotten);
+    world.assert_state(&last, &[0], &replacement, State::Collected);
     let hash = world.hash(&taken.take);
     world.peer(3, 2, applied(0, vec![(1, replacement.id, hash)]));
     world.heal();
@@ -300,10 +300,10 @@ fn catch_up_a5_swap_before_a_forgotten_take_is_fetched() {
     world.assert_state(&winner, &[0, 1, 2], &target, State::Decided);
 }
 
-/// A replica that was away skips the versions that the others have forgotten. It also forgets the proof of the version that it
-/// held, because such proofs count for the client that swaps.
+/// A replica that was away removes versions without their decisions, which the others have collected. It also collects the proof of
+/// the version that it held, because such proofs count for the client that swaps.
 #[test]
-fn catch_up_r67_proofs_of_skipped_versions_are_forgotten() {
+fn catch_up_r67_proof_of_a_version_removed_without_decision_is_collected() {
     let (mut world, client) = World::with_client(&ALL);
     let mut last = world.out(&client, 1, task(0), &ALL);
     for number in 0..9 {
@@ -326,10 +326,10 @@ fn catch_up_r67_proofs_of_skipped_versions_are_forgotten() {
     }
 }
 
-/// Peers announce decisions that they then forget, so the replica never applies them. These announcements must not use up the
+/// Peers announce decisions that they then collect, so the replica never applies them. These announcements must not use up the
 /// limited memory for them. Otherwise the replica would miss a later swap, and a read would wait forever.
 #[test]
-fn catch_up_r42d_announcements_of_forgotten_decisions_free_their_memory() {
+fn catch_up_r42d_announcements_of_collected_decisions_free_their_memory() {
     let (mut world, client, target) = World::with_entry(&[0]);
     let done = Tuple(vec!["done".into(), 1_u64.into()]);
     let decision = world.decision(&client.take_and_replace(&target, 0, done));
@@ -346,7 +346,7 @@ fn catch_up_r42d_announcements_of_forgotten_decisions_free_their_memory() {
         }
         for peer in [1, 2] {
             for id in &ids {
-                world.peer(peer, 0, forgotten(id));
+                world.peer(peer, 0, collected(id));
             }
         }
         next += per_part;
@@ -362,11 +362,11 @@ fn catch_up_r42d_announcements_of_forgotten_decisions_free_their_memory() {
     assert!(is_answered, "{answer:?}");
 }
 
-/// A replica that is behind receives split first votes and a prepared certificate for version 1 of an entry. Then it skips this
-/// version, because others have forgotten it. A take request of version 1 that arrives late must not make it log anything about
-/// that version: the replica could not restart from such a log.
+/// A replica that is behind receives split first votes and a prepared certificate for version 1 of an entry. Then it removes this
+/// version without its decision, which others have collected. A take request of version 1 that arrives late must not make it log
+/// anything about that version: the replica could not restart from such a log.
 #[test]
-fn catch_up_r45_skipped_version_is_not_voted_on() {
+fn catch_up_r45_version_removed_without_decision_is_not_voted_on() {
     let (mut world, client, first) = World::with_entry(&[0]);
     let decision = world.decision(&client.take_and_replace(&first, 0, task(2)));
     let second = world.replacement_of(&decision);
@@ -382,10 +382,13 @@ fn catch_up_r45_skipped_version_is_not_voted_on() {
     world.pass_ms(60);
     for by in [1, 2] {
         let id = first.id.clone();
-        world.peer(by, 0, PeerMessage::Forgotten { id, until: 2 });
+        world.peer(by, 0, PeerMessage::Collected { id, until: 2 });
     }
     world.receive_decision(&client.take(&third, 9));
-    assert!(world.is_removed(&client, 0, &second.id), "skipped");
+    assert!(
+        world.is_removed(&client, 0, &second.id),
+        "removed without its decision"
+    );
     let late = FetchReply::Take(takes[0].clone());
     world.peer(3, 0, PeerMessage::FetchReply(late));
     assert_eq!(world.ballot(0, &second.id), Ballot::ZERO);

@@ -86,13 +86,13 @@ fn random_run(seed: u64) -> (World, Client, Vec<Target>) {
     (world, client, all)
 }
 
-/// Returns whether the answers before and after a restart agree. A forgotten swap may be known again, because no record says that
-/// it was forgotten.
+/// Returns whether the answers before and after a restart agree. A garbage-collected swap may return, because no record says
+/// that it was collected.
 fn is_same(before: &[State], after: &[State], all: &[Target]) -> bool {
     let is_swapped = |id: &VersionId| all.iter().any(|target| target.id == id.next());
     let mut pairs = all.iter().zip(before.iter().zip(after));
     pairs.all(|(target, pair)| match pair {
-        (State::Forgotten, State::Decided) => is_swapped(&target.id),
+        (State::Collected, State::Decided) => is_swapped(&target.id),
         (before, after) => before == after,
     })
 }
@@ -142,7 +142,7 @@ fn compaction_obsolete_records_are_reported_again_after_a_restart() {
     let mut again: Vec<_> = out.obsolete;
     reported.sort_unstable();
     again.sort_unstable();
-    // Some decisions are needed again until peers say that they have forgotten them.
+    // Some decisions are needed again until peers say that they have collected them.
     let is_needed = |lsn: &Lsn| {
         let mut records = world.log_of(0).iter();
         records.any(|(at, record)| match record {

@@ -94,7 +94,7 @@ fn expiry_r84_restart_begins_the_ttl_again_unless_it_had_elapsed() {
     assert_eq!(announced_and_voted(&world), (3, 2));
 }
 
-/// Writes an entry to replica 0 that expires 500 ms after its parent is gone.
+/// Writes an entry to replica 0 that expires 500 ms after its parent is removed.
 fn write_child(world: &mut World, client: &Client, parent: VersionId) {
     let mut attributes = ttl(500).expect("a TTL");
     attributes.expiry.as_mut().expect("a TTL").parent = Some(Box::new(parent));
@@ -110,7 +110,7 @@ fn expires_after_500_ms(world: &mut World) -> bool {
 }
 
 #[test]
-fn expiry_r88_ttl_begins_when_the_version_of_the_parent_is_gone() {
+fn expiry_r88_ttl_begins_when_the_version_of_the_parent_is_removed() {
     for last in [0, 1, u64::MAX] {
         let (mut world, client, parent) = World::with_entry(&[0]);
         write_child(&mut world, &client, parent.id.at(last));

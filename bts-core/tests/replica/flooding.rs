@@ -1,4 +1,4 @@
-//! Tests with clients that have many blocked operations, or many entries that others may not see. These
+//! Tests with clients that have many waiters, or many entries that others may not see. These
 //! clients must neither hide tuples from others nor make the requests of others expensive.
 
 use bts_core::content::Attributes;
@@ -91,7 +91,7 @@ fn flooding_h2_pushes_to_many_blocked_reads_are_spread_out() {
     assert_eq!(world.pushes(&flooder), 1000, "all get a push in the end");
 }
 
-/// A replica sends a limited number of entries to a blocked operation. It sends more when the client repeats its request.
+/// A replica sends a limited number of entries to a waiter. It sends more when the client repeats its request.
 #[test]
 fn flooding_h2_pushes_per_request_are_limited() {
     let mut world = World::with_real(&[0]);
@@ -164,7 +164,7 @@ fn flooding_h3_shapes_of_blocked_operations_are_limited() {
     assert!(wait(&other, WAITING_SHAPES_PER_CLIENT_MAX), "another key");
 }
 
-/// The limit on the bytes of waiting templates covers absence checks and blocked operations, and all sessions of a client key.
+/// The limit on the bytes of waiting templates covers absence checks and waiters, and all sessions of a client key.
 #[test]
 fn flooding_long_templates_are_limited_by_their_bytes() {
     let mut world = World::with_real(&[0]);
@@ -192,7 +192,7 @@ fn flooding_long_templates_are_limited_by_their_bytes() {
         session: Session(1000),
         ..client.at
     };
-    world.step(0, Input::ClientGone(first));
+    world.step(0, Input::ClientDisconnected(first));
     assert!(world.find(&client, long(1000), ReadMode::Rdp).1.is_some());
 }
 

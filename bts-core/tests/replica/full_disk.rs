@@ -1,4 +1,4 @@
-//! Tests of a full disk. While its reserve of disk space lasts, a replica handles everything that frees space. With a
+//! Tests of a full disk. While its headroom lasts, a replica handles everything that frees disk space. With a
 //! full disk it answers reads, gives no votes or promises, and loses none that it gave before.
 
 use bts_core::consensus::certificate::VoteKind;
@@ -50,9 +50,9 @@ fn low_disk_r33_allows_only_operations_that_do_not_grow() {
     assert!(world.is_removed(&client, 0, &target.id));
 }
 
-/// When space is freed, the replica accepts new entries, and at once fetches those that it missed.
+/// When disk space is freed, the replica accepts new entries, and at once fetches those that it missed.
 #[test]
-fn low_disk_r33_catches_up_when_space_is_freed() {
+fn low_disk_r33_catches_up_when_disk_space_is_freed() {
     let (mut world, client, _) = with_disk(DiskState::Low);
     world.pass_ms(5000);
     let missed = world.out(&client, 2, task(2), &[1]);
@@ -65,9 +65,9 @@ fn low_disk_r33_catches_up_when_space_is_freed() {
     world.out(&client, 3, task(3), &[0]);
 }
 
-/// A faulty proposer of a ballot cannot use up the reserve by choosing a take request that stores more than it removes.
+/// A faulty proposer of a ballot cannot use up the headroom by choosing a take request that stores more than it removes.
 #[test]
-fn low_disk_r33_reserve_is_not_used_by_free_choices_of_a_recovery() {
+fn low_disk_r33_headroom_is_not_used_by_free_choices_of_a_recovery() {
     let votes = |disk: DiskState, replacement: Tuple| {
         let mut world = World::with_limits(&[0], |limits| limits.stored_bytes_per_client = 5000);
         let client = world.client(1);
@@ -162,9 +162,9 @@ fn full_disk_replica_promises_and_logs_nothing() {
     assert_eq!(world.replica(0).deadline(), None, "nothing is due");
 }
 
-/// When space is freed, the timers of pending instances run, and refused requests succeed when they are repeated.
+/// When disk space is freed, the timers of pending instances run, and refused requests succeed when they are repeated.
 #[test]
-fn full_disk_replica_continues_when_space_is_freed() {
+fn full_disk_replica_continues_when_disk_space_is_freed() {
     let (mut world, client, target) = with_disk(DiskState::Full);
     let take = client.take(&target, 1);
     assert!(is_disk_full(&world.ask_vote(&client, 0, &take)));

@@ -112,7 +112,7 @@ fn index_r42_cancelled_read_is_not_answered_and_leaves_no_waiter() {
 fn index_r42_reads_of_disconnected_clients_are_dropped() {
     let (mut world, client) = with_20_tasks();
     let request = world.send(&client, 0, read(any_pair(), ReadMode::Rd));
-    world.step(0, Input::ClientGone(client.at));
+    world.step(0, Input::ClientDisconnected(client.at));
     build_index(&mut world);
     assert_eq!(answered(&world, request), None);
 }

@@ -13,7 +13,7 @@ use bts_core::limits::RANGES_PER_RECORD_MAX;
 use bts_core::message::{PeerMessage, ReadMode, ReplyBody};
 use bts_core::reconfiguration::{InitialState, MergedState};
 use bts_core::replica::Record;
-use bts_core::replica::ranges::CreatorSession;
+use bts_core::tombstones::CreatorSession;
 use bts_test_signing::statement;
 
 use crate::merge::{merge_logs, merged};
@@ -66,12 +66,12 @@ fn initial_state_c7_gaps_of_one_session_fill_several_records() {
     let gaps: Vec<_> = (0..100_000).map(|i| (2 * i, 2 * i)).collect();
     let records = gaps.chunks(4096);
     let records: Vec<_> = records
-        .map(|ranges| Record::Forgot(session.clone(), ranges.to_vec()))
+        .map(|ranges| Record::Collected(session.clone(), ranges.to_vec()))
         .collect();
     let merged = merged(&world, &[], |_| records.clone()).expect("nobody lies");
     let initial = InitialState::new(&merged, world.keys.configuration.signing_context());
     let ranges = initial.records.iter().map(|record| match record {
-        Record::Forgot(_, ranges) => ranges.len(),
+        Record::Collected(_, ranges) => ranges.len(),
         other => panic!("{other:?}"),
     });
     let ranges: Vec<_> = ranges.collect();

@@ -37,7 +37,7 @@ impl Fixture {
         self.world.out(&self.client, number, task(number), &[0])
     }
 
-    /// Decides a take request, and lets the replica forget what it can. Returns the next version.
+    /// Decides a take request, and lets the replica garbage-collect what it can. Returns the next version.
     fn take(&mut self, target: &Target, replacement: Option<NewTuple>) -> Target {
         let take = self.client.take_or_swap(target, self.takes, replacement);
         let decision = self.world.decide_take(&[0], &take);

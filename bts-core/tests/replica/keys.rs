@@ -85,7 +85,7 @@ fn key_r81_replicas_choose_one_of_two_first_values() {
     world.assert_current(&client, &chosen);
 }
 
-/// The other replicas have forgotten the first decisions when replica 3 returns.
+/// The other replicas have garbage-collected the first decisions when replica 3 returns.
 #[test]
 fn key_r81_is_never_unwritten_again() {
     let (mut world, client) = World::with_client(&ALL);

@@ -140,9 +140,9 @@ fn merge_e5_decision_of_one_replica_suffices() {
     assert!(hidden.is_present(&target.id), "no other replica has voted");
 }
 
-/// Creates a cluster in which s0, s1 and s2 have forgotten a taken entry, and s3 has missed the decision. Also returns the
+/// Creates a cluster in which s0, s1 and s2 have garbage-collected a taken entry, and s3 has missed the decision. Also returns the
 /// earlier log of s2.
-fn forgotten_entry() -> (World, Target, Vec<Record>) {
+fn collected_entry() -> (World, Target, Vec<Record>) {
     let (mut world, client, target) = World::with_entry(&ALL);
     let before = world.records(2);
     let take = client.take(&target, 1);
@@ -157,14 +157,14 @@ fn forgotten_entry() -> (World, Target, Vec<Record>) {
 /// A5, C1: an entry was removed if `f + 1` snapshots say so. One does not suffice.
 #[test]
 fn merge_c1_entry_is_removed_if_enough_replicas_say_so() {
-    let (world, target, before) = forgotten_entry();
+    let (world, target, before) = collected_entry();
     let merged = with_faulty(&world, 2, &before).expect("one is faulty");
     assert!(!merged.is_present(&target.id));
     assert_eq!(merged.removed.len(), 1);
 
     let (mut world, client, _) = World::with_entry(&ALL);
     let other = world.out(&client, 2, task(2), &ALL);
-    let lie = forgotten_entry().0.records(0);
+    let lie = collected_entry().0.records(0);
     let merged = with_faulty(&world, 0, &lie).expect("one is faulty");
     assert!(merged.is_present(&other.id));
     assert!(merged.removed.is_empty());
@@ -174,14 +174,14 @@ fn merge_c1_entry_is_removed_if_enough_replicas_say_so() {
 /// merged state must contain only one of the two, or no replica could begin with it.
 #[test]
 fn merge_c7_entry_is_either_taken_or_removed() {
-    let (world, target, mut kept) = forgotten_entry();
-    let forgot = world.records(0);
-    let decided = forgot.iter();
+    let (world, target, mut kept) = collected_entry();
+    let collected = world.records(0);
+    let decided = collected.iter();
     let mut decided = decided.filter(|record| matches!(record, Record::Decided(_)));
     kept.extend(decided.next().cloned());
-    for (lie, is_taken) in [(&kept, true), (&forgot, false)] {
+    for (lie, is_taken) in [(&kept, true), (&collected, false)] {
         let merged = merged(&world, &[], |i| match i {
-            0 => forgot.clone(),
+            0 => collected.clone(),
             3 => lie.clone(),
             _ => kept.clone(),
         });
@@ -194,8 +194,8 @@ fn merge_c7_entry_is_either_taken_or_removed() {
 
 /// s0 says that an entry was removed, s3 has missed that, and s2 lies. Without s1, the three look as if s0 lied.
 #[test]
-fn merge_c7_single_claim_of_a_removal_needs_further_snapshots() {
-    let (world, target, before) = forgotten_entry();
+fn merge_c7_single_removal_report_needs_further_snapshots() {
+    let (world, target, before) = collected_entry();
     let records = |i| match i {
         2 => before.clone(),
         _ => world.records(i),
@@ -203,8 +203,8 @@ fn merge_c7_single_claim_of_a_removal_needs_further_snapshots() {
     let unconfirmed = Some(MergeError::UnconfirmedRemoval(target.id.clone()));
     assert_eq!(merged(&world, &[1], records).err(), unconfirmed);
     // Even if nobody holds the entry, its writer could send it again.
-    let only_claim = |i| if i == 0 { records(0) } else { Vec::new() };
-    assert_eq!(merged(&world, &[1], only_claim).err(), unconfirmed);
+    let only_report = |i| if i == 0 { records(0) } else { Vec::new() };
+    assert_eq!(merged(&world, &[1], only_report).err(), unconfirmed);
     for missing in [&[][..], &[2]] {
         let merged = merged(&world, missing, records).expect("all correct replicas");
         assert!(!merged.is_present(&target.id));
@@ -256,7 +256,7 @@ fn merge_snapshot_that_is_cut_off_is_invalid() {
     }
 }
 
-/// A faulty replica can leave out records, or claim that it has forgotten entries. All other false records are detected.
+/// A faulty replica can leave out records, or report that it has collected entries. All other false records are detected.
 #[test]
 fn merge_forged_records_are_detected() {
     let (world, client, target) = World::with_entry(&ALL);
@@ -297,8 +297,8 @@ fn merge_forged_records_are_detected() {
     ));
 }
 
-/// s0 has forgotten that Alice won, and with it its vote. s3 has voted for Bob, and s2 claims so too. Without s1, these
-/// votes would give the entry to Bob as well.
+/// s0 has collected the decision that Alice won, and dropped its vote. s3 has voted for Bob, and s2 claims so too. Without
+/// s1, these votes would give the entry to Bob as well.
 #[test]
 fn merge_c7_votes_for_the_loser_do_not_refute_a_removal() {
     let (mut world, alice, target) = World::with_entry(&ALL);

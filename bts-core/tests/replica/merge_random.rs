@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bts_core::ids::{Seq, VersionId};
 use bts_core::reconfiguration::{InvalidSnapshot, MergedState};
 use bts_core::replica::Record;
-use bts_core::replica::ranges::CreatorSession;
+use bts_core::tombstones::CreatorSession;
 
 use crate::merge::{merge_logs, merged, snapshot};
 use crate::queries::statement_of;
@@ -29,7 +29,7 @@ fn lie(world: &World, faulty: u16, rng: &mut Rng) -> Vec<Record> {
     without_invalid_records(world, faulty, lie)
 }
 
-/// Sometimes returns a false claim that the entry of this record, or all entries of its session, were removed.
+/// Sometimes returns a false report that the entry of this record, or all entries of its session, were removed.
 fn removed(world: &World, record: &Record, rng: &mut Rng) -> Option<Record> {
     let id = match record {
         Record::Entry(entry, _) => world.target(entry.clone()).id,
@@ -47,7 +47,7 @@ fn removed(world: &World, record: &Record, rng: &mut Rng) -> Option<Record> {
         1..30 => (seq, seq),
         _ => return None,
     };
-    Some(Record::Forgot(session, vec![range]))
+    Some(Record::Collected(session, vec![range]))
 }
 
 /// Removes the records that no replica can have logged.
@@ -80,7 +80,7 @@ fn check_state(facts: &Facts, merged: &MergedState, case: &str) {
         let last = merged.last_take(id);
         let next = last.map(|take| take.replacement.as_ref().map(|_| take.id.next().version()));
         match next {
-            // The take request that ended the entry may have been forgotten before an earlier one.
+            // The decision that ended the entry may have been garbage-collected before an earlier one.
             None | Some(Some(_)) if present.is_none() => {
                 assert!(facts.ended.contains(&id.at(0)), "{case}: {id} is lost");
             }

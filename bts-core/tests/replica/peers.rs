@@ -60,7 +60,7 @@ fn peers_deferred_messages_are_dropped_when_the_client_disconnects() {
     let decisions = world.swap_chain(&client, &target, 2).0;
     let back = world.replacement_of(&decisions[1]).write_back();
     world.send(&client, 0, back);
-    world.step(0, Input::ClientGone(client.at));
+    world.step(0, Input::ClientDisconnected(client.at));
     world.peer(1, 0, PeerMessage::Decide(decisions[0].clone()));
     let replacement = world.replacement_of(&decisions[0]);
     assert!(world.is_held(&other, 0, &replacement), "it was not swapped");
@@ -254,14 +254,14 @@ fn peers_unrequested_content_is_ignored() {
     assert!(candidates.is_empty());
 }
 
-/// C1: if peers have forgotten only earlier versions, nothing is removed without the decision about a later one. If `f + 1` peers
-/// say that the whole entry is gone, it is removed.
+/// C1: if peers have garbage-collected only earlier versions, nothing is removed without the decision about a later one. If `f + 1`
+/// peers say that the whole entry is collected, the replica removes it.
 #[test]
 fn peers_c1_entry_is_removed_only_by_its_decision_or_f_plus_1_peers() {
     let (mut world, client, target) = World::with_entry(&[0]);
     let mut stays_after_claim = |peer, until| {
         let id = target.id.clone();
-        world.peer(peer, 0, PeerMessage::Forgotten { id, until });
+        world.peer(peer, 0, PeerMessage::Collected { id, until });
         !world.is_removed(&client, 0, &target.id)
     };
     for peer in [1, 2, 3] {
@@ -269,7 +269,7 @@ fn peers_c1_entry_is_removed_only_by_its_decision_or_f_plus_1_peers() {
     }
     assert!(stays_after_claim(3, u64::MAX));
     assert!(stays_after_claim(3, u64::MAX), "a repeated claim");
-    assert!(!stays_after_claim(1, u64::MAX), "f + 1 have forgotten it");
+    assert!(!stays_after_claim(1, u64::MAX), "f + 1 have collected it");
     assert_eq!(
         world.replica(0).kept().count(),
         0,

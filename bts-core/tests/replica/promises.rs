@@ -241,7 +241,7 @@ fn promises_r51_ballot_of_an_unreachable_proposer_is_skipped() {
         let (mut world, client, target) = World::with_proposer(1);
         let take = client.take(&target, 1);
         if !is_reachable {
-            world.step(0, Input::PeerGone(ReplicaId(1)));
+            world.step(0, Input::PeerDisconnected(ReplicaId(1)));
         }
         world.send_take(&client, &[0], &take);
         world.pass(BALLOT_TIMEOUT);
@@ -262,8 +262,8 @@ fn promises_r51_unreachable_proposers_are_skipped_once() {
     world.send_take(&client, &[0, 1], &take);
     for i in [0, 1] {
         world.promises(&[3], i, 4_000_000_000, &take);
-        world.step(i, Input::PeerGone(ReplicaId(2)));
-        world.step(i, Input::PeerGone(ReplicaId(3)));
+        world.step(i, Input::PeerDisconnected(ReplicaId(2)));
+        world.step(i, Input::PeerDisconnected(ReplicaId(3)));
     }
     world.pass(BALLOT_TIMEOUT.times(10));
     assert!(world.ballot(0, &target.id) <= Ballot(5));

@@ -38,8 +38,8 @@ pub(crate) enum State {
     Present,
     /// Removed, and the replica keeps the decision.
     Decided,
-    /// Removed, and the replica has forgotten the decision.
-    Forgotten,
+    /// Removed, and the replica has garbage-collected the decision.
+    Collected,
     NotHeld,
 }
 
@@ -53,7 +53,7 @@ impl World {
             Some(ReplyBody::Removed { .. }) if kept.any(|(id, _)| id == target.id) => {
                 State::Decided
             }
-            Some(ReplyBody::Removed { .. }) => State::Forgotten,
+            Some(ReplyBody::Removed { .. }) => State::Collected,
             Some(ReplyBody::NotHeld { .. }) => State::NotHeld,
             other => panic!("{other:?}"),
         }

@@ -3,7 +3,7 @@
 
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{PublicKey, Session};
-use bts_core::limits::FORGOTTEN_RANGE_BYTES;
+use bts_core::limits::TOMBSTONE_RANGE_BYTES;
 use bts_core::message::PeerMessage;
 use bts_core::tuple::{Field, Tuple};
 
@@ -14,7 +14,7 @@ use crate::support::{ALL, SECOND, World};
 
 /// Creates a replica at which each client may store this many small entries, and take them all.
 fn limited(entries: u64) -> World {
-    let quota = entries * ENTRY_BYTES + FORGOTTEN_RANGE_BYTES;
+    let quota = entries * ENTRY_BYTES + TOMBSTONE_RANGE_BYTES;
     World::with_limits(&[0], |limits| limits.stored_bytes_per_client = quota)
 }
 
@@ -36,7 +36,7 @@ fn quota_r72_counts_bytes_and_the_keys_of_access_lists() {
     assert_eq!(answer, ACK, "others have their own quotas");
 }
 
-/// A client with a full quota frees part of it by taking its entries. The decisions count until the replica forgets them.
+/// A client with a full quota frees part of it by taking its entries. The decisions count until they are garbage-collected.
 #[test]
 fn quota_r72_takes_free_space() {
     let mut world = limited(3);
@@ -47,7 +47,7 @@ fn quota_r72_takes_free_space() {
     assert_eq!(world.ask_vote(&client, 0, &take), VOTED);
     world.receive_decision(&take);
     assert_refused!(world.ask_out(&client, client.entry(4, task(4))), Limit(_));
-    world.receive_forgotten(&targets[0].id);
+    world.receive_collected(&targets[0].id);
     world.pass_ms(2000);
     assert_eq!(world.ask_out(&client, client.entry(4, task(4))), ACK);
 }
@@ -122,14 +122,14 @@ fn quota_h6_remaining_replacements_of_others_do_not_block_swaps() {
 
 /// A replica must remember each gap that a client leaves when it numbers its entries. So gaps count for the client.
 #[test]
-fn quota_r72_gaps_between_forgotten_entries_count() {
-    forgotten_entries_count(|client, number| client.entry(2 * number, task(number)));
+fn quota_r72_gaps_between_collected_entries_count() {
+    collected_entries_count(|client, number| client.entry(2 * number, task(number)));
 }
 
 /// A client writes each entry in a new session. A replica must remember all of them, so they count too.
 #[test]
-fn quota_r72_sessions_of_forgotten_entries_count() {
-    forgotten_entries_count(|client, number| {
+fn quota_r72_sessions_of_collected_entries_count() {
+    collected_entries_count(|client, number| {
         let session = client.at.session;
         client.at.session = Session(1000 + number);
         let entry = client.entry(1, task(number));
@@ -138,8 +138,8 @@ fn quota_r72_sessions_of_forgotten_entries_count() {
     });
 }
 
-/// Writes, takes and forgets these entries, and asserts that the quota is full at some point.
-fn forgotten_entries_count(entry: impl Fn(&mut Client, u64) -> SignedBytes) {
+/// Writes, takes and collects these entries, and asserts that the quota is full at some point.
+fn collected_entries_count(entry: impl Fn(&mut Client, u64) -> SignedBytes) {
     let mut world = limited(10);
     let mut client = world.client(1);
     for number in 0..200 {
@@ -151,10 +151,10 @@ fn forgotten_entries_count(entry: impl Fn(&mut Client, u64) -> SignedBytes) {
         let target = world.target(entry);
         let take = client.take(&target, number);
         world.receive_decision(&take);
-        world.receive_forgotten(&target.id);
+        world.receive_collected(&target.id);
         world.pass_ms(200);
     }
-    panic!("200 forgotten entries do not fill the quota");
+    panic!("200 tombstones do not fill the quota");
 }
 
 /// A malicious writer and a faulty replica cannot fill the disk. If the quota of a writer is full, further entries count for the

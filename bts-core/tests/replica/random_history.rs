@@ -184,7 +184,7 @@ impl RandomHistory {
         for i in self.rng.replicas(4) {
             let input = match connects {
                 true => Input::ClientConnected(client),
-                false => Input::ClientGone(client),
+                false => Input::ClientDisconnected(client),
             };
             self.world.step(i, input);
         }

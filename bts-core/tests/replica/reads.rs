@@ -62,7 +62,7 @@ fn reads_b3_absence_check_belongs_to_one_connection() {
     let other = world.client(2);
     let check = world.absence_check(&client, "task");
     assert_eq!(world.since(&other, check), Since::UnknownCheck);
-    world.step(0, Input::ClientGone(client.at));
+    world.step(0, Input::ClientDisconnected(client.at));
     world.step(0, Input::ClientConnected(client.at));
     assert_eq!(world.since(&client, check), Since::UnknownCheck);
 }
@@ -252,7 +252,7 @@ fn reads_reservation_ends_with_its_client() {
     let other = world.client(2);
     world.out(&client, 1, task(1), &[0]);
     reported(&mut world, &client, ReadMode::Inp);
-    world.step(0, Input::ClientGone(client.at));
+    world.step(0, Input::ClientDisconnected(client.at));
     assert!(!reported(&mut world, &other, ReadMode::Inp)[0].1);
 }
 
@@ -272,7 +272,7 @@ fn reads_b4_number_of_offers_doubles() {
     }
 }
 
-/// D4: each client key gets one offer at a time, and the blocked operations of a key take turns.
+/// D4: each client key gets one offer at a time, and the waiters of a key take turns.
 #[test]
 fn reads_d4_operations_of_one_key_get_offers_in_turn() {
     let (mut world, writer) = World::with_client(&[0]);
@@ -314,13 +314,16 @@ fn reads_b4_replacement_is_offered_to_blocked_operations() {
 #[test]
 fn reads_cancelled_operation_gets_no_pushes() {
     let (mut world, client) = World::with_client(&[0]);
-    let (gone, cancelled) = (world.client(2), world.client(3));
-    world.send(&gone, 0, read(any("task"), ReadMode::Rd));
+    let (disconnected, cancelled) = (world.client(2), world.client(3));
+    world.send(&disconnected, 0, read(any("task"), ReadMode::Rd));
     let waiter = world.send(&cancelled, 0, read(any("task"), ReadMode::Rd));
-    world.step(0, Input::ClientGone(gone.at));
+    world.step(0, Input::ClientDisconnected(disconnected.at));
     world.send(&cancelled, 0, ClientBody::Cancel { waiter });
     world.out(&client, 1, task(1), &[0]);
-    assert_eq!((world.pushes(&gone), world.pushes(&cancelled)), (0, 0));
+    assert_eq!(
+        (world.pushes(&disconnected), world.pushes(&cancelled)),
+        (0, 0)
+    );
 }
 
 /// A worker waits for a task while others take all tasks but one. The replica names the free task, although it looks at few

@@ -6,8 +6,8 @@ use bts_core::configuration::{Policy, ReplicaInfo};
 use bts_core::hash::{Digest, FileId};
 use bts_core::limits::SIGNED_CHANGE_BYTES_MAX;
 use bts_core::reconfiguration::{
-    Action, Ballots, Condition, ConfigurationChange, Input, Outputs, Reconfigurer, Reply, Request,
-    SignedChange, StoppedStatus, Stored, sign_snapshot,
+    Action, Ballots, ChangeReply, ChangeRequest, Condition, ConfigurationChange, Input, Outputs,
+    Reconfigurer, SignedChange, StoppedStatus, Stored, sign_snapshot,
 };
 use bts_core::time::{Span, Time};
 use bts_test_signing::{CLUSTER, Keys, key, public};
@@ -54,12 +54,12 @@ impl Fixture {
     }
 
     fn approve(&mut self) -> Vec<Action> {
-        let request = Request::Approve(Box::new(self.change.clone()));
+        let request = ChangeRequest::Approve(Box::new(self.change.clone()));
         self.handle(Input::Request(self.keys.key(1), request))
     }
 
     /// Lets a peer announce a snapshot of this length, and then a second pass. Returns the next request to this peer.
-    fn announce(&mut self, peer: u16, length: u64) -> Option<Request> {
+    fn announce(&mut self, peer: u16, length: u64) -> Option<ChangeRequest> {
         let hash = Digest([7; 32]);
         let status = StoppedStatus {
             approved: self.change.clone(),
@@ -70,7 +70,10 @@ impl Fixture {
             ballots: Ballots::default(),
         };
         let from = self.keys.key(peer);
-        self.handle(Input::Reply(from, Reply::Stopped(Some(Box::new(status)))));
+        self.handle(Input::Reply(
+            from,
+            ChangeReply::Stopped(Some(Box::new(status))),
+        ));
         self.now = self.now + Span::from_millis(1_000);
         let actions = self.handle(Input::Tick);
         actions.into_iter().find_map(|action| match action {
@@ -89,7 +92,7 @@ impl Fixture {
 
 #[test]
 fn reconfigurer_fetches_a_large_snapshot_only_if_a_correct_replica_has_one() {
-    let is_fetch = |request| matches!(request, Some(Request::Fetch { .. }));
+    let is_fetch = |request| matches!(request, Some(ChangeRequest::Fetch { .. }));
     // The limit of the replica's own store does not matter if `f + 1` peers announce such a snapshot. Otherwise the cluster could
     // never start again.
     let mut fixture = Fixture::stopped(1 << 20);
@@ -115,8 +118,8 @@ fn reconfigurer_a8_of_a_replica_without_its_records_does_not_stop() {
             has_lost_records,
             lacks_capacity: true,
         }));
-        let status = Request::Status(fixture.keys.configuration.hash());
-        let warning = Action::Reply(Reply::Serving {
+        let status = ChangeRequest::Status(fixture.keys.configuration.hash());
+        let warning = Action::Reply(ChangeReply::Serving {
             approvals: 0,
             has_capacity: false,
         });

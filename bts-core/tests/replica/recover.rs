@@ -229,20 +229,20 @@ fn recover_b2_connected_client_is_preferred() {
 }
 
 /// B2: the disks are full. A connected client wants to put more than it takes, and the take request of a disconnected client
-/// frees space. The second one wins, because replicas would refuse the first in every ballot.
+/// frees disk space. The second one wins, because replicas would refuse the first in every ballot.
 #[test]
 fn recover_b2_take_that_frees_space_is_preferred_on_full_disks() {
     for seq in 1..9 {
         let mut world = World::of_four();
-        let (gone, greedy) = (world.client(1), world.client(2));
+        let (disconnected, greedy) = (world.client(1), world.client(2));
         let target = world.out(&greedy, seq, task(1), &ALL);
-        let fits = gone.take(&target, 0);
+        let fits = disconnected.take(&target, 0);
         let long = Tuple(vec![Field::Bytes(vec![7; 60_000])]);
         let grows = greedy.take_and_replace(&target, 0, long);
-        world.ask_vote(&gone, 0, &fits);
+        world.ask_vote(&disconnected, 0, &fits);
         world.ask_vote(&greedy, 1, &grows);
         for i in 0..4 {
-            world.step(i, Input::ClientGone(gone.at));
+            world.step(i, Input::ClientDisconnected(disconnected.at));
             world.step(i, Input::Disk(DiskState::Low("full".to_owned())));
         }
         world.pass(BALLOT_TIMEOUT.times(100));

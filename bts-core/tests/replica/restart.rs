@@ -190,7 +190,7 @@ fn restart_contradicting_log_is_refused() {
     );
 }
 
-/// After a restart, a replica asks about swaps that its log still contains and the others have forgotten. The peers answer
+/// After a restart, a replica asks about swaps that its log still contains and the others have garbage-collected. The peers answer
 /// with the next decision that they keep, unless the replica has it.
 #[test]
 fn restart_decisions_of_the_log_are_not_sent_again() {

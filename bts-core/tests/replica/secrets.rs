@@ -95,7 +95,7 @@ fn list_all(fields: usize) -> ClientBody {
     list(Template(vec![Pattern::Any; fields]), None)
 }
 
-/// a client that asks for a removed entry learns that it is gone, but not which tuple replaced it.
+/// a client that asks for a swapped entry learns that it is removed, but not which tuple replaced it.
 #[test]
 fn secrets_g1_removal_does_not_reveal_the_replacement() {
     let mut fixture = Fixture::hidden();

@@ -1,5 +1,5 @@
-//! Tests of the end of sessions: what replicas forget and refuse afterwards, who may end a session, how many disconnected
-//! sessions a key may have, and what the next configuration inherits.
+//! Tests of the end of sessions: what replicas garbage-collect and refuse afterwards, who may end a session, how many
+//! disconnected sessions a key may have, and what the next configuration inherits.
 
 use bts_core::configuration::{Allow, Policy};
 use bts_core::crypto::sign::SignedBytes;
@@ -18,10 +18,10 @@ use crate::support::{ALL, BALLOT_TIMEOUT, SECOND, World};
 
 const LINGERS: Span = Span::from_millis(10_000);
 
-/// Asserts that all replicas have forgotten that this entry was taken, and keep no decision.
-fn assert_all_forgotten(world: &mut World, client: &Client, target: &Target) {
+/// Asserts that all replicas have only a tombstone for this entry, and keep no decision.
+fn assert_all_collected(world: &mut World, client: &Client, target: &Target) {
     for i in ALL {
-        world.assert_state(client, &[i], target, State::Forgotten);
+        world.assert_state(client, &[i], target, State::Collected);
         assert_eq!(world.replica(i).kept().count(), 0);
     }
 }
@@ -56,24 +56,24 @@ fn vote_on(world: &mut World, client: &Client, at: u16, target: &Target) -> Opti
 }
 
 /// A crashed process never settles its take requests (A5). Another process ends its session at one replica. Then all replicas
-/// forget the decisions that it had won.
+/// collect the decisions that it had won.
 #[test]
-fn sessions_r69_decisions_of_an_ended_session_are_forgotten() {
+fn sessions_r69_decisions_of_an_ended_session_are_collected() {
     let mut world = World::of_four();
     let (crashed, successor) = (world.client(1), world.sibling(1, 9));
     let target = write_and_take(&mut world, &crashed, 1);
     world.disconnect(&crashed);
     world.pass_ms(60_000);
     for i in ALL {
-        assert_ne!(world.state(&successor, i, &target), State::Forgotten);
+        assert_ne!(world.state(&successor, i, &target), State::Collected);
     }
     assert_eq!(end_session(&mut world, &successor, 0, crashed.at), ACK);
     world.pass(SECOND);
-    assert_all_forgotten(&mut world, &successor, &target);
+    assert_all_collected(&mut world, &successor, &target);
 }
 
 /// A client was cut off for so long that others ended its session. Replicas tell the client so. If they said only that the entry
-/// is gone, the client would believe that another client took it.
+/// is removed, the client would believe that another client took it.
 #[test]
 fn sessions_a5_client_learns_that_its_session_ended() {
     let mut world = World::of_four();
@@ -82,7 +82,7 @@ fn sessions_a5_client_learns_that_its_session_ended() {
     world.disconnect(&client);
     end_session(&mut world, &successor, 0, client.at);
     world.pass(SECOND);
-    assert_all_forgotten(&mut world, &successor, &target);
+    assert_all_collected(&mut world, &successor, &target);
     for i in ALL {
         world.step(i, Input::ClientConnected(client.at));
         let answer = world.ask_vote(&client, i, &client.take(&target, 1));
@@ -106,11 +106,11 @@ fn sessions_f5_ended_session_gets_no_first_vote() {
         world.prune(0, || rng.below(2) == 0);
         world.restart_with(0, &[&client]);
     }
-    // If its take request is decided later, this decision is forgotten as well.
+    // If its take request is decided later, this decision is collected as well.
     world.decide_take(&ALL, &client.take(&voted, 0));
     world.heal();
     world.pass_ms(60_000);
-    world.assert_state(&client, &ALL, &voted, State::Forgotten);
+    world.assert_state(&client, &ALL, &voted, State::Collected);
 }
 
 /// E7: the only known take request is that of an ended session. It wins, because replicas can decide no other.
@@ -124,7 +124,7 @@ fn sessions_e7_take_of_an_ended_session_may_win_a_recovery() {
         assert_eq!(end_session(&mut world, &client, i, client.at), ACK);
     }
     world.pass(BALLOT_TIMEOUT.times(60));
-    world.assert_state(&other, &ALL, &target, State::Forgotten);
+    world.assert_state(&other, &ALL, &target, State::Collected);
 }
 
 /// A client cannot end the session of another key. If a replica relays a forged end, it is blamed.
@@ -175,7 +175,7 @@ fn sessions_f4_new_sessions_must_end_old_ones() {
 }
 
 /// a replica lists the sessions of a key only after it has run for a while. It reports a session as live if it is
-/// connected or was a moment ago, and as gone if it won something but is not live.
+/// connected or was a moment ago, and as disconnected if it won something but is not live.
 #[test]
 fn sessions_r69_sessions_are_listed_after_a_delay() {
     let mut world = limited();
@@ -187,13 +187,10 @@ fn sessions_r69_sessions_are_listed_after_a_delay() {
     let starting = Some(ReplyBody::Refused(Refused::Starting));
     assert_eq!(ask(&mut world, &two, 0), starting);
     world.pass(LINGERS);
-    let listing = |live: &[u64], gone: &[u64]| {
+    let listing = |live: &[u64], disconnected: &[u64]| {
         let sessions = |all: &[u64]| all.iter().copied().map(Session).collect();
-        let (live, gone) = (sessions(live), sessions(gone));
-        Some(ReplyBody::Sessions {
-            live,
-            disconnected: gone,
-        })
+        let (live, disconnected) = (sessions(live), sessions(disconnected));
+        Some(ReplyBody::Sessions { live, disconnected })
     };
     assert_eq!(ask(&mut world, &two, 0), listing(&[1, 2], &[]));
     world.disconnect(&one);
@@ -263,9 +260,9 @@ fn sessions_f6_ends_of_invented_keys_are_not_stored() {
 }
 
 /// A replica keeps the decision of a swap while its replacement is present. If the replica only hears that the others have
-/// forgotten the replacement, it must check this decision again. Otherwise it would keep the decision forever.
+/// collected the replacement, it must check this decision again. Otherwise it would keep the decision forever.
 #[test]
-fn sessions_r67_decision_is_forgotten_with_its_replacement() {
+fn sessions_r67_decision_is_collected_with_its_replacement() {
     let (mut world, client, target) = World::with_entry(&ALL);
     let swap = world.decide_take(&ALL, &client.take_and_replace(&target, 1, task(2)));
     let replacement = world.replacement_of(&swap);
@@ -275,7 +272,7 @@ fn sessions_r67_decision_is_forgotten_with_its_replacement() {
     world.isolate(3);
     world.decide(&[0, 1, 2], &take);
     world.pass(SECOND);
-    world.assert_state(&client, &[0], &replacement, State::Forgotten);
+    world.assert_state(&client, &[0], &replacement, State::Collected);
     assert_eq!(world.replica(3).kept().count(), 1);
     world.heal();
     world.pass_ms(60_000);
@@ -297,7 +294,7 @@ fn crashed_winner(logged_by: &[u16]) -> (World, Client, Target) {
     (world, crashed, target)
 }
 
-/// The next configuration forgets the decisions that an ended session won. So it must not vote for further take requests of the
+/// The next configuration collects the decisions that an ended session won. So it must not vote for further take requests of the
 /// session, whose client would never learn that they won.
 #[test]
 fn sessions_r69_end_survives_a_reconfiguration() {
@@ -312,6 +309,6 @@ fn sessions_r69_end_survives_a_reconfiguration() {
             assert_refused!(vote_on(&mut world, &returned, i, &new), SessionEnded);
         }
         world.pass(SECOND);
-        assert_all_forgotten(&mut world, &successor, &target);
+        assert_all_collected(&mut world, &successor, &target);
     }
 }

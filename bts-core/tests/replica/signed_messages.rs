@@ -103,9 +103,9 @@ pub(crate) fn any(kind: &str) -> Template {
     Template(vec![Pattern::Exact(kind.into()), Pattern::Any])
 }
 
-/// Returns the message of a peer that has forgotten all versions of an entry.
-pub(crate) fn forgotten(id: &VersionId) -> PeerMessage {
-    PeerMessage::Forgotten {
+/// Returns the message of a peer that has garbage-collected all versions of an entry.
+pub(crate) fn collected(id: &VersionId) -> PeerMessage {
+    PeerMessage::Collected {
         id: id.clone(),
         until: u64::MAX,
     }

@@ -10,7 +10,7 @@ use bts_core::ids::{Ballot, ContentHash, ReplicaId, Session, VersionId};
 use bts_core::message::{ClientBody, PeerMessage, ReplyBody};
 use bts_core::replica::{Input, Limits};
 
-use crate::signed_messages::{Client, Target, forgotten, promise_of, proposal, task, vote_request};
+use crate::signed_messages::{Client, Target, collected, promise_of, proposal, task, vote_request};
 use crate::support::{ALL, Plan, World};
 
 impl World {
@@ -80,7 +80,7 @@ impl World {
     /// Disconnects a client from every real replica.
     pub(crate) fn disconnect(&mut self, client: &Client) {
         for i in self.real() {
-            self.step(i, Input::ClientGone(client.at));
+            self.step(i, Input::ClientDisconnected(client.at));
         }
     }
 
@@ -193,10 +193,10 @@ impl World {
         self.peer(1, 0, PeerMessage::Decide(self.decision(take)));
     }
 
-    /// Lets replicas 1 and 2 tell replica 0 that they have forgotten all versions of an entry.
-    pub(crate) fn receive_forgotten(&mut self, id: &VersionId) {
+    /// Lets replicas 1 and 2 tell replica 0 that they have garbage-collected all versions of an entry.
+    pub(crate) fn receive_collected(&mut self, id: &VersionId) {
         for peer in [1, 2] {
-            self.peer(peer, 0, forgotten(id));
+            self.peer(peer, 0, collected(id));
         }
     }
 

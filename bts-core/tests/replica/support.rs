@@ -215,11 +215,11 @@ impl World {
     pub(crate) fn prune(&mut self, i: u16, mut chosen: impl FnMut() -> bool) {
         let last = Lsn(self.logged[usize::from(i)]);
         let obsolete = self.obsolete[usize::from(i)].iter();
-        let gone = obsolete.filter(|lsn| **lsn != last && chosen());
-        let gone: BTreeSet<_> = gone.collect();
+        let deleted = obsolete.filter(|lsn| **lsn != last && chosen());
+        let deleted: BTreeSet<_> = deleted.collect();
         let (records, synced) = &mut self.disks[usize::from(i)];
         assert_eq!(records.len(), *synced, "all records are durable");
-        records.retain(|(lsn, _)| !gone.contains(lsn));
+        records.retain(|(lsn, _)| !deleted.contains(lsn));
         *synced = records.len();
     }
 

@@ -1,10 +1,11 @@
 //! Counts what the driver does, for reports and for the [`Monitor`].
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bts_core::counters;
 use bts_core::ids::ClientId;
-use bts_core::message::{ClientRequest, RequestKind, StatusReport};
+use bts_core::message::{ClientBody, ClientRequest, StatusReport};
 use bts_core::replica::{DiskState, Unreplayable};
 use tokio::time::Instant;
 
@@ -29,8 +30,8 @@ pub(super) struct Observations {
     pub(super) write_began: Option<Instant>,
     /// Since when the disk is low or full.
     disk_low_since: Option<Instant>,
-    /// Number of requests, by their kind.
-    requests: [u64; RequestKind::ALL.len()],
+    /// Number of requests, by their name.
+    requests: BTreeMap<&'static str, u64>,
     memory: ResidentMemory,
     /// When the next sample is due. `None` if nobody reads samples.
     sample_at: Option<Instant>,
@@ -46,16 +47,13 @@ impl Observations {
             busy: Duration::ZERO,
             write_began: None,
             disk_low_since: None,
-            requests: Default::default(),
+            requests: ClientBody::NAMES.iter().map(|name| (*name, 0)).collect(),
             memory: ResidentMemory::default(),
         }
     }
 
     pub(super) fn on_request(&mut self, client: ClientId, request: &ClientRequest) {
-        let kind = RequestKind::of(&request.body);
-        if let Some(count) = self.requests.get_mut(kind as usize) {
-            *count += 1;
-        }
+        *self.requests.entry(request.body.name()).or_default() += 1;
         if let Some(spans) = &mut self.spans {
             spans.on_request(client, request);
         }
@@ -71,7 +69,9 @@ impl Observations {
                 );
             }
             (DiskState::Low(why), None) => {
-                tracing::error!("{why}. Until space is freed, this replica refuses new tuples");
+                tracing::error!(
+                    "{why}. Until disk space is freed, this replica refuses new tuples"
+                );
             }
             _ => {}
         }
@@ -81,8 +81,8 @@ impl Observations {
 
     /// Adds the counters of the server to a report for a client.
     pub(super) fn add_to(&mut self, report: &mut StatusReport) {
-        let all: u64 = self.requests.iter().sum();
-        let requests = all - self.requests[RequestKind::Inspect as usize];
+        let all: u64 = self.requests.values().sum();
+        let requests = all - self.requests[ClientBody::Inspect.name()];
         let own = [
             (counters::REQUESTS, Some(requests)),
             (counters::STORE_BYTES, Some(self.usage.bytes)),
@@ -109,7 +109,6 @@ where
     }
 
     fn sample(&self) -> Sample {
-        let requests = |kind: RequestKind| (kind.name(), self.observed.requests[kind as usize]);
         let writing_for = self.observed.write_began.map(|began| began.elapsed());
         Sample {
             at: Instant::now(),
@@ -119,7 +118,7 @@ where
             writing_for: writing_for.unwrap_or_default(),
             usage: self.observed.usage,
             busy: self.observed.busy,
-            requests: RequestKind::ALL.map(requests).into(),
+            requests: self.observed.requests.clone().into_iter().collect(),
             events: self.shared.event_log.totals(),
             report: self.machine.summary(),
         }

@@ -119,7 +119,7 @@ where
     /// Restores the machine from the durable records, because later records did not fit on the disk.
     fn restore(&mut self, mut store: Box<dyn Store>, error: &StoreError) -> Result<(), StoreError> {
         tracing::error!(
-            "{error}. Until space is freed, this replica stores nothing: it does not vote, and only answers reads"
+            "{error}. Until disk space is freed, this replica stores nothing: it does not vote, and only answers reads"
         );
         let cluster = &self.shared.settings.cluster;
         self.observed.monitor.enter(cluster, Phase::Replaying);
@@ -131,7 +131,7 @@ where
         self.supervisor
             .on_restored(self.now(), position, error.to_string());
         self.execute_actions();
-        // The blocked operations and watches are lost, and clients repeat these only on a new connection.
+        // The waiters and watches are lost, and clients repeat these only on a new connection.
         self.disconnect_clients("the disk of this replica is full: connect again");
         Ok(())
     }

@@ -82,7 +82,7 @@ async fn driver_stops_without_acknowledging_if_the_store_fails() {
 }
 
 /// when the disk is full, the driver restores the machine from the durable records. It tells the machine that nothing can
-/// be stored, and later that space was freed.
+/// be stored, and later that disk space was freed.
 #[tokio::test]
 async fn driver_freezes_while_the_store_is_full_and_then_resumes() {
     let (mut driver, trace) = driver(StoreFault::Full);
@@ -110,10 +110,10 @@ async fn driver_freezes_while_the_store_is_full_and_then_resumes() {
     assert_eq!(*trace.lock().expect("nobody panicked"), expected);
 }
 
-/// the driver tells the machine that only the reserve is left. Then the driver writes empty batches until they have freed
-/// enough space.
+/// the driver tells the machine that only the headroom is left. Then the driver writes empty batches until they have freed
+/// enough disk space.
 #[tokio::test]
-async fn driver_frees_space_when_the_store_uses_its_reserve() {
+async fn driver_frees_disk_space_when_the_store_uses_its_headroom() {
     let (mut driver, trace) = driver(StoreFault::Low);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
     lane.send_now(Arrival::Peer(PEER, message()));
@@ -162,7 +162,7 @@ enum StoreFault {
     Write,
     /// The first batch finds the disk full.
     Full,
-    /// After the first batch, only the reserve is left.
+    /// After the first batch, only the headroom is left.
     Low,
 }
 

@@ -134,7 +134,7 @@ impl Metrics<'_> {
         self.gauge("bts_sessions", "Connected client sessions", report.sessions)?;
         let help = "Length of the write-ahead log";
         self.gauge("bts_store_bytes", help, usage.bytes)?;
-        let help = "Free space for new tuples, measured at the last write";
+        let help = "Free disk space for new tuples, measured at the last write";
         let free = |bytes| self.gauge("bts_store_free_bytes", help, bytes);
         usage.free.map_or(Ok(()), free)
     }

@@ -67,7 +67,7 @@ pub(super) enum State {
     LostRecords,
     DiskStalled,
     DiskFull,
-    DiskReserve,
+    DiskHeadroom,
     NoQuorum,
     CatchingUp,
 }
@@ -109,7 +109,7 @@ impl Sample {
             (self.disk.is_full(), State::DiskFull),
             (self.wal == WalVerdict::Pending, State::NoQuorum),
             (self.peers.len() + 1 < quorum, State::NoQuorum),
-            (matches!(self.disk, DiskState::Low(_)), State::DiskReserve),
+            (matches!(self.disk, DiskState::Low(_)), State::DiskHeadroom),
             (!self.report.is_caught_up(quorum), State::CatchingUp),
         ];
         let first = conditions.into_iter().find(|(holds, _)| *holds);
@@ -128,7 +128,7 @@ impl State {
         Self::LostRecords,
         Self::DiskStalled,
         Self::DiskFull,
-        Self::DiskReserve,
+        Self::DiskHeadroom,
         Self::NoQuorum,
         Self::CatchingUp,
     ];
@@ -166,7 +166,7 @@ impl State {
                 "disk_full",
                 "this replica only answers reads: free up disk space",
             ),
-            Self::DiskReserve => (
+            Self::DiskHeadroom => (
                 "disk_reserve",
                 "this replica refuses new tuples: take some, or free up disk space",
             ),

@@ -3,11 +3,11 @@
 use std::sync::mpsc;
 
 use bts_core::ids::PublicKey;
-use bts_core::reconfiguration::{Condition, Input, Reply, Request};
+use bts_core::reconfiguration::{ChangeReply, ChangeRequest, Condition, Input};
 use tokio::sync::oneshot;
 
 /// An input, with the sender for its reply. `None` ends the thread.
-type Message = Option<(Input, oneshot::Sender<Reply>)>;
+type Message = Option<(Input, oneshot::Sender<ChangeReply>)>;
 
 pub(super) type Inputs = mpsc::Receiver<Message>;
 
@@ -30,18 +30,18 @@ impl Handle {
     pub(crate) async fn ask(
         &self,
         from: PublicKey,
-        request: Request,
+        request: ChangeRequest,
         condition: Condition,
-    ) -> Option<Reply> {
+    ) -> Option<ChangeReply> {
         self.pass(Input::Condition(condition)).await;
         self.pass(Input::Request(from, request)).await
     }
 
-    pub(crate) async fn pass_reply(&self, from: PublicKey, reply: Reply) {
+    pub(crate) async fn pass_reply(&self, from: PublicKey, reply: ChangeReply) {
         self.pass(Input::Reply(from, reply)).await;
     }
 
-    async fn pass(&self, input: Input) -> Option<Reply> {
+    async fn pass(&self, input: Input) -> Option<ChangeReply> {
         let (sender, reply) = oneshot::channel();
         self.0.send(Some((input, sender))).ok()?;
         reply.await.ok()

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bts_core::ids::{ClusterId, PublicKey};
-use bts_core::reconfiguration::Request;
+use bts_core::reconfiguration::ChangeRequest;
 use bts_link::cluster::ReplicaInfo;
 use bts_link::{LocalIdentity, Poller};
 use tokio::runtime;
@@ -17,7 +17,7 @@ use super::handle::Handle;
 pub(super) struct Pollers {
     runtime: runtime::Handle,
     replies: Handle,
-    requests: BTreeMap<PublicKey, watch::Sender<Request>>,
+    requests: BTreeMap<PublicKey, watch::Sender<ChangeRequest>>,
     tasks: JoinSet<()>,
 }
 
@@ -36,7 +36,7 @@ impl Pollers {
         &mut self,
         from: (&LocalIdentity, ClusterId),
         to: &ReplicaInfo,
-        request: Request,
+        request: ChangeRequest,
     ) {
         if let Some(requests) = self.requests.get(&to.key) {
             requests.send_replace(request);
@@ -64,7 +64,7 @@ impl Pollers {
 async fn poll(
     mut poller: Poller,
     to: ReplicaInfo,
-    mut requests: watch::Receiver<Request>,
+    mut requests: watch::Receiver<ChangeRequest>,
     replies: Handle,
 ) {
     loop {

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
-use bts_core::reconfiguration::{Action, Input, Outputs, Reconfigurer, Reply, Transition};
+use bts_core::reconfiguration::{Action, ChangeReply, Input, Outputs, Reconfigurer, Transition};
 use bts_core::time::Time;
 use tokio::sync::{mpsc, oneshot};
 
@@ -124,7 +124,7 @@ impl Worker {
     }
 
     /// Handles an input, and those that follow from it. Returns the reply if the input is a request.
-    fn handle(&mut self, input: Input) -> Result<Option<Reply>, Shutdown> {
+    fn handle(&mut self, input: Input) -> Result<Option<ChangeReply>, Shutdown> {
         let me = self.history.settings.public_key();
         let (mut inputs, mut answer) = (VecDeque::from([input]), None);
         while let Some(input) = inputs.pop_front() {
@@ -146,7 +146,7 @@ impl Worker {
         &mut self,
         action: Action,
         inputs: &mut VecDeque<Input>,
-    ) -> Result<Option<Reply>, Shutdown> {
+    ) -> Result<Option<ChangeReply>, Shutdown> {
         let settings = &self.history.settings;
         let (number, owner) = (
             settings.cluster.configuration().number(),
@@ -157,7 +157,7 @@ impl Worker {
             Action::Reply(reply) => return Ok(Some(reply)),
             Action::ReplyPart { file, offset } => {
                 let bytes = self.dir.part(file, offset);
-                return Ok(Some(Reply::Part {
+                return Ok(Some(ChangeReply::Part {
                     file,
                     offset,
                     bytes,

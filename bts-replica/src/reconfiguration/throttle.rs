@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bts_core::codec;
 use bts_core::ids::PublicKey;
 use bts_core::limits::SIGNED_CHANGE_BYTES_MAX;
-use bts_core::reconfiguration::{Reply, Request};
+use bts_core::reconfiguration::{ChangeReply, ChangeRequest};
 use bts_link::Link;
 use tokio::sync::Mutex;
 use tokio::time::{sleep, timeout};
@@ -31,11 +31,11 @@ pub(crate) struct Throttle {
 impl Throttle {
     /// Answers the requests on a connection. `is_trusted` returns whether the key belongs to a replica or an operator. `ask` returns
     /// the reply, or `None` if the replica is shutting down.
-    pub(crate) async fn serve<F: Future<Output = Option<Reply>>>(
+    pub(crate) async fn serve<F: Future<Output = Option<ChangeReply>>>(
         &self,
         mut link: Link,
         (key, is_trusted): (PublicKey, impl Fn() -> bool),
-        ask: impl Fn(Request) -> F,
+        ask: impl Fn(ChangeRequest) -> F,
     ) {
         let own = self.lock_of(key).await;
         link.reader.set_frame_bytes_max(SIGNED_CHANGE_BYTES_MAX);
@@ -50,7 +50,9 @@ impl Throttle {
             let mut used = began.elapsed();
             let reply = match asked {
                 Ok(reply) => reply.await,
-                Err(error) => Some(Reply::Refused(format!("your request is invalid: {error}"))),
+                Err(error) => Some(ChangeReply::Refused(format!(
+                    "your request is invalid: {error}"
+                ))),
             };
             let began = Instant::now();
             let sent = reply.map(|reply| link.writer.try_send(codec::encode(&reply)));

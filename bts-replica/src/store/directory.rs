@@ -86,7 +86,7 @@ impl Directory for OsDirectory {
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
-    /// Cannot measure the free space on this system. Only `store_bytes` limits the store before the disk is full.
+    /// Cannot measure the free disk space on this system. Only `store_bytes` limits the store before the disk is full.
     #[cfg(not(unix))]
     fn free(&self) -> io::Result<u64> {
         Ok(u64::MAX)

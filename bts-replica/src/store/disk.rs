@@ -38,7 +38,7 @@ pub(crate) struct DiskStore {
     dir: LockedDir,
     wal_dir: WalDir,
     ballast: Ballast,
-    space: DiskSpace,
+    disk_space: DiskSpace,
     salt: Salt,
     state: State,
     files: WalFiles,
@@ -113,7 +113,7 @@ impl DiskStore {
         if let Err(error) = store.ballast.create() {
             let path = store.dir.path().display();
             tracing::warn!(
-                "{path}: cannot create the file `ballast`, which reserves disk space: {error}"
+                "{path}: cannot create the file `ballast`, which holds disk headroom: {error}"
             );
         }
         store.dir.set_closed(None)?;
@@ -148,7 +148,7 @@ impl DiskStore {
     fn of_log(dir: LockedDir, wal_dir: WalDir, examined: &Examined) -> Result<Self, StoreError> {
         Ok(Self {
             ballast: Ballast::new(dir.path()),
-            space: measure(&wal_dir, &examined.state, None)?,
+            disk_space: measure(&wal_dir, &examined.state, None)?,
             dir,
             wal_dir,
             salt: examined.salt,
@@ -164,9 +164,9 @@ impl DiskStore {
     }
 
     /// Limits the disk space of the store. Returns the resulting limit, which also depends on the disk.
-    pub(crate) fn limit_space(&mut self, limit: Option<u64>) -> Result<u64, StoreError> {
-        self.space = measure(&self.wal_dir, &self.state, limit)?;
-        Ok(self.space.total())
+    pub(crate) fn limit_disk_space(&mut self, limit: Option<u64>) -> Result<u64, StoreError> {
+        self.disk_space = measure(&self.wal_dir, &self.state, limit)?;
+        Ok(self.disk_space.total())
     }
 
     /// Prepares the log for writing.
@@ -318,9 +318,9 @@ impl DiskStore {
         let last = records.last().map(|(lsn, _)| Lsn(*lsn));
         changes.last = last.unwrap_or(self.state.last);
         changes.accepted |= self.state.accepted;
-        let gone = self.remove_obsolete_files(changes.last);
+        let obsolete_files = self.remove_obsolete_files(changes.last);
         let is_first = self.segments()?.is_fresh();
-        if is_first || !gone.is_empty() {
+        if is_first || !obsolete_files.is_empty() {
             changes.complete_files = Some(self.files.list());
         }
         if is_first {
@@ -333,7 +333,8 @@ impl DiskStore {
         self.append(&mut buffer, changes)?;
         self.added += bytes as u64;
         let emptied = self.emptied.take();
-        self.segments()?.retire(gone.into_iter().chain(emptied));
+        self.segments()?
+            .retire(obsolete_files.into_iter().chain(emptied));
         buffer.truncate(BODY + 4);
         if buffer.capacity() <= BUFFER_BYTES_MAX {
             self.buffer = buffer;
@@ -343,14 +344,14 @@ impl DiskStore {
 
     /// Removes the files that the next batch makes obsolete from the list of files, and returns them.
     fn remove_obsolete_files(&mut self, last: Lsn) -> Vec<SegmentId> {
-        let mut gone = match self.compacted.take() {
+        let mut obsolete_files = match self.compacted.take() {
             Some(new) => self.files.replace(new),
             None => Vec::new(),
         };
         if self.files.has_new_obsolete() {
-            gone.extend(self.files.remove_obsolete(last));
+            obsolete_files.extend(self.files.remove_obsolete(last));
         }
-        gone
+        obsolete_files
     }
 
     /// Writes the content of the buffer, and these changes.
@@ -412,7 +413,7 @@ impl DiskStore {
 
 fn measure(wal_dir: &WalDir, state: &State, limit: Option<u64>) -> Result<DiskSpace, StoreError> {
     let measured = DiskSpace::measure(&*wal_dir.dir, state, limit);
-    measured.map_err(wal_dir.error("", "measure the free space"))
+    measured.map_err(wal_dir.error("", "measure the free disk space"))
 }
 
 /// Returns a buffer with placeholders for the header of a file, the header of a frame, and the length of its records.
@@ -440,7 +441,7 @@ impl Store for DiskStore {
     }
 
     fn write(&mut self, batch: WriteBatch) -> Result<Option<Lsn>, StoreError> {
-        if batch.frees_space {
+        if batch.frees_disk_space {
             // If the ballast cannot be restored, the replica continues to refuse new entries.
             let _ = self.ballast.recreate();
         }
@@ -455,11 +456,11 @@ impl Store for DiskStore {
     }
 
     fn disk_state(&mut self) -> Result<DiskState, StoreError> {
-        let was_low = self.space.is_low();
+        let was_low = self.disk_space.is_low();
         let (dir, has_ballast) = (&*self.wal_dir.dir, self.ballast.exists());
-        let disk = self.space.check(dir, &self.state, has_ballast);
-        let disk = disk.map_err(self.wal_dir.error("", "measure the free space"))?;
-        if self.space.is_low() && !was_low {
+        let disk = self.disk_space.check(dir, &self.state, has_ballast);
+        let disk = disk.map_err(self.wal_dir.error("", "measure the free disk space"))?;
+        if self.disk_space.is_low() && !was_low {
             self.files.recheck_all();
         }
         Ok(disk)
@@ -468,7 +469,7 @@ impl Store for DiskStore {
     fn usage(&self) -> Usage {
         Usage {
             bytes: self.state.bytes(),
-            free: Some(self.space.free_besides_reserve()),
+            free: Some(self.disk_space.free_besides_headroom()),
         }
     }
 

@@ -1,5 +1,5 @@
-//! The disk space of a store. A part of it is reserved for operations that free space, and for compaction. New entries
-//! cannot use this reserve.
+//! The disk space of a store. A part of it, the *headroom*, is only for operations that free disk space, and for compaction
+//! . New entries cannot use it.
 
 use std::io;
 
@@ -8,13 +8,13 @@ use bts_core::replica::DiskState;
 use super::directory::Directory;
 use super::format::{SEGMENT_BYTES, State};
 
-/// The reserve is the total space divided by `RESERVE_FRACTION`, between `RESERVE_MIN` and `RESERVE_MAX`. The minimum suffices
-/// for the next segment, for a compacted file, and for the entries that arrive before the replica refuses them.
-const RESERVE_FRACTION: u64 = 8;
-const RESERVE_MIN: u64 = 4 * SEGMENT_BYTES;
-const RESERVE_MAX: u64 = 128 * SEGMENT_BYTES;
-/// Hysteresis: after the disk was low, the replica accepts new entries again when the free space reaches `reserve + reserve /
-/// MARGIN_FRACTION`.
+/// The headroom is the total disk space divided by `HEADROOM_FRACTION`, between `HEADROOM_MIN` and `HEADROOM_MAX`. The minimum
+/// suffices for the next segment, for a compacted file, and for the entries that arrive before the replica refuses them.
+const HEADROOM_FRACTION: u64 = 8;
+const HEADROOM_MIN: u64 = 4 * SEGMENT_BYTES;
+const HEADROOM_MAX: u64 = 128 * SEGMENT_BYTES;
+/// Hysteresis: after the disk was low, the replica accepts new entries again when the free disk space reaches `headroom + headroom
+/// / MARGIN_FRACTION`.
 const MARGIN_FRACTION: u64 = 4;
 
 /// The total and the free disk space of one store.
@@ -23,13 +23,13 @@ pub(super) struct DiskSpace {
     /// The maximum length of the write-ahead log, if there is a limit besides the size of the disk.
     limit: Option<u64>,
     total: u64,
-    /// The free space at the last check.
+    /// The free disk space at the last check.
     free: u64,
     is_low: bool,
 }
 
 impl DiskSpace {
-    /// Measures the space for a store in this state.
+    /// Measures the disk space for a store in this state.
     pub(super) fn measure(
         dir: &dyn Directory,
         state: &State,
@@ -45,27 +45,27 @@ impl DiskSpace {
         })
     }
 
-    /// Returns how much space the store had when it was measured.
+    /// Returns how much disk space the store had when it was measured.
     pub(super) fn total(&self) -> u64 {
         self.total
     }
 
-    /// Returns the free space for new entries at the last check.
-    pub(super) fn free_besides_reserve(&self) -> u64 {
-        self.free.saturating_sub(self.reserve())
+    /// Returns the free disk space for new entries at the last check.
+    pub(super) fn free_besides_headroom(&self) -> u64 {
+        self.free.saturating_sub(self.headroom())
     }
 
-    fn reserve(&self) -> u64 {
-        (self.total / RESERVE_FRACTION).clamp(RESERVE_MIN, RESERVE_MAX)
+    fn headroom(&self) -> u64 {
+        (self.total / HEADROOM_FRACTION).clamp(HEADROOM_MIN, HEADROOM_MAX)
     }
 
-    /// Returns whether only the reserve was left at the last check.
+    /// Returns whether only the headroom was left at the last check.
     pub(super) fn is_low(&self) -> bool {
         self.is_low
     }
 
-    /// Measures the free space. If the ballast is gone, the result is `Low`: a write has found the disk full, even if the file
-    /// system reports free space.
+    /// Measures the free disk space. If the ballast was deleted, the result is `Low`: a write has found the disk full, even if the
+    /// file system reports free disk space.
     pub(super) fn check(
         &mut self,
         dir: &dyn Directory,
@@ -74,16 +74,16 @@ impl DiskSpace {
     ) -> io::Result<DiskState> {
         let within = |limit: u64| limit.saturating_sub(state.bytes());
         self.free = dir.free()?.min(self.limit.map_or(u64::MAX, within));
-        let reserve = self.reserve();
+        let headroom = self.headroom();
         let margin = match self.is_low {
-            true => reserve / MARGIN_FRACTION,
+            true => headroom / MARGIN_FRACTION,
             false => 0,
         };
-        self.is_low = !has_ballast || self.free < reserve + margin;
+        self.is_low = !has_ballast || self.free < headroom + margin;
         Ok(match self.is_low {
             true => DiskState::Low(format!(
                 "the store is full except for the last {} MiB, which are reserved for taking tuples",
-                reserve >> 20
+                headroom >> 20
             )),
             false => DiskState::Normal,
         })

@@ -89,7 +89,7 @@ pub(crate) trait Store: Send + 'static {
         Ok(false)
     }
 
-    /// Measures the free space. The result is `Normal` or `Low`.
+    /// Measures the free disk space. The result is `Normal` or `Low`.
     fn disk_state(&mut self) -> Result<DiskState, StoreError> {
         Ok(DiskState::Normal)
     }

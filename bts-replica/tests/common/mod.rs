@@ -60,10 +60,10 @@ impl StateMachine for Echo {
     fn handle(&mut self, _now: Time, input: Input, out: &mut Outputs) {
         self.seen.add(match &input {
             Input::ClientConnected(client) => format!("+client {}", client.session),
-            Input::ClientGone(client) => format!("-client {}", client.session),
+            Input::ClientDisconnected(client) => format!("-client {}", client.session),
             Input::Client(client, request) => format!("{} {}", client.session, request.request),
             Input::PeerConnected(peer, stream_next) => format!("+peer {peer} {stream_next}"),
-            Input::PeerGone(peer) => format!("-peer {peer}"),
+            Input::PeerDisconnected(peer) => format!("-peer {peer}"),
             Input::Peer(peer, _) => format!("peer {peer}"),
             Input::Synced(_) | Input::Tick | Input::Disk(_) => return,
         });

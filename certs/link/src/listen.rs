@@ -60,13 +60,13 @@ impl Listener {
         let endpoint = Endpoint::new(endpoint_config(local), Some(server), socket, runtime)?;
         let refusals = Arc::new(Refusals::default());
         let (links, accepted) = mpsc::channel(ACCEPTED_MAX);
-        let acceptor = Acceptor {
+        let accept_loop = AcceptLoop {
             endpoint: endpoint.clone(),
             limits,
             links,
             refusals: refusals.clone(),
         };
-        let accepting = tokio::spawn(acceptor.run()).abort_handle();
+        let accepting = tokio::spawn(accept_loop.run()).abort_handle();
         Ok(Self {
             endpoint,
             accepted,
@@ -110,14 +110,14 @@ impl Drop for Listener {
 
 /// The task that turns connection attempts into links.
 #[derive(Clone)]
-struct Acceptor {
+struct AcceptLoop {
     endpoint: Endpoint,
     limits: LinkLimits,
     links: mpsc::Sender<Authenticated>,
     refusals: Arc<Refusals>,
 }
 
-impl Acceptor {
+impl AcceptLoop {
     async fn run(self) {
         let limiter = HandshakeLimiter::default();
         let mut handshakes = JoinSet::new();

@@ -8,7 +8,7 @@ use bts_core::hash::Digest;
 use bts_core::ids::ClusterId;
 use bts_core::limits::CHANGE_REPLY_BYTES_MAX;
 use bts_core::message::{Hello, HelloRole};
-use bts_core::reconfiguration::{Reply, Request};
+use bts_core::reconfiguration::{ChangeReply, ChangeRequest};
 use tokio::time::timeout;
 
 use crate::cluster::ReplicaInfo;
@@ -66,7 +66,7 @@ impl Poller {
     }
 
     /// Sends a request, and returns the reply. After an error or a cancellation, the next request opens a new connection.
-    pub async fn request(&mut self, request: &Request) -> Result<Reply, PollError> {
+    pub async fn request(&mut self, request: &ChangeRequest) -> Result<ChangeReply, PollError> {
         let mut link = match self.link.take() {
             Some(link) => link,
             None => self.connect().await?,
@@ -85,7 +85,7 @@ impl Poller {
         let hello = Hello {
             version: PROTOCOL_VERSION,
             cluster: self.cluster,
-            // Unused, because each request names its own configuration.
+            // A placeholder: the replica ignores this field for the role `Reconfiguration`.
             configuration: Digest([0; 32]),
             role: HelloRole::Reconfiguration,
         };

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bts_core::ids::{ClientId, RequestId};
-use bts_core::message::{ClientBody, RequestKind};
+use bts_core::message::ClientBody;
 
 /// Sends spans to a collector. Recording never waits: if the collector is too slow, spans are dropped.
 #[derive(Clone, Debug)]
@@ -70,8 +70,13 @@ impl Tracer {
 
 /// Returns the name for the spans of a request, or `None` if such requests are not traced.
 pub fn span_name(body: &ClientBody) -> Option<&'static str> {
-    match RequestKind::of(body) {
-        RequestKind::Watch | RequestKind::Inspect | RequestKind::Other => None,
-        kind => Some(kind.name()),
+    match body {
+        ClientBody::Watch(_)
+        | ClientBody::Inspect
+        | ClientBody::RemovalHint { .. }
+        | ClientBody::Cancel { .. }
+        | ClientBody::EndSession(_)
+        | ClientBody::Sessions => None,
+        _ => Some(body.name()),
     }
 }

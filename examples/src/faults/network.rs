@@ -145,11 +145,11 @@ impl<M: StateMachine> Unreliable<M> {
 
 impl<M: StateMachine> StateMachine for Unreliable<M> {
     fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
-        if let Input::ClientGone(gone) = &input {
+        if let Input::ClientDisconnected(disconnected) = &input {
             // Drops queued messages when their connection closes.
             self.in_flight.retain(|_, message| match message {
                 Message::ToReplica(Input::Client(client, _))
-                | Message::ToClient(Outgoing::Client(client, _)) => client != gone,
+                | Message::ToClient(Outgoing::Client(client, _)) => client != disconnected,
                 _ => true,
             });
         }

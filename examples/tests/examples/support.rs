@@ -23,7 +23,7 @@ impl RealCluster {
         create_durable_files(directory.path(), replicas).expect("the files of a cluster");
         let start = |index| {
             let settings = settings_path(directory.path(), &format!("replica-{index}"));
-            // Without a limit, each replica reserves up to 1 GiB of the disk.
+            // Without a limit, each replica keeps up to 1 GiB of the disk as headroom.
             let text = std::fs::read_to_string(&settings).expect("the settings");
             let text = text + "[limits]\nstore_bytes = 268435456\n";
             std::fs::write(&settings, text).expect("a writable file");

@@ -10,7 +10,7 @@ use bts_core::consensus::promise::PromisePayload;
 use bts_core::hash::FileId;
 use bts_core::ids::{Ballot, ReplicaId};
 use bts_core::reconfiguration::{
-    FileName, Reply, SignedChange, StoppedStatus, Successor, Transition, sign_snapshot,
+    ChangeReply, FileName, SignedChange, StoppedStatus, Successor, Transition, sign_snapshot,
 };
 use bts_core::replica::{Options, Record};
 use bts_test_signing::{public, signer};
@@ -109,29 +109,33 @@ impl ChangeLiar {
     pub fn edit(
         &mut self,
         current: &Configuration,
-        reply: &mut Reply,
+        reply: &mut ChangeReply,
         files: &mut BTreeMap<FileName, Vec<u8>>,
     ) {
         if self.tells(Lie::Withhold) {
-            *reply = Reply::Waiting;
+            *reply = ChangeReply::Waiting;
         }
         let mut shown = None;
         match reply {
-            Reply::Part { bytes, .. } if self.tells(Lie::Garble) => match self.rng.chance(500) {
-                true => drop(bytes.pop()),
-                false => bytes.reverse(),
-            },
-            Reply::Stopped(Some(status)) => {
+            ChangeReply::Part { bytes, .. } if self.tells(Lie::Garble) => {
+                match self.rng.chance(500) {
+                    true => drop(bytes.pop()),
+                    false => bytes.reverse(),
+                }
+            }
+            ChangeReply::Stopped(Some(status)) => {
                 self.approved = Some(status.approved.clone());
                 self.edit_snapshot(current, status, files);
                 self.edit_proposal(current, status);
                 shown = self.transition(current, None);
             }
-            Reply::Ended(genuine) => shown = self.transition(current, Some((**genuine).clone())),
+            ChangeReply::Ended(genuine) => {
+                shown = self.transition(current, Some((**genuine).clone()))
+            }
             _ => {}
         }
         if let Some(transition) = shown {
-            *reply = Reply::Ended(Box::new(transition));
+            *reply = ChangeReply::Ended(Box::new(transition));
         }
     }
 

@@ -94,11 +94,8 @@ fn edit_reply(misbehavior: &Misbehavior, context: &mut LiarContext, mut reply: R
                 let statuses = candidates.iter_mut().map(|c| (&c.id, &mut c.status));
                 statuses.for_each(|(id, status)| falsify(context, id, status));
             }
-            // Claims that the clients of connected sessions are gone.
-            ReplyBody::Sessions {
-                live,
-                disconnected: gone,
-            } => gone.append(live),
+            // Claims that connected sessions are disconnected.
+            ReplyBody::Sessions { live, disconnected } => disconnected.append(live),
             body @ ReplyBody::Removed { .. } => *body = ReplyBody::Won,
             _ => {}
         }
@@ -161,7 +158,7 @@ fn garble_peer(context: &mut LiarContext, mut message: PeerMessage) -> PeerMessa
         PeerMessage::Fetch(_)
         | PeerMessage::FetchReply(_)
         | PeerMessage::NotHeld(_)
-        | PeerMessage::Forgotten { .. }
+        | PeerMessage::Collected { .. }
         | PeerMessage::Resume { .. }
         | PeerMessage::Expired(..) => {}
     }

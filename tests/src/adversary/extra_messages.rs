@@ -81,7 +81,7 @@ fn false_ack(to: ClientId, request: &ClientRequest) -> Vec<Outgoing> {
     vec![answer(to, request, body)]
 }
 
-/// Claims that an entry is gone, or that a take request has votes or has won, whether that is true or not.
+/// Claims that an entry is removed, or that a take request has votes or has won, whether that is true or not.
 fn contradict(context: &mut LiarContext, to: ClientId, request: &ClientRequest) -> Vec<Outgoing> {
     let id = match &request.body {
         ClientBody::Take(take) => {

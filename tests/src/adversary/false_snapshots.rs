@@ -8,7 +8,7 @@ use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Session, TakeNumber, VersionId};
 use bts_core::reconfiguration::encode_records;
 use bts_core::replica::Record;
-use bts_core::replica::ranges::CreatorSession;
+use bts_core::tombstones::CreatorSession;
 use ed25519_dalek::SigningKey;
 
 use super::forge::ClientForge;
@@ -30,14 +30,14 @@ enum Lie {
     Cut,
     /// Leaves out all votes, promises and prepared certificates.
     NoVotes,
-    /// Leaves out all decisions, and all claims that entries were removed.
+    /// Leaves out all decisions, and all removal reports.
     NoDecisions,
     /// Claims a first vote for each known take request.
     Voted,
     /// Adds prepared certificates of other replicas.
     Prepared,
-    /// Claims that this many entries in 1000 are gone, and that their decisions were forgotten.
-    Gone(u64),
+    /// Claims that this many entries in 1000 are removed, and that their decisions were garbage-collected.
+    Removed(u64),
     /// Claims that all sessions have settled all their take requests.
     Settled,
     /// Adds the records of another replica.
@@ -58,7 +58,7 @@ impl Lie {
             4 => Self::NoDecisions,
             5 | 6 => Self::Voted,
             7 => Self::Prepared,
-            8 | 9 => Self::Gone(per_mille(rng)),
+            8 | 9 => Self::Removed(per_mille(rng)),
             10 => Self::Settled,
             11 => Self::Mixed,
             12 => Self::Forged,
@@ -93,7 +93,7 @@ impl StoppedWals {
             Lie::Cut => records.truncate(rng.index(records.len() + 1)),
             Lie::NoVotes => records.retain(|record| !is_vote_or_promise(record)),
             Lie::NoDecisions => {
-                records.retain(|it| !matches!(it, Record::Decided(_) | Record::Forgot(..)))
+                records.retain(|it| !matches!(it, Record::Decided(_) | Record::Collected(..)))
             }
             Lie::Voted => {
                 let mut takes: Vec<_> = self.all().flat_map(takes_of).collect();
@@ -107,10 +107,10 @@ impl StoppedWals {
                     certificates.filter(|_| rng.chance(500)).cloned().collect();
                 records.extend(certificates);
             }
-            Lie::Gone(per_mille) => {
+            Lie::Removed(per_mille) => {
                 let ids = self.all().filter_map(entry_of);
                 let ids: Vec<_> = ids.filter(|_| rng.chance(per_mille)).collect();
-                records.extend(ids.iter().map(forgotten));
+                records.extend(ids.iter().map(tombstone));
             }
             Lie::Settled => {
                 let clients = self.all().flat_map(takes_of);
@@ -182,14 +182,14 @@ fn entry_of(record: &Record) -> Option<VersionId> {
     }
 }
 
-/// Returns a record that says that an entry is gone and its decision forgotten.
-fn forgotten(id: &VersionId) -> Record {
+/// Returns a tombstone record for an entry.
+fn tombstone(id: &VersionId) -> Record {
     let session = CreatorSession {
         space: id.space().clone(),
         creator: *id.origin(),
         session: id.session(),
     };
-    Record::Forgot(session, vec![(id.seq().0, id.seq().0)])
+    Record::Collected(session, vec![(id.seq().0, id.seq().0)])
 }
 
 /// Changes one bit in a signed record.
@@ -202,7 +202,7 @@ fn forge(record: &mut Record, rng: &mut Rng) {
         Record::CommitVote(certificate, _) => &mut certificate.payload,
         Record::Decided(decision) => &mut decision.certificate.payload,
         Record::PrepareVote(..)
-        | Record::Forgot(..)
+        | Record::Collected(..)
         | Record::Settled(..)
         | Record::Expired(..) => {
             return;

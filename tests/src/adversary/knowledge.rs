@@ -112,7 +112,7 @@ impl Adversaries {
         parts::visit(message, &mut |part| {
             knowledge.learn(&self.configuration, part)
         });
-        knowledge.forget();
+        knowledge.shrink();
         keep(&mut knowledge.messages, message.clone());
     }
 
@@ -173,7 +173,7 @@ impl Knowledge {
     }
 
     /// Shrinks the collections that have grown too large.
-    fn forget(&mut self) {
+    fn shrink(&mut self) {
         halve(&mut self.contents);
         halve(&mut self.takes);
         halve(&mut self.votes);

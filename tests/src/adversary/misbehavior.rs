@@ -102,7 +102,18 @@ pub fn ignores(misbehavior: &Misbehavior, heard: Option<&Message>) -> bool {
 /// Selects about a third of all kinds of messages. The salt determines which.
 fn picks(salt: u64, kind: &str) -> bool {
     let mix = |sum: u64, byte: u8| Rng::new(sum ^ u64::from(byte)).number();
-    kind.bytes().fold(salt, mix).is_multiple_of(3)
+    // These texts are arbitrary. But other texts would give each seed another run.
+    let text = match kind {
+        "collected" => "forgotten".into(),
+        "fetch_reply" => "given".into(),
+        "new_events" => "changed".into(),
+        "new_match" => "push".into(),
+        "removal_hint" => "dropped".into(),
+        "session_list" => "sessions told".into(),
+        "write_back" => "write-back".into(),
+        other => other.replace('_', " "),
+    };
+    text.bytes().fold(salt, mix).is_multiple_of(3)
 }
 
 /// Returns whether [`Misbehavior::Withhold`] drops a message.

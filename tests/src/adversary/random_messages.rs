@@ -85,7 +85,7 @@ impl<'a> RandomMessages<'a> {
                 }),
                 false => PeerMessage::RangeContents(self.range_contents(id)),
             },
-            14 => PeerMessage::Forgotten {
+            14 => PeerMessage::Collected {
                 until: match self.rng.chance(500) {
                     true if self.wide_once_in(2) => self.number(4),
                     true => u64::MAX,

@@ -1,4 +1,4 @@
-//! A malicious client that knows the logs of the previous configuration. It writes back entries that are gone, repeats
+//! A malicious client that knows the logs of the previous configuration. It writes back removed entries, repeats
 //! the take requests of others, and writes back replacements with decisions that are no longer valid.
 
 use std::collections::{BTreeSet, VecDeque};

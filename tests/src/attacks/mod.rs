@@ -58,7 +58,7 @@ pub enum Attack {
     Claims,
     /// Begins 4096 absence checks for tuples that correct clients write.
     Absences,
-    /// Opens 256 sessions with a blocked operation in each, while correct clients connect.
+    /// Opens 256 sessions with a waiter in each, while correct clients connect.
     Sessions,
     /// Connects with its certificate and leaves again, as often as it can.
     ConnectionChurn,

@@ -1,4 +1,4 @@
-//! Attacks with blocked operations: a replica tells them of each tuple that matches.
+//! Attacks with waiters: a replica tells them of each tuple that matches.
 
 use bts_client::template;
 use bts_core::message::{ClientBody, ReadMode};
@@ -9,7 +9,7 @@ use super::attacker::{Attacker, SPACE, answered, read, space_name};
 use super::correct_client;
 use crate::process::ScriptedClient;
 
-/// Number of blocked operations that the attacker begins in each session.
+/// Number of waiters that the attacker begins in each session.
 const WAITERS: usize = 1024;
 /// Sessions with blocked `rd`s.
 const PUSH_SESSIONS: usize = 4;
@@ -48,7 +48,7 @@ pub(super) async fn takers(attacker: &Attacker) {
     std::future::pending().await
 }
 
-/// Begins `WAITERS` blocked operations in a new session. Asks each replica for the whole tuple instead of a hash.
+/// Begins `WAITERS` waiters in a new session. Asks each replica for the whole tuple instead of a hash.
 async fn wait(
     attacker: &Attacker,
     space: &str,

@@ -5,7 +5,7 @@ use std::fmt::Debug;
 use std::process::ExitCode;
 use std::time::Instant;
 
-use bts_tests::model::forget::{self, BrokenForgetRule, ForgetBounds};
+use bts_tests::model::gc::{self, BrokenGcRule, GcBounds};
 use bts_tests::model::instance::{self, Bounds};
 use bts_tests::model::merge::{self, MergeBounds};
 use bts_tests::model::search::Verdict;
@@ -33,7 +33,7 @@ struct Arguments {
     /// Number of contents that the writer signs for the entry.
     #[arg(long, default_value_t = 1)]
     contents: u8,
-    /// Let replicas restart after power failures, at any time and any number of times (once with --forgetting).
+    /// Let replicas restart after power failures, at any time and any number of times (once with --gc).
     #[arg(long)]
     restarts: bool,
     /// Do not merge states that differ only in votes and promises that can no longer matter.
@@ -50,7 +50,7 @@ struct Arguments {
     swap: bool,
     /// Use another model: garbage collection.
     #[arg(long, group = "breakable", conflicts_with = "votes")]
-    forgetting: bool,
+    gc: bool,
     /// Use another model: the first write of a key, and reads of the key.
     #[arg(long, group = "breakable", conflicts_with = "votes")]
     keys: bool,
@@ -68,7 +68,7 @@ fn main() -> ExitCode {
     let is_as_wanted = match arguments.broken {
         true if arguments.swap => broken_swaps(&arguments),
         false if arguments.swap => swaps(arguments.states),
-        _ if arguments.forgetting => forgetting(&arguments),
+        _ if arguments.gc => gc(&arguments),
         _ if arguments.keys => keys(&arguments),
         _ if arguments.merge => !finds(&MergeBounds { replicas, faults }, merge::run),
         _ if arguments.votes => voting(arguments.states),
@@ -214,15 +214,15 @@ fn keys(arguments: &Arguments) -> bool {
 
 /// Checks garbage collection with the usual bounds. With broken rules, checks that the search finds each of them twice: as a
 /// forbidden step, and by its consequences.
-fn forgetting(arguments: &Arguments) -> bool {
+fn gc(arguments: &Arguments) -> bool {
     let bounds: Vec<_> = match arguments.broken {
-        false => ForgetBounds::usual().collect(),
+        false => GcBounds::usual().collect(),
         true => {
-            let broken_rules = BrokenForgetRule::value_variants().iter();
+            let broken_rules = BrokenGcRule::value_variants().iter();
             let bounds = broken_rules.flat_map(|broken| {
-                [true, false].map(|strict| ForgetBounds {
+                [true, false].map(|strict| GcBounds {
                     strict,
-                    ..ForgetBounds::breaking(*broken)
+                    ..GcBounds::breaking(*broken)
                 })
             });
             bounds.collect()
@@ -230,12 +230,12 @@ fn forgetting(arguments: &Arguments) -> bool {
     };
     let mut is_as_wanted = true;
     for bounds in bounds {
-        let bounds = ForgetBounds {
+        let bounds = GcBounds {
             states_max: bounds.states_max.min(arguments.states),
             restarts: u8::from(arguments.restarts),
             ..bounds
         };
-        is_as_wanted &= finds(&bounds, forget::run) == bounds.broken.is_some();
+        is_as_wanted &= finds(&bounds, gc::run) == bounds.broken.is_some();
     }
     is_as_wanted
 }

@@ -15,7 +15,7 @@
 //! | done twice | one operation must have had two effects |
 //! | overlooked | "none" or a listing missed an entry that was present all the time |
 //!
-//! "Too late" and "overlooked" together detect a swap that is half done: if a reader finds the old entry gone, the new one must
+//! "Too late" and "overlooked" together detect a swap that is half done: if a reader finds the old entry removed, the new one must
 //! be present (A1).
 
 mod evidence;
@@ -65,17 +65,19 @@ fn too_early(seen: &Operation, content: &Content<'_>) -> Option<String> {
     early.then(|| format!("seen before it was written: {seen}"))
 }
 
-/// Reports an entry that was seen after it was gone. An entry cannot come back, because ids are written once. An entry is gone
-/// after an operation took it, after its replacement was seen, or after a read that began after the write missed it.
+/// Reports an entry that was seen after it was removed. An entry cannot come back, because ids are written once. An entry is
+/// removed after an operation took it, after its replacement was seen, or after a read that began after the write missed it.
 fn too_late(evidence: &Evidence<'_>, seen: &Operation, content: &Content<'_>) -> Option<String> {
     let TakeEvidence {
-        gone_by, proven_by, ..
+        removed_by,
+        proven_by,
+        ..
     } = evidence.takes[&content.found.id];
-    let late = gone_by < seen.started;
+    let late = removed_by < seen.started;
     late.then(|| {
         let by = proven_by.map_or_else(String::new, ToString::to_string);
         let id = &content.found.id;
-        format!("seen after it was gone: {id} in {seen}\n  gone for {by}")
+        format!("seen after it was removed: {id} in {seen}\n  removal shown by {by}")
     })
 }
 
@@ -101,15 +103,15 @@ fn taken_twice(evidence: &Evidence<'_>) -> Vec<String> {
 }
 
 /// Reports an unanswered operation that must have had two effects, although it can have only one. An effect is proven if an entry
-/// was seen that only this operation can have written, or if an entry is gone that only this operation can have taken.
+/// was seen that only this operation can have written, or if an entry was removed that only this operation can have taken.
 fn done_twice(evidence: &Evidence<'_>) -> Vec<String> {
     let written = evidence.contents.values().filter(|c| c.written_by != NEVER);
     let written = written.map(|content| &content.writers);
-    let gone = evidence.takes.values().filter(|t| t.gone_by != NEVER);
-    let gone = gone.map(|taking| &taking.changes);
+    let removed = evidence.takes.values().filter(|t| t.removed_by != NEVER);
+    let removed = removed.map(|taking| &taking.changes);
     let mut left: BTreeMap<usize, BTreeSet<usize>> = BTreeMap::new();
     let mut found = Vec::new();
-    for changes in written.chain(gone) {
+    for changes in written.chain(removed) {
         let operations: BTreeSet<usize> = changes
             .iter()
             .map(|change| evidence.changes[*change].number)

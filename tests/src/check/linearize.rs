@@ -247,7 +247,7 @@ impl<'a> Search<'a> {
     /// or only adds entries that no operation found absent.
     fn safe_step(&self, done: &Bits, state: &Bits) -> Option<(usize, usize)> {
         let is_safe = |step: &Step| {
-            let adds_safely = step.gone.is_empty() && !step.new.intersects(&self.found_absent);
+            let adds_safely = step.removed.is_empty() && !step.new.intersects(&self.found_absent);
             step.is_enabled(state) && (step.is_pure() || adds_safely)
         };
         self.next(done).into_iter().find_map(|next| {

@@ -17,7 +17,7 @@ use super::history::{Answer, Call, Effect, Operation, TupleVersion};
 pub(super) struct Step {
     pub(super) present: Bits,
     pub(super) absent: Bits,
-    pub(super) gone: Bits,
+    pub(super) removed: Bits,
     pub(super) new: Bits,
 }
 
@@ -29,17 +29,17 @@ impl Step {
 
     /// Returns whether the step changes nothing.
     pub(super) fn is_pure(&self) -> bool {
-        self.gone.is_empty() && self.new.is_empty()
+        self.removed.is_empty() && self.new.is_empty()
     }
 
     /// Returns the state after the step.
     pub(super) fn apply(&self, state: &Bits) -> Bits {
-        state.change(&self.gone, &self.new)
+        state.change(&self.removed, &self.new)
     }
 
     /// Returns all entries that the step depends on or changes.
     pub(super) fn touched(&self) -> impl Iterator<Item = usize> + '_ {
-        [&self.present, &self.absent, &self.gone, &self.new]
+        [&self.present, &self.absent, &self.removed, &self.new]
             .into_iter()
             .flat_map(Bits::members)
     }
@@ -184,7 +184,7 @@ impl Contents {
         Step {
             present: self.nothing(),
             absent: Bits::of(self.len(), taken_mark),
-            gone: self.nothing(),
+            removed: self.nothing(),
             new: self.only(content),
         }
     }
@@ -193,7 +193,7 @@ impl Contents {
         Step {
             present: self.only(content),
             absent: self.nothing(),
-            gone: self.nothing(),
+            removed: self.nothing(),
             new: self.nothing(),
         }
     }
@@ -208,7 +208,7 @@ impl Contents {
         Step {
             present: self.nothing(),
             absent: Bits::of(self.len(), numbers),
-            gone: self.nothing(),
+            removed: self.nothing(),
             new: self.nothing(),
         }
     }
@@ -221,7 +221,7 @@ impl Contents {
         Step {
             present: self.only(taken),
             absent: self.nothing(),
-            gone: Bits::of(self.len(), of_id),
+            removed: Bits::of(self.len(), of_id),
             new: Bits::of(self.len(), puts.chain(taken_mark)),
         }
     }

@@ -45,7 +45,7 @@ pub struct Plan {
 pub struct Tally {
     pub cycles: u64,
     pub acknowledged: u64,
-    /// Tuples that were acknowledged and are gone.
+    /// Tuples that were acknowledged and then lost.
     pub lost: u64,
     /// Tuples that were taken but are present, are present twice, or were taken twice.
     pub doubled: u64,

@@ -38,7 +38,7 @@ pub fn denying_cluster() -> (Cluster, Arc<AtomicBool>) {
     (with_switches(never, Arc::clone(&switch)), switch)
 }
 
-fn with_switches(is_empty: Arc<AtomicBool>, forgets: Arc<AtomicBool>) -> Cluster {
+fn with_switches(is_empty: Arc<AtomicBool>, reports_removed: Arc<AtomicBool>) -> Cluster {
     let setup = Setup {
         // Attacks take longer than a client usually waits before it repeats a request.
         resend: Span::from_millis(2_000),
@@ -53,7 +53,7 @@ fn with_switches(is_empty: Arc<AtomicBool>, forgets: Arc<AtomicBool>) -> Cluster
         configuration,
         forge,
         is_empty,
-        forgets,
+        reports_removed,
         known: Vec::new(),
     };
     let answer = move |heard: &Received, out: &mut Outputs| colluder.answer(heard, out);
@@ -65,7 +65,7 @@ struct Colluder {
     configuration: Arc<Configuration>,
     forge: ReplicaForge,
     is_empty: Arc<AtomicBool>,
-    forgets: Arc<AtomicBool>,
+    reports_removed: Arc<AtomicBool>,
     known: Vec<(VersionId, ContentHash, Tuple)>,
 }
 
@@ -92,7 +92,7 @@ impl Colluder {
     }
 
     fn body(&mut self, asked: &ClientBody) -> Option<ReplyBody> {
-        if self.forgets.load(Ordering::Relaxed)
+        if self.reports_removed.load(Ordering::Relaxed)
             && let ClientBody::Take(request) = asked
         {
             let take: TakeRequest = codec::decode_payload(&request.take.payload).ok()?;

@@ -416,7 +416,7 @@ fn a3_takes_of_one_number() {
 }
 
 /// A2: a faulty writer signs two contents with one id, and sends both to all replicas. Two clients take one each. Only one of
-/// them wins, and both contents are gone.
+/// them wins, and both contents are removed.
 fn a2_only_one_take_of_two_contents_wins() {
     for swaps in [false, true] {
         let mut c = Cluster::new(4, 1, &[]);

@@ -21,20 +21,21 @@ use crate::sim::setup::Setup;
 pub(super) const ALL: &[Schedule] = schedules![
     replacement_wakes,
     a5_later_version_first,
-    forgotten_by_one,
+    collected_by_one,
     hole_nobody_tells_of,
     removal_nobody_tells_of,
     fetch_reply_with_a_forged_entry,
-    skipped_version_is_forgotten,
+    removal_without_decision_closes_instance,
     rd_beside_swaps,
     reads_postpone_no_commit_vote,
     votes_lost_without_recovery,
     a5_disconnected_winner_learns_that_it_won
 ];
 
-/// s2 misses a swap, and receives votes for the take request of the replacement. Then the others forget the entry, and s2 skips
-/// both versions. It must not go on with the instance of the replacement, and its log must stay readable.
-fn skipped_version_is_forgotten() {
+/// s2 misses a swap, and receives votes for the take request of the replacement. Then the others garbage-collect the entry, and s2
+/// removes both versions without their decisions. It must not go on with the instance of the replacement, and its log must stay
+/// readable.
+fn removal_without_decision_closes_instance() {
     let mut setup = Setup::fault_free(4, 1);
     setup.ballot_timeout = Span::from_millis(500);
     let mut c = Cluster::of(setup, &[]);
@@ -45,7 +46,7 @@ fn skipped_version_is_forgotten() {
     let dropped = c.world.lose(move |f| f.to == late);
     c.swapp(one, template("x *"), tuple("y 1"));
     c.run_ms(100);
-    let heard = ["votes", "given", "forgotten", "decide"];
+    let heard = ["votes", "fetch_reply", "collected", "decide"];
     let mostly_dropped = c
         .world
         .lose(move |f| f.to == late && !heard.iter().any(|kind| f.is(kind)));
@@ -175,7 +176,7 @@ fn a5_later_version_first() {
 
 /// s0 alone learns that a take request was decided, and that its client knows of it. s1 and s2 have voted, but cannot decide
 /// without s0. So s0 must keep the decision.
-fn forgotten_by_one() {
+fn collected_by_one() {
     let mut c = Cluster::new(4, 1, &[]);
     let [writer, taker, reader] = c.clients();
     c.out(writer, tuple("prize 1"));
@@ -203,7 +204,7 @@ fn hole_nobody_tells_of() {
     let [writer, reader] = c.clients();
     c.run_ms(1_000);
     c.world
-        .lose(|f| (f.is("out") || f.is("write-back")) && f.to == replica(2));
+        .lose(|f| (f.is("out") || f.is("write_back")) && f.to == replica(2));
     c.out(writer, tuple("prize 1"));
     c.crash_client(writer);
     c.run_ms(10_000);
@@ -223,7 +224,7 @@ fn removal_nobody_tells_of() {
     c.crash_client(taker);
     c.run_ms(10_000);
     c.world
-        .lose(|f| (f.is("dropped") || f.is("applied")) && f.to == replica(2));
+        .lose(|f| (f.is("removal_hint") || f.is("applied")) && f.to == replica(2));
     c.world.discard(dropped);
     c.run_ms(10_000);
     c.world.crash_replica(ReplicaId(3));

@@ -83,7 +83,7 @@ fn out_without(c: &mut Cluster, writer: usize, number: u16, words: &str) {
     c.world.release(lost);
 }
 
-/// Only s0 has applied a swap. One reader asks s0 and finds that the old tuple is gone. Then another reader looks for the new
+/// Only s0 has applied a swap. One reader asks s0 and finds that the old tuple is removed. Then another reader looks for the new
 /// tuple and asks all replicas but s0. It must not conclude that there is none (A1). A reader that reaches s0 finds the new tuple
 /// at once, although the client of the swap has crashed.
 fn a1_swap_half_seen() {
@@ -185,7 +185,7 @@ fn b3_late_empty() {
     c.world.release(asked_last);
     c.run_ms(10);
     assert!(!c.world.held(told_late).is_empty(), "s2 was empty");
-    let round_2 = c.world.observer.coverage.count("still empty");
+    let round_2 = c.world.observer.coverage.count("still_empty");
     assert!(round_2 > 0, "round 2 is sent");
     c.world.release(told_late);
     c.run_ms(20);

@@ -14,10 +14,10 @@ use crate::sim::setup::Setup;
 
 pub(super) const ALL: &[Schedule] = schedules![
     a9_vote_before_sync,
-    a10_prepare_vote_forgotten,
-    a11_first_vote_forgotten,
-    a11_promise_forgotten,
-    prepared_forgotten,
+    a10_prepare_vote_lost,
+    a11_first_vote_lost,
+    a11_promise_lost,
+    prepared_lost,
     power_cut_between_two_takes,
     a8_promise_after_disk_loss
 ];
@@ -41,11 +41,11 @@ pub(super) fn cut_power(s: &mut Scenario, of: &[u16]) {
 }
 
 /// All replicas vote for A. Their power fails. Then they are asked to vote for B.
-fn a11_first_vote_forgotten() {
+fn a11_first_vote_lost() {
     run_attack(vote_twice);
 }
 
-/// As [`a11_first_vote_forgotten`], but the power fails before the first votes are durable.
+/// As [`a11_first_vote_lost`], but the power fails before the first votes are durable.
 fn a9_vote_before_sync() {
     let mut scenario = Scenario::of(Setup {
         sync_us: (SLOW_SYNC_US, SLOW_SYNC_US),
@@ -70,18 +70,18 @@ fn vote_twice(s: &mut Scenario) -> Option<()> {
 }
 
 /// The power of a replica fails after it has promised ballot 1. Then it is asked for its first vote.
-fn a11_promise_forgotten() {
+fn a11_promise_lost() {
     run_attack(|s| first_vote_after(s, |s| cut_power(s, &[2])));
 }
 
 /// The power of s0 and s1 fails after each proposal of the faulty replica. It makes two in one ballot.
-fn a10_prepare_vote_forgotten() {
+fn a10_prepare_vote_lost() {
     run_attack(|s| propose_both(s, |s| cut_power(s, &[0, 1])));
 }
 
 /// The power of a replica fails after it has accepted a prepared certificate. Its promise for ballot 1 must report the
 /// certificate.
-fn prepared_forgotten() {
+fn prepared_lost() {
     run_attack(|s| prepared_carried_on(s, |s| cut_power(s, &[0])));
 }
 

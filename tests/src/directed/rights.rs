@@ -53,7 +53,10 @@ fn assert_entry_is_present(s: &mut Scenario) {
     s.connect(&[0, 1, 2]);
     let reader = s.c.client();
     let found = s.c.rdp(reader, template("prize *"));
-    assert!(found.is_some(), "no client took the entry, but it is gone");
+    assert!(
+        found.is_some(),
+        "no client took the entry, but it is missing"
+    );
 }
 
 /// A malicious client signs a take request that names a correct one.

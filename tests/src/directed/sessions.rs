@@ -3,11 +3,11 @@
 
 use bts_core::client::{Op, Outcome};
 use bts_core::ids::Session;
-use bts_core::message::{ClientBody, Refused};
+use bts_core::message::{ClientBody, PeerMessage, Refused};
 use bts_core::time::Span;
 
 use super::Schedule;
-use super::attackers::MaliciousClient;
+use super::attackers::{MaliciousClient, cluster_with_liar, send_as_faulty};
 use crate::kit::node::{Node, replica};
 use crate::sim::cluster::{Cluster, take, template, tuple};
 use crate::sim::setup::{Setup, public};
@@ -48,14 +48,15 @@ fn f1_living_sibling() {
     c.check_history();
 }
 
-/// A malicious client ends the session of another key, by its own signature, at all replicas.
+/// A malicious client signs the end of another key's session. The client sends it to all replicas, and a faulty replica relays it.
 fn f3_end_of_another() {
-    let mut c = cluster();
+    let mut c = cluster_with_liar(&[]);
     let victim = c.client();
     c.out(victim, tuple("job 1"));
     let [mut malicious] = MaliciousClient::join(&mut c);
     let of = public(&c.world.setup.client_key(victim));
     let end = malicious.forge.end(of, Session(victim as u64 + 1));
+    send_as_faulty(&mut c, &[0, 1, 2], &PeerMessage::EndSession(end.clone()));
     malicious.ask(&mut c, &[0, 1, 2, 3], &ClientBody::EndSession(end));
     c.run_ms(50);
     assert!(c.inp(victim, template("job *")).is_some());

@@ -131,7 +131,7 @@ fn applied_by_one() {
 }
 
 /// s0 and s1 have applied a decision, and s2 has not. The faulty replica tells s0 that it has applied the decision too, so s0
-/// forgets it. Then the faulty replica is silent. s2 must get the decision from s1, or reads never end.
+/// garbage-collects it. Then the faulty replica is silent. s2 must get the decision from s1, or reads never end.
 fn discarded_too_early() {
     let mut c = Cluster::new(4, 1, &[FAULTY]);
     let [writer, taker, reader] = c.clients();

@@ -128,7 +128,7 @@ fn r42c_none_although_a_replica_stops_responding() {
     let client = c.client();
     let slow = c.world.hold(|f| f.from == replica(2) && f.is("found"));
     c.world
-        .lose(|f| f.from == replica(3) && f.is("empty since"));
+        .lose(|f| f.from == replica(3) && f.is("empty_since"));
     let handle = c.start(client, take(template("x *"), false));
     c.run_ms(30);
     assert!(c.is_open(handle));
@@ -143,7 +143,7 @@ fn r42c_none_although_a_replica_stops_responding() {
 fn r42c_none_after_lost_connections() {
     let mut c = Cluster::new(4, 1, &[3]);
     let client = c.client();
-    let round_2 = c.world.hold(|f| f.is("still empty"));
+    let round_2 = c.world.hold(|f| f.is("still_empty"));
     let handle = c.start(client, take(template("x *"), false));
     c.run_ms(20);
     for number in 0..3 {
@@ -266,17 +266,17 @@ fn e5_missed_decide() {
 }
 
 /// E5: `x` is taken, but s2 does not know it. The taker has crashed, and s3 is silent. When s2 connects to s0 and s1 again, it
-/// learns from their streams of decisions that `x` is gone. There is no anti-entropy in this test.
+/// learns from their streams of decisions that `x` is removed. There is no anti-entropy in this test.
 fn e5_missed_decision_is_found_through_streams() {
     let (mut c, reader, dropped) = missed_by_s2();
     c.run_ms(60_000);
     c.world.discard(dropped);
     c.world.lose(move |f| {
-        let asks = ["read", "still empty"].iter().any(|kind| f.is(kind));
+        let asks = ["read", "still_empty"].iter().any(|kind| f.is(kind));
         f.to == replica(2) && f.from == Node::Client(reader) && !asks
     });
     c.world
-        .lose(|f| f.is("range digest") || f.is("range contents"));
+        .lose(|f| f.is("range_digest") || f.is("range_contents"));
     for other in [0, 1] {
         c.world.reset((replica(2), replica(other)));
         c.world.reset((replica(other), replica(2)));
@@ -284,12 +284,12 @@ fn e5_missed_decision_is_found_through_streams() {
     assert_none_soon(&mut c, reader);
 }
 
-/// E5: the same without streams. s2 reports `x` to a reader, and the reader tells s2 that `x` is gone. Then s2 asks the others.
+/// E5: the same without streams. s2 reports `x` to a reader, and the reader tells s2 that `x` is removed. Then s2 asks the others.
 fn e5_missed_decision_is_found_through_readers() {
     let (mut c, reader, dropped) = missed_by_s2();
     c.world.discard(dropped);
     c.world.lose(|f| {
-        let by_themselves = ["applied", "range digest", "range contents"];
+        let by_themselves = ["applied", "range_digest", "range_contents"];
         by_themselves.iter().any(|kind| f.is(kind))
     });
     assert_none_soon(&mut c, reader);
@@ -298,7 +298,7 @@ fn e5_missed_decision_is_found_through_readers() {
 /// Runs [`take_without_s2`] with a faulty replica, which is silent afterwards.
 fn missed_by_s2() -> (Cluster, usize, Interception) {
     let mut c = cluster_with_liar(&[Misbehavior::Agree, Misbehavior::FalseAck]);
-    // s3 does not announce the decision. Otherwise the others could forget it.
+    // s3 does not announce the decision. Otherwise the others could garbage-collect it.
     c.world
         .lose(|f| f.is("applied") && f.from == replica(FAULTY));
     let (reader, dropped) = take_without_s2(&mut c);

@@ -25,7 +25,7 @@ pub enum Behavior {
     Silent,
     /// Sends all messages late, and in another order.
     Slow,
-    /// Ignores many messages. So it names entries that are gone, and misses new ones.
+    /// Ignores many messages. So it names removed entries, and misses new ones.
     Stale,
     /// Runs two replicas with one key, each of which talks to different nodes.
     Twins,

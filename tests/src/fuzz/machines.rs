@@ -1,5 +1,5 @@
 //! Fuzzes the state machine of a replica or of a client. The other processes are malicious, and the bytes determine what they
-//! send. The machine must not panic, its messages must be decodable, and a replica must limit the number of blocked operations.
+//! send. The machine must not panic, its messages must be decodable, and a replica must limit the number of waiters.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -101,11 +101,11 @@ impl ReplicaHost {
                 replica::Input::Tick
             }
             14 => {
-                self.handle(replica::Input::ClientGone(client));
+                self.handle(replica::Input::ClientDisconnected(client));
                 replica::Input::ClientConnected(client)
             }
             _ => {
-                self.handle(replica::Input::PeerGone(faulty));
+                self.handle(replica::Input::PeerDisconnected(faulty));
                 replica::Input::PeerConnected(faulty, u64::from(rng.byte()))
             }
         }
@@ -137,7 +137,7 @@ impl ReplicaHost {
         assert!(!stuck, "{:?} is over", self.machine.deadline());
     }
 
-    /// Asserts that the replica keeps no more blocked operations than two clients may have, and exactly two sessions.
+    /// Asserts that the replica keeps no more waiters than two clients may have, and exactly two sessions.
     fn end(&mut self) {
         let inspect = client_request(99, ClientBody::Inspect);
         self.report = None;

@@ -8,7 +8,8 @@ use bts_core::codec;
 use bts_core::configuration::{Policy, ReplicaInfo};
 use bts_core::ids::PublicKey;
 use bts_core::reconfiguration::{
-    Action, ConfigurationChange, Input, Outputs, Reconfigurer, Reply, Request, SignedChange, Stored,
+    Action, ChangeReply, ChangeRequest, ConfigurationChange, Input, Outputs, Reconfigurer,
+    SignedChange, Stored,
 };
 use bts_core::time::{Span, Time};
 use bts_test_signing::{CLUSTER, Keys, key, public};
@@ -25,8 +26,8 @@ thread_local! {
 /// Decodes a request and a reply, and passes them to a replica that serves and to one that has stopped. Each request must get one
 /// reply, and only the approved change may be decided.
 pub fn reconfigurer(bytes: &[u8]) {
-    round_trip::<Request>(bytes, codec::decode_client);
-    round_trip::<Reply>(bytes, codec::decode_peer);
+    round_trip::<ChangeRequest>(bytes, codec::decode_client);
+    round_trip::<ChangeReply>(bytes, codec::decode_peer);
     let request = codec::decode_client(bytes).ok();
     let reply = codec::decode_peer(bytes).ok();
     // Replica 2 proposes in the first ballot.
@@ -62,14 +63,14 @@ pub(super) fn messages() -> BTreeMap<&'static str, Vec<u8>> {
                     Action::Reply(reply) => (to, from, Input::Reply(me, reply)),
                     Action::ReplyPart { file, offset } => {
                         let bytes = Vec::new();
-                        let part = Reply::Part {
+                        let part = ChangeReply::Part {
                             file,
                             offset,
                             bytes,
                         };
                         (to, from, Input::Reply(me, part))
                     }
-                    Action::Enter(next) => (to, to, Input::Reply(me, Reply::Ended(next))),
+                    Action::Enter(next) => (to, to, Input::Reply(me, ChangeReply::Ended(next))),
                     Action::Stop | Action::Start(_) => continue,
                 });
             }
@@ -111,7 +112,7 @@ impl Fixture {
 
     fn stopped(&self, number: u8) -> Reconfigurer {
         let mut machine = self.serving(number);
-        let approve = Request::Approve(Box::new(self.approved.clone()));
+        let approve = ChangeRequest::Approve(Box::new(self.approved.clone()));
         let approve = Input::Request(public(&key(OPERATOR)), approve);
         handle(&mut machine, Time::ZERO, approve);
         handle(&mut machine, Time::ZERO, Input::Stopped(Vec::new()));
@@ -121,7 +122,9 @@ impl Fixture {
     fn check(&self, mut machine: Reconfigurer, input: Input) {
         let mut replies_due = usize::from(matches!(input, Input::Request(..)));
         let is_approval = match &input {
-            Input::Request(_, Request::Approve(shown)) => shown.change == self.approved.change,
+            Input::Request(_, ChangeRequest::Approve(shown)) => {
+                shown.change == self.approved.change
+            }
             _ => false,
         };
         for action in handle(&mut machine, Time::ZERO, input) {
@@ -147,12 +150,12 @@ fn handle(machine: &mut Reconfigurer, now: Time, input: Input) -> Vec<Action> {
 /// Returns the kind and the encoding of the message in an input.
 fn encoded(input: &Input) -> Option<(&'static str, Vec<u8>)> {
     Some(match input {
-        Input::Request(_, it @ Request::Status(_)) => ("status", codec::encode(it)),
-        Input::Request(_, it @ Request::Approve(_)) => ("approve", codec::encode(it)),
-        Input::Request(_, it @ Request::Fetch { .. }) => ("fetch", codec::encode(it)),
-        Input::Reply(_, it @ Reply::Stopped(_)) => ("stopped", codec::encode(it)),
-        Input::Reply(_, it @ Reply::Ended(_)) => ("ended", codec::encode(it)),
-        Input::Reply(_, it @ Reply::Part { .. }) => ("part", codec::encode(it)),
+        Input::Request(_, it @ ChangeRequest::Status(_)) => ("status", codec::encode(it)),
+        Input::Request(_, it @ ChangeRequest::Approve(_)) => ("approve", codec::encode(it)),
+        Input::Request(_, it @ ChangeRequest::Fetch { .. }) => ("fetch", codec::encode(it)),
+        Input::Reply(_, it @ ChangeReply::Stopped(_)) => ("stopped", codec::encode(it)),
+        Input::Reply(_, it @ ChangeReply::Ended(_)) => ("ended", codec::encode(it)),
+        Input::Reply(_, it @ ChangeReply::Part { .. }) => ("part", codec::encode(it)),
         Input::Reply(..) | Input::Stopped(_) | Input::Condition(_) | Input::Tick => return None,
     })
 }

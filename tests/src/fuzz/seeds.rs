@@ -67,7 +67,7 @@ fn simulated_messages() -> Vec<(String, Message)> {
         kept.entry(message.kind()).or_insert_with(|| vec![message]);
     }
     let named = kept.iter().flat_map(|(kind, messages)| {
-        let name = |number| format!("{}-{number}", kind.replace(' ', "-"));
+        let name = |number| format!("{}-{number}", kind.replace('_', "-"));
         (0..OF_A_KIND).map(name).zip(messages.iter().cloned())
     });
     named

@@ -12,9 +12,9 @@ use bts_core::ids::{ClientId, Lsn, ReplicaId, Session, TakeNumber, VersionId};
 use bts_core::reconfiguration::{
     InitialState, MergedState, Snapshot, SnapshotReader, encode_records, merge,
 };
-use bts_core::replica::ranges::CreatorSession;
 use bts_core::replica::{Outputs, Record, Replica};
 use bts_core::time::Time;
+use bts_core::tombstones::CreatorSession;
 
 use super::faulty::{Faulty, HAS_KEYS};
 use crate::adversary::random_messages::RandomMessages;
@@ -205,7 +205,7 @@ fn invented(random: &mut RandomMessages<'_>) -> Option<Record> {
         3 => Record::PrepareVote(id.clone(), random.ballot(), random.take_hash(id)?),
         4 => Record::CommitVote(random.certificate(id)?, random.take(id)?.1),
         5 => Record::Decided(random.decision(id)?),
-        6 => forgotten(random, id),
+        6 => tombstones(random, id),
         7..=9 => {
             let (key, session) = (random.client()?.public(), Session(random.number(4)));
             Record::Settled(ClientId { key, session }, TakeNumber(random.number(5)))
@@ -214,15 +214,15 @@ fn invented(random: &mut RandomMessages<'_>) -> Option<Record> {
     })
 }
 
-/// Returns a record of forgotten entries. The counters are close to those in use, or to the maximum.
-fn forgotten(random: &mut RandomMessages<'_>, id: &VersionId) -> Record {
+/// Returns a record of tombstone ranges. The counters are close to those in use, or to the maximum.
+fn tombstones(random: &mut RandomMessages<'_>, id: &VersionId) -> Record {
     let session = CreatorSession {
         space: id.space().clone(),
         creator: *id.origin(),
         session: id.session(),
     };
     let ranges = (0..random.rng.below(4)).map(|_| (random.number(16), random.number(16)));
-    Record::Forgot(session, ranges.collect())
+    Record::Collected(session, ranges.collect())
 }
 
 /// Returns the version that this record votes on, if it is a first vote or a prepare vote.
@@ -249,7 +249,8 @@ struct RecordedRun {
 }
 
 impl RecordedRun {
-    /// Runs a cluster. Some entries are present, some were swapped, some were taken and forgotten, and two are about to be taken.
+    /// Runs a cluster. Some entries are present, some were swapped, some were taken and garbage-collected, and two are about to be
+    /// taken.
     fn record() -> Self {
         let setup = Setup::fault_free(REPLICAS, 1);
         let mut cluster = Cluster::of(setup, &[]);

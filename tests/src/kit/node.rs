@@ -4,7 +4,7 @@ use std::fmt;
 
 use bts_core::codec::{self, DecodeError};
 use bts_core::ids::ReplicaId;
-use bts_core::message::{ClientBody, ClientRequest, PeerMessage, Reply, ReplyBody};
+use bts_core::message::{ClientRequest, PeerMessage, Reply};
 
 /// A replica or a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -67,72 +67,11 @@ impl Envelope {
 
 impl Message {
     /// Names the kind of message. A request and a peer message with the same purpose, such as `fetch`, share a name.
-    /// Faulty replicas hash these names, so another name would change the run of each seed.
     pub fn kind(&self) -> &'static str {
         match self {
-            Self::Request(request) => kind_of_request(&request.body),
-            Self::Reply(reply) => kind_of_reply(&reply.body),
-            Self::Peer(message) => kind_of_peer(message),
+            Self::Request(request) => request.body.name(),
+            Self::Reply(reply) => reply.body.name(),
+            Self::Peer(message) => message.name(),
         }
-    }
-}
-
-fn kind_of_request(body: &ClientBody) -> &'static str {
-    match body {
-        ClientBody::Out { .. } => "out",
-        ClientBody::Read(_) => "read",
-        ClientBody::StillEmpty { .. } => "still empty",
-        ClientBody::WriteBack { .. } => "write-back",
-        ClientBody::Take(_) => "take",
-        ClientBody::Fetch { .. } => "fetch",
-        ClientBody::RemovalHint { .. } => "dropped",
-        ClientBody::Cancel { .. } => "cancel",
-        ClientBody::List { .. } => "list",
-        ClientBody::EndSession(_) => "end session",
-        ClientBody::Sessions => "sessions",
-        ClientBody::Inspect => "inspect",
-        ClientBody::Get { .. } => "get",
-        ClientBody::Watch(_) => "watch",
-    }
-}
-
-fn kind_of_reply(body: &ReplyBody) -> &'static str {
-    match body {
-        ReplyBody::Ack => "ack",
-        ReplyBody::Found { .. } => "found",
-        ReplyBody::EmptySince { .. } => "empty since",
-        ReplyBody::Voted => "voted",
-        ReplyBody::Won => "won",
-        ReplyBody::NewMatch(_) => "push",
-        ReplyBody::Removed { .. } => "removed",
-        ReplyBody::FetchReply { .. } => "given",
-        ReplyBody::NotHeld { .. } => "not held",
-        ReplyBody::Refused(_) => "refused",
-        ReplyBody::Page { .. } => "page",
-        ReplyBody::Sessions { .. } => "sessions told",
-        ReplyBody::Report(_) => "report",
-        ReplyBody::Current(_) => "current",
-        ReplyBody::Journal(_) => "journal",
-        ReplyBody::NewEvents => "changed",
-    }
-}
-
-fn kind_of_peer(message: &PeerMessage) -> &'static str {
-    match message {
-        PeerMessage::Promise { .. } => "promise",
-        PeerMessage::Propose(_) => "propose",
-        PeerMessage::Votes(_) => "votes",
-        PeerMessage::Decide(_) => "decide",
-        PeerMessage::Applied { .. } => "applied",
-        PeerMessage::Relay { .. } => "relay",
-        PeerMessage::Fetch(_) => "fetch",
-        PeerMessage::FetchReply(_) => "given",
-        PeerMessage::NotHeld(_) => "not held",
-        PeerMessage::Forgotten { .. } => "forgotten",
-        PeerMessage::Resume { .. } => "resume",
-        PeerMessage::RangeDigest(_) => "range digest",
-        PeerMessage::RangeContents(_) => "range contents",
-        PeerMessage::EndSession(_) => "end session",
-        PeerMessage::Expired(..) => "expired",
     }
 }

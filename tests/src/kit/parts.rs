@@ -138,7 +138,7 @@ impl HasParts for PeerMessage {
             Self::Applied { .. }
             | Self::Fetch(_)
             | Self::NotHeld(_)
-            | Self::Forgotten { .. }
+            | Self::Collected { .. }
             | Self::Resume { .. }
             | Self::Expired(..)
             | Self::RangeDigest(_)

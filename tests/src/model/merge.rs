@@ -14,7 +14,7 @@ use bts_core::reconfiguration::{
     MergeError, MergedState, Snapshot, SnapshotReader, encode_records, merge,
 };
 use bts_core::replica::Record;
-use bts_core::replica::ranges::CreatorSession;
+use bts_core::tombstones::CreatorSession;
 use bts_test_signing::forge::take_hash_of;
 use bts_test_signing::{CLUSTER, Keys, key, public, statement};
 
@@ -51,7 +51,7 @@ enum Log {
     /// It has given a commit vote in this ballot.
     Prepared(Take, u32),
     Decided(Take),
-    Forgot,
+    Collected,
     /// It holds another entry, whose writer the policy excludes.
     HoldsForbidden,
 }
@@ -64,7 +64,7 @@ enum Fate {
     Fast(Take),
     /// Commit votes of ballot 2 have decided the take request, after another one was prepared in ballot 1.
     Slow(Take),
-    /// `n-f` replicas have stored this last take request, so replicas may forget it.
+    /// `n-f` replicas have stored this last take request, so replicas may garbage-collect it.
     Collectable(Take),
     /// Only faulty replicas hold the entry of the excluded writer.
     Forbidden,
@@ -106,7 +106,7 @@ pub fn run(bounds: &MergeBounds) -> Verdict {
 impl Fate {
     /// Returns the logs that a correct replica can have. Faulty replicas cannot forge certificates beyond those in these logs.
     fn logs(self) -> Vec<Log> {
-        use Log::{Decided, Empty, Forgot, Holds, Prepared, Voted};
+        use Log::{Collected, Decided, Empty, Holds, Prepared, Voted};
         use Take::{Remove, RemoveNext, Swap};
         let other = |take| if take == Swap { Remove } else { Swap };
         let later = match self {
@@ -119,9 +119,9 @@ impl Fate {
                 Prepared(Remove, 1),
                 Decided(Swap),
                 Decided(RemoveNext),
-                Forgot,
+                Collected,
             ],
-            Self::Collectable(take) => vec![Prepared(Swap, 1), Decided(take), Forgot],
+            Self::Collectable(take) => vec![Prepared(Swap, 1), Decided(take), Collected],
         };
         [vec![Empty, Holds, Voted(Remove), Voted(Swap)], later].concat()
     }
@@ -135,7 +135,7 @@ impl Fate {
                 [Log::Voted(take), Log::Prepared(take, 1), Log::Decided(take)].contains(log)
             }
             Self::Slow(take) => [Log::Prepared(take, 2), Log::Decided(take)].contains(log),
-            Self::Collectable(take) => [Log::Decided(take), Log::Forgot].contains(log),
+            Self::Collectable(take) => [Log::Decided(take), Log::Collected].contains(log),
         };
         let needed = match self {
             Self::Fast(_) => size.fast_quorum(),
@@ -185,7 +185,7 @@ impl Messages {
         let (n, f) = (size.replicas(), size.faults());
         let mut lies = [
             fate.logs(),
-            vec![Log::Empty, Log::Forgot, Log::HoldsForbidden],
+            vec![Log::Empty, Log::Collected, Log::HoldsForbidden],
         ]
         .concat();
         lies.sort();
@@ -318,13 +318,13 @@ impl Messages {
                 certificate: certificate(VoteKind::Commit, take, 2),
                 take: self.take(take).clone(),
             })],
-            Log::Forgot => {
+            Log::Collected => {
                 let session = CreatorSession {
                     space: shared(),
                     creator: *self.id.origin(),
                     session: self.id.session(),
                 };
-                vec![Record::Forgot(session, vec![(1, 1)])]
+                vec![Record::Collected(session, vec![(1, 1)])]
             }
         }
     }

@@ -3,7 +3,7 @@
 //! * [`instance`]: agreement on one entry
 //! * [`votes`]: replicas decide without a client; also the first write of a key, and reads of it
 //! * [`swap`]: reads during a swap; [`swap::rules`] checks a reimplementation of the rules
-//! * [`forget`]: garbage collection
+//! * [`gc`]: garbage collection
 //! * [`merge`]: the merge of snapshots when the configuration changes
 //!
 //! Each module has bounds and a function `run`. Most implement the trait `search::Model`: the first states, the steps between
@@ -12,7 +12,7 @@
 
 mod automaton;
 mod cluster;
-pub mod forget;
+pub mod gc;
 pub mod instance;
 pub mod merge;
 pub mod search;

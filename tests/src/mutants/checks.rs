@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use super::{Findings, Mutant};
 use crate::directed;
-use crate::model::forget::{self, ForgetBounds, Replacement};
+use crate::model::gc::{self, GcBounds, Replacement};
 use crate::model::instance::{self, Bounds};
 use crate::model::merge::{self, MergeBounds};
 use crate::model::search::Verdict;
@@ -56,11 +56,11 @@ fn states(most: usize) -> Option<(u64, String)> {
         ballots: 1,
         ..usual
     };
-    let without_replacement = ForgetBounds {
+    let without_replacement = GcBounds {
         states_max: most,
-        ..ForgetBounds::default()
+        ..GcBounds::default()
     };
-    let with_replacement = ForgetBounds {
+    let with_replacement = GcBounds {
         in_place: Replacement::Replacement,
         ahead: true,
         states_max: most.min(20_000),
@@ -68,8 +68,8 @@ fn states(most: usize) -> Option<(u64, String)> {
     };
     violation(|| instance::run(&usual))
         .or_else(|| violation(|| instance::run(&restarts)))
-        .or_else(|| violation(|| forget::run(&without_replacement)))
-        .or_else(|| violation(|| forget::run(&with_replacement)))
+        .or_else(|| violation(|| gc::run(&without_replacement)))
+        .or_else(|| violation(|| gc::run(&with_replacement)))
         .or_else(|| {
             violation(|| {
                 merge::run(&MergeBounds {

@@ -13,6 +13,14 @@ pub struct Mutant {
     pub(super) edits: Vec<Edit>,
 }
 
+impl Mutant {
+    /// Returns the files that the mutant changes, relative to `bts-core/src`.
+    pub fn files(&self) -> impl Iterator<Item = &str> {
+        let places = self.edits.iter();
+        places.filter_map(|Edit(place, ..)| place.split(' ').next())
+    }
+}
+
 /// A change of bts-core.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(super) struct Edit(

@@ -16,7 +16,7 @@ use bts_core::configuration::Configuration;
 use bts_core::content::EntryPayload;
 use bts_core::ids::{Lsn, PublicKey, ReplicaId, VersionId};
 use bts_core::message::Refused;
-use bts_core::reconfiguration::{FileName, Reply, Transition};
+use bts_core::reconfiguration::{ChangeReply, FileName, Transition};
 use bts_core::replica::Record;
 
 use super::host::numbered;
@@ -41,8 +41,13 @@ impl World {
     }
 
     /// Checks the reply of a correct reconfigurer.
-    pub(super) fn check_reply(&mut self, id: ReplicaId, current: &Configuration, reply: &Reply) {
-        let Reply::Stopped(Some(status)) = reply else {
+    pub(super) fn check_reply(
+        &mut self,
+        id: ReplicaId,
+        current: &Configuration,
+        reply: &ChangeReply,
+    ) {
+        let ChangeReply::Stopped(Some(status)) = reply else {
             return;
         };
         let agreements = &mut self.changes.check.agreements;

@@ -8,7 +8,7 @@ use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
 use bts_core::ids::{Ballot, ReplicaId, TakeHash};
 use bts_core::quorum::ClusterSize;
-use bts_core::reconfiguration::{Ballots, ConfigurationChange, Reply, Successor};
+use bts_core::reconfiguration::{Ballots, ChangeReply, ConfigurationChange, Successor};
 
 /// The faults and the checks of the changes in a run.
 #[derive(Debug, Default)]
@@ -21,8 +21,8 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    pub(super) fn hide_commit(&self, reply: &mut Reply) {
-        if let Reply::Stopped(Some(status)) = reply {
+    pub(super) fn hide_commit(&self, reply: &mut ChangeReply) {
+        if let ChangeReply::Stopped(Some(status)) = reply {
             let commit = &mut status.ballots.commit;
             commit.take_if(|(vote, ..)| statement_of(vote).ballot < self.commits_from);
         }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bts_core::configuration::{Allow, ReplicaInfo};
 use bts_core::ids::{Ballot, PublicKey, ReplicaId, Session};
-use bts_core::reconfiguration::{ConfigurationChange, Input, Request, SignedChange};
+use bts_core::reconfiguration::{ChangeRequest, ConfigurationChange, Input, SignedChange};
 use bts_test_signing::signer;
 
 use super::faults::plan_faults;
@@ -250,7 +250,7 @@ impl Operator {
             return;
         }
         for id in &self.replicas {
-            let request = Request::Approve(Box::new(self.shown.clone()));
+            let request = ChangeRequest::Approve(Box::new(self.shown.clone()));
             let delay_us = self.rng.below(REPEAT_US / 3);
             world.deliver_to_host(*id, delay_us, Input::Request(self.key, request));
         }

@@ -83,7 +83,7 @@ impl Contents {
     }
 
     /// Returns when the TTL of a content began, and its length in milliseconds. Returns `None` if the content has no TTL, or if its
-    /// parent is not gone.
+    /// parent is not removed.
     pub(super) fn ttl_of(&self, stored: &Stored) -> Option<(u64, u64)> {
         let expiry = stored.new.attributes.as_ref()?.expiry.as_ref()?;
         let Some(parent) = &expiry.parent else {
@@ -91,8 +91,8 @@ impl Contents {
         };
         let removals = self.removed.range(parent.at(0)..=parent.at(u64::MAX));
         let ends = removals.filter(|(id, _)| **id >= **parent || self.ended.contains(id));
-        let gone_us = ends.map(|(_, (_, at_us))| *at_us).min()?;
-        Some((gone_us.max(stored.at_us), expiry.ttl_ms))
+        let removed_us = ends.map(|(_, (_, at_us))| *at_us).min()?;
+        Some((removed_us.max(stored.at_us), expiry.ttl_ms))
     }
 
     fn store(

@@ -1,4 +1,4 @@
-//! A simulated disk: the durable state of a replica. After a restart, any of the obsolete records may be gone.
+//! A simulated disk: the durable state of a replica. After a restart, any of the obsolete records may be deleted.
 
 use std::collections::BTreeSet;
 
@@ -61,7 +61,7 @@ impl Disk {
         let mut supervisor = self.supervisor(size);
         for peer in self.peers.keys() {
             supervisor.on_input(Input::PeerConnected(*peer, 0));
-            supervisor.on_input(Input::PeerGone(*peer));
+            supervisor.on_input(Input::PeerDisconnected(*peer));
         }
         while supervisor.next_action().is_some() {}
         supervisor
@@ -124,8 +124,8 @@ impl Disk {
         self.obsolete.extend(pairs);
     }
 
-    /// Forgets how far the WALs of the peers were durable.
-    pub fn forget_positions(&mut self) {
+    /// Clears the stored positions up to which the WALs of the peers were durable.
+    pub fn clear_positions(&mut self) {
         self.peers
             .values_mut()
             .for_each(|known| known.position = Lsn(0));

@@ -48,12 +48,12 @@ impl World {
 
     /// Passes an input to the state machine of a replica, and carries out the outputs.
     fn drive_machine(&mut self, id: ReplicaId, mut input: replica::Input) {
-        use replica::Input::{Peer, PeerConnected, PeerGone};
+        use replica::Input::{Peer, PeerConnected, PeerDisconnected};
         let now_us = self.now_us();
         let Some(own) = self.configuration_of(Node::Replica(id)) else {
             return;
         };
-        if let Peer(peer, _) | PeerConnected(peer, _) | PeerGone(peer) = &mut input {
+        if let Peer(peer, _) | PeerConnected(peer, _) | PeerDisconnected(peer) = &mut input {
             *peer = self.place_of(&own, *peer).unwrap_or(*peer);
         }
         let Some(node) = self.replicas.get_mut(&id).filter(|node| node.alive) else {

@@ -80,13 +80,13 @@ pub(super) fn plan_faults(params: &RunParams, rng: &mut Rng, world: &mut World) 
     }
 }
 
-/// Plans that the disk of one correct replica, or of all, is full for a while: completely, or except for the reserve.
+/// Plans that the disk of one correct replica, or of all, is full for a while: completely, or except for the headroom.
 /// Records that were logged before still reach the disk.
 fn plan_full_disk(params: &RunParams, rng: &mut Rng, world: &mut World) {
     let mut rng = rng.fork();
     let ids = params.all_or_one(300, &mut rng);
     let (mark, disk) = match rng.chance(700) {
-        true => ("only the reserve left", DiskState::Low("full".into())),
+        true => ("only the headroom left", DiskState::Low("full".into())),
         false => ("full disk", DiskState::Full("full".into())),
     };
     world.after(rng.below(params.faults_us), move |world| {

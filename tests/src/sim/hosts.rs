@@ -10,7 +10,7 @@ use bts_core::configuration::Configuration;
 use bts_core::ids::{Incarnation, PublicKey, ReplicaId};
 use bts_core::peer_wals::WalVerdict;
 use bts_core::reconfiguration::{
-    Action, Condition, FileName, FileOp, Input, Outputs, PART_BYTES, Reply, Transition,
+    Action, ChangeReply, Condition, FileName, FileOp, Input, Outputs, PART_BYTES, Transition,
     encode_records,
 };
 use bts_core::replica::Record;
@@ -63,7 +63,7 @@ impl World {
         }
         match (host.shown_transition(&own), dialer) {
             (Some(transition), Node::Replica(from)) => {
-                let ended = Input::Reply(key, Reply::Ended(Box::new(transition)));
+                let ended = Input::Reply(key, ChangeReply::Ended(Box::new(transition)));
                 self.deliver_to_host(from, 1_000, ended);
                 false
             }
@@ -187,7 +187,7 @@ impl World {
                 let stored = node.host.files.get(&FileName::Records(file));
                 let rest = stored.and_then(|bytes| bytes.get(offset as usize..));
                 let bytes = rest.into_iter().flatten().take(PART_BYTES as usize);
-                let part = Reply::Part {
+                let part = ChangeReply::Part {
                     file,
                     offset,
                     bytes: bytes.copied().collect(),
@@ -207,7 +207,7 @@ impl World {
         }
     }
 
-    fn reply(&mut self, id: ReplicaId, asker: Option<PublicKey>, mut reply: Reply) {
+    fn reply(&mut self, id: ReplicaId, asker: Option<PublicKey>, mut reply: ChangeReply) {
         let asker = asker.expect("only requests have replies");
         let host = &mut self.node(id).host;
         let (key, current) = (host.key, Arc::clone(host.reconfigurer.configuration()));
@@ -275,7 +275,7 @@ impl World {
         if next.number() > std::mem::replace(&mut host.newest_store, next.number()) + 1 {
             self.observer.coverage.mark("configuration skipped");
         }
-        self.observer.forget_votes(id);
+        self.observer.clear_votes(id);
         let options = self.setup.replica_options(&next, id.0);
         let node = self.node(id);
         if let Some(liar) = &mut node.host.liar {

@@ -114,7 +114,7 @@ impl World {
         };
         let mut known = self.invocations.iter().filter_map(proven_version);
         let is_stale = known.any(|(at, id)| at < invocation.started && supersedes(&id, found));
-        ensure(!is_stale, "finds a version that was gone before")
+        ensure(!is_stale, "finds a version that was removed before")
     }
 
     /// Returns a version according to the decisions.
@@ -146,7 +146,7 @@ fn proven_version(invocation: &Invocation) -> Option<(Moment, VersionId)> {
     }
 }
 
-/// Returns whether `old` is gone once `new` exists. A value in a log proves that all earlier indexes are written.
+/// Returns whether `old` is removed once `new` exists. A value in a log proves that all earlier indexes are written.
 fn supersedes(new: &VersionId, old: &VersionId) -> bool {
     let name = |id: &VersionId| (id.space().clone(), *id.origin(), id.session());
     let covers = new.seq() == old.seq() || (is_in_log(new) && new.seq() > old.seq());

@@ -70,8 +70,8 @@ impl Run {
             // The check of convergence shows later that the other replicas remove the content too.
             let holds = |id| self.world.replicas[id].machine.live().contains(&content);
             if connected_replicas.iter().any(holds) {
-                let is_gone = |world: &World| world.contents.removed.contains_key(&content.0);
-                self.require(&format!("{} expires", content.0), is_gone);
+                let is_removed = |world: &World| world.contents.removed.contains_key(&content.0);
+                self.require(&format!("{} expires", content.0), is_removed);
             }
         }
         self.world.end_watches();

@@ -229,13 +229,13 @@ impl World {
         match dialer {
             Node::Client(number) => {
                 let identity = self.clients[number].identity;
-                let gone = Notice::Replica(replica::Input::ClientGone(identity));
-                self.plan(self.now_us() + delays_us.1, Event::Notice(listener, gone));
+                let notice = Notice::Replica(replica::Input::ClientDisconnected(identity));
+                self.plan(self.now_us() + delays_us.1, Event::Notice(listener, notice));
                 let end = Notice::Client(client::Input::Disconnected(to));
                 self.plan(at_us, Event::Notice(dialer, end));
             }
             Node::Replica(_) => {
-                let end = Notice::Replica(replica::Input::PeerGone(to));
+                let end = Notice::Replica(replica::Input::PeerDisconnected(to));
                 self.plan(at_us, Event::Notice(dialer, end));
             }
         }

@@ -102,8 +102,8 @@ impl Observer {
         self.replicas.remove(&id);
     }
 
-    /// Forgets the votes of a replica, because they do not bind in its next configuration.
-    pub fn forget_votes(&mut self, id: ReplicaId) {
+    /// Clears the votes of a replica, because they do not bind in its next configuration.
+    pub fn clear_votes(&mut self, id: ReplicaId) {
         self.votes.retain(|(voter, ..), _| *voter != id);
     }
 
@@ -196,7 +196,7 @@ impl Observer {
             match record {
                 // No message needs to contain an expiry take request, because each replica computes it.
                 Record::FirstVote(take) => self.on_take(moment, take),
-                Record::Forgot(..) => self.coverage.mark("entry forgotten"),
+                Record::Collected(..) => self.coverage.mark("entry collected"),
                 Record::Settled(..) => self.coverage.mark("settled, but kept"),
                 Record::Ended(end) if Some(end.signer) == self.invented => {
                     let what = format!("{id} stores the end of a session of an invented key");
@@ -236,7 +236,7 @@ impl Observer {
                 }
                 Record::Entry(..)
                 | Record::Decided(_)
-                | Record::Forgot(..)
+                | Record::Collected(..)
                 | Record::Settled(..)
                 | Record::Ended(_)
                 | Record::Expired(..) => false,

@@ -207,7 +207,7 @@ impl World {
             if *of == id {
                 node.disk = empty.clone();
             } else if let Some(supervisor) = &mut node.supervisor {
-                node.disk.forget_positions();
+                node.disk.clear_positions();
                 *supervisor = node.disk.settled_supervisor(self.configuration.size());
             }
         }

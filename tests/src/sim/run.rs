@@ -279,7 +279,7 @@ impl Run {
         self.numbers
     }
 
-    /// Lets a client write a tuple that matches a blocked operation.
+    /// Lets a client write a tuple that matches a waiter.
     fn write_match(&mut self, writer: usize, blocked: Handle) {
         let invocation = self.world.invocation(blocked);
         let space = invocation.space.clone();

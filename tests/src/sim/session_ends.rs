@@ -21,7 +21,7 @@ const SESSION: u64 = 1 << 20;
 const NUMBER: u64 = 700_000;
 /// Operations of each successor.
 const OPERATIONS: u64 = 4;
-/// Time limit for replicas to forget the decisions, in microseconds of virtual time.
+/// Time limit for replicas to garbage-collect the decisions, in microseconds of virtual time.
 const TIMEOUT_US: u64 = 120_000_000;
 /// Virtual time between two checks, in microseconds.
 const POLL_INTERVAL_US: u64 = 500_000;
@@ -56,7 +56,7 @@ impl Run {
     }
 
     /// Ends all sessions of correct clients. Other processes with the same key end those of crashed clients. Then checks that the
-    /// replicas forget the decisions that these clients won.
+    /// replicas collect the decisions that these clients won.
     pub(super) fn end_sessions(&mut self) {
         let keys: BTreeSet<_> = self.world.correct_keys().collect();
         let (connected_replicas, wanted) = (self.connected_replicas(), keys.clone());
@@ -74,7 +74,7 @@ impl Run {
         while self.world.violations().is_empty() {
             let kept = self.world.kept_of(&connected_replicas, &wanted);
             if kept.is_empty() {
-                return self.world.observer.coverage.mark("all decisions forgotten");
+                return self.world.observer.coverage.mark("all decisions collected");
             }
             if self.world.now_us() > end_us {
                 let kept = kept.join("\n    ");

@@ -62,11 +62,12 @@ fn reply_body(body: &ReplyBody) -> String {
         ReplyBody::NotHeld { id, hash } => format!("not-held {id} {hash}"),
         ReplyBody::Refused(why) => format!("refused {why:?}"),
         ReplyBody::Page { candidates, .. } => format!("page of {}", candidates.len()),
-        ReplyBody::Sessions {
-            live,
-            disconnected: gone,
-        } => {
-            format!("sessions: live {}, gone {}", list(live), list(gone))
+        ReplyBody::Sessions { live, disconnected } => {
+            format!(
+                "sessions: live {}, disconnected {}",
+                list(live),
+                list(disconnected)
+            )
         }
         other => format!("{other:?}"),
     }
@@ -103,7 +104,7 @@ fn peer(message: &PeerMessage) -> String {
         PeerMessage::Fetch(key) => format!("fetch {key:?}"),
         PeerMessage::FetchReply(what) => fetch_reply(what),
         PeerMessage::NotHeld(key) => format!("not-held {key:?}"),
-        PeerMessage::Forgotten { id, until } => format!("forgotten {id} until {until}"),
+        PeerMessage::Collected { id, until } => format!("collected {id} until {until}"),
         PeerMessage::Expired(id, hash) => format!("expired {id} {hash}"),
         PeerMessage::Resume { next } => format!("resume from {next}"),
         PeerMessage::RangeDigest(question) => {

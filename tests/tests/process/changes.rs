@@ -9,7 +9,7 @@ use bts_client::{Client, Config, Error, PublicKey, ReplicaId, Space, template};
 use bts_core::configuration::{Allow, SpacePolicy};
 use bts_core::crypto::sign::Signer;
 use bts_core::ids::SpaceName;
-use bts_core::reconfiguration::{InvalidChange, Reply, Request};
+use bts_core::reconfiguration::{ChangeReply, ChangeRequest, InvalidChange};
 use bts_link::Poller;
 use bts_tests::faulty::Behavior;
 use bts_tests::process::{Cluster, Deployment, TIMEOUT, Workers, until};
@@ -218,7 +218,7 @@ async fn changes_survive_crashed_operators_and_a_replica_that_shows_the_old_conf
             .clone();
         let mut poller = Poller::new(&identity, first.id(), info).expect("a socket");
         poller
-            .request(&Request::Approve(Box::new(approved)))
+            .request(&ChangeRequest::Approve(Box::new(approved)))
             .await
             .expect("a reply")
     };
@@ -229,11 +229,14 @@ async fn changes_survive_crashed_operators_and_a_replica_that_shows_the_old_conf
     for _ in 0..2 {
         assert!(matches!(
             show(0, 0, &one).await,
-            Reply::Serving { approvals: 1, .. }
+            ChangeReply::Serving { approvals: 1, .. }
         ));
     }
-    assert!(matches!(show(STOLEN, 0, &one).await, Reply::Refused(_)));
-    // Each change reaches only one replica with enough approvals. Then all operators are gone.
+    assert!(matches!(
+        show(STOLEN, 0, &one).await,
+        ChangeReply::Refused(_)
+    ));
+    // Each change reaches only one replica with enough approvals. Then all operators disconnect.
     show(0, 2, &other).await;
     tokio::join!(show(1, 0, &one), show(2, 2, &other));
     cluster.restart(0);

@@ -150,7 +150,7 @@ async fn clients_that_crash_in_an_out_write_all_or_nothing() {
             .await
             .expect("three replicas answer");
         cluster.node(replica.0).resume();
-        assert!(second.is_some(), "the entry of {replica} is gone");
+        assert!(second.is_some(), "the entry of {replica} is lost");
     }
     workers.finish().await;
 }

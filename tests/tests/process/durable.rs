@@ -253,7 +253,7 @@ async fn durable_replica_without_free_space_answers_reads_and_recovers() {
     }
     let filled = fs::metadata(&hog).expect("it exists").len();
     assert!(filled > 1 << 20, "{filled}");
-    cluster.wait_for_log(2, "Until space is freed").await;
+    cluster.wait_for_log(2, "Until disk space is freed").await;
     workers.operations(20).await;
     let mut scripted = ScriptedClient::new(cluster.deployment(), 0)
         .connect_to(&[ReplicaId(2)])

@@ -1,5 +1,5 @@
 //! Full clusters. A client that fills its quota does not stop others from writing. If the whole store is full,
-//! clients can still take tuples, which frees space.
+//! clients can still take tuples, which frees disk space.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::NODE;
 
 /// The smallest size that a store can have.
 const STORE_BYTES: u64 = 48 << 20;
-/// How long an operation waits for free space before the client gives up.
+/// How long an operation waits for free disk space before the client gives up.
 const SHORT: Duration = Duration::from_secs(4);
 
 /// Starts four replicas, each with a small store.
@@ -65,8 +65,8 @@ async fn full_disks_r72_one_client_fills_its_quota_and_empties_it() {
     one.out(("task", 1_u64)).await.expect("within the quota");
 }
 
-/// With a large quota, one client fills the whole store. The disk reserve still lets clients take tuples, which frees space for
-/// new ones.
+/// With a large quota, one client fills the whole store. The disk headroom still lets clients take tuples, which frees disk space
+/// for new ones.
 #[tokio::test]
 async fn full_disks_r33_full_cluster_recovers_by_takes() {
     let cluster = small_cluster("stored_bytes_per_client = 1000000000").await;

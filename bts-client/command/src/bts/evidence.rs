@@ -50,7 +50,7 @@ pub(crate) async fn save(
         proofs.iter().map(VerifiedEvidence::to_text).collect(),
         options.output.display(),
     );
-    // The file may have older evidence, which the replicas have forgotten.
+    // The file may have older evidence, which the replicas have lost.
     let file = OpenOptions::new()
         .create(true)
         .append(true)

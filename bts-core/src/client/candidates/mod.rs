@@ -309,9 +309,9 @@ mod tests {
     use super::*;
     use crate::ids::{PublicKey, Seq, Session};
 
-    /// If the client forgot a version that it has just dropped, it would write the version back again and again.
+    /// If the client evicted the record of a version that it has just dropped, it would write the version back again and again.
     #[test]
-    fn candidates_oldest_dropped_entry_is_forgotten_first() {
+    fn candidates_oldest_dropped_entry_is_evicted_first() {
         let space = SpaceName::new("jobs").expect("a name");
         let id = |seq| VersionId::written(space.clone(), PublicKey([1; 32]), Session(1), Seq(seq));
         let mut candidates = Candidates::new(space.clone(), Template(Vec::new()), true);

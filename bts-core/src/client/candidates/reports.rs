@@ -160,7 +160,7 @@ impl Candidates {
         }
     }
 
-    /// Forgets all reports of a replica, and the versions that no other replica reports.
+    /// Drops all reports of a replica, and the versions that no other replica reports.
     fn withdraw(&mut self, step: &mut Step<'_>, from: ReplicaId) {
         self.views.retain(|_, view| {
             view.reports.remove(&from);
@@ -257,7 +257,7 @@ fn add_content(
     content: Content,
     claimed: ContentHash,
 ) {
-    view.forget_unreported();
+    view.drop_unreported();
     let context = step.shared.options.configuration.signing_context();
     let checked = UnverifiedContent::new(context, &view.id, from, content);
     let has_claimed_hash = |(hash, _): &(ContentHash, UnverifiedContent)| *hash == claimed;

@@ -134,7 +134,7 @@ impl VersionView {
     }
 
     /// Drops contents that no replica reports any more.
-    pub(in crate::client) fn forget_unreported(&mut self) {
+    pub(in crate::client) fn drop_unreported(&mut self) {
         let all = self.reports.values().flat_map(|report| &report.contents);
         let reported: BTreeSet<_> = all.copied().collect();
         self.contents.retain(|hash, _| reported.contains(hash));

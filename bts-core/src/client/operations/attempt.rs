@@ -5,10 +5,11 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::timing::TakeTiming;
 use crate::client::contents::UnverifiedContent;
 use crate::client::replies::{Refusals, temporary_refusal};
 use crate::client::step::Step;
-use crate::client::timer::{Backoff, Wake};
+use crate::client::timer::Wake;
 use crate::content::{Content, HeldContent, TakeRequest};
 use crate::crypto::sign::{Kind, SignedBytes};
 use crate::ids::{ContentHash, ReplicaId, ReplicaSet, RequestId, VersionId};
@@ -16,12 +17,6 @@ use crate::limits::SESSION_LINGERS_MS;
 use crate::message::{ClientBody, Refused, ReplyBody, TakeMessage};
 use crate::time::{Span, Time};
 use crate::verified::Verified;
-
-/// Time after which the client repeats its take request, to show the replicas that it still waits. The time doubles with each
-/// repetition.
-const RETRY_INTERVAL: Span = Span::from_millis(200);
-/// Minimum time for which the client waits for `F` first votes after `q` replicas have voted.
-const RETRY_AFTER_QUORUM: Span = Span::from_millis(10);
 
 /// After this time without replies from `q` replicas, the client assumes that another client with the same client key may have
 /// ended its session. Other clients wait twice as long before they end a session.
@@ -41,8 +36,7 @@ pub(super) struct Attempt {
     refusals: Refusals,
     /// Replicas that have refused the take request temporarily.
     postponed_by: ReplicaSet,
-    retry: Backoff,
-    is_repeated: bool,
+    timing: TakeTiming,
     /// When each replica last replied.
     replied_at: BTreeMap<ReplicaId, Time>,
 }
@@ -107,11 +101,7 @@ impl Attempt {
             lost: ReplicaSet::default(),
             refusals: Refusals::default(),
             postponed_by: ReplicaSet::default(),
-            retry: Backoff::starting(
-                step.now + step.timeout().max(RETRY_INTERVAL),
-                RETRY_INTERVAL.doubled(1),
-            ),
-            is_repeated: false,
+            timing: TakeTiming::new(step),
             replied_at: BTreeMap::new(),
         }
     }
@@ -165,12 +155,8 @@ impl Attempt {
         }
         match body {
             ReplyBody::Voted => {
-                let is_new = self.voted.insert(from);
-                if is_new && !self.is_repeated {
-                    step.shared.slow_voters.on_time(from);
-                }
-                if is_new && self.voted.len() == size.quorum() {
-                    self.schedule_retry(step);
+                if self.voted.insert(from) {
+                    self.timing.on_vote(step, from, self.voted, self.began);
                 }
                 let is_decided = self.voted.len() >= size.fast_quorum();
                 is_decided.then_some(AttemptOutcome::Won { at_once: true })
@@ -183,8 +169,8 @@ impl Attempt {
             ReplyBody::Removed { id } if id == self.take.id => {
                 self.lost.insert(from);
                 let is_removed = self.lost.len() >= size.weak_quorum();
-                // Replicas also say "removed" if this request won and they have forgotten the decision. That happens only if
-                // another client has ended this session while this client was unreachable.
+                // Replicas also say "removed" if this request won and they have garbage-collected the decision. That happens only
+                // if another client has ended this session while this client was unreachable.
                 is_removed.then_some(match may_be_ended {
                     true => AttemptOutcome::Refused(Refused::SessionEnded),
                     false => AttemptOutcome::Lost,
@@ -217,47 +203,7 @@ impl Attempt {
 
     /// Repeats the take request if it is due.
     pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
-        if self.retry.fires(step.now, step.timeout()) {
-            if !self.is_repeated && self.voted.len() >= step.size().quorum() {
-                for late in self.missing(step) {
-                    step.shared.slow_voters.on_late(late, step.now);
-                }
-            }
-            self.is_repeated = true;
-            step.ask_again(self.request, step.everyone());
-        }
-        wake.at(self.retry.due_at());
-    }
-
-    /// Decides when to repeat the take request after `q` replicas have voted for it. The replicas answer a repetition when they
-    /// know which request has won.
-    ///
-    /// - If `F` first votes are possible without slow replicas, the client first waits for these votes.
-    /// - Otherwise, if a slow replica is connected and its vote is missing, the client repeats the request at once.
-    /// - If there is no such replica, the client need not repeat the request, because the others report the result.
-    fn schedule_retry(&mut self, step: &Step<'_>) {
-        let shared = &step.shared;
-        let missing = self.missing(step);
-        let is_slow = |replica: &&ReplicaId| shared.slow_voters.is_slow(**replica, step.now);
-        let late: Vec<_> = missing.iter().filter(is_slow).collect();
-        let can_be_fast =
-            self.voted.len() + missing.len() - late.len() >= step.size().fast_quorum();
-        let due_at = match late.iter().any(|late| shared.rtt.is_connected(**late)) {
-            _ if can_be_fast => {
-                let took = step.now.since(self.began).times(2);
-                step.now + took.max(RETRY_AFTER_QUORUM)
-            }
-            true => step.now,
-            false => return,
-        };
-        self.retry = Backoff::starting(due_at.min(self.retry.due_at()), RETRY_INTERVAL);
-    }
-
-    /// Returns the replicas that have not told this client that they voted. Once `q` have, these are the stragglers.
-    fn missing(&self, step: &Step<'_>) -> Vec<ReplicaId> {
-        let all = step.everyone();
-        all.filter(|replica| !self.voted.contains(*replica))
-            .collect()
+        self.timing.repeat(step, self.request, self.voted, wake);
     }
 
     /// Sends the content to a replica that lacks it. A replica that reported the version may have lost it in a crash, because

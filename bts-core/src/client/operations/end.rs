@@ -1,6 +1,4 @@
-//! Ends sessions: the client's own when it closes, and those of crashed clients with the same client key. A working client
-//! is connected to `n-f` replicas, so any `q` replicas include a correct one that sees it. If `q` replicas have not seen a session
-//! for a minute, its client therefore has crashed or is disconnected.
+//! Ends sessions: the client's own when it closes, and the crashed sessions of its client key.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -11,7 +11,7 @@ mod out;
 mod read;
 mod take;
 mod take_prefetch;
-mod thrifty;
+mod timing;
 mod watch;
 mod watch_tally;
 

@@ -4,20 +4,19 @@
 use std::sync::Arc;
 
 use super::absent::Absence;
-use super::thrifty::ThriftyQuorum;
+use super::timing::ReadTiming;
 use super::{Cancelled, Operation};
 use crate::client::candidates::Candidates;
 use crate::client::op::Outcome;
-use crate::client::optimizations::rtt::straggler_wait;
 use crate::client::replies::{Answer, Answers, Refusals};
 use crate::client::step::Step;
-use crate::client::timer::{Backoff, Wake};
+use crate::client::timer::Wake;
 use crate::hash::{Domain, Hasher};
 use crate::ids::{AbsenceCheckId, ReplicaId, RequestId, SpaceName};
 use crate::limits::CANDIDATES_MAX;
 use crate::message::{Candidate, ClientBody, ReadMode, ReadRequest, Refused, Reply, ReplyBody};
 use crate::template::Template;
-use crate::time::{Span, Time};
+use crate::time::Time;
 
 /// The search for a matching version, which reads and takes share.
 #[derive(Debug)]
@@ -27,7 +26,6 @@ pub(super) struct Reading {
     request: RequestId,
     /// Whether the client has sent round 1. A take that begins with a prefetched version may never need to.
     is_asked: bool,
-    thrifty: ThriftyQuorum,
     mode: ReadMode,
     /// Maximum number of versions that each replica reports.
     count: usize,
@@ -36,21 +34,7 @@ pub(super) struct Reading {
     refusals: Refusals,
     /// The reason, once `f+1` replicas refuse.
     refused: Option<Refused>,
-    began: Time,
-    /// `None` until a quorum has answered.
-    stragglers: Option<Stragglers>,
-}
-
-/// How long the client waits for stragglers: the replicas that have not answered once a quorum has.
-#[derive(Debug)]
-struct Stragglers {
-    wait: Span,
-    wait_until: Time,
-    is_wait_over: bool,
-    /// When to repeat round 1 if there is a candidate.
-    retry: Backoff,
-    /// When to repeat round 1 if there is no candidate.
-    retry_if_none: Backoff,
+    timing: ReadTiming,
 }
 
 /// The state of a read while it has no usable candidate.
@@ -100,15 +84,13 @@ impl Reading {
             candidates,
             request: step.new_request_id(),
             is_asked: false,
-            thrifty: ThriftyQuorum::default(),
             mode,
             count: usize::from(step.shared.options.candidates),
             answers: Answers::new(),
             absence: Absence::new(),
             refusals: Refusals::default(),
             refused: None,
-            began: step.now,
-            stragglers: None,
+            timing: ReadTiming::new(step.now),
         }
     }
 
@@ -120,12 +102,9 @@ impl Reading {
 
     fn ask(&mut self, step: &mut Step<'_>) {
         self.is_asked = true;
-        self.began = step.now;
         let start = read_start(step, self.request);
         self.candidates.start_at(start);
-        self.thrifty = ThriftyQuorum::choose(step, self.mode);
-        let asked = step.everyone();
-        let asked: Vec<_> = asked.filter(|to| self.thrifty.contains(*to)).collect();
+        let asked = self.timing.begin(step, self.mode);
         let full = step.shared.rtt.pick(asked.iter().copied(), step.now);
         let body = ClientBody::Read(ReadRequest {
             space: self.candidates.space.clone(),
@@ -140,43 +119,22 @@ impl Reading {
         step.ask_each(self.request, bodies);
     }
 
-    /// Asks the other replicas if the thrifty quorum has not sufficed in time, or reports a version that the client cannot return
-    /// yet (R-4.2e).
-    fn extend_quorum(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
-        let Some(due_at) = self.thrifty.due_at() else {
-            return;
-        };
-        let may_change = self.answers.values().any(|answer| answer.may_change);
-        let falls_short = self.stragglers.is_some() && may_change;
-        if !falls_short && step.now < due_at {
-            return wake.at(due_at);
-        }
-        if self.stragglers.is_none() {
-            for late in self.thrifty.missing(step, &self.answers) {
-                step.shared.rtt.on_late(late, step.now);
-            }
-        }
-        let others = self.thrifty.extend(step);
-        step.ask_also(self.request, &others);
-        // The others get as much time as the quorum.
-        if let Some(stragglers) = &mut self.stragglers {
-            stragglers.wait_until = step.now + step.now.since(self.began) + stragglers.wait;
-        }
-    }
-
     /// Removes the remaining candidates. Returns them, and when the client asked for them.
     pub(super) fn take_unused(&mut self) -> (Time, Candidates) {
         let Candidates {
             space, template, ..
         } = &self.candidates;
         let new = Candidates::new(space.clone(), template.clone(), self.mode.is_take());
-        (self.began, std::mem::replace(&mut self.candidates, new))
+        (
+            self.timing.began(),
+            std::mem::replace(&mut self.candidates, new),
+        )
     }
 
     /// Ends the read. Returns its candidates, and when the client asked for them.
     pub(super) fn into_candidates(self, step: &mut Step<'_>) -> (Time, Candidates) {
         step.close(self.request);
-        (self.began, self.candidates)
+        (self.timing.began(), self.candidates)
     }
 
     pub(super) fn is_answered_by_all(&self, step: &Step<'_>) -> bool {
@@ -230,10 +188,11 @@ impl Reading {
         if !self.mode.waits() && self.absence.advance(step, &self.answers, wake) {
             return Verdict::Absent;
         }
-        self.extend_quorum(step, wake);
-        if self.is_wait_over(step, wake) {
+        let (timing, request, answers) = (&mut self.timing, self.request, &self.answers);
+        timing.extend_quorum(step, request, answers, wake);
+        if timing.is_wait_over(step, answers, self.absence.expected_until(), wake) {
             self.candidates.resolve(step, false, wake);
-            self.repeat_round_1(step, wake);
+            timing.repeat(step, request, answers, !self.candidates.is_empty(), wake);
         }
         Verdict::Pending
     }
@@ -244,8 +203,7 @@ impl Reading {
         self.candidates.clear(step);
         self.absence.close(step);
         self.absence = Absence::new();
-        self.stragglers = None;
-        self.began = step.now;
+        self.timing.start_over(step.now);
         match self.is_asked {
             // Only the read of a take starts again, and it always asks all replicas.
             true => step.ask_again(self.request, step.everyone()),
@@ -255,10 +213,7 @@ impl Reading {
 
     /// Asks replicas again sooner, because an attempt to take a version has failed.
     pub(super) fn retry_soon(&mut self, now: Time) {
-        if let Some(stragglers) = &mut self.stragglers {
-            stragglers.retry = Backoff::starting(now + stragglers.wait, stragglers.wait);
-            stragglers.retry_if_none = Backoff::new(stragglers.wait);
-        }
+        self.timing.repeat_soon(now);
     }
 
     /// Ends the read. If the read waits for matches, also cancels it at the replicas.
@@ -295,11 +250,10 @@ impl Reading {
             may_change: has_candidates || (empty.is_none() && !self.mode.waits()),
             empty,
         };
-        if self.stragglers.as_ref().is_none_or(|s| !s.is_wait_over) {
-            step.shared.rtt.on_time(from);
-        }
         self.answers.insert(from, answer);
-        self.on_quorum(step);
+        if let Some((wait, took)) = self.timing.on_answer(step, from, &self.answers) {
+            self.absence.set_timeouts(wait, took);
+        }
     }
 
     /// Records a version that a replica has reported as a new match.
@@ -307,79 +261,13 @@ impl Reading {
         if self.candidates.has_too_many_from(from) {
             return;
         }
-        let wait = self.stragglers.as_ref().map(|stragglers| stragglers.wait);
-        let wait = wait.unwrap_or_else(|| straggler_wait(step.now.since(self.began)));
-        // The version is probably still on its way from its author to the other replicas.
-        let resolve_at = step.now + wait.max(step.timeout());
+        let resolve_at = self.timing.expect_reports_until(step);
         let added = self
             .candidates
             .add_reports(step, from, vec![candidate], resolve_at);
         if let Some(answer) = added.and(self.answers.get_mut(&from)) {
             answer.may_change = true;
         }
-    }
-
-    fn on_quorum(&mut self, step: &Step<'_>) {
-        if self.stragglers.is_some() || self.answers.len() < step.size().quorum() {
-            return;
-        }
-        let took = step.now.since(self.began);
-        let wait = straggler_wait(took);
-        let wait_until = step.now + wait;
-        self.stragglers = Some(Stragglers {
-            wait,
-            wait_until,
-            is_wait_over: false,
-            retry: Backoff::starting(wait_until + wait, wait),
-            retry_if_none: Backoff::new(wait),
-        });
-        self.thrifty.on_answered(step);
-        self.absence.set_timeouts(wait, took);
-    }
-
-    /// Returns whether the client has waited long enough for stragglers, and for answers to round 2.
-    fn is_wait_over(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> bool {
-        let Some(stragglers) = &mut self.stragglers else {
-            return false;
-        };
-        if let Some(until) = self.absence.expected_until().filter(|u| step.now < *u) {
-            wake.at(until);
-            return false;
-        }
-        if stragglers.is_wait_over {
-            return true;
-        }
-        let missing = self.thrifty.missing(step, &self.answers);
-        let rtt = &mut step.shared.rtt;
-        let are_late = step.now >= stragglers.wait_until;
-        if are_late {
-            missing.iter().for_each(|r| rtt.on_late(*r, step.now));
-        }
-        stragglers.is_wait_over = are_late || missing.iter().all(|r| rtt.is_slow(*r, step.now));
-        if !stragglers.is_wait_over {
-            wake.at(stragglers.wait_until);
-        }
-        stragglers.is_wait_over
-    }
-
-    /// Repeats round 1 with the replicas whose answers may change, at growing intervals.
-    fn repeat_round_1(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
-        let Some(stragglers) = &mut self.stragglers else {
-            return;
-        };
-        let changing = self.answers.iter().filter(|(_, answer)| answer.may_change);
-        let changing: Vec<_> = changing.map(|(replica, _)| *replica).collect();
-        if changing.is_empty() {
-            return;
-        }
-        let due = match self.candidates.is_empty() {
-            true => &mut stragglers.retry_if_none,
-            false => &mut stragglers.retry,
-        };
-        if due.fires(step.now, step.timeout()) {
-            step.ask_again(self.request, changing);
-        }
-        wake.at(due.due_at());
     }
 }
 

@@ -17,9 +17,9 @@ const RANGE_EVERY: Span = Span::from_millis(5);
 const RANGES_AT_ONCE: u64 = 64;
 /// Maximum number of contents that are requested from a peer at once.
 const FETCHES_AT_ONCE: usize = 32;
-/// A range is *fruitless* if the peer listed missing contents, but sent none. After this many such ranges in a row, the pass
+/// A range fails if the peer lists missing contents, but sends none. After this many failed ranges in a row, the pass
 /// continues in the background.
-const FRUITLESS_MAX: u32 = 4;
+const FAILED_RANGES_MAX: u32 = 4;
 /// Maximum number of repetitions of a pass at full speed. A pass is repeated if it fetched some of the missing contents, but not
 /// all.
 const REPEATS_MAX: u32 = 64;
@@ -48,8 +48,8 @@ pub(super) struct Pass {
     unfetched: u64,
     /// Creators whose quotas are full at this replica. Their other entries are not fetched in this pass.
     over_quota: BTreeSet<PublicKey>,
-    /// The number of fruitless ranges in a row. See [`FRUITLESS_MAX`].
-    fruitless: u32,
+    /// The number of failed ranges in a row. See [`FAILED_RANGES_MAX`].
+    failed_ranges: u32,
     pub(super) stage: Stage,
     /// When to continue the pass, or to repeat a request.
     pub(super) due: Time,
@@ -119,7 +119,7 @@ impl Pass {
         self.passed = 0;
         self.fetched = 0;
         self.unfetched = 0;
-        self.fruitless = 0;
+        self.failed_ranges = 0;
         self.over_quota.clear();
     }
 
@@ -186,12 +186,12 @@ impl Pass {
     pub(super) fn end_range(&mut self, range: Fetching, now: Time) -> Time {
         self.fetched += range.fetched;
         self.unfetched += range.unfetched;
-        self.fruitless = match range.fetched == 0 && range.unfetched > 0 {
-            true => self.fruitless + 1,
+        self.failed_ranges = match range.fetched == 0 && range.unfetched > 0 {
+            true => self.failed_ranges + 1,
             false => 0,
         };
         self.after = range.upto;
-        if self.fruitless >= FRUITLESS_MAX {
+        if self.failed_ranges >= FAILED_RANGES_MAX {
             self.is_fast = false;
         }
         let mut next_at = now.max(self.asked_at + RANGE_EVERY);
@@ -241,8 +241,8 @@ impl Pass {
 }
 
 impl Fetching {
-    /// Drops the requested contents that have arrived, and returns their number. Gives up the rest of the range if the peer has
-    /// sent none of its contents, and has failed to send `FETCHES_AT_ONCE`.
+    /// Drops the requested contents that have arrived, and returns their number. Abandons the range if `FETCHES_AT_ONCE` fetches
+    /// have failed and none has succeeded.
     pub(super) fn note_received(&mut self, state: &DurableState) -> u64 {
         let before = self.asked.len();
         self.asked.retain(|(id, hash)| state.lacks(id, hash));

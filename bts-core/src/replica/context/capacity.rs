@@ -1,6 +1,6 @@
 //! Refuses data that does not fit on the disk, or in the quota of a client.
 //!
-//! When only the reserve of the disk is left, the replica refuses operations that store more than they remove. When nothing can be
+//! When only the headroom of the disk is left, the replica refuses operations that store more than they remove. When nothing can be
 //! logged, it answers only requests that mutate nothing, and refuses or drops all other messages. Clients and peers repeat the
 //! dropped messages. Meanwhile the cluster needs a quorum without this replica.
 
@@ -9,16 +9,16 @@ use crate::content::{HeldContent, TakeRequest};
 use crate::counters;
 use crate::ids::{ClientId, RequestId};
 use crate::message::{ClientBody, PeerMessage, Refused};
-use crate::replica::present::PresentContent;
+use crate::replica::kernel::PresentContent;
 use crate::replica::quota::{Quota, charge_of, charge_of_replacement, surcharge};
 
 /// How full a replica's disk is. Each string tells operators the reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum DiskState {
-    /// More than the reserve is free.
+    /// More than the headroom is free.
     #[default]
     Normal,
-    /// Only the reserve is left. Operations must not store more than they remove.
+    /// Only the headroom is left. Operations must not store more than they remove.
     Low(String),
     /// Nothing can be stored, so the replica logs no more records. All records that it logged before must be durable. If they are
     /// not, the driver must first restore the replica from its write-ahead log.
@@ -110,7 +110,7 @@ impl Context {
     }
 
     /// Returns a refusal if the replacement of a take request does not fit. Also refuses a swap if kept decisions contain too many
-    /// earlier replacements of its client. Requests without a replacement are never refused, because they free space.
+    /// earlier replacements of its client. Requests without a replacement are never refused, because they free disk space.
     pub(in crate::replica) fn check_replacement_fits(&self, take: &TakeRequest) -> Option<Refused> {
         let stored = charge_of_replacement(take);
         if stored == 0 {
@@ -136,9 +136,9 @@ impl Context {
         self.check_quota(own, stored).filter(|_| !frees_own)
     }
 
-    /// Returns whether a take request stores more than it removes while only the reserve is left. If a recovery is free to choose,
-    /// replicas do not vote for such a request. So a faulty proposer cannot use up the reserve.
-    pub(in crate::replica) fn exceeds_reserve(&self, take: &TakeRequest) -> bool {
+    /// Returns whether a take request stores more than it removes while only the headroom is left. If a recovery is free to choose,
+    /// replicas do not vote for such a request. So a faulty proposer cannot use up the headroom.
+    pub(in crate::replica) fn needs_headroom(&self, take: &TakeRequest) -> bool {
         matches!(self.disk, DiskState::Low(_)) && self.stores_more_than_it_removes(take)
     }
 

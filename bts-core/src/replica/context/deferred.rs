@@ -250,7 +250,7 @@ mod tests {
             Some(resume(2, 7)),
             "another sender's stays"
         );
-        assert_eq!(deferred.next(), Some(resume(1, 1)), "the oldest is gone");
+        assert_eq!(deferred.next(), Some(resume(1, 1)), "the oldest is evicted");
         assert_eq!(
             std::iter::from_fn(|| deferred.next()).count(),
             count as usize - 2
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn deferred_of_a_sender_is_forgotten_whole() {
+    fn deferred_of_a_sender_is_dropped_whole() {
         let mut deferred = DeferredForVersion::default();
         (0..9).for_each(|seq| deferred.keep(&id(seq % 2), resume(1, seq)));
         deferred.drop_sender(Principal::Replica(ReplicaId(1)));

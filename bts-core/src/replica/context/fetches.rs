@@ -79,7 +79,7 @@ impl Context {
                 self.send_peer(peer, PeerMessage::Fetch(target));
             }
             Principal::Replica(_) | Principal::Client(_) => {
-                self.send_peers(&self.peers(), &PeerMessage::Fetch(target));
+                self.broadcast(&PeerMessage::Fetch(target));
             }
         }
     }
@@ -139,7 +139,7 @@ impl Context {
             return;
         };
         if let FetchTarget::Decision(id) = target {
-            self.kernel.drop_forgotten_reports(id);
+            self.kernel.drop_collected_reports(id);
         }
         let Some(charged_to) = self.key_of(fetch.by) else {
             return;
@@ -185,6 +185,6 @@ impl Context {
         let at = fetch.again_at;
         self.effects.arm(Timer::Fetch(target.clone()), at);
         self.count(counters::FETCH_REPEATED);
-        self.send_peers(&self.peers(), &PeerMessage::Fetch(target.clone()));
+        self.broadcast(&PeerMessage::Fetch(target.clone()));
     }
 }

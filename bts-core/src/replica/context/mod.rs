@@ -18,7 +18,7 @@ use super::kernel::{DurableState, Kernel, Outgoing};
 use super::options::{Options, PublicOptions};
 use super::outputs::{Effects, Outputs, Principal};
 use crate::ids::{ClientId, PublicKey, ReplicaId, ReplicaSet, RequestId, VersionId};
-use crate::message::{PeerMessage, Reply, ReplyBody};
+use crate::message::{PeerMessage, ReplyBody};
 use crate::quorum::ClusterSize;
 use crate::time::Time;
 use crate::verified::Verifier;
@@ -37,7 +37,6 @@ pub(super) struct Context {
     pub(super) options: PublicOptions,
     pub(super) size: ClusterSize,
     pub(super) now: Time,
-    /// Connected peers.
     pub(super) connected: ReplicaSet,
     pub(super) sessions: Sessions,
     pub(super) disk: DiskState,
@@ -90,28 +89,21 @@ impl Context {
     }
 
     pub(super) fn reply(&mut self, to: ClientId, request: RequestId, body: ReplyBody) {
-        self.kernel
-            .send(Outgoing::Client(to, Reply { request, body }));
+        self.kernel.send(Outgoing::reply((to, request), body));
     }
 
     pub(super) fn send_peer(&mut self, to: ReplicaId, message: PeerMessage) {
         self.kernel.send(Outgoing::Peer(to, message));
     }
 
-    pub(super) fn send_peers(&mut self, to: &[ReplicaId], message: &PeerMessage) {
-        let me = self.options.id;
-        for peer in to.iter().filter(|peer| **peer != me) {
-            self.send_peer(*peer, message.clone());
+    pub(super) fn send_peers(&mut self, to: ReplicaSet, message: &PeerMessage) {
+        for peer in to.iter() {
+            self.send_peer(peer, message.clone());
         }
     }
 
-    pub(super) fn peers(&self) -> Vec<ReplicaId> {
-        let me = self.options.id;
-        self.options
-            .configuration
-            .replicas()
-            .filter(|replica| *replica != me)
-            .collect()
+    pub(super) fn broadcast(&mut self, message: &PeerMessage) {
+        self.send_peers(self.kernel.peers(), message);
     }
 
     /// Returns the public key that is charged for the work of this client or replica.

@@ -6,7 +6,7 @@ use crate::ids::{ClientId, PublicKey, Session};
 use crate::limits::SESSIONS_PER_CLIENT_MAX;
 use crate::time::{Span, Time};
 
-/// The live sessions. A session is *live* while it is connected, and for the time `lingers` afterwards.
+/// The live sessions.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Sessions {
     lingers: Span,

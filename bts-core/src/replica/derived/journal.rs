@@ -10,7 +10,7 @@ use crate::content::Attributes;
 use crate::ids::{Lsn, SpaceName};
 use crate::limits::{JOURNAL_BYTES_MAX, JOURNAL_REMOVALS_MAX};
 use crate::message::{Cursor, Position};
-use crate::replica::present::PresentContent;
+use crate::replica::kernel::PresentContent;
 use crate::template::Template;
 
 #[derive(Debug, Default)]

@@ -6,13 +6,13 @@ mod journal;
 
 use std::sync::Arc;
 
+use super::kernel::PresentContent;
 use super::kernel::{DurableState, Observer};
 use super::options::Limits;
-use super::present::PresentContent;
 use super::quota::{Quota, Quotas, charge_of_replacement};
 use crate::content::TakeRequest;
 use crate::ids::{Lsn, PublicKey};
-use crate::limits::{DECISION_BYTES, FORGOTTEN_RANGE_BYTES};
+use crate::limits::{DECISION_BYTES, TOMBSTONE_RANGE_BYTES};
 
 use index::Indexes;
 use journal::Journal;
@@ -73,16 +73,16 @@ impl Observer for Derived {
         self.quotas.charge(Quota::Own(take.client), DECISION_BYTES);
     }
 
-    fn on_decision_forgotten(&mut self, take: &TakeRequest) {
+    fn on_decision_collected(&mut self, take: &TakeRequest) {
         self.quotas.release(Quota::Own(take.client), DECISION_BYTES);
         self.quotas
-            .replacement_forgotten(take.client, charge_of_replacement(take));
+            .replacement_collected(take.client, charge_of_replacement(take));
     }
 
     fn on_ranges_changed(&mut self, creator: PublicKey, before: u64, after: u64) {
         let quota = Quota::Own(creator);
-        self.quotas.charge(quota, after * FORGOTTEN_RANGE_BYTES);
-        self.quotas.release(quota, before * FORGOTTEN_RANGE_BYTES);
+        self.quotas.charge(quota, after * TOMBSTONE_RANGE_BYTES);
+        self.quotas.release(quota, before * TOMBSTONE_RANGE_BYTES);
     }
 
     fn on_missing_record(&mut self, lsn: Lsn) {

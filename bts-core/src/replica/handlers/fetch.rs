@@ -22,7 +22,7 @@ pub(in crate::replica) fn on_client_fetch(
         return ctx.kernel.reply_removed((from, request), &id);
     }
     let content = ctx.state().content(&id, &hash);
-    let content = content.and_then(|content| ctx.disclose_content(&from, &content));
+    let content = content.and_then(|content| ctx.options.disclose_content(&from, &content));
     let answer = match content {
         Some(content) => ReplyBody::FetchReply { id, content },
         None => ReplyBody::NotHeld { id, hash },
@@ -44,7 +44,8 @@ pub(in crate::replica) fn on_peer_fetch(
     {
         // The peer has the decision, and asks only whether it is still kept here.
         let before = Lsn(kept.lsn.0.saturating_sub(1));
-        return ctx.kernel.send_applied(from, before, 1);
+        ctx.kernel.send_applied(from, before, 1);
+        return;
     }
     if ctx.state().is_removed(&id) {
         return ctx.kernel.send_outcome(from, &id);
@@ -101,8 +102,8 @@ impl Replica {
     }
 
     /// Handles a peer's reply that it lacks an item. If the item is a decision that this replica keeps, sends it to the peer. The
-    /// stream of decisions might never announce it again, because a restart can restore a forgotten decision that the
-    /// stream has already passed. To forget that decision again, the replica may need this peer to store it.
+    /// stream of decisions might never announce it again, because a restart can restore a garbage-collected decision that
+    /// the stream has already passed. To collect that decision again, the replica may need this peer to store it.
     pub(in crate::replica) fn on_not_held(&mut self, from: ReplicaId, target: FetchTarget) {
         if let FetchTarget::Decision(id) = &target
             && self.ctx.state().kept(id).is_some()

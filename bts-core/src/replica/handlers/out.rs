@@ -95,15 +95,15 @@ impl Replica {
                     .is_none()
             {
                 let entry = entry.signed().clone();
-                self.ctx
-                    .send_peers(&self.ctx.peers(), &PeerMessage::Relay { entry });
+                self.ctx.broadcast(&PeerMessage::Relay { entry });
             }
         }
-        if self.ctx.state().is_removed(id) {
-            return self.ctx.kernel.reply_removed((from, request), id);
-        }
-        if self.ctx.state().holds(id, &hash) && !self.ctx.state().is_contested(id) {
-            return self.ctx.kernel.acknowledge((from, request), id, &hash);
+        if self
+            .ctx
+            .kernel
+            .answer_write_back((from, request), id, &hash)
+        {
+            return;
         }
         // The version is contested, or the replica still holds an earlier one. The reply waits for the decision.
         let (id, content) = (id.clone(), wire);

@@ -3,7 +3,7 @@
 
 use crate::counters;
 use crate::ids::{ClientId, RequestId, VersionId};
-use crate::message::{ClientBody, ReadRequest, ReplyBody};
+use crate::message::{ClientBody, ReadRequest};
 use crate::replica::Replica;
 use crate::replica::context::{Context, Deferred, Need, Page};
 
@@ -63,26 +63,18 @@ pub(in crate::replica) fn on_get(
     reply_current(ctx, from, request, &current);
 }
 
-/// Sends the current version of a key. `at_arrival` was current when the request arrived. While that version is contested, the
-/// reply waits, because a client may already know that it has replaced the version. The reply does not wait for later versions, so
-/// frequent writes cannot starve a reader.
+/// Sends the current version of a key, or defers the request while `at_arrival` is contested. That version was current when the
+/// request arrived. The reply does not wait for later versions, so frequent writes cannot starve a reader.
 pub(in crate::replica) fn reply_current(
     ctx: &mut Context,
     from: ClientId,
     request: RequestId,
     at_arrival: &VersionId,
 ) {
-    if ctx.state().is_contested(at_arrival) {
+    let disclose = |content| ctx.options.disclose_content(&from, &content);
+    if !ctx.kernel.answer_get((from, request), at_arrival, disclose) {
         let again = Deferred::Get(from, request, at_arrival.clone());
         ctx.count(counters::GET_DEFERRED);
-        return ctx.defer(at_arrival, Need::Votes, again);
+        ctx.defer(at_arrival, Need::Votes, again);
     }
-    let id = ctx.state().current(at_arrival);
-    let content = ctx.state().contents(&id).next();
-    let content = content.and_then(|content| ctx.disclose_content(&from, &content));
-    ctx.reply(
-        from,
-        request,
-        ReplyBody::Current(content.map(|content| (id.version(), content))),
-    );
 }

@@ -1,6 +1,6 @@
 //! Removals of versions. The replica passes each decision to the kernel, and then tells all other components.
 //!
-//! A decision comes from the replica's own count of votes, or from a peer. A peer may also report that it has forgotten the
+//! A decision comes from the replica's own count of votes, or from a peer. A peer may also report that it has garbage-collected the
 //! decision (R-6.3, R-4.5a). The replica needs `f+1` such reports, so that one comes from a correct peer.
 
 use std::sync::Arc;
@@ -18,8 +18,8 @@ use crate::time::Span;
 
 /// Delay for batching announcements of applied decisions. Peers need them only if they missed votes, which is rare.
 const ANNOUNCE_AFTER: Span = Span::from_millis(20);
-/// Batching delay for closing the instances of *skipped* versions: those that the replica has removed without their decisions.
-const DROP_SKIPPED_AFTER: Span = Span::from_millis(100);
+/// Batching delay for closing the instances of versions that the replica has removed without their decisions.
+const CLOSE_STALE_AFTER: Span = Span::from_millis(100);
 
 /// The result of an attempt to apply a decision.
 #[derive(Debug, PartialEq, Eq)]
@@ -51,12 +51,12 @@ impl Replica {
         }
     }
 
-    /// Handles `Forgotten`: the peer no longer has the decisions about the versions from `id` to before `until`. It
-    /// forgot them, or skipped them because `f+1` of its peers had forgotten them (R-4.5a).
-    pub(in crate::replica) fn on_forgotten(&mut self, from: ReplicaId, id: &VersionId, until: u64) {
+    /// Handles `Collected`: the peer no longer has the decisions about the versions from `id` to before `until`. It
+    /// collected them, or never applied them because `f+1` of its peers had collected them (R-4.5a).
+    pub(in crate::replica) fn on_collected(&mut self, from: ReplicaId, id: &VersionId, until: u64) {
         self.anti_entropy.note_answer(from);
         if self.ctx.state().kept(id).is_some() {
-            self.ctx.kernel.note_forgotten_by(id, from);
+            self.ctx.kernel.note_collected_by(id, from);
             return self.collector.check(&mut self.ctx, id.clone());
         }
         if self.ctx.state().is_removed(id) {
@@ -68,10 +68,10 @@ impl Replica {
         }
         // The limit on open fetches also limits the memory for reports.
         if self.ctx.fetches.contains(&target) {
-            self.ctx.kernel.note_forgotten_range(from, id, until);
+            self.ctx.kernel.note_collected_range(from, id, until);
         }
         let current = self.ctx.state().current(id);
-        if !self.ctx.kernel.peers_forgot_entry(id) {
+        if !self.ctx.kernel.peers_collected_entry(id) {
             // A later decision may have waited for this report.
             self.ctx.deferred_for_version.wake(id);
         } else if *id == current {
@@ -121,7 +121,7 @@ impl Replica {
             .on_taken(id, decided.take().client, self.ctx.now);
         self.instances.note_decision_time(&self.ctx, decided);
         if current != *id {
-            self.skip_versions(&current, id.version());
+            self.after_removal_without_decision(&current, id.version());
         }
         self.end_instance(id);
         if let Some(replacement) = decided.replacement() {
@@ -160,16 +160,16 @@ impl Replica {
         self.ctx
             .kernel
             .remove_without_decision(id, &mut self.ctx.derived);
-        self.ctx.count(counters::SKIPPED);
-        self.skip_versions(id, u64::MAX);
+        self.ctx.count(counters::REMOVED_WITHOUT_DECISION);
+        self.after_removal_without_decision(id, u64::MAX);
     }
 
-    /// Skips the versions from `first` to before `until`: this replica never applies the decisions about them.
-    fn skip_versions(&mut self, first: &VersionId, until: u64) {
+    /// Cleans up after the replica has removed the versions from `first` to before `until` without their decisions.
+    fn after_removal_without_decision(&mut self, first: &VersionId, until: u64) {
         self.end_instance(first);
-        self.streams.on_skipped(first, until);
-        let soon = self.ctx.now + DROP_SKIPPED_AFTER;
-        self.ctx.effects.arm(Timer::Skipped, soon);
+        self.streams.on_removed_without_decision(first, until);
+        let soon = self.ctx.now + CLOSE_STALE_AFTER;
+        self.ctx.effects.arm(Timer::StaleInstances, soon);
         // The decision about the previous version is no longer needed as the proof of this one.
         if let Some(previous) = first.previous() {
             self.collector.check(&mut self.ctx, previous);
@@ -177,13 +177,13 @@ impl Replica {
     }
 
     /// Closes the instances of versions that can never become present any more.
-    pub(in crate::replica) fn drop_skipped_instances(&mut self) {
+    pub(in crate::replica) fn close_stale_instances(&mut self) {
         self.ctx.kernel.drop_stale_votes();
-        let gone = self
+        let stale = self
             .instances
             .ids()
             .filter(|id| self.ctx.state().is_removed(id));
-        let gone: Vec<_> = gone.cloned().collect();
-        gone.iter().for_each(|id| self.end_instance(id));
+        let stale: Vec<_> = stale.cloned().collect();
+        stale.iter().for_each(|id| self.end_instance(id));
     }
 }

@@ -1,6 +1,6 @@
 //! The end of sessions (R-6.9; A5, C3, E7). A session is ended by its own client, or by another client with the same client key.
-//! Then no client needs the outcomes of the session's take requests. So replicas may forget the decisions that the session won,
-//! and give it no more first votes. A request that replicas already know may still win.
+//! Then no client needs the outcomes of the session's take requests. So replicas may garbage-collect the decisions that the session
+//! won, and give it no more first votes. A request that replicas already know may still win.
 
 use crate::content::EndPayload;
 use crate::counters;
@@ -33,7 +33,7 @@ pub(in crate::replica) fn on_end_session(
         return ctx.refuse(from, request, Refused::Forbidden(why));
     }
     if end_session(ctx, collector, &end) {
-        ctx.send_peers(&ctx.peers(), &PeerMessage::EndSession(end.signed().clone()));
+        ctx.broadcast(&PeerMessage::EndSession(end.signed().clone()));
     }
     ctx.kernel.acknowledge_end((from, request), &end.session());
 }

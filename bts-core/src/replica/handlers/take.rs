@@ -90,11 +90,11 @@ impl Replica {
             .map(|it| self.store_content_of(from, &take, it))
             .transpose()?;
         if self.ctx.state().is_removed(&take.id) {
-            // Replicas forget the decisions of an ended session, so the client may have won. `Removed` would wrongly tell it that
-            // another client took the version.
-            let is_forgotten = self.ctx.state().kept(&take.id).is_none();
+            // Replicas garbage-collect the decisions of an ended session, so the client may have won. `Removed` would wrongly tell
+            // it that another client took the version.
+            let is_collected = self.ctx.state().kept(&take.id).is_none();
             return Err(
-                match is_forgotten && take.taker() == from && self.ctx.state().has_ended(&from) {
+                match is_collected && take.taker() == from && self.ctx.state().has_ended(&from) {
                     true => Refused::SessionEnded.into(),
                     false => NoVote::Removed(take),
                 },

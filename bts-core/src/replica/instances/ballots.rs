@@ -11,7 +11,7 @@ use crate::consensus::promise::{PromiseFault, SignedPromise, ValidPromise};
 use crate::content::{TakePromise, TakeRequest};
 use crate::counters;
 use crate::crypto::sign::{Kind, SignedBytes};
-use crate::ids::{Ballot, ReplicaId, TakeHash, VersionId};
+use crate::ids::{Ballot, ReplicaId, ReplicaSet, TakeHash, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::limits::TAKES_PER_INSTANCE_MAX;
 use crate::message::{PeerMessage, Proposal};
@@ -50,8 +50,7 @@ impl Instances {
         pending.votes_due = None;
         pending.repeat_at = Some(repeat_at);
         pending.proposal = None;
-        let peers = ctx.peers();
-        ctx.kernel.send_promise(id, &peers);
+        ctx.kernel.send_promise(id, ctx.kernel.peers());
         self.add_promise(ctx, signed, takes);
     }
 
@@ -209,13 +208,12 @@ impl Instances {
         if let Some(pending) = self.pending.get_mut(id) {
             pending.proposal = Some(proposal.clone());
         }
-        let peers = ctx.peers();
-        self.repeat_proposal(ctx, id, &peers);
+        self.repeat_proposal(ctx, id, ctx.kernel.peers());
         self.check_proposal(ctx, ctx.options.id, proposal);
     }
 
     /// Sends peers this replica's proposal, if there is one.
-    pub(super) fn repeat_proposal(&self, ctx: &mut Context, id: &VersionId, to: &[ReplicaId]) {
+    pub(super) fn repeat_proposal(&self, ctx: &mut Context, id: &VersionId, to: ReplicaSet) {
         let pending = self.pending.get(id);
         if let Some(proposal) = pending.and_then(|pending| pending.proposal.clone()) {
             ctx.send_peers(to, &PeerMessage::Propose(proposal));

@@ -19,7 +19,7 @@ use crate::consensus::ballot::proposer;
 use crate::consensus::certificate::VoteKind;
 use crate::content::{DecidedTake, TakeRequest};
 use crate::counters;
-use crate::ids::{Ballot, ClientId, ReplicaId, RequestId, TakeHash, VersionId};
+use crate::ids::{Ballot, ClientId, ReplicaId, ReplicaSet, RequestId, TakeHash, VersionId};
 use crate::slow_replicas::SlowReplicas;
 use crate::time::{Estimate, Span};
 use crate::verified::Verified;
@@ -32,7 +32,7 @@ const TIMEOUT_STRETCH_MAX: u64 = 8;
 /// The timeout of a higher ballot is at most 64 times as long as that of ballot 0. After a long outage, recoveries must not wait
 /// as long as the outage lasted.
 const TIMEOUT_DOUBLINGS_MAX: u32 = 6;
-/// The timeout of ballot 0 grows to this multiple of a high estimate of the decision latency, up to `TIMEOUT_STRETCH_MAX`.
+/// Safety factor for the timeout of ballot 0. The replica multiplies its upper estimate of the decision latency by this factor.
 const TIMEOUT_SLACK: u64 = 2;
 
 #[derive(Debug, Default)]
@@ -195,7 +195,7 @@ impl Instances {
     }
 
     /// Resends this replica's promise, proposal and votes in an instance to peers.
-    pub(super) fn repeat(&mut self, ctx: &mut Context, id: &VersionId, to: &[ReplicaId]) {
+    pub(super) fn repeat(&mut self, ctx: &mut Context, id: &VersionId, to: ReplicaSet) {
         ctx.kernel.send_promise(id, to);
         self.repeat_proposal(ctx, id, to);
         ctx.kernel.repeat_votes(id, to);
@@ -236,7 +236,7 @@ impl Instances {
             ctx.effects.arm(Timer::Instance(id.clone().into()), due);
         }
         if repeats {
-            self.repeat(ctx, id, &ctx.peers());
+            self.repeat(ctx, id, ctx.kernel.peers());
         }
     }
 

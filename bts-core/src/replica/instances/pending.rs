@@ -196,7 +196,7 @@ impl Pending {
 pub(super) fn rank(ctx: &Context, take: &TakeRequest) -> (bool, bool, bool) {
     let is_connected = ctx.sessions.connected().contains(&take.taker());
     (
-        ctx.exceeds_reserve(take),
+        ctx.needs_headroom(take),
         !is_connected,
         ctx.stores_more_than_it_removes(take),
     )

@@ -58,7 +58,7 @@ impl Instances {
             return ctx.kernel.send_outcome(from, id);
         }
         if ballot < ctx.state().promised(id) {
-            return ctx.kernel.send_promise(id, &[from]);
+            return ctx.kernel.send_promise(id, from.into());
         }
         let limit = ctx.size.all_but_f() * (TAKES_PER_PROMISE_MAX + 1) + 1;
         let takes = verify_takes(ctx, by, id, &proposal.takes, limit);
@@ -68,12 +68,12 @@ impl Instances {
         let lacks = takes.values().filter(|take| !ctx.kernel.is_votable(take));
         let lacks: Vec<_> = lacks.map(|take| take.content).collect();
         let proposed = takes.get(&proposal.hash);
-        let exceeds_reserve = proposed.is_some_and(|take| ctx.exceeds_reserve(take));
+        let needs_headroom = proposed.is_some_and(|take| ctx.needs_headroom(take));
         match (
             justified,
             proposed.and_then(|take| ctx.kernel.votable(take)),
         ) {
-            (Ok((_, Choice::Free(_))), _) if exceeds_reserve => {
+            (Ok((_, Choice::Free(_))), _) if needs_headroom => {
                 return ctx.count(counters::FREE_CHOICE_ON_LOW_DISK);
             }
             (Ok((justified, _)), Some(take)) => {

@@ -215,7 +215,7 @@ impl Instances {
 
     /// Returns whether `F` replicas vote in time, so that first votes can decide.
     fn can_decide_fast(&self, ctx: &Context) -> bool {
-        let peers = ctx.peers().into_iter();
+        let peers = ctx.kernel.peers().iter();
         let in_time = peers.filter(|peer| self.is_responsive(ctx, *peer)).count();
         in_time + 1 >= ctx.size.fast_quorum()
     }

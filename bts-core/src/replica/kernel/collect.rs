@@ -1,4 +1,4 @@
-//! Garbage collection: checks the conditions of, and forgets decisions. `collector.rs` decides when to check.
+//! Garbage collection: checks the conditions of, and deletes decisions. `collector.rs` decides when to check.
 
 use std::ops::Range;
 
@@ -7,11 +7,11 @@ use super::observer::Observer;
 use super::record::Mutation;
 use crate::ids::{ClientId, ReplicaId, TakeHash, TakeNumber, VersionId};
 use crate::limits::RANGES_PER_RECORD_MAX;
-use crate::replica::ranges::{CreatorSession, RemovedRanges};
+use crate::tombstones::{CreatorSession, RemovedRanges};
 
-/// The condition that must hold before the replica may forget a kept decision.
+/// The condition that must hold before the replica may collect a kept decision.
 pub(crate) enum WaitsFor {
-    /// The replica may forget the decision now.
+    /// The replica may collect the decision now.
     Nothing(Collectable),
     /// The decision's record is not durable yet.
     Disk,
@@ -43,11 +43,11 @@ impl Kernel {
         same.map(|kept| kept.applied.insert(peer)).is_some()
     }
 
-    /// Notes that a peer has logged and then forgotten a kept decision. A restart loses this note too.
-    pub(crate) fn note_forgotten_by(&mut self, id: &VersionId, peer: ReplicaId) {
+    /// Notes that a peer has logged and then collected a kept decision. A restart loses this note too.
+    pub(crate) fn note_collected_by(&mut self, id: &VersionId, peer: ReplicaId) {
         if let Some(kept) = self.state.kept_mut(id) {
             kept.applied.insert(peer);
-            kept.forgot.insert(peer);
+            kept.collected_by.insert(peer);
         }
     }
 
@@ -106,8 +106,8 @@ impl Kernel {
         let is_settled = take.number < settled || needs_no_outcome;
         let logged = kept.applied.len() + 1;
         let is_logged = logged >= size.all_but_f();
-        let is_forgotten_by_peers = kept.forgot.len() >= size.weak_quorum();
-        Some(match is_forgotten_by_peers || (is_settled && is_logged) {
+        let is_collected_by_peers = kept.collected_by.len() >= size.weak_quorum();
+        Some(match is_collected_by_peers || (is_settled && is_logged) {
             true => WaitsFor::Nothing(Collectable {
                 id: id.clone(),
                 is_swap,
@@ -116,7 +116,7 @@ impl Kernel {
         })
     }
 
-    /// Forgets decisions. If a decision ended its entry, logs that the entry stays removed. Forgetting a swap needs no record,
+    /// Collects decisions. If a decision ended its entry, logs that the entry stays removed. Collecting a swap needs no record,
     /// because a later version shows that the swap happened.
     pub(crate) fn collect(&mut self, decisions: Vec<Collectable>, observer: &mut dyn Observer) {
         let mut removed = RemovedRanges::default();
@@ -129,11 +129,11 @@ impl Kernel {
             }
         }
         for (session, ranges) in removed.into_ranges() {
-            self.log_observed(&Mutation::Forgot(session.clone(), ranges), observer);
+            self.log_observed(&Mutation::Collected(session.clone(), ranges), observer);
             // Replaces many small records of the session by a few large ones.
             let all = self.state.ranges_to_compact(&session).unwrap_or_default();
             for part in all.chunks(RANGES_PER_RECORD_MAX) {
-                self.log(&Mutation::Forgot(session.clone(), part.to_vec()));
+                self.log(&Mutation::Collected(session.clone(), part.to_vec()));
             }
         }
     }

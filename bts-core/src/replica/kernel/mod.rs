@@ -1,27 +1,29 @@
-//! The safety kernel of the replica. It owns the private key and the durable state, and it alone appends to the write-ahead log.
-//! Its fields are private, so other code can read the state, but can vote, sign and mutate only through the methods of [`Kernel`].
+//! The safety kernel of the replica. It holds the private key and the durable state, and it alone appends to the write-ahead log.
+//! Its fields are private, so handlers can read the state, but can vote, sign and mutate only through the methods of [`Kernel`].
+//! The reconfigurer also holds the private key, and signs the snapshots, promises and votes of a change.
 //!
 //! | file | guarantee |
 //! |---|---|
 //! | `voting.rs` | Votes and promises follow the rules of the acceptor. |
 //! | `expiry.rs` | An expiry gets a vote only after `q` replicas have announced it. |
-//! | `removal.rs` | A version is removed only by its decision, or after `f+1` peers have forgotten that decision. |
-//! | `collect.rs` | A decision is forgotten only when nobody needs it. |
-//! | `state_reports.rs` | Acknowledgements and reports of votes and removals are true. Replies to reads are not checked here. |
+//! | `removal.rs` | A version is removed only by its decision, or after `f+1` peers have garbage-collected that decision. |
+//! | `collect.rs` | A decision is collected only when nobody needs it. |
+//! | `state_reports.rs` | Acknowledgements, and reports of votes, removals and current versions of keys are true. |
 //! | `outbox.rs` | No message leaves before the records that it depends on are durable, except as allows. |
 //! | `record.rs`, `restore.rs`, `state.rs` | A restart restores all that was logged. |
 //!
-//! The kernel deletes three things without a record: swap decisions that it forgets, unused watermarks, and votes about versions
+//! The kernel deletes three things without a record: swap decisions that it collects, unused watermarks, and votes about versions
 //! that were removed without a decision. If a replay restores them, the replica deletes them again.
 //!
 //! The kernel counts unsigned messages itself, and accepts the votes of others only as verified certificates. It trusts its
 //! callers to report correctly who sent an unsigned message, and which records are synced. It also trusts `expiries.rs` to
-//! announce an expiry only after the TTL has elapsed, or when `count_expiry` says so.
+//! announce an expiry only after the TTL has elapsed, or after `f+1` peers have announced it.
 
 mod collect;
 mod expiry;
 mod observer;
 mod outbox;
+mod present;
 mod record;
 mod removal;
 mod restore;
@@ -36,7 +38,7 @@ use super::options::Options;
 use crate::configuration::Configuration;
 use crate::content::{EndPayload, HeldContent};
 use crate::crypto::sign::Signer;
-use crate::ids::{ClientId, PublicKey, ReplicaId, TakeNumber};
+use crate::ids::{ClientId, PublicKey, ReplicaId, ReplicaSet, TakeNumber};
 use crate::verified::{Verified, Verifier};
 
 pub(crate) use collect::WaitsFor;
@@ -46,10 +48,11 @@ pub(crate) use observer::Observer;
 use outbox::Outbox;
 pub use outbox::Outgoing;
 pub(crate) use outbox::{DurableVote, MatchReply};
+pub(crate) use present::PresentContent;
 use record::Mutation;
 pub use record::Record;
+use removal::CollectedReports;
 pub(crate) use removal::DecisionOrder;
-use removal::ForgottenReports;
 pub use restore::{BadRecord, DecodedRecord, Unreplayable, WalReader};
 pub(crate) use state::{DurableState, VerifiedRecord};
 pub(crate) use voting::{FirstVotableTake, FirstVoteOutcome, VotableTake};
@@ -63,7 +66,7 @@ pub(crate) struct Kernel {
     outbox: Outbox,
     // The following fields hold what others have said without a signature. A restart loses them, which only causes delays.
     expiry_tallies: ExpiryTallies,
-    forgotten_reports: ForgottenReports,
+    collected_reports: CollectedReports,
     reported_watermarks: BTreeMap<ClientId, TakeNumber>,
 }
 
@@ -86,13 +89,19 @@ impl Kernel {
             state: DurableState::default(),
             outbox: Outbox::default(),
             expiry_tallies: ExpiryTallies::default(),
-            forgotten_reports: ForgottenReports::new(),
+            collected_reports: CollectedReports::new(),
             reported_watermarks: BTreeMap::new(),
         }
     }
 
     pub(crate) fn state(&self) -> &DurableState {
         &self.state
+    }
+
+    /// Returns all other replicas.
+    pub(crate) fn peers(&self) -> ReplicaSet {
+        let all = self.configuration().replicas();
+        all.filter(|replica| *replica != self.me).collect()
     }
 
     /// Stores a content that `out` wrote. Panics if the content is a replacement, or if its entry was removed.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::content::TakeRequest;
 use crate::ids::{Lsn, PublicKey};
-use crate::replica::present::PresentContent;
+use crate::replica::kernel::present::PresentContent;
 
 /// Receives the mutations of the durable state, in order. An observer cannot influence them.
 pub(crate) trait Observer {
@@ -18,9 +18,9 @@ pub(crate) trait Observer {
     fn on_decision_kept(&mut self, _take: &TakeRequest) {}
 
     /// The replica no longer keeps the decision for this take request.
-    fn on_decision_forgotten(&mut self, _take: &TakeRequest) {}
+    fn on_decision_collected(&mut self, _take: &TakeRequest) {}
 
-    /// A session of `creator` now has `after` ranges of forgotten entries, instead of `before`.
+    /// A session of `creator` now has `after` tombstone ranges, instead of `before`.
     fn on_ranges_changed(&mut self, _creator: PublicKey, _before: u64, _after: u64) {}
 
     /// A replay lacks this record, which was deleted as obsolete.

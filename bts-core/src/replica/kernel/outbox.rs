@@ -6,7 +6,7 @@ use std::collections::VecDeque;
 use super::Kernel;
 use super::record::{Mutation, Record};
 use crate::consensus::certificate::{Statement, VoteKind};
-use crate::ids::{ClientId, Lsn, ReplicaId, RequestId, VersionId};
+use crate::ids::{ClientId, Lsn, ReplicaId, ReplicaSet, RequestId, VersionId};
 use crate::message::{Candidate, PeerMessage, ReadMode, Reply, ReplyBody};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,7 +16,21 @@ pub enum Outgoing {
     Peer(ReplicaId, PeerMessage),
 }
 
+/// The client and the request that a reply goes to.
+pub(super) type ReplyTo = (ClientId, RequestId);
+
 impl Outgoing {
+    pub(crate) fn reply((to, request): ReplyTo, body: ReplyBody) -> Self {
+        Self::Client(to, Reply { request, body })
+    }
+
+    fn is_built_by_kernel(&self) -> bool {
+        match self {
+            Self::Client(_, reply) => reply.body.is_built_by_kernel(),
+            Self::Peer(_, message) => message.is_built_by_kernel(),
+        }
+    }
+
     fn waits_for_disk(&self) -> bool {
         match self {
             Self::Client(_, reply) => reply.body.waits_for_disk(),
@@ -128,15 +142,26 @@ impl Outbox {
 }
 
 impl Kernel {
+    /// Sends a message that a handler has built. Panics if only the kernel may build it.
+    pub(crate) fn send(&mut self, message: Outgoing) {
+        assert!(
+            !message.is_built_by_kernel(),
+            "only the kernel may build {message:?}"
+        );
+        self.outbox.send(message);
+    }
+
+    /// Sends these replicas a message that the kernel has built. Skips this replica.
+    pub(super) fn send_to(&mut self, to: ReplicaSet, message: &PeerMessage) {
+        for peer in to.iter().filter(|peer| *peer != self.me) {
+            self.outbox.send(Outgoing::Peer(peer, message.clone()));
+        }
+    }
+
     /// Replies to a read with versions. If the client wants to take a version, the reply is only a hint, and does not wait for the
     /// disk. This holds for both `NewMatch` and `Found`, so that they stay in order: the client would drop a new match if
     /// an older `Found` arrived after it.
-    pub(crate) fn send_matches(
-        &mut self,
-        (to, request): (ClientId, RequestId),
-        mode: ReadMode,
-        reply: MatchReply,
-    ) {
+    pub(crate) fn send_matches(&mut self, to: ReplyTo, mode: ReadMode, reply: MatchReply) {
         let body = match reply {
             MatchReply::Found(candidates) => ReplyBody::Found {
                 candidates,
@@ -144,10 +169,10 @@ impl Kernel {
             },
             MatchReply::NewMatch(candidate) => ReplyBody::NewMatch(candidate),
         };
-        let reply = Outgoing::Client(to, Reply { request, body });
+        let reply = Outgoing::reply(to, body);
         match mode.is_take() {
             true => self.outbox.ready.push(reply),
-            false => self.send(reply),
+            false => self.outbox.send(reply),
         }
     }
 

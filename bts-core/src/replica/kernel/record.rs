@@ -12,7 +12,7 @@ use crate::content::{
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{Ballot, ClientId, ContentHash, PublicKey, TakeHash, TakeNumber, VersionId};
 use crate::invalid::InvalidMessage;
-use crate::replica::ranges::CreatorSession;
+use crate::tombstones::CreatorSession;
 use crate::verified::{Verified, Verifier};
 
 /// One mutation of a replica's durable state, as it is stored. Add new variants at the end, so that the encoding of the others
@@ -31,8 +31,8 @@ pub enum Record {
     CommitVote(QuorumCertificate, SignedBytes),
     /// A version was taken. The replacement, if any, became present in the same step.
     Decided(Decision),
-    /// The entries in these inclusive ranges of counters are removed, and the decisions that ended them are forgotten.
-    Forgot(CreatorSession, Vec<(u64, u64)>),
+    /// Tombstones: the entries in these inclusive ranges of counters are removed, and their last decisions are garbage-collected.
+    Collected(CreatorSession, Vec<(u64, u64)>),
     /// All take requests of the session below this number are settled.
     Settled(ClientId, TakeNumber),
     /// A session ended.
@@ -51,7 +51,7 @@ impl Record {
             }
             Self::Promise(_, takes) => takes.iter().map(of).sum(),
             Self::Decided(decision) => of(&decision.take),
-            Self::Forgot(_, ranges) => size_of_val(ranges.as_slice()),
+            Self::Collected(_, ranges) => size_of_val(ranges.as_slice()),
             Self::PrepareVote(..) | Self::Settled(..) | Self::Ended(_) | Self::Expired(..) => 0,
         }
     }
@@ -67,7 +67,7 @@ pub(super) enum Mutation {
     PrepareVote(Statement),
     CommitVote(PreparedTake),
     Decided(Arc<DecidedTake>),
-    Forgot(CreatorSession, Vec<(u64, u64)>),
+    Collected(CreatorSession, Vec<(u64, u64)>),
     Settled(ClientId, TakeNumber),
     Ended(Verified<EndPayload>),
     Expired(VersionId, ContentHash),
@@ -94,7 +94,7 @@ impl Mutation {
                 Self::CommitVote(prepared)
             }
             Record::Decided(decision) => Self::Decided(own.decision(decision)?),
-            Record::Forgot(session, ranges) => Self::Forgot(session, ranges),
+            Record::Collected(session, ranges) => Self::Collected(session, ranges),
             Record::Settled(client, number) => Self::Settled(client, number),
             Record::Ended(end) => Self::Ended(own.end(end)?),
             Record::Expired(id, hash) => Self::Expired(id, hash),
@@ -119,7 +119,7 @@ impl Mutation {
             Self::Entry(..)
             | Self::Promise(..)
             | Self::Decided(_)
-            | Self::Forgot(..)
+            | Self::Collected(..)
             | Self::Settled(..)
             | Self::Ended(_)
             | Self::Expired(..) => return None,
@@ -147,7 +147,7 @@ impl Mutation {
                 Record::CommitVote(certificate, prepared.take().signed().clone())
             }
             Self::Decided(decided) => Record::Decided(decided.to_wire()),
-            Self::Forgot(session, ranges) => Record::Forgot(session.clone(), ranges.clone()),
+            Self::Collected(session, ranges) => Record::Collected(session.clone(), ranges.clone()),
             Self::Settled(client, number) => Record::Settled(*client, *number),
             Self::Ended(end) => Record::Ended(end.signed().clone()),
             Self::Expired(id, hash) => Record::Expired(id.clone(), *hash),

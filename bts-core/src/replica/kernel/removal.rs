@@ -1,4 +1,4 @@
-//! The two ways to remove a version: by its decision, or because `f+1` peers have forgotten that decision.
+//! The two ways to remove a version: by its decision, or because `f+1` peers have garbage-collected it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use super::record::Mutation;
 use crate::content::DecidedTake;
 use crate::ids::{ReplicaId, VersionId};
 use crate::quorum::reached_by;
-use crate::replica::ranges::CreatorSession;
+use crate::tombstones::CreatorSession;
 
-/// The `until` of each `Forgotten` message received, by version and peer.
-pub(super) type ForgottenReports = BTreeMap<VersionId, BTreeMap<ReplicaId, u64>>;
+/// The `until` of each `Collected` message received, by version and peer.
+pub(super) type CollectedReports = BTreeMap<VersionId, BTreeMap<ReplicaId, u64>>;
 
 /// The place of a decision in the order of its entry's versions (R-4.5a).
 pub(crate) enum DecisionOrder {
@@ -23,24 +23,24 @@ pub(crate) enum DecisionOrder {
     Early,
 }
 
-/// A decision that may be applied now. Each earlier version is removed here, or `f+1` peers have forgotten its decision.
+/// A decision that may be applied now. Each earlier version is removed here, or `f+1` peers have collected its decision.
 pub(crate) struct NextDecision(Arc<DecidedTake>);
 
 impl Kernel {
-    /// Notes that a peer says it has forgotten the decisions about the versions in `id.version()..until`.
-    pub(crate) fn note_forgotten_range(&mut self, from: ReplicaId, id: &VersionId, until: u64) {
-        let reports = self.forgotten_reports.entry(id.clone()).or_default();
+    /// Notes that a peer says it has collected the decisions about the versions in `id.version()..until`.
+    pub(crate) fn note_collected_range(&mut self, from: ReplicaId, id: &VersionId, until: u64) {
+        let reports = self.collected_reports.entry(id.clone()).or_default();
         reports.insert(from, until);
     }
 
     /// Drops the reports about a version whose decision the replica no longer fetches.
-    pub(crate) fn drop_forgotten_reports(&mut self, id: &VersionId) {
-        self.forgotten_reports.remove(id);
+    pub(crate) fn drop_collected_reports(&mut self, id: &VersionId) {
+        self.collected_reports.remove(id);
     }
 
-    /// Returns whether `f+1` peers have forgotten all decisions from this version on, including the one that ended the entry.
-    pub(crate) fn peers_forgot_entry(&self, id: &VersionId) -> bool {
-        self.forgotten_until(id) == Some(u64::MAX)
+    /// Returns whether `f+1` peers have collected all decisions from this version on, including the one that ended the entry.
+    pub(crate) fn peers_collected_entry(&self, id: &VersionId) -> bool {
+        self.collected_until(id) == Some(u64::MAX)
     }
 
     /// Returns whether a decision is already applied, next, or too early.
@@ -58,8 +58,8 @@ impl Kernel {
             return DecisionOrder::Past;
         }
         let current = self.state.current(id);
-        let are_earlier_forgotten = self.forgotten_until(&current) >= Some(id.version());
-        match current == *id || are_earlier_forgotten {
+        let are_earlier_collected = self.collected_until(&current) >= Some(id.version());
+        match current == *id || are_earlier_collected {
             true => DecisionOrder::Next(NextDecision(Arc::clone(decided))),
             false => DecisionOrder::Early,
         }
@@ -77,17 +77,20 @@ impl Kernel {
         self.log_observed(&Mutation::Decided(decided), observer);
     }
 
-    /// Removes an entry without a decision. Panics unless `f+1` peers have forgotten all decisions from its current version on.
+    /// Removes an entry without a decision. Panics unless `f+1` peers have collected all decisions from its current version on.
     pub(crate) fn remove_without_decision(&mut self, id: &VersionId, observer: &mut dyn Observer) {
         let current = self.state.current(id);
-        let is_forgotten = self.peers_forgot_entry(&current);
+        let is_collected = self.peers_collected_entry(&current);
         assert!(
-            is_forgotten,
-            "fewer than f+1 peers have forgotten {current}"
+            is_collected,
+            "fewer than f+1 peers have collected {current}"
         );
         self.expiry_tallies.remove(&current);
         let (session, seq) = CreatorSession::of(&current);
-        self.log_observed(&Mutation::Forgot(session, vec![(seq.0, seq.0)]), observer);
+        self.log_observed(
+            &Mutation::Collected(session, vec![(seq.0, seq.0)]),
+            observer,
+        );
     }
 
     /// Drops the votes and promises about versions that were removed without a decision. This is not logged, because a restart
@@ -96,11 +99,11 @@ impl Kernel {
         self.state.drop_stale_votes();
     }
 
-    /// Returns the highest `until` such that `f+1` peers have forgotten the decisions in `id.version()..until`. One of these peers
+    /// Returns the highest `until` such that `f+1` peers have collected the decisions in `id.version()..until`. One of these peers
     /// is correct, so the decisions exist, and no client still needs them.
-    fn forgotten_until(&self, id: &VersionId) -> Option<u64> {
+    fn collected_until(&self, id: &VersionId) -> Option<u64> {
         let size = self.configuration().size();
-        let reports = self.forgotten_reports.get(id)?;
+        let reports = self.collected_reports.get(id)?;
         reached_by(size.weak_quorum(), reports.values().copied())
     }
 }

@@ -14,7 +14,7 @@ use crate::configuration::Configuration;
 use crate::ids::{Lsn, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::replica::options::Options;
-use crate::replica::ranges::CreatorSession;
+use crate::tombstones::CreatorSession;
 use crate::verified::Verifier;
 
 /// The reason why a write-ahead log cannot be replayed. The WAL belongs to another configuration, or it is damaged.

@@ -1,7 +1,7 @@
 //! The durable state of a replica: present entries, removed entries, votes, promises and decisions. [`DurableState::apply`] makes
 //! all mutations that are logged. The state also tracks which records are obsolete.
 
-mod forget;
+mod gc;
 mod removed;
 mod replay;
 mod sessions;
@@ -23,7 +23,7 @@ use crate::ids::{
 use crate::key;
 use crate::replica::collections::id_map::IdMap;
 use crate::replica::collections::usage::Usage;
-use crate::replica::present::{Present, PresentContent};
+use crate::replica::kernel::present::{Present, PresentContent};
 use crate::verified::Verified;
 
 pub(crate) use removed::Kept;
@@ -95,8 +95,8 @@ impl DurableState {
                 self.note_swap(take);
             }
             Mutation::Decided(decided) => self.decide(lsn, decided, observer),
-            Mutation::Forgot(session, ranges) => {
-                self.forget_entries(lsn, session, ranges, observer)
+            Mutation::Collected(session, ranges) => {
+                self.apply_tombstones(lsn, session, ranges, observer)
             }
             Mutation::Settled(client, number) => self.settle(lsn, client, *number),
             Mutation::Expired(id, hash) => {

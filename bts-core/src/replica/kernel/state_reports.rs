@@ -1,19 +1,17 @@
-//! The unsigned messages on which others rely when they finish a write, or remove an entry: `Ack`, `Voted`, `Won`, `Removed`,
-//! `Decide`, `Applied`, `Forgotten` and `Expired`. A bug in one of them would affect every replica, and could lose an entry or
-//! remove it twice. So the kernel builds them from its own state, and [`Kernel::send`] panics if other code passes one.
+//! The unsigned messages on which others rely when they finish a write, read a key, or remove an entry. A bug in one of them would
+//! affect every replica, and could lose an entry or remove it twice. So the kernel builds them from its own state, and
+//! [`Kernel::send`] panics if other code passes one. `message/properties.rs` lists them.
 
 use super::Kernel;
-use super::outbox::Outgoing;
+use super::outbox::{Outgoing, ReplyTo};
 use super::record::Mutation;
 use super::voting::FirstVotableTake;
-use crate::ids::{ClientId, ContentHash, Lsn, ReplicaId, RequestId, TakeHash, VersionId};
-use crate::message::{PeerMessage, Reply, ReplyBody};
-
-/// The client and the request that a reply goes to.
-type ReplyTo = (ClientId, RequestId);
+use crate::content::{Content, HeldContent};
+use crate::ids::{ClientId, ContentHash, Lsn, ReplicaId, ReplicaSet, TakeHash, VersionId};
+use crate::message::{Disclosed, PeerMessage, ReplyBody};
 
 impl Kernel {
-    /// Acknowledges a content (R-4.1, R-4.2b).
+    /// Acknowledges an `out`.
     pub(crate) fn acknowledge(&mut self, to: ReplyTo, id: &VersionId, hash: &ContentHash) {
         let is_stored = !self.state.lacks(id, hash);
         assert!(
@@ -21,6 +19,44 @@ impl Kernel {
             "only stored or removed contents are acknowledged"
         );
         self.reply(to, ReplyBody::Ack);
+    }
+
+    /// Answers a write-back (R-4.2b). Returns false and sends nothing while the version is contested, because it may be taken
+    /// already. Does the same while the replica does not hold the content.
+    #[must_use]
+    pub(crate) fn answer_write_back(
+        &mut self,
+        to: ReplyTo,
+        id: &VersionId,
+        hash: &ContentHash,
+    ) -> bool {
+        if self.state.is_removed(id) {
+            self.reply_removed(to, id);
+        } else if self.state.holds(id, hash) && !self.state.is_contested(id) {
+            self.reply(to, ReplyBody::Ack);
+        } else {
+            return false;
+        }
+        true
+    }
+
+    /// Sends the current version of a key. `at_arrival` was current when the request arrived. Returns false and sends
+    /// nothing while that version is contested, because a client may already know that it has replaced the version.
+    #[must_use]
+    pub(crate) fn answer_get(
+        &mut self,
+        to: ReplyTo,
+        at_arrival: &VersionId,
+        disclose: impl FnOnce(HeldContent) -> Option<Disclosed<Content>>,
+    ) -> bool {
+        if self.state.is_contested(at_arrival) {
+            return false;
+        }
+        let id = self.state.current(at_arrival);
+        let content = self.state.contents(&id).next().and_then(disclose);
+        let current = content.map(|content| (id.version(), content));
+        self.reply(to, ReplyBody::Current(current));
+        true
     }
 
     /// Acknowledges the end of a session.
@@ -47,20 +83,14 @@ impl Kernel {
 
     /// Tells a client that a version is removed. Panics if it is not.
     pub(crate) fn reply_removed(&mut self, to: ReplyTo, id: &VersionId) {
-        assert!(
-            self.state.is_removed(id),
-            "cannot report {id} as removed: it is not"
-        );
+        self.assert_removed(id);
         self.reply(to, ReplyBody::Removed { id: id.clone() });
     }
 
-    /// Tells a peer how a version was removed (R-5.1d). If that decision is forgotten, sends `Forgotten` and the next kept
+    /// Tells a peer how a version was removed (R-5.1d). If that decision is garbage-collected, sends `Collected` and the next kept
     /// decision. If the entry ended before this version, sends the decision that ended it.
     pub(crate) fn send_outcome(&mut self, to: ReplicaId, id: &VersionId) {
-        assert!(
-            self.state.is_removed(id),
-            "cannot report {id} as removed: it is not"
-        );
+        self.assert_removed(id);
         if to == self.me {
             return;
         }
@@ -70,7 +100,7 @@ impl Kernel {
         if until > id.version() {
             let id = id.clone();
             self.outbox
-                .send(Outgoing::Peer(to, PeerMessage::Forgotten { id, until }));
+                .send(Outgoing::Peer(to, PeerMessage::Collected { id, until }));
         }
         if let Some(kept) = kept.filter(|kept| !kept.applied.contains(to)) {
             self.outbox.send(Outgoing::Peer(
@@ -80,16 +110,26 @@ impl Kernel {
         }
     }
 
-    /// Sends a peer a part of this replica's stream: at most `count` kept decisions that follow the record `after`.
-    pub(crate) fn send_applied(&mut self, to: ReplicaId, after: Lsn, count: usize) {
+    /// Sends a peer the next part of this replica's stream: at most `count` kept decisions that follow the record `after`.
+    /// Returns the number of decisions sent, and the record of the last one. Sends nothing if there is no such decision.
+    pub(crate) fn send_applied(
+        &mut self,
+        to: ReplicaId,
+        after: Lsn,
+        count: usize,
+    ) -> Option<(usize, Lsn)> {
         let kept = self.state.kept_from(Lsn(after.0 + 1)).take(count);
         let items = kept.map(|(lsn, kept)| (lsn.0, kept.decided.id().clone(), kept.decided.hash()));
-        let applied = PeerMessage::Applied {
-            after: after.0,
-            items: items.collect(),
-            durable: self.last_lsn(),
-        };
-        self.outbox.send(Outgoing::Peer(to, applied));
+        let items: Vec<_> = items.collect();
+        let sent = (items.len(), Lsn(items.last()?.0));
+        self.outbox
+            .send(Outgoing::Peer(to, self.applied(after, items)));
+        Some(sent)
+    }
+
+    /// Tells peers that this replica's stream ends at the record `last`, and how long its write-ahead log is.
+    pub(crate) fn send_position(&mut self, to: ReplicaSet, last: Lsn) {
+        self.send_to(to, &self.applied(last, Vec::new()));
     }
 
     /// Tells all peers that a content has expired. Logs this first, because peers count the announcement.
@@ -97,44 +137,23 @@ impl Kernel {
         if !self.state.has_announced_expiry(id, &hash) {
             self.log(&Mutation::Expired(id.clone(), hash));
         }
-        for peer in self
-            .verifier
-            .configuration()
-            .replicas()
-            .filter(|peer| *peer != self.me)
-        {
-            self.outbox
-                .send(Outgoing::Peer(peer, PeerMessage::Expired(id.clone(), hash)));
+        self.send_to(self.peers(), &PeerMessage::Expired(id.clone(), hash));
+    }
+
+    fn applied(&self, after: Lsn, items: Vec<(u64, VersionId, TakeHash)>) -> PeerMessage {
+        PeerMessage::Applied {
+            after: after.0,
+            items,
+            durable: self.last_lsn(),
         }
     }
 
-    /// Sends any other message. If it must wait for the disk, it leaves when everything logged so far is durable.
-    pub(crate) fn send(&mut self, message: Outgoing) {
-        assert!(
-            !is_state_report(&message),
-            "a method in state_reports.rs must build this message"
-        );
-        self.outbox.send(message);
+    fn assert_removed(&self, id: &VersionId) {
+        let is_removed = self.state.is_removed(id);
+        assert!(is_removed, "cannot report {id} as removed: it is not");
     }
 
-    fn reply(&mut self, (to, request): ReplyTo, body: ReplyBody) {
-        self.outbox
-            .send(Outgoing::Client(to, Reply { request, body }));
-    }
-}
-
-fn is_state_report(message: &Outgoing) -> bool {
-    match message {
-        Outgoing::Client(_, reply) => matches!(
-            reply.body,
-            ReplyBody::Ack | ReplyBody::Voted | ReplyBody::Won | ReplyBody::Removed { .. }
-        ),
-        Outgoing::Peer(_, message) => matches!(
-            message,
-            PeerMessage::Decide(_)
-                | PeerMessage::Applied { .. }
-                | PeerMessage::Forgotten { .. }
-                | PeerMessage::Expired(..)
-        ),
+    fn reply(&mut self, to: ReplyTo, body: ReplyBody) {
+        self.outbox.send(Outgoing::reply(to, body));
     }
 }

@@ -1,4 +1,5 @@
-//! Gives and signs all votes and promises of a replica. The types of the arguments express most preconditions:
+//! Gives and signs the votes and promises in the instances of versions. The reconfigurer signs its own. The types
+//! of the arguments express most preconditions:
 //!
 //! | step | needs |
 //! |---|---|
@@ -20,7 +21,7 @@ use crate::consensus::promise::{PromisePayload, SignedPromise};
 use crate::consensus::proposal::JustifiedProposal;
 use crate::content::{PreparedTake, TakeRequest};
 use crate::crypto::sign::Kind;
-use crate::ids::{Ballot, ReplicaId, VersionId};
+use crate::ids::{Ballot, ReplicaSet, VersionId};
 use crate::limits::TAKES_PER_PROMISE_MAX;
 use crate::message::PeerMessage;
 use crate::verified::Verified;
@@ -110,8 +111,7 @@ impl Kernel {
     pub(crate) fn send_votes(&mut self, votes: Vec<DurableVote>) -> Vec<VerifiedVote> {
         let votes = votes.into_iter().map(DurableVote::into_parts).collect();
         let (batch, own) = VoteBatch::sign(&self.signer, self.me, votes);
-        let replicas = self.verifier.configuration().replicas();
-        for peer in replicas.filter(|replica| *replica != self.me) {
+        for peer in self.peers().iter() {
             let votes = PeerMessage::Votes(batch.clone());
             self.outbox.send_durable(Outgoing::Peer(peer, votes));
         }
@@ -119,7 +119,7 @@ impl Kernel {
     }
 
     /// Sends peers the latest promise of this replica in an instance, unchanged.
-    pub(crate) fn send_promise(&mut self, id: &VersionId, to: &[ReplicaId]) {
+    pub(crate) fn send_promise(&mut self, id: &VersionId, to: ReplicaSet) {
         let state = self.state.acceptor_state(id);
         let Some((promise, takes)) = state.and_then(|state| state.promise.as_ref()) else {
             return;
@@ -128,19 +128,15 @@ impl Kernel {
             promise: promise.promise.signed().clone(),
             takes: takes.iter().map(|take| take.signed().clone()).collect(),
         };
-        for peer in to.iter().filter(|peer| **peer != self.me) {
-            self.outbox.send(Outgoing::Peer(*peer, message.clone()));
-        }
+        self.send_to(to, &message);
     }
 
     /// Resends this replica's votes in an instance to peers.
-    pub(crate) fn repeat_votes(&mut self, id: &VersionId, to: &[ReplicaId]) {
+    pub(crate) fn repeat_votes(&mut self, id: &VersionId, to: ReplicaSet) {
         let votes: Vec<_> = self.state.acceptor(id).votes(id).collect();
         if !votes.is_empty() {
             let (batch, _) = VoteBatch::sign(&self.signer, self.me, votes);
-            for peer in to {
-                self.send(Outgoing::Peer(*peer, PeerMessage::Votes(batch.clone())));
-            }
+            self.send_to(to, &PeerMessage::Votes(batch));
         }
     }
 

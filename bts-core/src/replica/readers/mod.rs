@@ -1,6 +1,6 @@
-//! Blocked operations, absence checks and reservations of connected clients. All three end when the client disconnects. But if
+//! Waiters, absence checks and reservations of connected clients. All three end when the client disconnects. But if
 //! another client has asked for a reserved version, the replica remembers who held the reservation, so that the holder cannot get
-//! ahead by reconnecting. The memory of blocked operations and absence checks is charged to the client's key.
+//! ahead by reconnecting. The memory of waiters and absence checks is charged to the client's key.
 
 mod notifications;
 mod offers;
@@ -17,7 +17,7 @@ use crate::ids::{AbsenceCheckId, ClientId, Lsn, PublicKey, SpaceName, VersionId}
 use crate::limits::{
     ABSENCE_CHECKS_PER_SESSION_MAX, RESERVATIONS_PER_SESSION_MAX, WAITER_OVERHEAD_BYTES,
 };
-use crate::message::Blocked;
+use crate::message::ReportedWaiter;
 use crate::template::Template;
 use crate::time::{Estimate, Time};
 
@@ -63,13 +63,13 @@ impl SessionState {
     }
 }
 
-/// The reads, blocked operations and watches of connected clients.
+/// The reads, waiters and watches of connected clients.
 #[derive(Debug, Default)]
 pub(super) struct Readers {
     sessions: BTreeMap<ClientId, SessionState>,
     waiters: Waiters,
     notifications: Notifications,
-    /// Bytes that blocked operations and absence checks use, by client key.
+    /// Bytes that waiters and absence checks use, by client key.
     memory: Usage<PublicKey>,
     reservations: IdMap<Reservation>,
     /// Versions that are being offered to blocked `in`s.
@@ -115,26 +115,26 @@ impl Readers {
         }
     }
 
-    /// Returns the number of blocked operations.
+    /// Returns the number of waiters.
     pub(super) fn blocked(&self) -> usize {
         self.waiters.len()
     }
 
-    /// Lists blocked operations for a report. See [`Waiters::list`].
+    /// Lists waiters for a status report. See [`Waiters::list`].
     pub(super) fn list_blocked(
         &self,
         only: Option<PublicKey>,
         is_shown: impl Fn(&SpaceName) -> bool,
-    ) -> Vec<Blocked> {
+    ) -> Vec<ReportedWaiter> {
         self.waiters.list(only, is_shown)
     }
 
-    /// Returns the pending notifications to blocked operations.
+    /// Returns the pending notifications to waiters.
     pub(super) fn notifications(&self) -> &Notifications {
         &self.notifications
     }
 
-    /// Registers a blocked operation, or renews it.
+    /// Registers a waiter, or renews it.
     fn add_waiter(&mut self, key: WaiterKey, waiter: Waiter) {
         if self.sessions.contains_key(&key.0) {
             self.cancel(key);
@@ -151,7 +151,7 @@ impl Readers {
     }
 
     /// Begins an absence check, and evicts the oldest ones of the session if necessary. Returns `None` if the check still does not
-    /// fit, because blocked operations or other sessions use up the memory of the client key.
+    /// fit, because waiters or other sessions use up the memory of the client key.
     fn begin_check(
         &mut self,
         client: &ClientId,

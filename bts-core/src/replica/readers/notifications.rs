@@ -1,4 +1,4 @@
-//! Notifies blocked operations of new matches in small rounds, because one version may match thousands of operations. Other
+//! Notifies waiters of new matches in small rounds, because one version may match thousands of operations. Other
 //! requests are handled in between, and client keys take turns.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -21,10 +21,10 @@ const PAUSE: Span = Span::from_millis(1);
 /// Maximum number of notifications in one round.
 const NOTIFICATIONS_AT_ONCE: usize = 64;
 
-/// A new content that matches a blocked operation.
+/// A new content that matches a waiter.
 pub(super) type Notification = Arc<(VersionId, ContentHash)>;
 
-/// The pending notifications. They are dropped with their operation, so the limits on blocked operations also bound their number.
+/// The pending notifications. They are dropped with their operation, so the limits on waiters also bound their number.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Notifications {
     pending: BTreeMap<WaiterKey, VecDeque<Notification>>,
@@ -46,7 +46,7 @@ impl Notifications {
     /// Returns when the next round is due.
     pub(in crate::replica) fn due(&self) -> Option<(Time, &'static str)> {
         let is_empty = self.pending.is_empty();
-        (!is_empty).then_some((self.due, "telling blocked operations"))
+        (!is_empty).then_some((self.due, "notifying waiters"))
     }
 
     fn next(&mut self) -> Option<(WaiterKey, Notification)> {
@@ -82,7 +82,7 @@ impl Readers {
         }
     }
 
-    /// Sends a content to a blocked operation, if both still exist. Returns the bytes sent.
+    /// Sends a content to a waiter, if both still exist. Returns the bytes sent.
     fn notify(&mut self, ctx: &mut Context, to: WaiterKey, named: &Notification) -> usize {
         if self
             .waiters

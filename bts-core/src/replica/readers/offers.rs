@@ -1,4 +1,4 @@
-//! Offers of versions to blocked operations. The replica sends a new version to all blocked `rd`s that match. Blocked `in`s
+//! Offers of versions to waiters. The replica sends a new version to all blocked `rd`s that match. Blocked `in`s
 //! compete for the version, so it is first offered to one of them. As long as nobody takes it, it is offered to 1, 2, 4, 8 and then
 //! 16 others at a time. Client keys that ignored an offer come last, and get the penalty of.
 
@@ -37,7 +37,7 @@ pub(super) struct Offers {
 }
 
 impl Readers {
-    /// Notifies the blocked operations that match a new content. Looks only at this content, because a creator could otherwise
+    /// Notifies the waiters that match a new content. Looks only at this content, because a creator could otherwise
     /// cause much work by signing many contents for one id. If the version is being offered, the next offers include this content.
     pub(in crate::replica) fn on_inserted(&mut self, ctx: &mut Context, content: &HeldContent) {
         self.notify_all(ctx, WaiterKind::Rd, content);

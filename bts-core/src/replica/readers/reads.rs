@@ -36,7 +36,7 @@ struct Matches {
 }
 
 impl Readers {
-    /// Replies with the uncontested versions that match. Registers an `rd` or `in` as a blocked operation. If there are no
+    /// Replies with the uncontested versions that match. Registers an `rd` or `in` as a waiter. If there are no
     /// such versions, an `rdp` or `inp` begins an absence check. It first waits for the decision if a contested version or the
     /// replacement of an undecided swap matches (R-4.2d).
     pub(in crate::replica) fn on_read(
@@ -200,7 +200,8 @@ impl Readers {
             let content = is_included
                 .then(|| ctx.state().content(&id, &hash))
                 .flatten();
-            let content = content.and_then(|content| ctx.disclose_content(client, &content));
+            let content =
+                content.and_then(|content| ctx.options.disclose_content(client, &content));
             bytes += content.as_ref().map_or(0, codec::encoded_len);
             let status = self.status(ctx, &id, &hash, *client);
             Candidate {
@@ -268,7 +269,7 @@ impl Readers {
             .map_or(Ok(viewer), Err)
     }
 
-    /// Returns a refusal if this blocked operation would exceed a limit.
+    /// Returns a refusal if this waiter would exceed a limit.
     pub(super) fn check_waiter_limits(
         &self,
         ctx: &Context,

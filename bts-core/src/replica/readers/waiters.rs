@@ -1,7 +1,7 @@
 //! Waiters: the subscriptions of blocked `rd` and `in` operations, with indexes to find those that match a new tuple. A
 //! waiter differs from a [deferred](crate::replica::context::Deferred) request: the replica has already answered it.
 //!
-//! Blocked operations must not make the `out`s of other clients expensive. So the number of template shapes and the memory of each
+//! Waiters must not make the `out`s of other clients expensive. So the number of template shapes and the memory of each
 //! client key's waiters are limited. The replica tells each waiter of a limited number of versions, and then waits until its client
 //! asks again.
 
@@ -11,17 +11,17 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use crate::codec;
 use crate::hash::{Domain, Hasher};
 use crate::ids::{ClientId, PublicKey, RequestId, Session, SpaceName};
-use crate::limits::{REPORTED_BLOCKED_MAX, WAITER_OVERHEAD_BYTES, WAITING_SHAPES_PER_CLIENT_MAX};
-use crate::message::{Blocked, ReadMode};
+use crate::limits::{REPORTED_WAITERS_MAX, WAITER_OVERHEAD_BYTES, WAITING_SHAPES_PER_CLIENT_MAX};
+use crate::message::{ReadMode, ReportedWaiter};
 use crate::replica::derived::index::{Projections, TemplateIndex};
 use crate::template::Template;
 
-/// A report lists at most this many blocked operations of one client key, so that one key cannot hide the others.
-const REPORTED_PER_KEY_MAX: usize = REPORTED_BLOCKED_MAX / 4;
-/// A report omits longer templates.
+/// A status report lists at most this many waiters of one client key, so that one client key cannot hide the others.
+const REPORTED_PER_KEY_MAX: usize = REPORTED_WAITERS_MAX / 4;
+/// A status report omits longer templates.
 const REPORTED_TEMPLATE_BYTES_MAX: usize = 256;
 
-/// Names a blocked operation: its client, and the request that registered it.
+/// Names a waiter: its client, and the request that registered it.
 pub(super) type WaiterKey = (ClientId, RequestId);
 
 /// The position of a waiter in the round-robin order of its client key.
@@ -68,7 +68,7 @@ impl Waiter {
         Self::bytes_with(&self.template)
     }
 
-    /// Returns the memory that is charged for a blocked operation with this template.
+    /// Returns the memory that is charged for a waiter with this template.
     pub(super) fn bytes_with(template: &Template) -> usize {
         codec::encoded_len(template) + WAITER_OVERHEAD_BYTES
     }
@@ -88,7 +88,7 @@ impl Waiters {
         &self,
         only: Option<PublicKey>,
         is_shown: impl Fn(&SpaceName) -> bool,
-    ) -> Vec<Blocked> {
+    ) -> Vec<ReportedWaiter> {
         let at = |key, number| {
             (
                 ClientId {
@@ -108,8 +108,8 @@ impl Waiters {
                 *count += 1;
                 *count <= REPORTED_PER_KEY_MAX
             })
-            .take(REPORTED_BLOCKED_MAX)
-            .map(|((client, _), waiter)| Blocked {
+            .take(REPORTED_WAITERS_MAX)
+            .map(|((client, _), waiter)| ReportedWaiter {
                 client: *client,
                 space: waiter.space.clone(),
                 is_take: waiter.kind == WaiterKind::In,
@@ -134,7 +134,7 @@ impl Waiters {
         })
     }
 
-    /// Registers a blocked operation, or renews it.
+    /// Registers a waiter, or renews it.
     pub(super) fn insert(&mut self, key: WaiterKey, waiter: Waiter) {
         self.remove(&key);
         let of_space = self.of_space.entry(waiter.space.clone()).or_default();

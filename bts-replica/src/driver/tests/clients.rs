@@ -9,7 +9,7 @@ use super::{StoreFault, driver};
 use crate::inbox::Sender;
 use crate::shared::{Arrival, Connection};
 
-/// A restored machine has lost the blocked operations, and clients repeat these only on a new connection.
+/// A restored machine has lost the waiters, and clients repeat these only on a new connection.
 #[tokio::test]
 async fn driver_disconnects_clients_when_it_restores_the_machine() {
     let (mut driver, _) = driver(StoreFault::Full);

@@ -1,5 +1,5 @@
 //! Background work between two batches: compacts old files, and prepares the next segment. If the disk is low, this work frees as
-//! much space as possible.
+//! much disk space as possible.
 
 use super::{DiskStore, Writing};
 use crate::store::compact::{Compaction, STEP_BYTES};
@@ -9,7 +9,7 @@ use crate::store::{StoreError, WriteBatch};
 impl DiskStore {
     /// Does the next step of the compaction, or begins a new one if enough was written or the disk is low.
     fn compact(&mut self) -> Result<(), StoreError> {
-        let is_low = self.space.is_low();
+        let is_low = self.disk_space.is_low();
         let Some(compaction) = &mut self.compaction else {
             let is_due = is_low || self.added >= SEGMENT_BYTES / 16;
             if self.compacted.is_none() && is_due && self.files.has_new_obsolete() {
@@ -51,7 +51,7 @@ impl DiskStore {
     /// Does one step of the background work. Returns whether more work should follow without waiting for the next batch.
     pub(super) fn try_maintain(&mut self) -> Result<bool, StoreError> {
         self.compact()?;
-        let is_low = self.space.is_low();
+        let is_low = self.disk_space.is_low();
         if is_low && self.compacted.is_some() {
             // The old files can only be removed after a batch that does not list them.
             self.try_write(WriteBatch::default())?;

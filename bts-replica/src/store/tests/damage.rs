@@ -168,7 +168,7 @@ fn damage_of_missing_or_swapped_files_is_noticed() {
             let dir = restore(&files, closed);
             match read(dir.path()) {
                 Some(found) => {
-                    assert!(!needed.contains(name), "{name} is gone");
+                    assert!(!needed.contains(name), "{name} is missing");
                     assert_eq!(found, sample.found);
                 }
                 None => assert!(needed.contains(name), "{name} is not needed"),

@@ -1,5 +1,5 @@
-//! Tests with a full disk. Only the batch that does not fit is lost, and the store continues when space is freed. Before the disk
-//! is full, the store reports that only its reserve is left.
+//! Tests with a full disk. Only the batch that does not fit is lost, and the store continues when disk space is freed. Before the
+//! disk is full, the store reports that only its headroom is left.
 
 use bts_core::ids::Incarnation;
 use bts_core::peer_wals::KnownWal;
@@ -10,7 +10,7 @@ use super::*;
 use crate::store::format::SEGMENT_BYTES;
 
 /// For each size of the disk, a batch that does not fit fails with the right error, and is stored completely or not at all. All
-/// earlier batches are stored. Later ones succeed when space is freed.
+/// earlier batches are stored. Later ones succeed when disk space is freed.
 #[test]
 fn full_disk_fails_only_the_current_batch() {
     for capacity in (8_000..60_000).step_by(331) {
@@ -73,13 +73,13 @@ fn small_disk(segments: u64, lock: &Path) -> (Sim, DiskStore) {
     (sim, store)
 }
 
-fn has_free_space(store: &mut DiskStore) -> bool {
+fn has_free_disk_space(store: &mut DiskStore) -> bool {
     store.disk_state().expect("it is measured") == DiskState::Normal
 }
 
-/// Writes records until only the reserve is left. Returns the number of the last one.
+/// Writes records until only the headroom is left. Returns the number of the last one.
 fn fill(store: &mut DiskStore, mut next: u64) -> u64 {
-    while has_free_space(store) {
+    while has_free_disk_space(store) {
         put(store, batch([next], 700));
         next += 1;
     }
@@ -89,14 +89,14 @@ fn fill(store: &mut DiskStore, mut next: u64) -> u64 {
 /// Marks records as obsolete, and does all background work that should not wait for the next batch.
 fn free(store: &mut DiskStore, dead: impl IntoIterator<Item = u64>) {
     let batch = WriteBatch {
-        frees_space: true,
+        frees_disk_space: true,
         ..obsolete(dead)
     };
-    store.write(batch).expect("the reserve suffices");
-    while store.maintain().expect("the reserve suffices") {}
+    store.write(batch).expect("the headroom suffices");
+    while store.maintain().expect("the headroom suffices") {}
 }
 
-/// if some records in each file become obsolete, compaction frees their space without waiting for further batches.
+/// if some records in each file become obsolete, compaction frees their disk space without waiting for further batches.
 #[test]
 fn low_disk_space_is_reported_and_deletions_free_space() {
     let lock = directory();
@@ -105,11 +105,11 @@ fn low_disk_space_is_reported_and_deletions_free_space() {
     for _ in 0..4 {
         let last = *live.last().expect("some");
         free(&mut store, [last + 1]);
-        assert!(!has_free_space(&mut store), "nothing was removed");
+        assert!(!has_free_disk_space(&mut store), "nothing was removed");
         let dead: Vec<u64> = live.iter().copied().step_by(4).collect();
         live.retain(|lsn| !dead.contains(lsn));
         free(&mut store, dead);
-        assert!(has_free_space(&mut store));
+        assert!(has_free_disk_space(&mut store));
         let next = last + 1;
         live.extend(next..=fill(&mut store, next));
     }
@@ -120,18 +120,21 @@ fn low_disk_space_is_reported_and_deletions_free_space() {
     open_in(&sim.crash(1), lock.path()).expect("intact");
 }
 
-/// The reserve is also kept if the settings limit the store to a part of a large disk.
+/// The headroom is also kept if the settings limit the store to a part of a large disk.
 #[test]
-fn reserve_counts_against_the_configured_size() {
+fn headroom_counts_against_the_configured_size() {
     let lock = directory();
     let mut store = open_in(&Sim::default(), lock.path()).expect("a new store");
     let limit = 20 * SEGMENT_BYTES;
-    assert_eq!(store.limit_space(Some(limit)).expect("measured"), limit);
+    assert_eq!(
+        store.limit_disk_space(Some(limit)).expect("measured"),
+        limit
+    );
     let last = fill(&mut store, 1);
     let used = store.state().bytes();
     assert!((limit / 2..limit).contains(&used), "{used} of {limit}");
     free(&mut store, 1..last);
-    assert!(has_free_space(&mut store));
+    assert!(has_free_disk_space(&mut store));
 }
 
 /// Compaction considers the length of the obsolete records, not their number. Otherwise a few live records could keep a large

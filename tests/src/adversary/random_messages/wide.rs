@@ -253,11 +253,8 @@ impl RandomMessages<'_> {
 
     pub(super) fn sessions(&mut self) -> ReplyBody {
         let mut some = || self.one_or_several(|random| Some(Session(random.number(4))));
-        let (live, gone) = (some(), some());
-        ReplyBody::Sessions {
-            live,
-            disconnected: gone,
-        }
+        let (live, disconnected) = (some(), some());
+        ReplyBody::Sessions { live, disconnected }
     }
 
     pub(super) fn page(&mut self) -> ReplyBody {

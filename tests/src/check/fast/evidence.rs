@@ -1,8 +1,8 @@
 //! The facts that a history proves about each entry, whatever the order of the operations was: by when it was written, by when it
-//! was gone, and which operations can have taken it.
+//! was removed, and which operations can have taken it.
 //!
 //! An answer proves a change of the space. An operation without an answer may have made a change. One change wrote each content,
-//! and one change took each id that is gone.
+//! and one change took each removed id.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,8 +46,8 @@ pub(super) struct TakeEvidence<'a> {
     pub(super) changes: BTreeSet<usize>,
     /// False if no change fits all answers.
     pub(super) is_possible: bool,
-    /// It was gone by this moment.
-    pub(super) gone_by: Moment,
+    /// It was removed by this moment.
+    pub(super) removed_by: Moment,
     /// The operation that proves this.
     pub(super) proven_by: Option<&'a Operation>,
 }
@@ -115,7 +115,7 @@ impl<'a> Evidence<'a> {
             });
             self.takes.entry(found.id.clone()).or_insert(TakeEvidence {
                 is_possible: true,
-                gone_by: NEVER,
+                removed_by: NEVER,
                 ..TakeEvidence::default()
             });
         }
@@ -163,7 +163,7 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    /// Concludes from each replacement that the entry before it had been written, and is gone. Starts with the latest versions.
+    /// Concludes from each replacement that the entry before it had been written, and is removed. Starts with the latest versions.
     fn infer_from_replacements(&mut self) {
         let names: Vec<_> = self.contents.keys().rev().cloned().collect();
         for name in names {
@@ -182,7 +182,7 @@ impl<'a> Evidence<'a> {
                 let shown_by = first.or_else(|| self.sure_writer(&name));
                 let content = self.contents.get_mut(&origin).expect("taken");
                 content.written_by = content.written_by.min(by);
-                self.note_gone(&origin.0, by, shown_by);
+                self.note_removed(&origin.0, by, shown_by);
             }
         }
         for change in 0..self.changes.len() {
@@ -192,7 +192,7 @@ impl<'a> Evidence<'a> {
             let taken = self.changes[change].taken.as_ref().filter(|_| sure);
             if let (Some(id), Some(ended)) = (taken.map(|taken| taken.id.clone()), operation.ended)
             {
-                self.note_gone(&id, ended, Some(operation));
+                self.note_removed(&id, ended, Some(operation));
             }
         }
     }
@@ -235,7 +235,7 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    /// Concludes from "none" and from listings by when entries were gone. If all possible takers of such an entry write the same
+    /// Concludes from "none" and from listings by when entries were removed. If all possible takers of such an entry write the same
     /// replacement, the replacement was written by that time. Starts with the earliest versions.
     fn infer_from_absences(&mut self) {
         let names: Vec<_> = self.contents.keys().cloned().collect();
@@ -249,7 +249,7 @@ impl<'a> Evidence<'a> {
             });
             let first = missed.min_by_key(|operation| operation.ended).copied();
             if let Some(ended) = first.and_then(|operation| operation.ended) {
-                self.note_gone(&name.0, ended, first);
+                self.note_removed(&name.0, ended, first);
             }
             self.infer_replacement_writes(&name.0);
         }
@@ -261,7 +261,7 @@ impl<'a> Evidence<'a> {
         let Some(first) = changes().next() else {
             return;
         };
-        let by = taking.gone_by;
+        let by = taking.removed_by;
         let common = first
             .puts
             .iter()
@@ -273,10 +273,10 @@ impl<'a> Evidence<'a> {
         }
     }
 
-    fn note_gone(&mut self, id: &VersionId, by: Moment, shown_by: Option<&'a Operation>) {
+    fn note_removed(&mut self, id: &VersionId, by: Moment, shown_by: Option<&'a Operation>) {
         let taking = self.takes.get_mut(id).expect("mentioned");
-        if by < taking.gone_by {
-            taking.gone_by = by;
+        if by < taking.removed_by {
+            taking.removed_by = by;
             taking.proven_by = shown_by;
         }
     }

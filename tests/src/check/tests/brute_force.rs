@@ -10,7 +10,7 @@ use super::super::history::{Answer, Call, Effect, Operation, TupleVersion};
 #[derive(Clone, Default)]
 struct SpaceState {
     there: Vec<TupleVersion>,
-    gone: BTreeSet<VersionId>,
+    removed: BTreeSet<VersionId>,
 }
 
 #[derive(Clone, Copy)]
@@ -122,7 +122,7 @@ fn outcomes(item: Item<'_>, bag: &SpaceState) -> Vec<SpaceState> {
 impl SpaceState {
     fn write(&self, new: &TupleVersion) -> Vec<Self> {
         let mut after = self.clone();
-        if self.gone.contains(&new.id) {
+        if self.removed.contains(&new.id) {
             return Vec::new();
         }
         if !self.there.contains(new) {
@@ -137,7 +137,7 @@ impl SpaceState {
         }
         let mut after = self.clone();
         after.there.retain(|content| content.id != taken.id);
-        after.gone.insert(taken.id.clone());
+        after.removed.insert(taken.id.clone());
         after.there.extend(puts.iter().cloned());
         vec![after]
     }

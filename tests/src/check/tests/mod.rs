@@ -199,7 +199,7 @@ fn check_half_a_swap_is_a_violation() {
         op(4, Some(5), Call::Read(only("new")), Answer::Found(new)),
         op(6, Some(7), Call::Read(only("old")), Answer::Found(old)),
     ];
-    assert_violation(&history, "seen after it was gone");
+    assert_violation(&history, "seen after it was removed");
 }
 
 #[test]

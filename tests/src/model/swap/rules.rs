@@ -385,7 +385,7 @@ impl Rules {
                 let mut next = *state;
                 next.phase += 1;
                 next.must_see |= self.is_complete(state);
-                next.replicas.iter_mut().for_each(Replica::forget_read);
+                next.replicas.iter_mut().for_each(Replica::reset_read);
                 next
             });
         };
@@ -426,6 +426,6 @@ fn end(state: &State, sought: ReadTemplate, has_found: bool) -> State {
     // y or z is always there.
     next.is_wrong = !saw_done && state.must_see || sought == ReadTemplate::YOrZ;
     next.must_see |= saw_done;
-    next.replicas.iter_mut().for_each(Replica::forget_read);
+    next.replicas.iter_mut().for_each(Replica::reset_read);
     next
 }

@@ -329,7 +329,7 @@ impl Votes {
     }
 
     /// Lets the correct replicas of a state continue alone: all messages are lost, the faulty replica is silent from then on, and
-    /// the clients are gone. If one of the replicas has voted, all must reach the same decision.
+    /// the clients are disconnected. If one of the replicas has voted, all must reach the same decision.
     fn finish(&self, state: &State) -> Result<(), Violation> {
         let machine = |i: usize| self.replicas[i].machine(state.replicas[i]);
         let mut replicas: Vec<Voter> = (0..CORRECT).map(machine).collect();

@@ -1,4 +1,4 @@
-//! The overview of a cluster: its replicas, its spaces, blocked operations and evidence, from the reports of the replicas.
+//! The overview of a cluster: its replicas, its spaces, waiters and evidence, from the reports of the replicas.
 //!
 //! A faulty replica may report anything. So the overview contains a space or an operation only if `f+1` replicas report it, and
 //! evidence only after verifying it. The figures that a replica reports about itself cannot be verified.
@@ -8,7 +8,9 @@ use std::time::{Duration, Instant};
 
 use bts_client::evidence::VerifiedEvidence;
 use bts_client::text::{escape, show_template};
-use bts_client::{Blocked, Client, Error, PublicKey, ReplicaStatus, SpaceName, StatusReport};
+use bts_client::{
+    Client, Error, PublicKey, ReplicaStatus, ReportedWaiter, SpaceName, StatusReport,
+};
 use bts_core::counters;
 use bts_core::quorum::{ClusterSize, reached_by};
 use bts_link::hex;
@@ -31,7 +33,7 @@ pub(super) struct Overview {
     pub(super) shown: Value,
     /// The number of tuples in each space that has any.
     pub(super) spaces: BTreeMap<SpaceName, u64>,
-    /// Evidence against replicas. It stays here when the replicas restart and forget it.
+    /// Evidence against replicas. It stays here when the replicas restart and lose it.
     pub(super) proofs: Vec<VerifiedEvidence>,
 }
 
@@ -105,7 +107,7 @@ fn overview(
             "samples": charts.samples,
         })
     };
-    let show_blocked = |(blocked, count): (Blocked, u64)| {
+    let show_blocked = |(blocked, count): (ReportedWaiter, u64)| {
         json!({
             "client": short_name(client, blocked.client.key),
             "operation": if blocked.is_take { "in" } else { "rd" },
@@ -159,8 +161,8 @@ impl Charts {
     }
 }
 
-/// Returns the blocked operations, and how many equal ones each session has.
-fn blocked(size: ClusterSize, reports: &[&StatusReport]) -> BTreeMap<Blocked, u64> {
+/// Returns the waiters, and how many equal ones each session has.
+fn blocked(size: ClusterSize, reports: &[&StatusReport]) -> BTreeMap<ReportedWaiter, u64> {
     let count = |report: &&StatusReport| {
         let mut counts = BTreeMap::new();
         for blocked in &report.blocked {

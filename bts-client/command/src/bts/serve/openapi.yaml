@@ -139,7 +139,7 @@ paths:
     post:
       operationId: claim
       summary: Claim a task, waiting for one
-      description: End the claim with `deliver` or `fail`. An expired lease counts as a failed attempt.
+      description: End the claim with `deliver` or `fail`. An expired claim counts as a failed attempt.
       requestBody: { $ref: '#/components/requestBodies/Work' }
       responses:
         '200': { $ref: '#/components/responses/Task' }
@@ -150,7 +150,7 @@ paths:
     post:
       operationId: result
       summary: Claim a result, waiting for one
-      description: End the claim with `confirm`. If the lease expires, the result is delivered again.
+      description: End the claim with `confirm`. If the claim expires, the result is delivered again.
       requestBody: { $ref: '#/components/requestBodies/Wait' }
       responses:
         '200': { $ref: '#/components/responses/Result' }
@@ -160,7 +160,7 @@ paths:
     parameters: [{ $ref: '#/components/parameters/claim' }]
     post:
       operationId: renew
-      summary: Restart the lease of a claim
+      summary: Renew a claim
       responses:
         '200': { $ref: '#/components/responses/Done' }
         default: { $ref: '#/components/responses/Error' }

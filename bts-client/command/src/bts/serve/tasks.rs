@@ -1,5 +1,5 @@
-//! The requests for task queues. This process sends the heartbeats of a claim. It cannot see whether the caller is alive, so each
-//! claim has a lease that the caller must renew.
+//! The requests for task queues. This process sends the heartbeats of a claim. It cannot see whether the caller is alive, so the
+//! caller must renew each claim.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -23,8 +23,9 @@ use super::json::{Answer, Kind, Problem, Seconds, answer, field_of, parse};
 use super::{Server, Shared};
 use crate::loopback::random_text;
 
-const LEASE: Duration = Duration::from_secs(60);
-/// Time between two checks of the leases.
+/// The default time within which the caller must renew a claim.
+const CLAIM_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time between two checks for expired claims.
 const TICK: Duration = Duration::from_millis(200);
 /// The server drops a cached queue handle after this time without a request for a claim.
 const QUEUE_IDLE_MAX: Duration = Duration::from_secs(600);
@@ -35,7 +36,7 @@ type Names = (String, String);
 
 #[derive(Default)]
 pub(super) struct Claims {
-    leases: Mutex<HashMap<String, ClaimedTask>>,
+    by_name: Mutex<HashMap<String, ClaimedTask>>,
     /// Cached queue handles, with the time of last use. Each handle has a background task that requeues the tasks of crashed
     /// workers. The cache keeps it running between requests.
     queues: Mutex<HashMap<Names, (Queue, Instant)>>,
@@ -64,14 +65,16 @@ struct Push {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Wait {
-    lease: Option<Seconds>,
+    #[serde(rename = "lease")]
+    claim_timeout: Option<Seconds>,
     timeout: Option<Seconds>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Work {
-    lease: Option<Seconds>,
+    #[serde(rename = "lease")]
+    claim_timeout: Option<Seconds>,
     timeout: Option<Seconds>,
     attempts: Option<NonZeroU32>,
 }
@@ -119,7 +122,7 @@ async fn close(State(server): Shared, Path((space, queue)): Path<Names>) -> Answ
 
 async fn claim(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
     let Work {
-        lease,
+        claim_timeout,
         timeout,
         attempts,
     } = parse(&body)?;
@@ -137,11 +140,16 @@ async fn claim(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> 
         return Ok(StatusCode::NO_CONTENT.into_response());
     };
     let shown = json!({ "id": claim.id(), "task": field_value(claim.task()) });
-    server.claims.start_lease(Held::Task(claim), lease, shown)
+    server
+        .claims
+        .register(Held::Task(claim), claim_timeout, shown)
 }
 
 async fn result(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
-    let Wait { lease, timeout } = parse(&body)?;
+    let Wait {
+        claim_timeout,
+        timeout,
+    } = parse(&body)?;
     let queue = shared_queue(&server, names)?;
     let Some((finished, claim)) = within(timeout, queue.claim_result()).await? else {
         return Ok(StatusCode::NO_CONTENT.into_response());
@@ -151,12 +159,14 @@ async fn result(State(server): Shared, Path(names): Path<Names>, body: Bytes) ->
         Ok(result) => shown["result"] = field_value(&result),
         Err(failed) => shown["error"] = failed.to_string().into(),
     }
-    server.claims.start_lease(Held::Result(claim), lease, shown)
+    server
+        .claims
+        .register(Held::Result(claim), claim_timeout, shown)
 }
 
 async fn renew(State(server): Shared, Path(claim): Path<String>) -> Answer {
-    let mut leases = lock(&server.claims.leases);
-    leases.get_mut(&claim).ok_or_else(lost)?.renewed = Instant::now();
+    let mut by_name = lock(&server.claims.by_name);
+    by_name.get_mut(&claim).ok_or_else(lost)?.renewed = Instant::now();
     answer(json!({}))
 }
 
@@ -192,7 +202,8 @@ impl Held {
         }
     }
 
-    async fn return_to_queue(self) {
+    /// Records a failed attempt for a task, or returns a result to its queue.
+    async fn fail_or_abandon(self) {
         // If this fails, the claim is already lost, or it will expire after the heartbeat timeout.
         let _ = match self {
             Self::Task(claim) => claim.fail("the worker did not renew its lease").await,
@@ -202,11 +213,14 @@ impl Held {
 }
 
 impl Claims {
-    /// Starts a lease, and adds its name to the answer.
-    fn start_lease(&self, held: Held, lease: Option<Seconds>, mut shown: Value) -> Answer {
-        let (name, duration) = (random_text(), lease.map_or(LEASE, |it| it.0));
+    /// Registers a claim, and adds its name to the answer.
+    fn register(&self, held: Held, claim_timeout: Option<Seconds>, mut shown: Value) -> Answer {
+        let (name, duration) = (
+            random_text(),
+            claim_timeout.map_or(CLAIM_TIMEOUT, |it| it.0),
+        );
         shown["claim"] = name.as_str().into();
-        lock(&self.leases).insert(
+        lock(&self.by_name).insert(
             name,
             ClaimedTask {
                 held,
@@ -217,20 +231,20 @@ impl Claims {
         answer(shown)
     }
 
-    /// Ends a lease and returns its claim. If `pick` refuses the claim because it is of the other kind, the lease continues.
+    /// Removes a claim and returns it. If `pick` refuses the claim because it is of the other kind, the claim stays registered.
     fn remove<T>(
         &self,
         name: String,
         pick: fn(Held) -> Result<T, Box<Held>>,
     ) -> Result<T, Problem> {
-        let mut leases = lock(&self.leases);
+        let mut by_name = lock(&self.by_name);
         let ClaimedTask {
             held,
             duration,
             renewed,
-        } = leases.remove(&name).ok_or_else(lost)?;
+        } = by_name.remove(&name).ok_or_else(lost)?;
         pick(held).map_err(|held| {
-            leases.insert(
+            by_name.insert(
                 name,
                 ClaimedTask {
                     held: *held,
@@ -242,14 +256,14 @@ impl Claims {
         })
     }
 
-    /// Returns the tasks and results of expired leases to their queues.
+    /// Ends the claims that were not renewed in time, and drops idle queue handles.
     pub(super) async fn expire(&self) -> Infallible {
         loop {
             tokio::time::sleep(TICK).await;
-            for (_, lease) in
-                lock(&self.leases).extract_if(|_, it| it.renewed.elapsed() > it.duration)
+            for (_, expired) in
+                lock(&self.by_name).extract_if(|_, it| it.renewed.elapsed() > it.duration)
             {
-                tokio::spawn(lease.held.return_to_queue());
+                tokio::spawn(expired.held.fail_or_abandon());
             }
             lock(&self.queues).retain(|_, (_, used)| used.elapsed() < QUEUE_IDLE_MAX);
         }

@@ -93,8 +93,7 @@ pub(crate) struct WorkOptions {
     /// Number of tasks to run at the same time [default: the number of processors]
     #[arg(long, short, value_name = "NUMBER")]
     jobs: Option<NonZeroUsize>,
-    /// Heartbeat timeout in seconds. If a worker stops responding, others get its tasks after one to two timeouts. If most
-    /// workers stop at once, this can take 12 timeouts
+    /// Heartbeat timeout in seconds. If a worker stops responding, others usually get its tasks after one to two timeouts
     #[arg(long, value_name = "SECONDS", default_value = "30", value_parser = seconds)]
     heartbeat_timeout: Duration,
     /// Attempts per task, including the first

@@ -44,7 +44,7 @@ pub(super) struct Producer {
 pub(super) struct Tally {
     /// Tasks that the cluster has acknowledged.
     written: u64,
-    /// Acknowledged tasks that are gone, although the producer has not taken them.
+    /// Acknowledged tasks that are missing, although the producer has not taken them.
     lost: u64,
     /// Results that the producer has taken for a task that was no longer outstanding.
     duplicated: u64,

@@ -22,7 +22,7 @@ pub(super) const WORKERS: [&str; 3] = ["worker-1", "worker-2", "worker-3"];
 /// The file that `bts up` locks. Only directories that `bts up` has created contain this file, so the console's buttons cannot
 /// disturb a real cluster.
 const LOCK: &str = "up.lock";
-/// The disk space of each replica. A replica reserves an eighth of it at once.
+/// The disk space of each replica. A replica sets aside an eighth of it as headroom.
 const STORE_BYTES: u64 = 1 << 30;
 
 /// A directory that no other `bts up` uses.

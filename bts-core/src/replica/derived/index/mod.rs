@@ -105,7 +105,7 @@ impl FieldKey {
     }
 }
 
-/// An index that finds the templates of blocked operations that match a tuple.
+/// An index that finds the templates of waiters that match a tuple.
 #[derive(Debug)]
 pub(in crate::replica) struct TemplateIndex<K> {
     shapes: BTreeMap<Shape, BTreeMap<Digest, BTreeSet<K>>>,

@@ -13,7 +13,7 @@ use crate::content::Attributes;
 use crate::hash::{Digest, id_hash};
 use crate::ids::{ContentHash, PublicKey, SpaceName, VersionId};
 use crate::replica::kernel::DurableState;
-use crate::replica::present::PresentContent;
+use crate::replica::kernel::PresentContent;
 use crate::template::Template;
 use crate::tuple::Tuple;
 
@@ -81,8 +81,8 @@ impl Indexes {
     }
 
     /// Visits the contents that match and that the viewer may see, in hash order from `start`. Stops when the visitor has enough,
-    /// or after `limit` uncontested contents. Contested versions do not count, because they must not hide the others from a blocked
-    /// operation. The limits on undecided take requests keep the number of contested versions small.
+    /// or after `limit` uncontested contents. Contested versions do not count, because they must not hide the others from a waiter.
+    /// The limits on undecided take requests keep the number of contested versions small.
     pub(in crate::replica) fn visit_matches(
         &mut self,
         state: &DurableState,

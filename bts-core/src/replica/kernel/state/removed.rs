@@ -1,5 +1,5 @@
-//! Removed entries. The replica first stores their decisions. After it has forgotten these, it stores only ranges of counters
-//!
+//! Removed entries. The replica first stores their decisions. After it has garbage-collected these, it stores only tombstones:
+//! ranges of counters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
@@ -8,7 +8,7 @@ use std::sync::Arc;
 use crate::content::DecidedTake;
 use crate::ids::{ClientId, Lsn, ReplicaSet, TakeNumber, VersionId};
 use crate::replica::collections::id_map::IdMap;
-use crate::replica::ranges::{CreatorSession, RemovedRanges};
+use crate::tombstones::{CreatorSession, RemovedRanges};
 
 /// When this many records describe the ranges of one session, the replica may replace them by fewer records.
 const RANGE_RECORDS_MAX: usize = 16;
@@ -21,11 +21,11 @@ pub(crate) struct Kept {
     pub(crate) lsn: Lsn,
     /// Peers that have logged it.
     pub(crate) applied: ReplicaSet,
-    /// Peers that have forgotten it.
-    pub(crate) forgot: ReplicaSet,
+    /// Peers that have collected the decision.
+    pub(crate) collected_by: ReplicaSet,
 }
 
-/// The records that say which entries of a session were forgotten.
+/// The records that hold the tombstone ranges of a session.
 #[derive(Debug, Default)]
 struct RangeRecords {
     needed: Vec<Lsn>,
@@ -43,8 +43,8 @@ pub(super) struct Removed {
     by_number: BTreeMap<Lsn, VersionId>,
     /// Winners of kept decisions, with the numbers of their take requests and of the records.
     won: BTreeSet<(ClientId, TakeNumber, Lsn)>,
-    /// Removed entries whose last decision is forgotten.
-    forgotten: RemovedRanges,
+    /// Removed entries whose last decision is collected.
+    tombstones: RemovedRanges,
     /// The records of these ranges.
     range_records: BTreeMap<CreatorSession, RangeRecords>,
 }
@@ -52,7 +52,7 @@ pub(super) struct Removed {
 impl Removed {
     /// Returns whether an entry has ended. The caller must know that no version of it is present.
     pub(super) fn is_fully_removed(&self, id: &VersionId) -> bool {
-        self.kept.contains_key(&id.at(0)) || self.forgotten.contains(id)
+        self.kept.contains_key(&id.at(0)) || self.tombstones.contains(id)
     }
 
     pub(super) fn next_kept(&self, id: &VersionId) -> Option<&Kept> {
@@ -75,7 +75,7 @@ impl Removed {
             decided: Arc::clone(decided),
             lsn,
             applied: ReplicaSet::default(),
-            forgot: ReplicaSet::default(),
+            collected_by: ReplicaSet::default(),
         };
         let versions = self.kept.get_or_insert_with(&id.at(0), BTreeMap::new);
         if versions.is_empty() {
@@ -131,19 +131,19 @@ impl Removed {
         Some((kept.decided, kept.lsn))
     }
 
-    pub(super) fn forgotten(&self) -> &RemovedRanges {
-        &self.forgotten
+    pub(super) fn tombstones(&self) -> &RemovedRanges {
+        &self.tombstones
     }
 
-    /// Adds a range of forgotten entries. Returns the parts of it that are new.
-    pub(super) fn forget_range(
+    /// Adds a tombstone range. Returns the parts of it that are new.
+    pub(super) fn add_tombstones(
         &mut self,
         session: &CreatorSession,
         first: u64,
         last: u64,
     ) -> Vec<(u64, u64)> {
-        let new_parts = self.forgotten.gaps(session, first, last);
-        self.forgotten.insert_range(session, first, last);
+        let new_parts = self.tombstones.gaps(session, first, last);
+        self.tombstones.insert_range(session, first, last);
         new_parts
     }
 
@@ -182,16 +182,16 @@ impl Removed {
         std::mem::replace(&mut records.needed, repeating)
     }
 
-    /// Returns the number of ranges that the forgotten entries of a session form.
+    /// Returns the number of tombstone ranges of a session.
     pub(super) fn ranges_of(&self, session: &CreatorSession) -> usize {
-        self.forgotten.count(session)
+        self.tombstones.count(session)
     }
 
     pub(super) fn ranges_to_compact(&self, session: &CreatorSession) -> Option<Vec<(u64, u64)>> {
         let records = self.range_records.get(session);
         let records = records.map_or(0, |records| records.needed.len());
         let is_worthwhile = records >= RANGE_RECORDS_MAX.max(self.ranges_of(session));
-        is_worthwhile.then(|| self.forgotten.ranges_of(session))
+        is_worthwhile.then(|| self.tombstones.ranges_of(session))
     }
 }
 
@@ -210,7 +210,7 @@ mod tests {
         };
         let mut removed = Removed::default();
         for (number, first) in [(1, 10), (2, 20), (3, 30)] {
-            removed.forget_range(&session, first, first);
+            removed.add_tombstones(&session, first, first);
             removed.note_range_record(&session, Lsn(number));
         }
         let mut repeat =

@@ -10,9 +10,9 @@ use crate::consensus::certificate::Statement;
 use crate::content::{DecidedTake, EndPayload};
 use crate::ids::{Lsn, PublicKey, VersionId};
 use crate::invalid::InvalidMessage;
+use crate::replica::kernel::present::EntryToInsert;
 use crate::replica::kernel::record::{Mutation, Record};
-use crate::replica::present::EntryToInsert;
-use crate::replica::ranges::CreatorSession;
+use crate::tombstones::CreatorSession;
 use crate::verified::{Verified, Verifier};
 
 /// A record that a [`Verifier`] has accepted.
@@ -144,7 +144,7 @@ impl DurableState {
             Mutation::Decided(decided) => self.undecided(decided.id()).map(|_| ReplayAction::Apply),
             Mutation::Expired(id, hash) if !self.holds(id, hash) => Ok(ReplayAction::Skip),
             Mutation::Expired(..)
-            | Mutation::Forgot(..)
+            | Mutation::Collected(..)
             | Mutation::Settled(..)
             | Mutation::Ended(_) => Ok(ReplayAction::Apply),
         }

@@ -1,6 +1,5 @@
-//! Ended and unended sessions. A session is *unended* if it has not ended and the replica keeps decisions that it won,
-//! whether it is connected or not. The replica remembers the end of a session while it keeps a decision that the session won. It
-//! also remembers the latest 64 other ends of each client key.
+//! Ended and unended sessions. The replica remembers the end of a session while it keeps a decision that the session won.
+//! It also remembers the latest 64 other ends of each client key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +29,7 @@ impl SessionEnds {
 
     /// Notes that the replica no longer keeps any decision that this session has won. Returns the record that has become obsolete,
     /// if any.
-    pub(super) fn on_last_forgotten(&mut self, winner: ClientId) -> Option<Lsn> {
+    pub(super) fn on_last_collected(&mut self, winner: ClientId) -> Option<Lsn> {
         remove_from(&mut self.unended, &winner.key, &winner.session);
         let lsn = *self.ended.get(&winner)?;
         self.add_idle(winner, lsn)

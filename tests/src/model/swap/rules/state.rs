@@ -21,7 +21,7 @@ pub(super) struct Replica {
     pub(super) has_z: bool,
     pub(super) vote: Vote,
     pub(super) has_commit_vote: bool,
-    /// It holds y, and x is gone.
+    /// It holds y, and x is removed.
     pub(super) has_applied: bool,
     pub(super) has_named: bool,
     /// It has answered "empty", and nothing has matched since.
@@ -64,7 +64,7 @@ impl Replica {
         }
     }
 
-    pub(super) fn forget_read(&mut self) {
+    pub(super) fn reset_read(&mut self) {
         self.has_named = false;
         self.is_empty = false;
         self.is_asked = false;

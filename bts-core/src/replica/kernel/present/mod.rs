@@ -14,7 +14,7 @@ use crate::hash::id_hash;
 use crate::ids::{ContentHash, IdParts, Lsn, PublicKey, Seq, Session, VersionId};
 use crate::replica::collections::id_map::IdMap;
 use crate::replica::quota::{charge_of, surcharge};
-use crate::replica::ranges::CreatorSession;
+use crate::tombstones::CreatorSession;
 
 pub(super) use content::EntryToInsert;
 pub(crate) use content::PresentContent;
@@ -206,15 +206,15 @@ impl Present {
 
     /// Removes all contents of a version, and returns them.
     pub(super) fn remove(&mut self, id: &VersionId) -> Vec<Arc<PresentContent>> {
-        let gone: Vec<_> = self.shared(id).cloned().collect();
-        for held in &gone {
+        let removed: Vec<_> = self.shared(id).cloned().collect();
+        for held in &removed {
             self.unlink(held);
         }
-        if !gone.is_empty() {
+        if !removed.is_empty() {
             self.entries -= 1;
         }
         self.content_counts.remove(id);
-        gone
+        removed
     }
 
     fn unlink(&mut self, held: &Arc<PresentContent>) {

@@ -12,7 +12,7 @@ use crate::model::automaton::{Machine, strip};
 use crate::model::cluster::{BEGIN, handle, sync};
 use crate::sim::seeds::catch_panic;
 
-/// Long enough for a replica to forget decisions.
+/// Long enough for a replica to garbage-collect decisions.
 const A_MOMENT: Span = Span::from_millis(200);
 
 /// The answer of a replica to a peer that asks about an entry.
@@ -23,9 +23,9 @@ pub(super) enum FetchAnswer {
     Present,
     /// Removed. The decision is kept.
     Kept,
-    /// Removed by a decision that was forgotten.
-    Forgotten,
-    /// Removed without the decision, because peers had forgotten it.
+    /// Removed by a decision that was collected.
+    Collected,
+    /// Removed without the decision, because peers had collected it.
     Dropped,
 }
 
@@ -49,8 +49,8 @@ pub(super) struct ObservedState {
 pub(super) struct LoggedRecords {
     /// The decision about each entry.
     pub(super) decided: [bool; 2],
-    /// A record that x and its later versions were forgotten.
-    pub(super) forgot: bool,
+    /// A tombstone record for x and its later versions.
+    pub(super) collected: bool,
     /// A first vote for the take request of x that lost.
     pub(super) voted: bool,
     /// Such a vote after x was removed.
@@ -60,7 +60,7 @@ pub(super) struct LoggedRecords {
 impl LoggedRecords {
     /// Returns whether the replica has ever removed an entry. It removes x before y.
     pub(super) fn removed(&self, entry: Entry) -> bool {
-        self.forgot || self.decided[entry as usize..].contains(&true)
+        self.collected || self.decided[entry as usize..].contains(&true)
     }
 }
 
@@ -85,8 +85,8 @@ pub(super) struct RealReplica {
     last: Lsn,
     pub(super) said: LoggedRecords,
     stopped: bool,
-    /// Whether it breaks a rule, and does not store what it has forgotten.
-    loses_forgotten: bool,
+    /// Whether it breaks a rule, and does not store its tombstones.
+    loses_tombstones: bool,
     with_replacement: bool,
     /// Whether it may restart, so that its log matters.
     with_log: bool,
@@ -153,7 +153,7 @@ impl RealReplica {
             last: Lsn(0),
             said: LoggedRecords::default(),
             stopped: false,
-            loses_forgotten: loses,
+            loses_tombstones: loses,
             with_replacement,
             with_log,
             sent: Vec::new(),
@@ -176,17 +176,17 @@ impl RealReplica {
                 self.feed(Input::Tick);
             }
             Action::Restarted { pruned } => self.restart(pruned),
-            Action::Forgets => {
+            Action::Collects => {
                 self.last = Lsn(self.last.0 + 1);
-                self.log.push((self.last, self.messages.forgot()));
+                self.log.push((self.last, self.messages.tombstone()));
                 self.restart(false);
             }
             Action::Decided(_)
             | Action::Settled(_)
             | Action::Told(..)
             | Action::DecisionFrom(..)
-            | Action::Forgotten(..)
-            | Action::ForgottenX(_)
+            | Action::Collected(..)
+            | Action::CollectedX(_)
             | Action::Relayed(_)
             | Action::WrittenBack
             | Action::Dropped(_)
@@ -225,7 +225,7 @@ impl RealReplica {
         {
             self.said.decided[entry as usize] = true;
         }
-        self.said.forgot |= matches!(record, Record::Forgot(..));
+        self.said.collected |= matches!(record, Record::Collected(..));
         if let Record::FirstVote(take) = record
             && messages.is_rival(take)
         {
@@ -245,8 +245,8 @@ impl RealReplica {
         if pruned {
             self.prune();
         }
-        if self.loses_forgotten {
-            let is_range = |record: &Record| matches!(record, Record::Forgot(..));
+        if self.loses_tombstones {
+            let is_range = |record: &Record| matches!(record, Record::Collected(..));
             self.log.retain(|(_, record)| !is_range(record));
         }
         let options = self.messages.options(self.number);
@@ -330,11 +330,11 @@ impl RealReplica {
                 let (_, id, _) = items.first()?;
                 Some(Action::DecisionFrom(self.number, self.messages.entry(id)?))
             }
-            PeerMessage::Forgotten { id, until } => {
+            PeerMessage::Collected { id, until } => {
                 let entry = self.messages.entry(id)?;
                 Some(match until {
-                    &u64::MAX => Action::Forgotten(self.number, entry),
-                    _ => Action::ForgottenX(self.number),
+                    &u64::MAX => Action::Collected(self.number, entry),
+                    _ => Action::CollectedX(self.number),
                 })
             }
             _ => None,
@@ -342,16 +342,16 @@ impl RealReplica {
     }
 
     fn fetch_answer(&self, entry: Entry, answers: &[Action]) -> FetchAnswer {
-        let is_forgotten = |answer: &Action| match answer {
-            Action::Forgotten(_, of) => *of == entry,
-            Action::ForgottenX(_) => entry == Entry::X,
+        let is_collected = |answer: &Action| match answer {
+            Action::Collected(_, of) => *of == entry,
+            Action::CollectedX(_) => entry == Entry::X,
             _ => false,
         };
         if answers.contains(&Action::DecisionFrom(self.number, entry)) {
             return FetchAnswer::Kept;
         }
-        match answers.iter().any(is_forgotten) {
-            true if self.said.decided[entry as usize] => FetchAnswer::Forgotten,
+        match answers.iter().any(is_collected) {
+            true if self.said.decided[entry as usize] => FetchAnswer::Collected,
             true => FetchAnswer::Dropped,
             false if self.holds(entry) => FetchAnswer::Present,
             false => FetchAnswer::Unknown,
@@ -408,7 +408,7 @@ impl Machine for RealReplica {
 mod tests {
     use super::*;
     use crate::model::automaton::unused;
-    use crate::model::forget::messages::Batch;
+    use crate::model::gc::messages::Batch;
 
     #[test]
     fn hidden_fields_exist() {

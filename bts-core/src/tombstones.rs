@@ -1,5 +1,5 @@
-//! Sets of entries, stored as ranges of counters for each session of a creator. If all entries of a session were removed, the
-//! session needs only one range.
+//! Tombstones: the set of entries that are removed for good. They are stored as ranges of counters for each session of a creator.
+//! If all entries of a session were removed, the session needs only one range.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -11,7 +11,7 @@ use crate::content::{Attributes, DecidedTake, EntryPayload, HeldContent};
 use crate::hash::{Digest, id_hash};
 use crate::ids::{ContentHash, IdParts, Lsn, PublicKey, Seq, SpaceName, VersionId};
 use crate::replica::quota::charge_of;
-use crate::replica::ranges::CreatorSession;
+use crate::tombstones::CreatorSession;
 use crate::tuple::Tuple;
 use crate::verified::Verified;
 

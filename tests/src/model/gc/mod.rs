@@ -1,5 +1,5 @@
 //! Model check of garbage collection (R-6.7; A5, A6, C1, E2, E5). At first, one or two of three correct replicas know a decision.
-//! The others may learn it in any way, at any time. The winner settles its take request, and replicas forget the decision. A late
+//! The others may learn it in any way, at any time. The winner settles its take request, and replicas collect the decision. A late
 //! replica may ask for it. Meanwhile a faulty replica lies, and malicious clients write the entry back and take it again. The
 //! search runs real replicas in every order of these events.
 //!
@@ -33,7 +33,7 @@ const TAKEN_STATES_MAX: usize = 5_000_000;
 
 /// The size of the model, and options of the search.
 #[derive(Clone, Copy, Debug)]
-pub struct ForgetBounds {
+pub struct GcBounds {
     /// The replacement in the winning take request.
     pub in_place: Replacement,
     /// Whether the last correct replica holds the entry at the beginning, like the others.
@@ -45,19 +45,19 @@ pub struct ForgetBounds {
     /// Whether the faulty replica claims that a replacement was taken, although there is no replacement. The others then ask
     /// their peers for the decision.
     pub invented: bool,
-    /// Whether malicious clients say that entries are gone.
+    /// Whether malicious clients say that entries are removed.
     pub dropped: bool,
     /// How often correct replicas restart, at any time.
     pub restarts: u8,
     /// A rule to break. The search must then find a violation.
-    pub broken: Option<BrokenForgetRule>,
-    /// Whether it is a violation to forget a decision against the rules. Otherwise only the consequences count.
+    pub broken: Option<BrokenGcRule>,
+    /// Whether it is a violation to collect a decision against the rules. Otherwise only the consequences count.
     pub strict: bool,
     /// The search stops after this many states.
     pub states_max: usize,
 }
 
-impl Default for ForgetBounds {
+impl Default for GcBounds {
     fn default() -> Self {
         Self {
             in_place: Replacement::Nothing,
@@ -73,7 +73,7 @@ impl Default for ForgetBounds {
     }
 }
 
-impl ForgetBounds {
+impl GcBounds {
     /// Returns the default searches: each kind of replacement, combined with a late replica that holds the entry or lacks it.
     pub fn usual() -> impl Iterator<Item = Self> {
         let replacements = [
@@ -99,14 +99,14 @@ impl ForgetBounds {
     }
 
     /// Returns a search in which breaking this rule must lead to a violation.
-    pub fn breaking(broken: BrokenForgetRule) -> Self {
+    pub fn breaking(broken: BrokenGcRule) -> Self {
         let in_place = match broken {
-            BrokenForgetRule::Unsettled
-            | BrokenForgetRule::Unlogged
-            | BrokenForgetRule::RangeNotStored => Replacement::Nothing,
-            BrokenForgetRule::ReplacementLives
-            | BrokenForgetRule::OneBelieved
-            | BrokenForgetRule::UnknownForgotten => Replacement::Replacement,
+            BrokenGcRule::Unsettled | BrokenGcRule::Unlogged | BrokenGcRule::RangeNotStored => {
+                Replacement::Nothing
+            }
+            BrokenGcRule::ReplacementLives
+            | BrokenGcRule::OneBelieved
+            | BrokenGcRule::UnknownCollected => Replacement::Replacement,
         };
         Self {
             in_place,
@@ -119,32 +119,32 @@ impl ForgetBounds {
 /// A rule that the model breaks on purpose. The model cannot change the code of bts-core. Instead it changes what replicas
 /// receive, the logs from which they restart, and the messages in their name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum BrokenForgetRule {
-    /// A decision is forgotten before its winner knows that it won (A5).
+pub enum BrokenGcRule {
+    /// A decision is collected before its winner knows that it won (A5).
     Unsettled,
-    /// A decision is forgotten although only one replica has it (A6).
+    /// A decision is collected although only one replica has it (A6).
     Unlogged,
-    /// A decision is forgotten although its replacement is present (A6).
+    /// A decision is collected although its replacement is present (A6).
     ReplacementLives,
-    /// A replica believes a single peer that an entry was forgotten (C1).
+    /// A replica believes a single peer that an entry was collected (C1).
     OneBelieved,
-    /// A replica that does not know an entry says that it was forgotten (C1).
-    UnknownForgotten,
-    /// Replicas do not store that an entry was forgotten.
+    /// A replica that does not know an entry says that it was collected (C1).
+    UnknownCollected,
+    /// Replicas do not store tombstones.
     RangeNotStored,
 }
 
-impl BrokenForgetRule {
-    /// Returns whether the model lets replicas forget decisions before the rules allow it.
-    pub(super) fn forgets(self) -> bool {
+impl BrokenGcRule {
+    /// Returns whether the model lets replicas collect decisions before the rules allow it.
+    pub(super) fn collects(self) -> bool {
         match self {
             Self::Unsettled | Self::Unlogged | Self::ReplacementLives => true,
-            Self::OneBelieved | Self::UnknownForgotten | Self::RangeNotStored => false,
+            Self::OneBelieved | Self::UnknownCollected | Self::RangeNotStored => false,
         }
     }
 }
 
 /// Visits every state within the bounds, or stops at the first violation.
-pub fn run(bounds: &ForgetBounds) -> Verdict {
+pub fn run(bounds: &GcBounds) -> Verdict {
     search(world::World::new(bounds), bounds.states_max)
 }

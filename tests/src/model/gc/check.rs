@@ -29,18 +29,18 @@ impl World {
         let answering = |fetch_answer| {
             move |observed: &&ObservedState| observed.fetch_answer(Entry::X) == fetch_answer
         };
-        let forgot = observed
+        let collected = observed
             .iter()
-            .filter(answering(FetchAnswer::Forgotten))
+            .filter(answering(FetchAnswer::Collected))
             .count();
         let dropped = observed
             .iter()
             .filter(answering(FetchAnswer::Dropped))
             .count();
-        self.forgotten += usize::from(forgot + dropped == CORRECT);
+        self.collected += usize::from(collected + dropped == CORRECT);
         self.dropped += usize::from(dropped > 0);
         for entry in self.entries().filter(|_| self.bounds.strict) {
-            self.check_forgotten(state, &observed, entry)?;
+            self.check_collected(state, &observed, entry)?;
         }
         for entry in self.entries() {
             check_removed(&observed, entry)?;
@@ -53,8 +53,8 @@ impl World {
         }
     }
 
-    /// Checks that decisions are forgotten, and entries dropped, only if the rules allow it.
-    fn check_forgotten(
+    /// Checks that decisions are garbage-collected, and entries dropped, only if the rules allow it.
+    fn check_collected(
         &self,
         state: &State,
         observed: &[ObservedState; CORRECT],
@@ -68,17 +68,17 @@ impl World {
         };
         let is_dropped = answering(FetchAnswer::Dropped).count() > 0;
         require(
-            !is_dropped || self.was_forgotten(state, observed, entry),
-            "an entry is dropped that no correct replica has forgotten",
+            !is_dropped || self.was_collected(state, observed, entry),
+            "an entry is dropped that no correct replica has collected",
         )?;
-        if answering(FetchAnswer::Forgotten).count() == 0 {
+        if answering(FetchAnswer::Collected).count() == 0 {
             return Ok(());
         }
         let Environment { knows, taken, .. } = state.environment;
         let is_settled = [knows, taken][at];
         require(
             is_settled,
-            "a decision is forgotten before its winner knows",
+            "a decision is collected before its winner knows",
         )?;
         let logged = observed
             .iter()
@@ -86,28 +86,28 @@ impl World {
             .count();
         require(
             logged >= CORRECT - 1,
-            "a decision is forgotten that too few have logged",
+            "a decision is collected that too few have logged",
         )?;
         let with_replacement = self.with_replacement() && entry == Entry::X;
         let holds_replacement =
-            answering(FetchAnswer::Forgotten).any(|observed| observed.live[Entry::Y as usize]);
+            answering(FetchAnswer::Collected).any(|observed| observed.live[Entry::Y as usize]);
         require(
             !with_replacement || (taken && !holds_replacement),
-            "a decision is forgotten while its replacement is there",
+            "a decision is collected while its replacement is there",
         )
     }
 
-    /// Returns whether a correct replica that had the decision has ever said that it forgot it. After a restart, this replica may
-    /// have the decision again.
-    fn was_forgotten(
+    /// Returns whether a correct replica that had the decision has ever said that it collected it. After a restart, this replica
+    /// may have the decision again.
+    fn was_collected(
         &self,
         state: &State,
         observed: &[ObservedState; CORRECT],
         entry: Entry,
     ) -> bool {
         (0..).zip(observed).any(|(by, observed)| {
-            let all = Action::Forgotten(by, entry).place();
-            let one = Action::ForgottenX(by).place().filter(|_| entry == Entry::X);
+            let all = Action::Collected(by, entry).place();
+            let one = Action::CollectedX(by).place().filter(|_| entry == Entry::X);
             let mut said = all.into_iter().chain(one);
             observed.said.decided[entry as usize]
                 && said.any(|place| state.network >> place & 1 == 1)
@@ -259,12 +259,12 @@ fn check_removed(observed: &[ObservedState; CORRECT], entry: Entry) -> Result<()
         voted < CORRECT - 1 && !voted_late,
         "a removed entry is taken again",
     )?;
-    let forgot = observed
+    let collected = observed
         .iter()
-        .any(|observed| observed.fetch_answer(entry) == FetchAnswer::Forgotten);
+        .any(|observed| observed.fetch_answer(entry) == FetchAnswer::Collected);
     let is_shown = live().count() >= CORRECT - 1;
     require(
-        !forgot || !is_shown,
-        "a quorum shows an entry that was forgotten",
+        !collected || !is_shown,
+        "a quorum shows an entry that was collected",
     )
 }

@@ -1,10 +1,10 @@
-//! Tests of garbage collection: what replicas forget, when, and how they answer afterwards.
+//! Tests of garbage collection: what replicas collect, when, and how they answer afterwards.
 
 use bts_core::ids::ReplicaId;
 use bts_core::message::{FetchTarget, PeerMessage};
 
 use crate::queries::{ACK, State, VOTED, assert_refused};
-use crate::signed_messages::{Client, Target, applied, forgotten, task};
+use crate::signed_messages::{Client, Target, applied, collected, task};
 use crate::support::{ALL, Plan, SECOND, World};
 
 /// Creates one real replica in a cluster of five, and returns three versions of an entry, of which the last is present.
@@ -22,7 +22,7 @@ fn three_versions_in_a_cluster_of_five() -> (World, Client, [Target; 3]) {
 }
 
 #[test]
-fn forget_a5_decision_is_kept_until_the_winner_settles_it() {
+fn gc_a5_decision_is_kept_until_the_winner_settles_it() {
     let (mut world, client, target) = World::with_entry(&ALL);
     world.take(&client, &ALL, &target, 5);
     world.pass(SECOND);
@@ -34,14 +34,14 @@ fn forget_a5_decision_is_kept_until_the_winner_settles_it() {
     world.settled.insert(client.at, 6);
     world.assert_state(&client, &ALL, &target, State::Decided);
     world.pass(SECOND);
-    world.assert_state(&client, &ALL, &target, State::Forgotten);
+    world.assert_state(&client, &ALL, &target, State::Collected);
     assert_eq!(world.ask_out(&client, client.entry(1, task(1))), ACK);
-    world.assert_state(&client, &[0], &target, State::Forgotten);
+    world.assert_state(&client, &[0], &target, State::Collected);
 }
 
 /// C3: a process settles only its own take requests, not those of other processes with its key.
 #[test]
-fn forget_c3_settling_affects_only_the_own_session() {
+fn gc_c3_settling_affects_only_the_own_session() {
     let (mut world, client) = World::with_client(&ALL);
     let other = world.sibling(1, 77);
     let target = world.out(&client, 1, task(1), &ALL);
@@ -54,7 +54,7 @@ fn forget_c3_settling_affects_only_the_own_session() {
 
 /// A6: a replica keeps a decision until `n - f` replicas have logged it.
 #[test]
-fn forget_a6_decision_is_kept_until_others_have_logged_it() {
+fn gc_a6_decision_is_kept_until_others_have_logged_it() {
     let (mut world, client, target) = World::with_entry_of_settled_client();
     for cut in [2, 3] {
         world.isolate(cut);
@@ -64,58 +64,58 @@ fn forget_a6_decision_is_kept_until_others_have_logged_it() {
     world.assert_state(&client, &[0], &target, State::Decided);
     world.heal();
     world.pass_ms(60_000);
-    world.assert_state(&client, &ALL, &target, State::Forgotten);
+    world.assert_state(&client, &ALL, &target, State::Collected);
 }
 
 /// A6: a replica keeps a decision while its replacement is present, because the decision is the proof of the replacement.
 #[test]
-fn forget_a6_decision_is_kept_while_its_replacement_is_present() {
+fn gc_a6_decision_is_kept_while_its_replacement_is_present() {
     let (mut world, client, target) = World::with_entry_of_settled_client();
     let (_, second) = world.swap(&client, &ALL, &target, 0);
     world.pass(SECOND);
     world.assert_state(&client, &[0], &target, State::Decided);
     let (_, third) = world.swap(&client, &ALL, &second, 1);
     world.pass(SECOND);
-    world.assert_state(&client, &[0], &target, State::Forgotten);
+    world.assert_state(&client, &[0], &target, State::Collected);
     world.assert_state(&client, &[0], &second, State::Decided);
     world.assert_state(&client, &[0], &third, State::Present);
     world.take(&client, &ALL, &third, 2);
     world.pass(SECOND);
     for target in [&target, &second, &third] {
-        world.assert_state(&client, &[0], target, State::Forgotten);
+        world.assert_state(&client, &[0], target, State::Collected);
     }
 }
 
-/// E2: a replica has missed several swaps, and the others have forgotten the first. It still gets the tuple of the last one.
+/// E2: a replica has missed several swaps, and the others have collected the first. It still gets the tuple of the last one.
 #[test]
-fn forget_e2_versions_after_forgotten_ones_are_fetched() {
+fn gc_e2_versions_after_collected_ones_are_fetched() {
     let (mut world, client, target) = World::with_entry_of_settled_client();
     world.isolate(2);
     let connected = [0, 1, 3];
     let (_, second) = world.swap(&client, &connected, &target, 0);
     let (_, third) = world.swap(&client, &connected, &second, 1);
     world.pass(SECOND);
-    world.assert_state(&client, &[0], &target, State::Forgotten);
+    world.assert_state(&client, &[0], &target, State::Collected);
     world.assert_state(&client, &[0], &second, State::Decided);
     world.assert_state(&client, &[2], &target, State::Present);
     world.heal();
     world.pass_ms(60_000);
-    world.assert_state(&client, &[2], &target, State::Forgotten);
+    world.assert_state(&client, &[2], &target, State::Collected);
     world.assert_state(&client, &[2], &third, State::Present);
     // From now on, s2 treats the entry as its peers do.
     let (_, fourth) = world.swap(&client, &ALL, &third, 2);
     world.pass(SECOND);
-    world.assert_state(&client, &ALL, &second, State::Forgotten);
+    world.assert_state(&client, &ALL, &second, State::Collected);
     world.assert_state(&client, &ALL, &third, State::Decided);
     world.assert_state(&client, &ALL, &fourth, State::Present);
     world.take(&client, &ALL, &fourth, 3);
     world.pass(SECOND);
-    world.assert_state(&client, &ALL, &fourth, State::Forgotten);
+    world.assert_state(&client, &ALL, &fourth, State::Collected);
 }
 
 /// E2: a replacement does not stay if the replica had heard that it was taken before it applied the swap.
 #[test]
-fn forget_e2_replacement_that_was_taken_earlier_is_removed() {
+fn gc_e2_replacement_that_was_taken_earlier_is_removed() {
     let (mut world, client, target) = World::with_entry(&[0]);
     let swap = client.take_and_replace(&target, 0, task(2));
     let decision = world.decision(&swap);
@@ -123,19 +123,19 @@ fn forget_e2_replacement_that_was_taken_earlier_is_removed() {
     let hash = world.hash(&client.take(&replacement, 1));
     let announcement = applied(0, vec![(1, replacement.id.clone(), hash)]);
     world.peer(1, 0, announcement);
-    world.receive_forgotten(&replacement.id);
+    world.receive_collected(&replacement.id);
     world.assert_state(&client, &[0], &target, State::Present);
     world.decide(&[0], &decision);
-    world.receive_forgotten(&replacement.id);
-    world.assert_state(&client, &[0], &replacement, State::Forgotten);
+    world.receive_collected(&replacement.id);
+    world.assert_state(&client, &[0], &replacement, State::Collected);
     assert_eq!(world.replica(0).live().count(), 0);
     world.restart(0);
     assert_eq!(world.replica(0).live().count(), 0);
 }
 
-/// After a restart, a replica does not know which peers have logged a decision, and they may have forgotten it. So it asks them.
+/// After a restart, a replica does not know which peers have logged a decision, and they may have collected it. So it asks them.
 #[test]
-fn forget_asks_peers_after_a_restart() {
+fn gc_asks_peers_after_a_restart() {
     let (mut world, client, target) = World::with_entry(&ALL);
     world.take(&client, &ALL, &target, 0);
     world.isolate(2);
@@ -144,19 +144,19 @@ fn forget_asks_peers_after_a_restart() {
         world.state(&client, i, &target);
     }
     world.pass(SECOND);
-    world.assert_state(&client, &[0], &target, State::Forgotten);
+    world.assert_state(&client, &[0], &target, State::Collected);
     world.restart_with(2, &[&client]);
     world.settled.clear();
     world.assert_state(&client, &[2], &target, State::Decided);
     world.heal();
     world.pass_ms(20_000);
-    world.assert_state(&client, &[2], &target, State::Forgotten);
+    world.assert_state(&client, &[2], &target, State::Collected);
 }
 
 /// After a restart, the replacement of a kept decision is taken. No peer mentions this decision any more, so the replica must ask
 /// whether it is still needed.
 #[test]
-fn forget_asks_peers_after_a_restart_if_the_replacement_is_gone() {
+fn gc_asks_peers_after_a_restart_if_the_replacement_is_removed() {
     let (mut world, client, target) = World::with_entry_of_settled_client();
     let (_, replacement) = world.swap(&client, &ALL, &target, 0);
     world.isolate(2);
@@ -165,12 +165,12 @@ fn forget_asks_peers_after_a_restart_if_the_replacement_is_gone() {
     world.restart_with(2, &[&client]);
     world.heal();
     world.pass_ms(30_000);
-    world.assert_state(&client, &[2], &target, State::Forgotten);
+    world.assert_state(&client, &[2], &target, State::Collected);
 }
 
-/// A forgotten entry stays removed after a restart, even if its content or its decision arrives again.
+/// An entry with a tombstone stays removed after a restart, even if its content or its decision arrives again.
 #[test]
-fn forget_removed_entry_stays_removed_after_a_restart() {
+fn gc_removed_entry_stays_removed_after_a_restart() {
     let (mut world, client) = World::with_client(&ALL);
     world.settled.insert(client.at, 100);
     let targets = world.out_tasks(&client, 0..20, &ALL);
@@ -187,14 +187,14 @@ fn forget_removed_entry_stays_removed_after_a_restart() {
     for (target, decision) in targets.iter().zip(&decisions) {
         world.ask(&client, 0, target.write_back());
         world.decide(&[0], decision);
-        world.assert_state(&client, &[0], target, State::Forgotten);
+        world.assert_state(&client, &[0], target, State::Collected);
     }
 }
 
 /// An entry that is swapped again and again uses a bounded amount of memory and log, if its takers settle. One crashed taker
 /// changes nothing.
 #[test]
-fn forget_repeated_swaps_use_bounded_memory_and_log() {
+fn gc_repeated_swaps_use_bounded_memory_and_log() {
     let mut world = World::of_four();
     let (client, crashed) = (world.client(1), world.client(2));
     let mut head = world.out(&client, 1, task(1), &ALL);
@@ -211,28 +211,28 @@ fn forget_repeated_swaps_use_bounded_memory_and_log() {
     assert!(late <= early + 2, "the log grows: {sizes:?}");
 }
 
-/// A replica forgets a decision if `f + 1` others have, even if it knows of fewer than `n - f` that logged it, and the winner has
+/// A replica collects a decision if `f + 1` others have, even if it knows of fewer than `n - f` that logged it, and the winner has
 /// settled nothing here.
 #[test]
-fn forget_r67_decision_that_f_plus_1_peers_forgot_is_forgotten() {
+fn gc_r67_decision_that_f_plus_1_peers_collected_is_collected() {
     let (mut world, client, versions) = three_versions_in_a_cluster_of_five();
     world.take(&client, &[0], &versions[2], 2);
     for target in &versions {
         world.pass(SECOND);
         world.assert_state(&client, &[0], target, State::Decided);
-        world.receive_forgotten(&target.id);
+        world.receive_collected(&target.id);
         world.pass(SECOND);
-        world.assert_state(&client, &[0], target, State::Forgotten);
+        world.assert_state(&client, &[0], target, State::Collected);
     }
 }
 
 #[test]
-fn forget_claims_of_one_peer_remove_nothing() {
+fn gc_claims_of_one_peer_remove_nothing() {
     let (mut world, client) = World::with_client(&ALL);
     let targets = world.out_tasks(&client, 0..10, &ALL);
     for target in &targets {
         for _ in 0..3 {
-            world.peer(3, 0, forgotten(&target.id));
+            world.peer(3, 0, collected(&target.id));
         }
     }
     world.pass_ms(60_000);
@@ -243,7 +243,7 @@ fn forget_claims_of_one_peer_remove_nothing() {
 
 /// The limit on unsettled take requests counts their numbers, so a session may not use one number for two entries.
 #[test]
-fn forget_h6_take_number_cannot_be_reused() {
+fn gc_h6_take_number_cannot_be_reused() {
     let (mut world, client) = World::with_client(&[0]);
     let targets = [1, 2].map(|seq| world.out(&client, seq, task(seq), &[0]));
     let take = client.take(&targets[0], 7);
@@ -258,7 +258,7 @@ fn forget_h6_take_number_cannot_be_reused() {
 
 /// Replicas ask their peers whether they still need a decision. The answer does not contain the decision, which can be long.
 #[test]
-fn forget_peer_that_has_the_decision_is_not_sent_it_again() {
+fn gc_peer_that_has_the_decision_is_not_sent_it_again() {
     let (mut world, client, target) = World::with_entry(&[0, 1, 2]);
     world.take(&client, &[0, 1, 2], &target, 1);
     world.pass(SECOND);
@@ -269,23 +269,23 @@ fn forget_peer_that_has_the_decision_is_not_sent_it_again() {
     let tells = |message: &_| {
         matches!(
             message,
-            PeerMessage::Decide(_) | PeerMessage::Forgotten { .. }
+            PeerMessage::Decide(_) | PeerMessage::Collected { .. }
         )
     };
     assert_eq!(world.sent(tells), 0);
 }
 
-/// A faulty replica announces decisions about invented versions of a forgotten entry. The others answer that these versions are
-/// forgotten. The replica must not log each of them.
+/// A faulty replica announces decisions about invented versions of a collected entry. The others answer that these versions are
+/// collected. The replica must not log each of them.
 #[test]
-fn forget_invented_versions_leave_no_records() {
+fn gc_invented_versions_leave_no_records() {
     let (mut world, client, target) = World::with_entry_of_settled_client();
     world.isolate(2);
     let decision = world.take(&client, &[0, 1, 3], &target, 0);
     world.pass(SECOND);
     world.heal();
     world.pass_ms(60_000);
-    world.assert_state(&client, &[2], &target, State::Forgotten);
+    world.assert_state(&client, &[2], &target, State::Collected);
     let before = world.log_of(2).len();
     let hash = world.hash(&decision.take);
     let next = world.replica(2).stream_next(ReplicaId(3)).max(1);
@@ -297,9 +297,9 @@ fn forget_invented_versions_leave_no_records() {
 }
 
 /// A replica sends a kept decision to a peer that reports that it lacks the decision. The stream alone does not suffice, because
-/// it does not repeat a forgotten decision that a restart has brought back.
+/// it does not repeat a collected decision that a restart has brought back.
 #[test]
-fn forget_r67_kept_decision_is_sent_to_a_peer_that_lacks_it() {
+fn gc_r67_kept_decision_is_sent_to_a_peer_that_lacks_it() {
     let (mut world, client, target) = World::with_entry(&[1]);
     world.swap(&client, &[1], &target, 1);
     let sent = |world: &World| world.sent(|message| matches!(message, PeerMessage::Decide(_)));

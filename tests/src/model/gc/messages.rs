@@ -13,9 +13,9 @@ use bts_core::ids::{
 use bts_core::message::{
     ClientBody, ClientRequest, FetchReply, PeerMessage, ReadMode, ReadRequest,
 };
-use bts_core::replica::ranges::CreatorSession;
 use bts_core::replica::{Input, Options, Record};
 use bts_core::time::Span;
+use bts_core::tombstones::CreatorSession;
 
 use crate::adversary::forge::{self, write_back};
 use crate::kit::messages::client_request;
@@ -73,24 +73,24 @@ pub(super) enum Action {
     Told(u8, Batch),
     /// A peer sends the decision.
     DecisionFrom(u8, Entry),
-    /// A peer has forgotten the decisions about this entry and all its later versions.
-    Forgotten(u8, Entry),
-    /// A peer has forgotten the decision about x, but not that about y.
-    ForgottenX(u8),
+    /// A peer has garbage-collected the decisions about this entry and all its later versions.
+    Collected(u8, Entry),
+    /// A peer has collected the decision about x, but not that about y.
+    CollectedX(u8),
     /// A peer relays x, which a reader has written back.
     Relayed(u8),
     /// A reader writes x back.
     WrittenBack,
-    /// A reader says that the entry is gone.
+    /// A reader says that the entry is removed.
     Dropped(Entry),
     /// Another client sends a take request of x, together with the content.
     TakenAgain,
-    /// Time passes, and the replica forgets the decisions that it may forget.
+    /// Time passes, and the replica collects the decisions that nobody needs.
     Time,
     /// It restarts. If `pruned`, its obsolete records were deleted before.
     Restarted { pruned: bool },
-    /// It forgets x and its replacement, although a rule forbids that.
-    Forgets,
+    /// The replica collects x and its replacement, although a rule forbids that.
+    Collects,
 }
 
 impl Action {
@@ -99,7 +99,7 @@ impl Action {
         with_replacement: bool,
         invented: bool,
         restarts: bool,
-        forgets: bool,
+        collects: bool,
     ) -> Vec<Self> {
         let entries = &Entry::ALL[..1 + usize::from(with_replacement)];
         let mut all = vec![
@@ -117,11 +117,11 @@ impl Action {
             all.extend((0..=LIAR).map(|by| Self::DecisionFrom(by, entry)));
         }
         let named = &Entry::ALL[..1 + usize::from(with_replacement || invented)];
-        let forgotten = |by| named.iter().map(move |entry| Self::Forgotten(by, *entry));
-        all.extend((0..=LIAR).flat_map(forgotten));
-        all.extend(forgets.then_some(Self::Forgets));
+        let collected = |by| named.iter().map(move |entry| Self::Collected(by, *entry));
+        all.extend((0..=LIAR).flat_map(collected));
+        all.extend(collects.then_some(Self::Collects));
         if with_replacement {
-            all.extend((0..=LIAR).map(Self::ForgottenX));
+            all.extend((0..=LIAR).map(Self::CollectedX));
         }
         let told = |by| {
             let batches = match with_replacement || (invented && by == LIAR) {
@@ -142,8 +142,8 @@ impl Action {
         match self {
             Self::Told(by, _)
             | Self::DecisionFrom(by, _)
-            | Self::Forgotten(by, _)
-            | Self::ForgottenX(by)
+            | Self::Collected(by, _)
+            | Self::CollectedX(by)
             | Self::Relayed(by) => Some(by),
             Self::Decided(_)
             | Self::Settled(_)
@@ -152,7 +152,7 @@ impl Action {
             | Self::TakenAgain
             | Self::Time
             | Self::Restarted { .. }
-            | Self::Forgets => None,
+            | Self::Collects => None,
         }
     }
 
@@ -161,8 +161,8 @@ impl Action {
         let by = self.by().filter(|by| usize::from(*by) < CORRECT)?;
         let within = match self {
             Self::DecisionFrom(_, entry) => entry as u8,
-            Self::Forgotten(_, entry) => 2 + entry as u8,
-            Self::ForgottenX(_) => 4,
+            Self::Collected(_, entry) => 2 + entry as u8,
+            Self::CollectedX(_) => 4,
             Self::Told(_, batch) => 5 + batch as u8,
             _ => return None,
         };
@@ -182,18 +182,18 @@ impl fmt::Display for Action {
             Self::Settled(entry) => write!(f, "the winner of {entry:?} says that it knows"),
             Self::Told(by, batch) => write!(f, "s{by} tells that it applied {batch:?}"),
             Self::DecisionFrom(by, entry) => write!(f, "s{by} gives the decision of {entry:?}"),
-            Self::Forgotten(by, entry) => {
-                write!(f, "s{by} says that {entry:?} is gone and forgotten")
+            Self::Collected(by, entry) => {
+                write!(f, "s{by} says that {entry:?} is removed and collected")
             }
-            Self::ForgottenX(by) => write!(f, "s{by} says that X is forgotten, but not Y"),
+            Self::CollectedX(by) => write!(f, "s{by} says that X is collected, but not Y"),
             Self::Relayed(by) => write!(f, "s{by} relays X"),
             Self::WrittenBack => f.write_str("a reader writes X back"),
-            Self::Dropped(entry) => write!(f, "a reader says that {entry:?} is gone"),
+            Self::Dropped(entry) => write!(f, "a reader says that {entry:?} is removed"),
             Self::TakenAgain => f.write_str("another client takes X"),
             Self::Time => f.write_str("time passes"),
             Self::Restarted { pruned: true } => f.write_str("restarts with a short log"),
             Self::Restarted { pruned: false } => f.write_str("restarts with its whole log"),
-            Self::Forgets => f.write_str("forgets X, by a broken rule"),
+            Self::Collects => f.write_str("collects X, by a broken rule"),
         }
     }
 }
@@ -267,15 +267,15 @@ impl Messages {
         self.rival == *take
     }
 
-    /// Returns the record with which a replica forgets x and its replacement.
-    pub(super) fn forgot(&self) -> Record {
+    /// Returns the tombstone record for x and its replacement.
+    pub(super) fn tombstone(&self) -> Record {
         let writer = session_of(&self.cluster.writer);
         let session = CreatorSession {
             space: self.cluster.space.clone(),
             creator: writer.key,
             session: writer.session,
         };
-        Record::Forgot(session, vec![(NUMBER, NUMBER)])
+        Record::Collected(session, vec![(NUMBER, NUMBER)])
     }
 
     /// Returns the request of a reader that looks for an entry.
@@ -302,7 +302,7 @@ impl Messages {
 
     /// Returns the inputs that an event consists of. There are none if time passes or the replica restarts.
     pub(super) fn inputs(&self, to: u8, act: Action) -> Vec<Input> {
-        let forgotten = |entry: Entry, until| PeerMessage::Forgotten {
+        let collected = |entry: Entry, until| PeerMessage::Collected {
             id: self.id(entry).clone(),
             until,
         };
@@ -334,9 +334,9 @@ impl Messages {
                 vec![peer(by, news)]
             }
             Action::DecisionFrom(by, entry) => vec![peer(by, PeerMessage::Decide(decision(entry)))],
-            Action::Forgotten(by, entry) => vec![peer(by, forgotten(entry, u64::MAX))],
-            Action::ForgottenX(by) => {
-                vec![peer(by, forgotten(Entry::X, self.id(Entry::Y).version()))]
+            Action::Collected(by, entry) => vec![peer(by, collected(entry, u64::MAX))],
+            Action::CollectedX(by) => {
+                vec![peer(by, collected(Entry::X, self.id(Entry::Y).version()))]
             }
             Action::Relayed(by) => vec![peer(by, PeerMessage::Relay { entry })],
             Action::WrittenBack => vec![self.written()],
@@ -348,7 +348,7 @@ impl Messages {
                 let take = take_message(self.rival.clone(), Some(Content::Signed(entry)));
                 vec![self.ask(40, take)]
             }
-            Action::Time | Action::Restarted { .. } | Action::Forgets => Vec::new(),
+            Action::Time | Action::Restarted { .. } | Action::Collects => Vec::new(),
         }
     }
 

@@ -1,12 +1,12 @@
-//! Garbage collection of decisions. When the decision that ended an entry is forgotten, only the counter of
-//! the entry is kept, as part of a range. The write-ahead log may still contain records about the entry.
+//! Garbage collection of decisions. After the replica has collected the decision that ended an entry, it keeps only
+//! the counter of the entry, in a tombstone range. The write-ahead log may still contain records about the entry.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
 
 use super::{DurableState, Kept, Observer};
 use crate::ids::{ClientId, Lsn, Seq, TakeNumber, VersionId};
-use crate::replica::ranges::{CreatorSession, RemovedRanges};
+use crate::tombstones::{CreatorSession, RemovedRanges};
 
 impl DurableState {
     pub(crate) fn kept(&self, id: &VersionId) -> Option<&Kept> {
@@ -71,12 +71,12 @@ impl DurableState {
         self.present.version_of(swap) == Some(swap.next().version())
     }
 
-    /// Returns the removed entries whose last decision is forgotten.
-    pub(crate) fn forgotten(&self) -> &RemovedRanges {
-        self.removed.forgotten()
+    /// Returns the removed entries whose last decision is collected.
+    pub(crate) fn tombstones(&self) -> &RemovedRanges {
+        self.removed.tombstones()
     }
 
-    /// Returns the forgotten ranges of a session, if so many records describe them that the kernel should log them anew.
+    /// Returns the tombstone ranges of a session, if so many records describe them that the kernel should log them anew.
     pub(in crate::replica::kernel) fn ranges_to_compact(
         &self,
         session: &CreatorSession,
@@ -87,8 +87,8 @@ impl DurableState {
     /// Drops votes and promises about removed versions. They can remain after a replay, or if versions were removed without a
     /// decision.
     pub(in crate::replica::kernel) fn drop_stale_votes(&mut self) {
-        let gone = |id: &&VersionId| self.is_removed(id);
-        let stale: Vec<_> = self.acceptors.keys().filter(gone).cloned().collect();
+        let is_removed = |id: &&VersionId| self.is_removed(id);
+        let stale: Vec<_> = self.acceptors.keys().filter(is_removed).cloned().collect();
         stale.iter().for_each(|id| self.drop_acceptor(id));
     }
 
@@ -104,14 +104,14 @@ impl DurableState {
         };
         self.discard(vec![record]);
         let winner = decided.take().taker();
-        observer.on_decision_forgotten(decided.take());
+        observer.on_decision_collected(decided.take());
         if !self.removed.has_won(&winner) {
-            let idle = self.session_ends.on_last_forgotten(winner);
+            let idle = self.session_ends.on_last_collected(winner);
             self.discard(idle.into_iter().collect());
         }
     }
 
-    pub(super) fn forget_entries(
+    pub(super) fn apply_tombstones(
         &mut self,
         lsn: Lsn,
         session: &CreatorSession,
@@ -122,7 +122,7 @@ impl DurableState {
         let before = self.removed.ranges_of(session) as u64;
         for (first, last) in ranges {
             // The ranges in the snapshot of a faulty replica may overlap, so only their new parts are purged.
-            for (first, last) in self.removed.forget_range(session, *first, *last) {
+            for (first, last) in self.removed.add_tombstones(session, *first, *last) {
                 has_new_ranges = true;
                 self.purge(lsn, session, first, last, observer);
             }
@@ -140,7 +140,7 @@ impl DurableState {
     }
 
     /// Removes the contents of these entries, and drops the decisions that ended them. Decisions about earlier versions stay until
-    /// garbage collection forgets them, because their winners may not know of them yet.
+    /// the replica collects them, because their winners may not know of them yet.
     fn purge(
         &mut self,
         lsn: Lsn,

@@ -9,7 +9,7 @@ use crate::crypto::batch::PathStep;
 use crate::crypto::sign::{BatchSignature, SignedBytes};
 use crate::hash::Digest;
 use crate::ids::{ContentHash, IdParts, Seq, VersionId};
-use crate::replica::ranges::CreatorSession;
+use crate::tombstones::CreatorSession;
 use crate::tuple::Tuple;
 use crate::verified::Verified;
 

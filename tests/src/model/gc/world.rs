@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use super::machine::{FetchAnswer, ObservedState, RealReplica};
 use super::messages::{Action, Batch, CORRECT, Entry, LIAR, Messages};
-use super::{BrokenForgetRule, ForgetBounds, Replacement};
+use super::{BrokenGcRule, GcBounds, Replacement};
 use crate::model::automaton::Automaton;
 use crate::model::search::{Model, Violation, require};
 
@@ -74,7 +74,7 @@ pub(super) enum Step {
 
 /// Everything that steps depend on.
 pub(super) struct World {
-    pub(super) bounds: ForgetBounds,
+    pub(super) bounds: GcBounds,
     pub(super) messages: Rc<Messages>,
     pub(super) acts: Vec<Action>,
     /// The messages that can be delivered, by bit.
@@ -86,8 +86,8 @@ pub(super) struct World {
     pub(super) good: HashSet<u128>,
     /// The observable states from which replicas have already continued with their own timers and fetches.
     pub(super) finished: HashSet<([ObservedState; CORRECT], Environment)>,
-    /// Number of states in which all correct replicas have forgotten the entry, or dropped it.
-    pub(super) forgotten: usize,
+    /// Number of states in which all correct replicas have garbage-collected the entry, or dropped it.
+    pub(super) collected: usize,
     /// Number of states in which a correct replica has dropped the entry without its decision.
     pub(super) dropped: usize,
 }
@@ -190,7 +190,7 @@ impl Model for World {
 
     fn met(&self) -> BTreeMap<&'static str, usize> {
         BTreeMap::from([
-            ("forgotten", self.forgotten),
+            ("collected", self.collected),
             ("dropped", self.dropped),
             ("finished", self.finished.len()),
             (
@@ -202,12 +202,12 @@ impl Model for World {
 }
 
 impl World {
-    pub(super) fn new(bounds: &ForgetBounds) -> Self {
+    pub(super) fn new(bounds: &GcBounds) -> Self {
         let with_replacement = bounds.in_place != Replacement::Nothing;
-        let forgets = bounds.broken.is_some_and(BrokenForgetRule::forgets);
-        let loses = bounds.broken == Some(BrokenForgetRule::RangeNotStored);
+        let collects = bounds.broken.is_some_and(BrokenGcRule::collects);
+        let loses = bounds.broken == Some(BrokenGcRule::RangeNotStored);
         let restarts = bounds.restarts > 0 || loses;
-        let acts = Action::all(with_replacement, bounds.invented, restarts, forgets);
+        let acts = Action::all(with_replacement, bounds.invented, restarts, collects);
         let places = acts.iter().filter_map(|act| act.place());
         let places = places.fold(0, |all, place| all | 1 << place);
         let messages = Rc::new(Messages::new(with_replacement));
@@ -238,7 +238,7 @@ impl World {
             bounds: *bounds,
             good: HashSet::new(),
             finished: HashSet::new(),
-            forgotten: 0,
+            collected: 0,
             dropped: 0,
             messages,
             acts,
@@ -292,9 +292,9 @@ impl World {
         if act.by() == Some(to) {
             return false;
         }
-        let is_believed = self.bounds.broken == Some(BrokenForgetRule::OneBelieved);
+        let is_believed = self.bounds.broken == Some(BrokenGcRule::OneBelieved);
         // With this broken rule, the faulty replica speaks for another one too.
-        if is_believed && matches!(act, Action::Forgotten(by, _) if by == (to + 1) % LIAR) {
+        if is_believed && matches!(act, Action::Collected(by, _) if by == (to + 1) % LIAR) {
             return true;
         }
         if let Some(place) = act.place() {
@@ -309,12 +309,12 @@ impl World {
             // Only correct replicas send decisions, because the faulty one cannot forge them.
             Action::DecisionFrom(..) => false,
             Action::Restarted { .. } => state.environment.restarts < self.restarts(),
-            Action::Forgets => self.may_forget(state, observed, to),
+            Action::Collects => self.may_collect(state, observed, to),
             // The faulty replica has made its announcements in the first state.
             Action::Told(..) => false,
             Action::Decided(Entry::X)
-            | Action::Forgotten(..)
-            | Action::ForgottenX(_)
+            | Action::Collected(..)
+            | Action::CollectedX(_)
             | Action::Relayed(_)
             | Action::WrittenBack
             | Action::Time => true,
@@ -322,23 +322,23 @@ impl World {
     }
 
     fn restarts(&self) -> u8 {
-        let loses = self.bounds.broken == Some(BrokenForgetRule::RangeNotStored);
+        let loses = self.bounds.broken == Some(BrokenGcRule::RangeNotStored);
         self.bounds.restarts.max(u8::from(loses))
     }
 
     /// Reimplements, except the condition that the broken rule leaves out.
-    fn may_forget(&self, state: &State, observed: &[ObservedState; CORRECT], to: u8) -> bool {
+    fn may_collect(&self, state: &State, observed: &[ObservedState; CORRECT], to: u8) -> bool {
         let own = &observed[usize::from(to)];
         let left_out = |broken| self.bounds.broken == Some(broken);
         let logged = observed
             .iter()
             .filter(|observed| observed.said.decided[Entry::X as usize]);
         let is_logged = logged.count() >= CORRECT - 1;
-        let replacement_is_gone = !own.live[Entry::Y as usize];
+        let is_replacement_removed = !own.live[Entry::Y as usize];
         own.fetch_answer(Entry::X) == FetchAnswer::Kept
-            && (state.environment.knows || left_out(BrokenForgetRule::Unsettled))
-            && (is_logged || left_out(BrokenForgetRule::Unlogged))
-            && (replacement_is_gone || left_out(BrokenForgetRule::ReplacementLives))
+            && (state.environment.knows || left_out(BrokenGcRule::Unsettled))
+            && (is_logged || left_out(BrokenGcRule::Unlogged))
+            && (is_replacement_removed || left_out(BrokenGcRule::ReplacementLives))
     }
 
     /// Returns the messages that a replica can send, by bit.
@@ -347,10 +347,10 @@ impl World {
         let broken = self.bounds.broken;
         let mut says = observed.answers;
         let mut say = |act: Action| says |= act.place().map_or(0, |place| 1 << place);
-        if broken == Some(BrokenForgetRule::UnknownForgotten) {
+        if broken == Some(BrokenGcRule::UnknownCollected) {
             let unknown = |entry: &Entry| observed.fetch_answer(*entry) == FetchAnswer::Unknown;
             let unknown = self.entries().filter(unknown);
-            unknown.for_each(|entry| say(Action::Forgotten(by, entry)));
+            unknown.for_each(|entry| say(Action::Collected(by, entry)));
         }
         let kept = Entry::ALL.map(|entry| observed.fetch_answer(entry) == FetchAnswer::Kept);
         match kept {
@@ -372,11 +372,11 @@ impl World {
         }
         let at = usize::from(to);
         let [before, after] = [state, next].map(|state| self.observed(state)[at]);
-        // No record says that a swap was forgotten, so the replica may find its decision again.
+        // No record says that a swap was collected, so the replica may find its decision again.
         let [x, y] = after.fetch_answer;
         let is_back = self.with_replacement()
             && x == FetchAnswer::Kept
-            && before.fetch_answer == [FetchAnswer::Forgotten, y];
+            && before.fetch_answer == [FetchAnswer::Collected, y];
         let is_same = before.fetch_answer == after.fetch_answer || is_back;
         !after.stopped && (!is_same || before.live != after.live)
     }

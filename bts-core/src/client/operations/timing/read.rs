@@ -1,0 +1,190 @@
+//! The timing of round 1 of a read. *Stragglers* are the replicas that have not answered when a quorum has.
+
+use super::thrifty::ThriftyQuorum;
+use crate::client::optimizations::rtt::straggler_wait;
+use crate::client::replies::Answers;
+use crate::client::step::Step;
+use crate::client::timer::{Backoff, Wake};
+use crate::ids::{ReplicaId, RequestId};
+use crate::message::ReadMode;
+use crate::time::{Span, Time};
+
+/// Decides which replicas a read asks, how long it waits for them, and when it asks again.
+#[derive(Debug)]
+pub(crate) struct ReadTiming {
+    began: Time,
+    thrifty: ThriftyQuorum,
+    /// `None` until a quorum has answered.
+    stragglers: Option<Stragglers>,
+}
+
+#[derive(Debug)]
+struct Stragglers {
+    wait: Span,
+    wait_until: Time,
+    is_wait_over: bool,
+    /// When to repeat round 1 if there is a candidate.
+    retry: Backoff,
+    /// When to repeat round 1 if there is no candidate.
+    retry_if_none: Backoff,
+}
+
+impl ReadTiming {
+    pub(crate) fn new(now: Time) -> Self {
+        Self {
+            began: now,
+            thrifty: ThriftyQuorum::default(),
+            stragglers: None,
+        }
+    }
+
+    /// Returns when the client began round 1.
+    pub(crate) fn began(&self) -> Time {
+        self.began
+    }
+
+    /// Begins round 1. Returns the replicas to ask first.
+    pub(crate) fn begin(&mut self, step: &mut Step<'_>, mode: ReadMode) -> Vec<ReplicaId> {
+        self.began = step.now;
+        self.thrifty = ThriftyQuorum::choose(step, mode);
+        let all = step.everyone();
+        all.filter(|to| self.thrifty.contains(*to)).collect()
+    }
+
+    /// Notes that the read has dropped all answers.
+    pub(crate) fn start_over(&mut self, now: Time) {
+        (self.began, self.stragglers) = (now, None);
+    }
+
+    /// Notes an answer, which `answers` already contains. If it completes the first quorum, returns how long the client waits for
+    /// stragglers, and how long the quorum took.
+    pub(crate) fn on_answer(
+        &mut self,
+        step: &mut Step<'_>,
+        from: ReplicaId,
+        answers: &Answers,
+    ) -> Option<(Span, Span)> {
+        if self.stragglers.as_ref().is_none_or(|it| !it.is_wait_over) {
+            step.shared.rtt.on_time(from);
+        }
+        if self.stragglers.is_some() || answers.len() < step.size().quorum() {
+            return None;
+        }
+        let took = step.now.since(self.began);
+        let wait = straggler_wait(took);
+        let wait_until = step.now + wait;
+        self.stragglers = Some(Stragglers {
+            wait,
+            wait_until,
+            is_wait_over: false,
+            retry: Backoff::starting(wait_until + wait, wait),
+            retry_if_none: Backoff::new(wait),
+        });
+        self.thrifty.on_answered(step);
+        Some((wait, took))
+    }
+
+    /// Returns until when the client waits for further reports of a new match. The version is probably still on its way from its
+    /// author to the other replicas.
+    pub(crate) fn expect_reports_until(&self, step: &Step<'_>) -> Time {
+        let wait = self.stragglers.as_ref().map(|stragglers| stragglers.wait);
+        let wait = wait.unwrap_or_else(|| straggler_wait(step.now.since(self.began)));
+        step.now + wait.max(step.timeout())
+    }
+
+    /// Asks the other replicas if the thrifty quorum has not sufficed in time, or reports a version that the client cannot return
+    /// yet (R-4.2e).
+    pub(crate) fn extend_quorum(
+        &mut self,
+        step: &mut Step<'_>,
+        request: RequestId,
+        answers: &Answers,
+        wake: &mut Wake,
+    ) {
+        let Some(due_at) = self.thrifty.due_at() else {
+            return;
+        };
+        let may_change = answers.values().any(|answer| answer.may_change);
+        let falls_short = self.stragglers.is_some() && may_change;
+        if !falls_short && step.now < due_at {
+            return wake.at(due_at);
+        }
+        if self.stragglers.is_none() {
+            for late in self.thrifty.missing(step, answers) {
+                step.shared.rtt.on_late(late, step.now);
+            }
+        }
+        let others = self.thrifty.extend(step);
+        step.ask_also(request, &others);
+        // The others get as much time as the quorum.
+        if let Some(stragglers) = &mut self.stragglers {
+            stragglers.wait_until = step.now + step.now.since(self.began) + stragglers.wait;
+        }
+    }
+
+    /// Returns whether the client has waited long enough for stragglers. It waits at least until `round_2_due`.
+    pub(crate) fn is_wait_over(
+        &mut self,
+        step: &mut Step<'_>,
+        answers: &Answers,
+        round_2_due: Option<Time>,
+        wake: &mut Wake,
+    ) -> bool {
+        let Some(stragglers) = &mut self.stragglers else {
+            return false;
+        };
+        if let Some(due) = round_2_due.filter(|due| step.now < *due) {
+            wake.at(due);
+            return false;
+        }
+        if stragglers.is_wait_over {
+            return true;
+        }
+        let missing = self.thrifty.missing(step, answers);
+        let rtt = &mut step.shared.rtt;
+        let are_late = step.now >= stragglers.wait_until;
+        if are_late {
+            missing.iter().for_each(|r| rtt.on_late(*r, step.now));
+        }
+        stragglers.is_wait_over = are_late || missing.iter().all(|r| rtt.is_slow(*r, step.now));
+        if !stragglers.is_wait_over {
+            wake.at(stragglers.wait_until);
+        }
+        stragglers.is_wait_over
+    }
+
+    /// Repeats round 1 with the replicas whose answers may change, at growing intervals.
+    pub(crate) fn repeat(
+        &mut self,
+        step: &mut Step<'_>,
+        request: RequestId,
+        answers: &Answers,
+        has_candidates: bool,
+        wake: &mut Wake,
+    ) {
+        let Some(stragglers) = &mut self.stragglers else {
+            return;
+        };
+        let changing = answers.iter().filter(|(_, answer)| answer.may_change);
+        let changing: Vec<_> = changing.map(|(replica, _)| *replica).collect();
+        if changing.is_empty() {
+            return;
+        }
+        let due = match has_candidates {
+            true => &mut stragglers.retry,
+            false => &mut stragglers.retry_if_none,
+        };
+        if due.fires(step.now, step.timeout()) {
+            step.ask_again(request, changing);
+        }
+        wake.at(due.due_at());
+    }
+
+    /// Resets the intervals between repetitions to their minimum.
+    pub(crate) fn repeat_soon(&mut self, now: Time) {
+        if let Some(stragglers) = &mut self.stragglers {
+            stragglers.retry = Backoff::starting(now + stragglers.wait, stragglers.wait);
+            stragglers.retry_if_none = Backoff::new(stragglers.wait);
+        }
+    }
+}

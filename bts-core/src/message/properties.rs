@@ -1,0 +1,163 @@
+//! The properties of all messages, in one table for each direction. The names appear in metrics, traces and tests.
+
+use super::{ClientBody, PeerMessage, ReplyBody};
+
+/// The effect of a request at a replica.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Effect {
+    /// The replica stores no record, and does not keep the request after its reply.
+    Transient,
+    /// The replica keeps the request after its reply, until the client cancels it.
+    Registers,
+    /// The replica may have to store a record.
+    Mutates,
+}
+
+/// The time at which a message may leave a replica.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Leaves {
+    /// When everything logged so far is durable. `Kernel::send_matches` makes the one exception.
+    AfterSync,
+    /// Without waiting for the disk. The message must stay true if a crash loses the last records. For example, `EmptySince` says
+    /// that no match has arrived, which a crash cannot change.
+    AtOnce,
+}
+
+/// The code that may build a message.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum BuiltBy {
+    /// Only the safety kernel, from its own state.
+    Kernel,
+    Handler,
+}
+
+impl ClientBody {
+    /// The names of all requests.
+    pub const NAMES: &[&str] = &[
+        "out",
+        "read",
+        "still_empty",
+        "write_back",
+        "take",
+        "fetch",
+        "removal_hint",
+        "cancel",
+        "inspect",
+        "list",
+        "end_session",
+        "sessions",
+        "get",
+        "watch",
+    ];
+
+    fn properties(&self) -> (&'static str, Effect) {
+        use Effect::{Mutates, Registers, Transient};
+        match self {
+            Self::Out { .. } => ("out", Mutates),
+            Self::Read(read) if read.mode.waits() => ("read", Registers),
+            Self::Read(_) => ("read", Transient),
+            Self::StillEmpty { .. } => ("still_empty", Transient),
+            Self::WriteBack { .. } => ("write_back", Mutates),
+            Self::Take(_) => ("take", Mutates),
+            Self::Fetch { .. } => ("fetch", Transient),
+            Self::RemovalHint { .. } => ("removal_hint", Mutates),
+            Self::Cancel { .. } => ("cancel", Transient),
+            Self::Inspect => ("inspect", Transient),
+            Self::List { .. } => ("list", Transient),
+            Self::EndSession(_) => ("end_session", Mutates),
+            Self::Sessions => ("sessions", Transient),
+            Self::Get { .. } => ("get", Transient),
+            Self::Watch(_) => ("watch", Registers),
+        }
+    }
+
+    pub fn name(&self) -> &'static str {
+        self.properties().0
+    }
+
+    pub(crate) fn stays_registered(&self) -> bool {
+        self.properties().1 == Effect::Registers
+    }
+
+    pub(crate) fn mutates(&self) -> bool {
+        self.properties().1 == Effect::Mutates
+    }
+}
+
+impl ReplyBody {
+    /// The last column says whether the reply answers the request, so that the client stops repeating it.
+    fn properties(&self) -> (&'static str, Leaves, BuiltBy, bool) {
+        use BuiltBy::{Handler, Kernel};
+        use Leaves::{AfterSync, AtOnce};
+        match self {
+            Self::Ack => ("ack", AfterSync, Kernel, true),
+            Self::Found { .. } => ("found", AfterSync, Handler, true),
+            Self::EmptySince { .. } => ("empty_since", AtOnce, Handler, true),
+            Self::Voted => ("voted", AfterSync, Kernel, true),
+            Self::Won => ("won", AfterSync, Kernel, true),
+            Self::NewMatch(_) => ("new_match", AfterSync, Handler, false),
+            Self::Removed { .. } => ("removed", AfterSync, Kernel, true),
+            Self::FetchReply { .. } => ("fetch_reply", AfterSync, Handler, true),
+            Self::NotHeld { .. } => ("not_held", AtOnce, Handler, true),
+            Self::Refused(why) => ("refused", AtOnce, Handler, !why.is_temporary()),
+            Self::Report(_) => ("report", AtOnce, Handler, true),
+            Self::Page { .. } => ("page", AfterSync, Handler, true),
+            Self::Sessions { .. } => ("session_list", AtOnce, Handler, true),
+            Self::Current(_) => ("current", AtOnce, Kernel, true),
+            Self::Journal(_) => ("journal", AfterSync, Handler, true),
+            Self::NewEvents => ("new_events", AfterSync, Handler, false),
+        }
+    }
+
+    pub fn name(&self) -> &'static str {
+        self.properties().0
+    }
+
+    pub(crate) fn waits_for_disk(&self) -> bool {
+        self.properties().1 == Leaves::AfterSync
+    }
+
+    pub(crate) fn is_built_by_kernel(&self) -> bool {
+        self.properties().2 == BuiltBy::Kernel
+    }
+
+    pub(crate) fn is_answer(&self) -> bool {
+        self.properties().3
+    }
+}
+
+impl PeerMessage {
+    fn properties(&self) -> (&'static str, Leaves, BuiltBy) {
+        use BuiltBy::{Handler, Kernel};
+        use Leaves::{AfterSync, AtOnce};
+        match self {
+            Self::Promise { .. } => ("promise", AfterSync, Kernel),
+            Self::Propose(_) => ("propose", AfterSync, Handler),
+            Self::Votes(_) => ("votes", AfterSync, Kernel),
+            Self::Decide(_) => ("decide", AfterSync, Kernel),
+            Self::Applied { .. } => ("applied", AfterSync, Kernel),
+            Self::Relay { .. } => ("relay", AfterSync, Handler),
+            Self::Fetch(_) => ("fetch", AtOnce, Handler),
+            Self::FetchReply(_) => ("fetch_reply", AfterSync, Handler),
+            Self::NotHeld(_) => ("not_held", AtOnce, Handler),
+            Self::Collected { .. } => ("collected", AfterSync, Kernel),
+            Self::Resume { .. } => ("resume", AtOnce, Handler),
+            Self::RangeDigest(_) => ("range_digest", AtOnce, Handler),
+            Self::RangeContents(_) => ("range_contents", AfterSync, Handler),
+            Self::EndSession(_) => ("end_session", AfterSync, Handler),
+            Self::Expired(..) => ("expired", AfterSync, Kernel),
+        }
+    }
+
+    pub fn name(&self) -> &'static str {
+        self.properties().0
+    }
+
+    pub(crate) fn waits_for_disk(&self) -> bool {
+        self.properties().1 == Leaves::AfterSync
+    }
+
+    pub(crate) fn is_built_by_kernel(&self) -> bool {
+        self.properties().2 == BuiltBy::Kernel
+    }
+}
