@@ -12,7 +12,7 @@
 //! change.policy.remove(&stolen);
 //! match operator.approve(change).await? {
 //!     ApprovalOutcome::Pending { given, needed } => println!("{given} of {needed} approvals"),
-//!     ApprovalOutcome::Done => println!("the key is excluded"),
+//!     ApprovalOutcome::Done => println!("the client key is excluded"),
 //! }
 //! # Ok(()) }
 //! ```
@@ -75,7 +75,7 @@ pub enum AdminError {
     /// The change would give an invalid cluster file.
     #[error("the new configuration is invalid: {0}")]
     File(#[from] FileError),
-    /// A cluster without an authority trusts only listed keys.
+    /// A cluster without an authority trusts only listed public keys.
     #[error("this cluster has no authority, so policy.clients must list its clients")]
     ClientsNotListed,
     /// No socket could be opened.
@@ -353,7 +353,7 @@ async fn poll_replica(
     }
 }
 
-/// Returns the highest number of approvals that `f+1` replicas report.
+/// Returns the highest number of approvals that the reports of `f+1` replicas reach or exceed.
 fn approvals_in(replies: &Replies, size: ClusterSize) -> usize {
     let approvals = replies.values().filter_map(|reply| match reply {
         Ok(ChangeReply::Serving { approvals, .. }) => Some(usize::from(*approvals)),

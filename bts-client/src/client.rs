@@ -32,7 +32,7 @@ const THRIFTY_FROM: usize = 4;
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a closing client waits until the tuples of cancelled takes are back in the space.
 const PUT_BACK_TIMEOUT: Duration = Duration::from_secs(60);
-/// Maximum number of matching entries that the client asks each replica to name in one reply.
+/// Number of matching entries that a read asks each replica to name. Prefetching can ask for more.
 const CANDIDATES: u8 = 4;
 /// Number of random low bits in a session number, so that clients that start at the same time get different numbers.
 const SESSION_RANDOM_BITS: u32 = 12;
@@ -180,7 +180,7 @@ impl Client {
     }
 
     /// Returns the public key of a client, given in hexadecimal or by its name in the cluster file. A public key takes
-    /// precedence, because a client can choose a name that looks like the key of another client.
+    /// precedence, because a client can choose a name that looks like the public key of another client.
     pub fn public_key_of(&self, text: &str) -> Option<PublicKey> {
         public_key_in(&self.cluster().configuration().policy().names, text)
     }

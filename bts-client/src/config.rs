@@ -40,7 +40,7 @@ impl Timeout {
 /// cluster = "cluster.toml"    # paths are relative to this file
 /// certificate = "alice.crt"
 /// key = "alice.key"
-/// ca = "ca.crt"               # optional; without it, the client trusts the keys in the cluster file
+/// ca = "ca.crt"               # optional; without it, the client trusts the public keys in the cluster file
 ///
 /// [timeouts]                  # optional, and so is each setting below
 /// operation_ms = 30000        # limit for an operation, not counting the wait for a match
@@ -108,7 +108,7 @@ impl Config {
         Ok(config)
     }
 
-    /// Sets a timeout for every operation, as [`Space::with_timeout`] does. `None` removes all timeouts, as
+    /// Sets a timeout for every operation, as [`Space::with_timeout`] does. `None` removes this timeout, as
     /// [`Space::without_timeout`] does.
     ///
     /// [`Space::with_timeout`]: crate::Space::with_timeout

@@ -1,4 +1,4 @@
-//! The entries of a space, as replicas store them. Each method runs one operation of the state machine.
+//! The entries of a space, as replicas store them. The methods run the operations of the state machine.
 //!
 //! Leases, large values, keys and [`Space`](crate::Space) are built on this layer.
 

@@ -20,8 +20,8 @@ pub enum ConnectError {
     /// No socket could be opened, or TLS could not be set up.
     #[error("cannot start the client: {0}")]
     Link(#[from] LinkError),
-    /// So many replicas refuse the client that no quorum is left. Its certificate may be invalid, or its cluster file may
-    /// describe another cluster.
+    /// So many replicas refuse the client, or have the wrong identity, that no quorum is left. The client's certificate may be
+    /// invalid, or its cluster file may describe another cluster.
     #[error("refused by too many replicas: {0}")]
     Refused(ReplicaAnswers),
     /// Too few replicas accepted the client in time.
@@ -88,7 +88,7 @@ pub enum Error {
     /// The upload of a large value was interrupted for so long that the replicas removed its pieces. The operation had no effect.
     #[error("the upload of a large value stalled, so the replicas removed its pieces: try again")]
     UploadStalled,
-    /// The key of a sealed space cannot be created or used.
+    /// A sealing key cannot be created or used.
     #[error(transparent)]
     SealingKey(#[from] SealingKeyError),
     /// A value cannot be stored, or a stored value does not have the type that the program expects.
@@ -163,7 +163,7 @@ impl Error {
     }
 }
 
-/// Why the key of a sealed space cannot be created or used. The operation had no effect.
+/// Why a sealing key cannot be created or used. The operation had no effect.
 #[allow(missing_docs)]
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
@@ -181,7 +181,7 @@ pub enum SealingKeyError {
     /// The current sealing key is not shared with this client.
     #[error("this client is not a member of the sealed space {space}: ask a member to add it")]
     NotAMember { space: String },
-    /// The public key of a new member is not a valid Ed25519 key.
+    /// The public key of a new member is not a valid Ed25519 public key.
     #[error("{0} is not a valid public key: take it from the member's certificate")]
     InvalidMember(PublicKey),
     /// The client to remove is not a member.

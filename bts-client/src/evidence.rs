@@ -61,7 +61,7 @@ pub enum EvidenceError {
     },
     /// The signer is not in the cluster file.
     #[error(
-        "line {line} accuses the key {signer}, which is not that of a replica: if the replica was removed, use an older cluster file"
+        "line {line} accuses the public key {signer}, which is not that of a replica: if the replica was removed, use an older cluster file"
     )]
     NotAReplica { line: usize, signer: PublicKey },
 }

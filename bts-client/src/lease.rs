@@ -21,8 +21,8 @@ use crate::error::Error;
 
 /// Number of renewals within one TTL.
 const RENEWALS: u32 = 4;
-/// The tolerated drift between the clocks of the holder and the replicas. The holder considers the lease lost this fraction of
-/// the TTL before it expires.
+/// The tolerated drift between the clocks of the holder and the replicas. The holder relies on a version only for `ttl * (1 -
+/// CLOCK_DRIFT_MAX)`.
 const CLOCK_DRIFT_MAX: f64 = 0.1;
 /// Timers stop while the computer is suspended, so the renewal also reads the clock at this interval.
 const CLOCK_CHECK: Duration = Duration::from_millis(500);
@@ -111,7 +111,8 @@ impl Lease {
         Ok((id, lease.without_token()))
     }
 
-    /// Replaces a version of a key by a tuple that this client holds. Returns `None` if another client was faster.
+    /// Replaces a version of a key by a tuple that this client holds. Returns `None` if another client was faster, or if the new
+    /// version expired before its first renewal.
     pub(crate) async fn acquire(
         entries: &Entries,
         id: VersionId,

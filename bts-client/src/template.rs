@@ -79,7 +79,7 @@ pub trait Query {
     }
 }
 
-/// A value with the client that signed it.
+/// A value with its author.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authored<T> {
     /// The public key of the client that wrote the value. For the new tuple of a swap, this is the client that swapped.

@@ -1,14 +1,15 @@
 //! Stores tasks, results and the values of keys as fields of a tuple.
 //!
-//! A value that can be a field is stored as that field: text, numbers, bytes. Any other value is stored as JSON text. So programs
-//! in other languages and the command `bts` can read and write tasks of all types.
+//! A value that can be a field is stored as that field: text, numbers, booleans, bytes. Any other value is stored as JSON text. So
+//! programs in other languages and the command `bts` can read and write tasks of all types.
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::tuple::{Field, ToTupleError, Tuple, from_tuple, to_tuple};
 
-/// Maximum length of a stored error or progress text, encoded as JSON. Ten such errors fit into the notes of a task.
+/// The length, encoded as JSON, at which [`shortened`] cuts a text, such as an error or a progress report. Ten such errors fit into
+/// the notes of a task.
 const TEXT_BYTES_MAX: usize = 500;
 
 pub(crate) fn to_field<T: Serialize + ?Sized>(value: &T) -> Result<Field, String> {

@@ -120,7 +120,7 @@ impl<'de, const MAX: usize, T: Deserialize<'de>> Visitor<'de> for AtMost<MAX, T>
 
 /// Decodes a value from at most `limit` bytes.
 ///
-/// bincode allocates memory for the claimed length of a string before it checks that the bytes are there. So it needs a memory
+/// bincode allocates memory for the declared length of a string before it checks that the bytes are there. So it needs a memory
 /// limit. That limit must be a constant, so this function chooses among several limits by the length of the frame.
 fn decode<T: DeserializeOwned>(bytes: &[u8], limit: usize) -> Result<T, DecodeError> {
     match bytes.len() {

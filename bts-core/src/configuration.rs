@@ -193,7 +193,7 @@ pub enum ConfigurationError {
     KeyTwice { one: ReplicaId, other: ReplicaId },
 }
 
-/// A replica: its name, address and key.
+/// A replica: its name, address and public key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaInfo {
     /// The name in its certificate. Peers check it when they connect.
@@ -284,7 +284,7 @@ impl Configuration {
         self.context.configuration
     }
 
-    /// Returns the state with which the configuration began, or `None` for the first one.
+    /// Returns the state with which the configuration began, or `None` if it does not continue an earlier one.
     pub fn genesis(&self) -> Option<Genesis> {
         self.genesis
     }

@@ -69,7 +69,7 @@ pub struct EntryPayload {
 }
 
 impl EntryPayload {
-    /// Checks the version, the signer and the limits. The result does not depend on the configuration.
+    /// Checks the version, the signer and the limits, and refuses keys. The result does not depend on the configuration.
     pub fn well_formed(&self, signer: &PublicKey) -> Result<(), Malformed> {
         if self.id.version() != 0 {
             return Err(Malformed::NotTheFirstVersion(self.id.version()));
@@ -124,17 +124,16 @@ impl EndPayload {
 }
 
 /// The signed payload of a take request. It asks to remove one version of an entry. A swap also puts the next version in its place.
-/// Votes name the hash of the whole request (A3).
+/// Votes name the hash of the whole request, so they cover the replacement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TakeRequest {
     /// The public key of the client, which is also the signer. An expiry request names the author of the content instead, and uses
     /// the author's quota.
     pub client: PublicKey,
     pub session: Session,
-    /// The number of this take request within its session (E4).
     pub number: TakeNumber,
     pub id: VersionId,
-    /// The hash of the content to take. A faulty creator may have signed several for version 0 (A2).
+    /// The hash of the content to take. A faulty creator may have signed several for version 0.
     pub content: ContentHash,
     /// The replacement tuple, if this is a swap. The signature of the request covers it.
     pub replacement: Option<NewTuple>,
@@ -159,7 +158,7 @@ impl TakeRequest {
         self.replacement.as_ref()?.attributes.as_ref()
     }
 
-    /// Checks the signer and the limits on the replacement. The result does not depend on the configuration.
+    /// Checks the signer and the replacement, and refuses expiry requests. The result does not depend on the configuration.
     pub fn well_formed(&self, signer: &PublicKey) -> Result<(), Malformed> {
         if self.client != *signer {
             return Err(Malformed::ForeignSigner);
@@ -309,7 +308,7 @@ impl DecidedTake {
         &self.take.id
     }
 
-    /// Returns the hash of the take request. It identifies the decision, because each version of an entry is taken at most once.
+    /// Returns the hash of the take request, which also identifies the decision.
     pub fn hash(&self) -> TakeHash {
         self.take.hash()
     }
@@ -437,7 +436,8 @@ pub enum Content {
 pub enum ContentProof {
     /// The creator's signature.
     Entry(Verified<EntryPayload>),
-    /// The decision of the swap. Replicas apply the whole decision, never the replacement alone (A7).
+    /// The decision of the swap. Replicas apply the whole decision, because storing the replacement alone would leave both versions
+    /// present.
     Replacement(Arc<DecidedTake>),
 }
 

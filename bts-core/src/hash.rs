@@ -72,7 +72,7 @@ pub enum Domain {
     TakeOrder = 7,
     /// The order in which client keys with a blocked `in` are offered a version.
     WaiterOrder = 8,
-    /// An index key: the exact fields of a template.
+    /// The exact fields of a template, for lookups in an index.
     Projection = 9,
     /// The contents in a range of ids, for anti-entropy.
     Range = 10,
@@ -80,7 +80,7 @@ pub enum Domain {
     File = 11,
     /// A change of the configuration, or a value that stopped replicas vote on.
     Reconfiguration = 12,
-    /// An index key for versions with access lists.
+    /// Lookups in an index of versions with access lists.
     Audience = 13,
     /// The name of a key or a log.
     KeyName = 14,

@@ -54,7 +54,8 @@ number!(
     Session(u64), "{:x}"
 );
 number!(
-    /// Number of a take request within its session. Each attempt to take a version gets a new number (E4).
+    /// Number of a take request within its session. Each attempt to take a version gets a new number. Waiters have none, so a
+    /// blocked `in` cannot hold back the watermark.
     TakeNumber(u64), "#{}"
 );
 number!(
@@ -62,11 +63,11 @@ number!(
     AbsenceCheckId(u64), "w{}"
 );
 number!(
-    /// Number of an entry within the session that wrote it.
+    /// The *counter* of an entry: its number within the session that wrote it.
     Seq(u64), "{}"
 );
 number!(
-    /// Random identity of a replica's write-ahead log. Peers remember it, so they notice if this log is lost (A8).
+    /// Random identity of a replica's write-ahead log. Peers remember it, so they notice if this log is lost.
     Incarnation(u64), "{:x}"
 );
 
@@ -137,8 +138,8 @@ digest!(
     ContentHash
 );
 
-/// The id of a client: its client key and its session. Take requests are numbered and settled per session. Rights and quotas belong
-/// to the client key (C3).
+/// The id of a client: its client key and its session. Take requests are numbered and settled per session, so one process cannot
+/// settle those of another. Rights and quotas belong to the client key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct ClientId {
     pub key: PublicKey,
@@ -151,7 +152,8 @@ impl fmt::Display for ClientId {
     }
 }
 
-/// Name of a tuple space: 1 to [`SPACE_NAME_BYTES_MAX`] bytes of UTF-8 without control characters.
+/// Name of a tuple space: 1 to [`SPACE_NAME_BYTES_MAX`] bytes of UTF-8 without control characters, and optionally the suffix
+/// `#keys` or `#pieces`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SpaceName(Arc<str>);
 

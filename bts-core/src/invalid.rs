@@ -12,7 +12,6 @@ use crate::limits::ACCESS_KEYS_MAX;
 pub enum InvalidMessage {
     #[error("the signature is not by {0}")]
     BadSignature(PublicKey),
-    /// The signature is valid, but the message is malformed.
     #[error("malformed: {0}")]
     Malformed(#[from] Malformed),
     #[error("no such replica: {0}")]
@@ -48,7 +47,7 @@ pub enum InvalidMessage {
     NotTheProposer,
 }
 
-/// The reason why a signed message is malformed. All replicas apply the same rules, so they agree about which messages are
+/// The reason why a message is malformed. All replicas apply the same rules, so they agree about which messages are
 /// well-formed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum Malformed {

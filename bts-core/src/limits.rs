@@ -6,7 +6,7 @@ pub const REPLICAS_MAX: usize = 40;
 pub const SPACE_NAME_BYTES_MAX: usize = 64;
 /// Maximum number of fields in a tuple or template.
 pub const FIELDS_MAX: usize = 64;
-/// Maximum length of an encoded tuple or template, in bytes.
+/// Maximum length of an encoded tuple or template, in bytes. The tags of a template's patterns do not count.
 pub const TUPLE_BYTES_MAX: usize = 64 * 1024;
 /// Maximum number of client keys in an access list.
 pub const ACCESS_KEYS_MAX: usize = 64;
@@ -19,7 +19,8 @@ pub const PEER_FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Maximum number of versions in a reply to a read.
 pub const CANDIDATES_MAX: usize = 16;
-/// Maximum number of bytes of contents in a reply. The last content may exceed the limit.
+/// Maximum number of bytes of contents in a reply. The last content may exceed the limit. The same limit applies to one round of
+/// notifications to waiters.
 pub const REPLY_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of matching versions that a replica examines for one read. Contested versions do not count.
 pub const SCAN_MAX: usize = 128;
@@ -36,18 +37,22 @@ pub const DEFERRED_READS_PER_CLIENT_MAX: usize = 256;
 /// Number of removed contents that the journal of a replica keeps. A watch that falls further behind has a gap. A proof that
 /// nothing matches starts again if more writes and removals than this happen in its space between its two rounds.
 pub const JOURNAL_REMOVALS_MAX: usize = 16 * 1024;
-/// Maximum number of bytes of these contents.
+/// Maximum number of bytes of the removed contents in the journal, and of the events between the two rounds of a proof that nothing
+/// matches.
 pub const JOURNAL_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Maximum number of events that a watch remembers while it waits for the reports of slower replicas.
+/// Maximum number of undelivered events that a watch remembers for each replica. Also limits the delivered events that it remembers
+/// until slower replicas have reported them.
 pub const WATCH_EVENTS_MAX: usize = 128 * 1024;
-/// Maximum number of versions in a page of a listing or a journal.
+/// Maximum number of versions in a page of a listing, and of events in a page of a journal.
 pub const PAGE_ENTRIES_MAX: usize = 256;
 
-/// Maximum number of first votes that a replica gives to one client key in instances that are still undecided.
+/// Maximum number of first votes that a replica gives to one client key in instances that are still undecided. Also limits the
+/// instances that one peer's promises can open with the take requests of one client key.
 pub const OPEN_VOTES_PER_CLIENT_MAX: usize = 1024;
 /// Maximum number of undecided instances that a replica opens because of the votes of one peer.
 pub const VOTED_INSTANCES_PER_REPLICA_MAX: usize = 16 * 1024;
-/// Size of a session's window of take request numbers. A replica refuses numbers from the watermark plus this size.
+/// Size of a session's window of take request numbers. A replica refuses a request if `number >= watermark + UNSETTLED_TAKES_MAX`
+///
 pub const UNSETTLED_TAKES_MAX: u64 = 4096;
 /// Maximum memory for the waiters and absence checks of one client key, in bytes. Each counts its template and
 /// [`WAITER_OVERHEAD_BYTES`], so about 5,000 operations with small templates fit.
@@ -66,8 +71,8 @@ pub const NOTIFICATIONS_PER_WAITER_MAX: u32 = 16;
 pub const ABSENCE_CHECKS_PER_SESSION_MAX: usize = 4096;
 /// Maximum number of reservations of a session.
 pub const RESERVATIONS_PER_SESSION_MAX: usize = 256;
-/// Maximum number of bytes that one client key may store at a replica, unless the replica derives this limit from the
-/// size of its disk.
+/// Default size of each of a client key's three quotas at a replica, in bytes. A replica with a disk derives its default
+/// from its disk space instead.
 pub const STORED_BYTES_PER_CLIENT: u64 = 4 << 30;
 /// Bytes charged for a content in addition to its encoding. They cover its id, its signature, and its overhead in the write-ahead
 /// log and the indexes.
@@ -84,11 +89,12 @@ pub const DECISION_BYTES: u64 = CONTENT_OVERHEAD_BYTES as u64;
 pub const TOMBSTONE_RANGE_BYTES: u64 = 512;
 /// Maximum number of tombstone ranges in a record of the write-ahead log.
 pub const RANGES_PER_RECORD_MAX: usize = 64 * 1024;
-/// Maximum number of contents of one version that a replica accepts from their creator. Two already prove that the creator is faulty.
-/// Readers may write back further contents. If replicas refused those too, nobody could read the version, or prove that nothing
-/// matches.
+/// Maximum number of contents of one version that a replica accepts from their creator. Two already prove that the creator is
+/// faulty. Readers may write back further contents. If replicas refused those too, nobody could read the version, or prove that
+/// nothing matches.
 pub const CONTENTS_PER_ID_MAX: usize = 4;
-/// Maximum number of contents that a reply lists for one version.
+/// Maximum number of contents that a reply lists for one version. Also limits the contents that a replica examines to offer a
+/// version to waiters, or to notify watches of its removal.
 pub const CONTENTS_PER_STATUS_MAX: usize = 64;
 /// Maximum number of take requests that a replica remembers for an instance: that of its first vote, and those that a recovery
 /// would prefer.

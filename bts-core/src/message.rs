@@ -52,16 +52,18 @@ pub enum ClientBody {
     StillEmpty {
         /// The absence check that the replica began in round 1.
         check: AbsenceCheckId,
-        /// A number that is new each time the client sends round 2 (B3).
+        /// A number that is new each time the client sends round 2, so that the client never combines replies from different
+        /// moments.
         nonce: u64,
     },
     /// Writes back a version that fewer than `q` replicas report. The replica replies `Ack` once it holds the version uncontested.
     WriteBack { id: VersionId, content: Content },
-    /// Takes a version. The replica replies `Voted` if it votes for the request, and `Won` or `Removed` when the version is removed.
+    /// Takes a version. The replica replies `Voted` if it votes for the request, and `Won` or `Removed` when the version is
+    /// removed. It replies `NotHeld` if it lacks the content.
     Take(TakeMessage),
     /// Requests a content of a version. The replica replies `FetchReply` or `NotHeld`.
     Fetch { id: VersionId, hash: ContentHash },
-    /// Tells a replica that a version that it has reported is removed. The replica asks its peers for the decision (E5). There is no
+    /// Tells a replica that a version that it has reported is removed. The replica asks its peers for the decision. There is no
     /// reply.
     RemovalHint { id: VersionId },
     /// Ends a blocked `rd` or `in`, or a watch. There is no reply.
@@ -167,9 +169,11 @@ pub enum ReplyBody {
     Ack,
     /// The versions that match.
     Found {
-        /// Present versions that are not contested. Those that are reserved for other clients come last (B6).
+        /// Present versions that are not contested. Those that are reserved for other clients come last. Omitting them could make
+        /// the client return `None` wrongly.
         candidates: Vec<Candidate>,
-        /// The absence check that began with this reply, if nothing matches.
+        /// The absence check that began with this reply. A replica begins one if nothing matches an `Rdp` or `Inp`, unless the
+        /// client key is at its memory limit.
         check: Option<AbsenceCheckId>,
     },
     /// The reply to round 2.
@@ -228,7 +232,8 @@ pub struct Candidate {
     pub id: VersionId,
     /// Hash of the content that matches.
     pub hash: ContentHash,
-    /// The content, if the client asked this replica for whole tuples.
+    /// The content. A replica sends it in listings, and in reads that name this replica in [`ReadRequest::full`], up to the size
+    /// limit of a reply.
     pub full: Option<Disclosed<Content>>,
     pub status: VersionStatus,
 }
@@ -236,7 +241,7 @@ pub struct Candidate {
 /// The state of a version at one replica.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct VersionStatus {
-    /// The hashes of the contents that the replica holds.
+    /// The hashes of the contents that the replica holds, at most [`crate::limits::CONTENTS_PER_STATUS_MAX`].
     pub contents: Vec<ContentHash>,
     /// Whether the replica has voted or promised in the instance of the version, so that the version may be taken already.
     pub is_contested: bool,
@@ -267,7 +272,7 @@ pub enum Refused {
     Malformed(String),
     #[error("the session has ended")]
     SessionEnded,
-    /// The replica has just started, and is not ready yet.
+    /// The reply to `Sessions` while the replica has started so recently that live sessions may not have reconnected yet.
     #[error("this replica is not ready yet")]
     Starting,
     /// The request contains a message that does not verify.
@@ -276,7 +281,8 @@ pub enum Refused {
     /// The replica's disk is full, or only its headroom is left. The client may repeat the request later.
     #[error("disk full: {0}")]
     DiskFull(String),
-    /// A change of the policy has excluded the client.
+    /// A change of the policy has excluded the client. Correct replicas never send this: the client finds it out from the
+    /// new configuration.
     #[error("the operators have excluded this client key from the cluster")]
     Excluded,
     /// Too many disconnected sessions of the client key have not ended. The client must end some of them, and then repeat the
@@ -325,7 +331,7 @@ pub enum PeerMessage {
         /// The last durable record of the sender's write-ahead log. Peers remember it.
         durable: Lsn,
     },
-    /// An entry that a client has written back to the sender (E8).
+    /// An entry that a client has written back to the sender (R-4.2b).
     Relay { entry: SignedBytes },
     /// Requests something that the sender lacks.
     Fetch(FetchTarget),

@@ -73,14 +73,14 @@ impl ClusterSize {
     /// Returns whether first votes may have decided a take request. `heard` replicas have reported their first votes, `votes` of
     /// them for this request. All others may have voted for it too, and `f` faulty replicas may deny that they did.
     ///
-    /// If `heard` is at least `q`, the claims of `f` faulty replicas alone do not suffice. If `heard` is `n-f`, this is true for at
-    /// most one request.
+    /// If `heard` is at least `q`, the reports of `f` faulty replicas alone do not suffice. If `heard` is `n-f`, this is true for
+    /// at most one request.
     pub fn may_be_decided(self, votes: usize, heard: usize) -> bool {
         let possible = votes + (self.n - heard.min(self.n)) + self.f;
         possible >= self.fast_quorum()
     }
 
-    /// Returns `f+1`. If this many replicas claim the same, one of them is correct, so the claim is true.
+    /// Returns `f+1`. If this many replicas make the same statement, one of them is correct, so the statement is true.
     pub fn weak_quorum(self) -> usize {
         self.f + 1
     }

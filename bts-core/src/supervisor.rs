@@ -34,7 +34,7 @@ pub struct Supervisor<H> {
     peer_wals: PeerWals,
     /// When [`Self::save_peers`] last had an effect.
     peers_saved_at: Time,
-    /// The connected peers, each with the number of the next decision that it expects from this replica.
+    /// The connected peers, each with the record at which it expects this replica's stream of decisions to continue.
     connected: BTreeMap<ReplicaId, u64>,
     /// The last durable record.
     position: Lsn,
@@ -85,7 +85,7 @@ pub struct WriteBatch {
     pub peers: Option<Peers>,
     /// Whether to store that enough peers have accepted this WAL.
     pub accepted: bool,
-    /// Whether the write also serves to free space on a low disk. Such a batch is written even if it has no records.
+    /// Whether the write also serves to free disk space while the disk is low. Such a batch is written even if it has no records.
     pub frees_disk_space: bool,
 }
 
@@ -240,8 +240,8 @@ impl<H> Supervisor<H> {
         self.update_acceptance(|acceptance| acceptance.on_rejected(peer));
     }
 
-    /// Adds the durable positions of the peers' WALs to the next batch, at most once per `interval`. The replica then recognizes
-    /// an older copy of a peer's WAL even after its own restart (A8).
+    /// Adds the durable positions of the peers' WALs to the next batch, at most once per `interval`. The replica then recognizes an
+    /// older copy of a peer's WAL even after its own restart.
     pub fn save_peers(&mut self, now: Time, interval: Span) {
         if now >= self.peers_saved_at + interval {
             self.peers_saved_at = now;

@@ -1,5 +1,5 @@
 //! Verification of signatures. A [`Verified`] value need not be checked again. All processes apply the same check,
-//! `verify_strict` on the root of the batch, so they never disagree about a signature (A12).
+//! `verify_strict` on the root of the batch, so they never disagree about a signature.
 
 use std::cell::Cell;
 use std::fmt;

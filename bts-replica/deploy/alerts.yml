@@ -81,7 +81,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "Log syncs of {{ $labels.instance }} take {{ $value | humanizeDuration }}. Check its disk."
+          summary: "Write-ahead log syncs of {{ $labels.instance }} take {{ $value | humanizeDuration }}. Check its disk."
 
       - alert: BtsRequestsRefused
         expr: rate(bts_refused_requests_total[5m]) > 1

@@ -27,8 +27,8 @@ pub struct StoreSummary {
     report: Option<Box<StatusReport>>,
 }
 
-/// Verifies the store in a data directory, without changing its write-ahead log. If `settings` is given, also replays the
-/// write-ahead log as at startup. The replica must not be running.
+/// Verifies the store in a data directory, without changing its write-ahead log. If `settings` is given, also replays the log as at
+/// startup, except during a change of the configuration or on standby. The replica must not be running.
 pub fn check(dir: &Path, settings: Option<&Settings>) -> Result<StoreSummary, StoreError> {
     let data_dir = DataDir(dir.to_owned());
     let stored = data_dir.stored()?;
@@ -147,7 +147,7 @@ impl fmt::Display for StoreSummary {
         writeln!(f, "the store of {}", self.identity)?;
         let closed = match self.was_closed {
             true => "closed cleanly",
-            false => "not closed cleanly: records that were not synced are lost",
+            false => "not closed cleanly: records that were not synced may be lost",
         };
         let used = match self.is_accepted {
             true => "accepted by the peers",

@@ -179,12 +179,12 @@ async fn read(
                 return close_as_faulty(reader, &format!("you sent an invalid message: {error}"));
             }
         }
-        // Reserves memory for a long frame before it arrives. This bounds the memory that all connections of one public key use
-        // for unfinished frames.
+        // Acquires memory for a long frame before it arrives. This bounds the memory that all connections of one public key use for
+        // unfinished frames.
         let long = reader.begun_bytes().filter(|bytes| *bytes > BATCH_BYTES);
         if let (None, Some(bytes)) = (&long_frame, long) {
             long_frame = tokio::select! {
-                permit = lane.reserve_long_frame(bytes) => Some(permit),
+                permit = lane.acquire_long_frame(bytes) => Some(permit),
                 error = reader.closed() => return shared.on_ended(key, who, &error),
             };
         }

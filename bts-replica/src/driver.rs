@@ -35,7 +35,7 @@ use crate::writer::Writer;
 use observing::Observations;
 pub(crate) use storing::{MachineFactory, Opened};
 
-/// Maximum time for handling inputs before their outputs are sent.
+/// After handling inputs for this long, the driver sends their outputs before it handles more.
 const HANDLING_TIME_MAX: Duration = Duration::from_millis(2);
 /// Capacity, in messages, that the buffer of outgoing messages keeps after they are sent.
 const SEND_BUFFER_CAPACITY: usize = 1024;
@@ -91,7 +91,7 @@ where
         })
     }
 
-    /// Runs until the store fails. Cancel-safe.
+    /// Runs until the store fails for another reason than a full disk. Cancel-safe.
     pub(crate) async fn run(&mut self) -> Result<Infallible, StoreError> {
         let inbox = self.shared.inbox.clone();
         // The supervisor and a restored machine have outputs before any input arrives.
@@ -241,8 +241,8 @@ where
         self.supervisor.wal_verdict() == WalVerdict::Accepted
     }
 
-    /// Passes an input to the machine. The supervisor withholds inputs while the peers do not accept the write-ahead log, because
-    /// a replica that has lost records could vote twice (A8).
+    /// Passes an input to the machine. The supervisor withholds inputs while the peers do not accept the write-ahead log, because a
+    /// replica that has lost records could vote twice.
     fn handle(&mut self, input: Input) {
         self.supervisor.on_input(input);
         self.execute_actions();

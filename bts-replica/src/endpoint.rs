@@ -24,14 +24,15 @@ use crate::session_registry::SessionRegistry;
 use crate::settings::Settings;
 use crate::shared::Shared;
 
-/// How long a Hello waits for a change of the configuration to finish, before its sender is told to try again.
+/// How long a Hello waits while no replica runs, for example during a change of the configuration. Then its sender is told to try
+/// again.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The configurations that the process knows, and the replica that it currently runs.
 #[derive(Clone, Debug)]
 pub(crate) struct ServerState {
     pub(crate) history: Arc<History>,
-    /// The replica, unless it has stopped for a change or is on standby.
+    /// The replica. `None` while it replays its log, has stopped, or is on standby.
     pub(crate) running: Option<Arc<Shared>>,
 }
 
@@ -76,7 +77,7 @@ impl Endpoint {
                     }
                     // Without a certificate authority, TLS accepts the public keys that the configuration lists.
                     if let Err(error) = listener.set_identity(&self.state.borrow().history.settings.identity) {
-                        tracing::error!("cannot accept the keys of the new configuration: {error}");
+                        tracing::error!("cannot accept the public keys of the new configuration: {error}");
                     }
                 }
                 Some(_) = connections.join_next() => {}

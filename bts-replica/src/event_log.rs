@@ -37,7 +37,7 @@ pub(crate) enum EventKind {
     RequestRefused,
     /// Did not read its messages fast enough.
     TooSlow,
-    /// Was refused at the Hello.
+    /// Was refused at the Hello, or answered a dial with a wrong public key or without a valid reply.
     ConnectionRefused,
     /// Refused this replica at the Hello.
     RefusedUs,

@@ -1,8 +1,8 @@
 //! Checks the Hello, the first message on each connection, in both directions.
 //!
-//! TLS has proved that the other side owns its public key. The checks here decide whether the configuration admits this public
-//! key in its role, and whether both sides have the same configuration. The driver then checks that a peer has lost no part of
-//! its write-ahead log (A8).
+//! TLS has proved that the other side owns its public key. The checks here decide whether the configuration admits this public key
+//! in its role, and whether both sides have the same configuration. The driver then checks that a peer has lost no part of its
+//! write-ahead log.
 
 use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::{ClientId, Incarnation, Lsn, PublicKey, ReplicaId};

@@ -22,7 +22,7 @@ use schedule::Schedule;
 
 /// Minimum number of bytes that are counted for an item, because small messages grow when they are decoded.
 const ITEM_BYTES_MIN: usize = 4 << 10;
-/// A batch is full when it counts this many bytes.
+/// A batch is full when it counts this many bytes. A frame with more bytes is *long*.
 pub(crate) const BATCH_BYTES: usize = 64 << 10;
 
 /// The sender to whom a lane belongs.
@@ -157,12 +157,11 @@ impl<T> Clone for Inbox<T> {
 }
 
 impl<T> Lane<T> {
-    /// Reserves memory for a frame of this sender that is longer than `BATCH_BYTES`, and waits if none is free. Dropping the
-    /// permit frees the memory.
+    /// Acquires memory for a long frame of this sender, and waits until enough is free. Dropping the permit frees the memory.
     ///
     /// Incomplete long frames have a separate limit. So a connection that leaves a frame unfinished does not block the short frames
     /// of other connections with the same public key.
-    pub(crate) async fn reserve_long_frame(&self, bytes: usize) -> OwnedSemaphorePermit {
+    pub(crate) async fn acquire_long_frame(&self, bytes: usize) -> OwnedSemaphorePermit {
         self.acquire(&self.long_frames, bytes).await
     }
 

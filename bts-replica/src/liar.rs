@@ -22,7 +22,7 @@ pub struct Liar {
 }
 
 impl Liar {
-    /// Returns a liar that also ignores the take requests that clients send, and answers that the entry was removed.
+    /// Returns a liar that lies to readers, and ignores the take requests of clients. It replies that the version was removed.
     pub fn new(replica: Replica) -> Self {
         Self {
             replica,
@@ -40,7 +40,8 @@ impl Liar {
         }
     }
 
-    /// Starts a liar that also signs a conflicting vote beside each batch of votes, so that its peers get evidence against it.
+    /// Starts a liar that lies to readers, and signs a conflicting vote beside each batch of votes. So its peers get evidence
+    /// against it.
     pub fn signing_twice(start: Start<'_>) -> Result<Self, Unreplayable> {
         let options = &start.options;
         let signer = Signer::new(

@@ -27,7 +27,7 @@ const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(10);
 /// When the peer connects to this replica, a dial in progress may take this much longer. Then the replica dials again.
 const RESTART_DIAL_AFTER: Duration = Duration::from_millis(200);
-/// After a connection that lasted this long, the backoff returns to its minimum.
+/// If a dial and its connection together lasted this long, the backoff returns to its minimum.
 const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// Timeout for the answer to a Hello.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);

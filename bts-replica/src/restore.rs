@@ -11,7 +11,7 @@ use bts_core::replica::{DecodedRecord, Record, Replica, Unreplayable, WalReader}
 
 use crate::state_machine::Start;
 
-/// Number of records in a batch.
+/// Maximum number of records that a thread receives at once. These batches are unrelated to those of the write-ahead log.
 const BATCH_RECORDS: usize = 128;
 /// Number of batches that may be queued for each thread.
 const QUEUED_BATCHES: usize = 4;

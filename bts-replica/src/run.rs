@@ -32,7 +32,8 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
 /// The default for `stored_bytes_per_client` is the disk space of the store divided by this.
 const CLIENT_FRACTION: u64 = 4;
 
-/// Runs a replica until `shutdown` completes. Then it closes the store and, within a second, all connections.
+/// Runs a replica until `shutdown` completes or the replica fails. After `shutdown`, this function closes the store and then,
+/// within a second, all connections.
 ///
 /// The replica follows the changes of its cluster. `make` creates the machine from its write-ahead log, and is called again in
 /// each new configuration and after the disk was full. Pass [`crate::replica`], or another machine for tests. Call this function
@@ -275,7 +276,7 @@ fn log_state_at_open(dir: &Path, store: &DiskStore, found: &StateAtOpen) {
         ),
         StateAtOpen::Unclean => tracing::warn!(
             "{path}: opened the write-ahead log (incarnation {incarnation}), which was not closed cleanly: the process or the \
-             host stopped suddenly. No acknowledged data is lost"
+             host stopped suddenly, or the disk was full. No acknowledged data is lost"
         ),
     }
 }

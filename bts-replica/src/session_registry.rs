@@ -1,7 +1,7 @@
 //! Counts the connections of each public key and session, and limits them.
 //!
-//! Each connection is counted when the replica accepts it, first as a connection without Hello. After its Hello, a client's
-//! connection is counted for its session. A connection is no longer counted when its guard is dropped.
+//! Each incoming connection first counts as a *handshake*. Once its Hello is accepted, a client's connection counts for its session
+//! instead. A connection is no longer counted when its guard is dropped.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,14 +11,15 @@ use bts_link::Closer;
 
 use crate::settings::ConnectionLimits;
 
-/// Maximum number of connections without Hello. The first one of a public key is always allowed.
+/// Maximum number of handshakes. The first one of a public key is always allowed.
 const HANDSHAKES_MAX: usize = 512;
-/// Maximum number of connections without Hello of one public key.
+/// Maximum number of handshakes of one public key.
 const HANDSHAKES_PER_KEY_MAX: usize = 32;
 /// Maximum number of connections of one session. A client may reconnect before the replica notices the end of the old connection.
 const CONNECTIONS_PER_SESSION_MAX: usize = 4;
 
-/// Counts all connections, and enforces the limits.
+/// Counts connections, and enforces the limits. The endpoint has one registry for handshakes. The running replica has another for
+/// sessions and peers.
 #[derive(Clone, Debug)]
 pub(crate) struct SessionRegistry {
     limits: ConnectionLimits,
@@ -40,7 +41,7 @@ pub(crate) enum TooMany {
     Connections,
 }
 
-/// Counts a connection without Hello.
+/// Counts a connection as a handshake.
 #[derive(Debug)]
 pub(crate) struct HandshakeGuard {
     registry: SessionRegistry,
@@ -70,7 +71,7 @@ impl SessionRegistry {
         }
     }
 
-    /// Counts a connection of this public key until its Hello.
+    /// Counts one more handshake of this public key.
     pub(crate) fn begin_handshake(&self, key: PublicKey) -> Result<HandshakeGuard, TooMany> {
         let mut counts = self.counts();
         let total: usize = counts.handshakes.values().sum();
@@ -99,7 +100,7 @@ impl SessionRegistry {
             }
             Some(_) => {}
             None => {
-                // The first session of a public key is always allowed, so that a few keys cannot keep out all others.
+                // The first session of a client key is always allowed, so that a few client keys cannot keep out all others.
                 let of_key = of_key.map_or(0, BTreeMap::len);
                 if of_key >= self.limits.sessions_per_client {
                     return Err(TooMany::SessionsOfKey(of_key));

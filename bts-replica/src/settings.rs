@@ -41,8 +41,8 @@ const CLIENT_BYTES_MIN: u64 = 1 << 20;
 /// durability = "sync"                       # "memory" stores nothing; only for tests
 ///
 /// [limits]                                  # optional, like each setting below
-/// open_votes_per_client = 1024              # undecided take requests of one client key
-/// waiting_bytes_per_client = 16777216       # memory for the waiters of one client key
+/// open_votes_per_client = 1024              # undecided take requests of one client key; can only be lowered
+/// waiting_bytes_per_client = 16777216       # memory for the waiters and absence checks of one client key
 /// store_bytes = 8589934592                  # default: all free disk space, but at most a third of the memory
 /// stored_bytes_per_client = 2147483648      # quota of one client key; default: a quarter of store_bytes
 /// sessions = 4096                           # connected client sessions
@@ -52,8 +52,8 @@ const CLIENT_BYTES_MIN: u64 = 1 << 20;
 /// send_queue_bytes_total = 268435456        # unsent answers for all clients
 ///
 /// [timing]
-/// ballot_timeout_ms = 200                   # how long a take stays undecided before recovery starts
-/// reservation_ms = 50                       # how long an entry is reserved for the client that wants to take it
+/// ballot_timeout_ms = 200                   # minimum time that a take stays undecided before recovery starts
+/// reservation_ms = 50                       # minimum time for a client to take a version that is reserved for it
 /// ```
 #[allow(missing_docs)]
 #[derive(Clone, Debug)]
@@ -71,9 +71,9 @@ pub struct Settings {
     pub storage: StorageLimits,
     /// Limits of the connections.
     pub connections: ConnectionLimits,
-    /// How long a take may be undecided before the replica starts its recovery.
+    /// See [`Options::ballot_timeout`](bts_core::replica::Options::ballot_timeout).
     pub ballot_timeout: Span,
-    /// How long an entry stays reserved for the client to which the replica offered it.
+    /// See [`Options::reservation`](bts_core::replica::Options::reservation).
     pub reservation: Span,
 }
 
@@ -89,7 +89,7 @@ pub enum Durability {
 /// Limits on what is stored. `None` means the default.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct StorageLimits {
-    /// Bytes of the disk that the store may use.
+    /// Disk space for the write-ahead log, including the headroom. Other files, such as the ballast, do not count.
     pub store_bytes: Option<u64>,
     /// Bytes that one client key may have stored.
     pub stored_bytes_per_client: Option<u64>,
@@ -104,9 +104,10 @@ pub struct ConnectionLimits {
     pub sessions_per_client: usize,
     /// Maximum number of unsent bytes for one connection. A single frame may exceed it.
     pub send_queue_bytes_per_connection: usize,
-    /// Maximum number of unsent bytes for all connections of one client key.
+    /// Limit on the unsent bytes for one client key. The replica checks it only at intervals, so the queues may exceed it by a few
+    /// MiB.
     pub send_queue_bytes_per_client: usize,
-    /// Maximum number of unsent bytes for all clients.
+    /// Limit on the unsent bytes for all clients, checked at the same intervals.
     pub send_queue_bytes_total: usize,
 }
 

@@ -25,8 +25,8 @@ pub trait StateMachine {
     /// Returns the number of the next decision that the replica expects from this peer. The Hello contains it.
     fn stream_next(&self, peer: ReplicaId) -> u64;
 
-    /// Returns the state of the replica, for `/metrics` and `/readyz`. With the default implementation, `/readyz` reports
-    /// `catching_up` forever.
+    /// Returns the state of the replica, for `/metrics` and `/readyz`. With the default implementation, a replica that has peers
+    /// never becomes ready.
     fn summary(&self) -> StatusReport {
         StatusReport::default()
     }

@@ -12,12 +12,12 @@ use crate::store::{Store, StoreError, Usage};
 
 /// Passes jobs to a store, and receives their results.
 pub(crate) struct Writer {
-    worker: Worker,
+    worker: StoreLocation,
     results: mpsc::UnboundedReceiver<Done>,
 }
 
 /// Where the store runs.
-enum Worker {
+enum StoreLocation {
     /// On the caller's thread. The store is `None` after it has failed.
     Inline(Option<Box<dyn Store>>, Results),
     Thread(jobs::Sender<Job>),
@@ -31,7 +31,7 @@ pub(crate) enum Done {
     Synced(Option<Lsn>, DiskState, Usage),
     /// The result of [`Job::ProbeDisk`].
     Probed(Result<DiskState, StoreError>),
-    /// A write or the background work failed. Returns the store, so that the driver can replay it.
+    /// A write or the background work failed. Returns the store, so that the driver can replay it after a full disk.
     Failed(Box<dyn Store>, StoreError),
     /// The thread has ended, and returns the store.
     Ended(Box<dyn Store>),
@@ -49,20 +49,20 @@ impl Writer {
                     "cannot start the thread that writes the write-ahead log: {error}"
                 ))
             })?;
-            Worker::Thread(worker)
+            StoreLocation::Thread(worker)
         } else {
-            Worker::Inline(Some(store), sender)
+            StoreLocation::Inline(Some(store), sender)
         };
         Ok(Self { worker, results })
     }
 
     pub(crate) fn begin(&mut self, job: Job) {
         match &mut self.worker {
-            Worker::Inline(store, results) => {
+            StoreLocation::Inline(store, results) => {
                 *store = store.take().and_then(|store| run_job(store, job, results));
             }
             // Sending fails only if the thread has failed or panicked, which `done` reports.
-            Worker::Thread(jobs) => drop(jobs.send(job)),
+            StoreLocation::Thread(jobs) => drop(jobs.send(job)),
         }
     }
 
@@ -79,8 +79,8 @@ impl Writer {
     /// Waits for the current job, and returns the store.
     pub(crate) async fn end(mut self) -> Option<Box<dyn Store>> {
         match self.worker {
-            Worker::Inline(store, _) => return store,
-            Worker::Thread(jobs) => drop(jobs),
+            StoreLocation::Inline(store, _) => return store,
+            StoreLocation::Thread(jobs) => drop(jobs),
         }
         loop {
             if let Done::Ended(store) | Done::Failed(store, _) = self.results.recv().await? {

@@ -152,7 +152,7 @@ impl Authority {
     }
 
     /// Returns the authority's private key. Anybody with this key can issue certificates that all replicas and clients trust.
-    /// Such a certificate cannot impersonate them, because the protocol identifies them by their public keys.
+    /// The holder of such a certificate still cannot impersonate a replica or client, because public keys identify these.
     pub fn key_pem(&self) -> String {
         self.issuer.key().serialize_pem()
     }

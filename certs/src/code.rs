@@ -32,7 +32,7 @@ pub enum JoinRole {
     Operator,
 }
 
-/// Why a text is not a code.
+/// Why a text is not a join code.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JoinCodeError {
     #[error("the join code is incomplete or was altered: ask its owner to send it again")]

@@ -1,4 +1,4 @@
-//! Creates a whole deployment in one directory: authority, keys, certificates and settings.
+//! Creates a whole deployment in one directory: authority, private keys, certificates and settings.
 //!
 //! In addition to the files of [`crate::directory`], the directory contains `cluster.toml`, `replica-<index>.toml` for each
 //! replica and `<client>.toml` for each client. Their paths are relative, so the directory can be moved. A host needs only
@@ -20,7 +20,7 @@ use ed25519_dalek::SigningKey;
 use crate::authority::Validity;
 use crate::code::JoinCode;
 use crate::directory::{ClusterPlan, DirectoryError, Existing, create_cluster};
-use crate::directory::{Kind, check_absent, write_files};
+use crate::directory::{Visibility, check_absent, write_files};
 use crate::settings;
 
 #[derive(Clone, Debug)]
@@ -87,7 +87,8 @@ fn free_addresses(count: usize) -> io::Result<Vec<String>> {
     addresses.map(|address| Ok(address?.to_string())).collect()
 }
 
-/// Creates a deployment. Checks the whole plan before it writes anything. Returns the replicas in order, then the clients.
+/// Creates a deployment. Checks the subjects, the addresses and `faults` before it writes anything. Returns the replicas in order,
+/// then the clients.
 pub fn create_deployment(
     dir: &Path,
     plan: &DeploymentPlan,
@@ -132,7 +133,7 @@ pub fn add_settings(dir: &Path, code: &JoinCode) -> Result<(), DirectoryError> {
     if path.exists() {
         return Ok(());
     }
-    let file = (path, settings::of(code, true), Kind::Public);
+    let file = (path, settings::of(code, true), Visibility::Public);
     write_files(dir, &[file], Existing::Keep)
 }
 
@@ -141,7 +142,7 @@ pub fn settings_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}.toml"))
 }
 
-/// Returns random keys, to check a plan before the real keys are made.
+/// Returns random public keys, to check a plan before the real ones are made.
 fn placeholder_keys(plan: &DeploymentPlan) -> Vec<PublicKey> {
     let key = |_| SigningKey::from_bytes(&rand::random());
     (0..plan.certificates.replicas)
@@ -178,7 +179,7 @@ fn settings_files(
     dir: &Path,
     plan: &DeploymentPlan,
     cluster: &Cluster,
-) -> Vec<(PathBuf, String, Kind)> {
+) -> Vec<(PathBuf, String, Visibility)> {
     let mut files = vec![("cluster".to_owned(), cluster.to_toml())];
     for (replica, info) in cluster.replicas() {
         let text = settings::replica(
@@ -195,6 +196,6 @@ fn settings_files(
     }
     files
         .into_iter()
-        .map(|(name, text)| (settings_path(dir, &name), text, Kind::Public))
+        .map(|(name, text)| (settings_path(dir, &name), text, Visibility::Public))
         .collect()
 }

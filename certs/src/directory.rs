@@ -68,11 +68,15 @@ pub fn create_authority(
 ) -> Result<Authority, DirectoryError> {
     let authority = Authority::create(validity)?;
     let files = [
-        (key_path(dir, AUTHORITY), authority.key_pem(), Kind::Secret),
+        (
+            key_path(dir, AUTHORITY),
+            authority.key_pem(),
+            Visibility::Secret,
+        ),
         (
             certificate_path(dir, AUTHORITY),
             authority.certificate_pem().into(),
-            Kind::Public,
+            Visibility::Public,
         ),
     ];
     write_files(dir, &files, existing)?;
@@ -111,14 +115,14 @@ pub fn add_request(dir: &Path, name: &str, existing: Existing) -> Result<PathBuf
     let (path, key) = (dir.join(format!("{name}.csr")), key_path(dir, name));
     if existing == Existing::Keep && key.exists() {
         let request = Request::for_key(&read(key)?)?;
-        let file = (path.clone(), request.request_pem, Kind::Public);
+        let file = (path.clone(), request.request_pem, Visibility::Public);
         write_files(dir, &[file], Existing::Replace)?;
         return Ok(path);
     }
     let request = Request::create()?;
     let files = [
-        (key, request.key_pem, Kind::Secret),
-        (path.clone(), request.request_pem, Kind::Public),
+        (key, request.key_pem, Visibility::Secret),
+        (path.clone(), request.request_pem, Visibility::Public),
     ];
     write_files(dir, &files, existing)?;
     Ok(path)
@@ -135,7 +139,11 @@ pub fn sign_request(
 ) -> Result<PathBuf, DirectoryError> {
     let certificate = authority.sign_request(&read(request.into())?, subject, validity)?;
     let path = certificate_path(dir, subject.name());
-    write_files(dir, &[(path.clone(), certificate, Kind::Public)], existing)?;
+    write_files(
+        dir,
+        &[(path.clone(), certificate, Visibility::Public)],
+        existing,
+    )?;
     Ok(path)
 }
 
@@ -182,7 +190,7 @@ pub fn key_path(dir: &Path, name: &str) -> PathBuf {
 
 /// Whether a file is readable only by its owner.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Kind {
+pub(crate) enum Visibility {
     Secret,
     Public,
 }
@@ -206,13 +214,17 @@ pub(crate) fn identity_files(
     dir: &Path,
     subject: &Subject,
     issued: Issued,
-) -> [(PathBuf, String, Kind); 2] {
+) -> [(PathBuf, String, Visibility); 2] {
     [
-        (key_path(dir, &subject.name), issued.key_pem, Kind::Secret),
+        (
+            key_path(dir, &subject.name),
+            issued.key_pem,
+            Visibility::Secret,
+        ),
         (
             certificate_path(dir, &subject.name),
             issued.certificate_pem,
-            Kind::Public,
+            Visibility::Public,
         ),
     ]
 }
@@ -223,7 +235,7 @@ pub(crate) fn read(file: PathBuf) -> Result<String, DirectoryError> {
 
 pub(crate) fn write_files(
     dir: &Path,
-    files: &[(PathBuf, String, Kind)],
+    files: &[(PathBuf, String, Visibility)],
     existing: Existing,
 ) -> Result<(), DirectoryError> {
     check_absent(files.iter().map(|(path, ..)| path), existing)?;
@@ -266,7 +278,7 @@ fn create_dir(dir: &Path) -> Result<(), DirectoryError> {
     })
 }
 
-fn write_new(path: &Path, text: &str, kind: Kind) -> io::Result<()> {
+fn write_new(path: &Path, text: &str, kind: Visibility) -> io::Result<()> {
     let mut file = create_new(path, kind)?;
     let written = file
         .write_all(text.as_bytes())
@@ -277,7 +289,7 @@ fn write_new(path: &Path, text: &str, kind: Kind) -> io::Result<()> {
     written
 }
 
-fn replace(path: &Path, text: &str, kind: Kind) -> io::Result<()> {
+fn replace(path: &Path, text: &str, kind: Visibility) -> io::Result<()> {
     let mut beside = path.as_os_str().to_owned();
     beside.push(format!(".{:08x}.tmp", rand::random::<u32>()));
     let beside = PathBuf::from(beside);
@@ -288,12 +300,16 @@ fn replace(path: &Path, text: &str, kind: Kind) -> io::Result<()> {
 }
 
 /// Creates a file. Fails if the path exists, even as a symbolic link.
-fn create_new(path: &Path, kind: Kind) -> io::Result<File> {
+fn create_new(path: &Path, kind: Visibility) -> io::Result<File> {
     let mut options = OpenOptions::new();
     options.write(true).create_new(true);
     #[cfg(unix)]
     {
-        let mode = if kind == Kind::Secret { 0o600 } else { 0o644 };
+        let mode = if kind == Visibility::Secret {
+            0o600
+        } else {
+            0o644
+        };
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
     }
     #[cfg(not(unix))]
@@ -310,7 +326,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("ca.key");
         fs::write(&path, "precious").expect("written");
-        let error = write_new(&path, "new", Kind::Secret).expect_err("it exists");
+        let error = write_new(&path, "new", Visibility::Secret).expect_err("it exists");
         assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(fs::read(&path).expect("it is still there"), b"precious");
     }

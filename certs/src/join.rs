@@ -23,7 +23,7 @@ use sha2::{Digest, Sha256};
 use crate::authority::Issued;
 use crate::code::{JoinCode, JoinCodeError, JoinRole};
 use crate::deployment::settings_path;
-use crate::directory::{DirectoryError, Existing, Kind, identity_files, read, write_files};
+use crate::directory::{DirectoryError, Existing, Visibility, identity_files, read, write_files};
 use crate::settings;
 
 /// Begins the comments that list the codes in a cluster file.
@@ -76,9 +76,9 @@ pub fn join(dir: &Path, name: &str, role: JoinRole) -> Result<JoinCode, JoinErro
     let code = JoinCode { role, name, key };
     let settings = settings::of(&code, false);
     let mut files = Vec::from(identity_files(dir, &subject, issued));
-    files.push((settings_path(dir, &code.name), settings, Kind::Public));
+    files.push((settings_path(dir, &code.name), settings, Visibility::Public));
     let path = dir.join(format!("{}.code", code.name));
-    files.push((path, format!("{code}\n"), Kind::Public));
+    files.push((path, format!("{code}\n"), Visibility::Public));
     write_files(dir, &files, Existing::Keep)?;
     Ok(code)
 }
@@ -106,7 +106,11 @@ pub fn combine(
     let comments = codes.iter().map(|code| format!("{CODE_COMMENT}{code}\n"));
     let text = text + "\n" + &comments.collect::<String>();
     let path = settings_path(dir, "cluster");
-    write_files(dir, &[(path.clone(), text, Kind::Public)], Existing::Keep)?;
+    write_files(
+        dir,
+        &[(path.clone(), text, Visibility::Public)],
+        Existing::Keep,
+    )?;
     Ok(path)
 }
 

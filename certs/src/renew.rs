@@ -1,5 +1,5 @@
-//! Renews the certificates of a deployment. All keys stay the same, also that of the authority. So processes with old and new
-//! certificates accept each other, and can get their new files one after the other.
+//! Renews the certificates of a deployment. All private keys stay the same, including the authority's. So processes with old and
+//! new certificates accept each other, and can get their new files one after the other.
 
 use std::fs;
 use std::path::Path;
@@ -11,7 +11,7 @@ use x509_parser::prelude::X509Certificate;
 
 use crate::authority::{IssueError, Validity};
 use crate::describe::alternative_names;
-use crate::directory::{AUTHORITY, DirectoryError, Existing, Kind};
+use crate::directory::{AUTHORITY, DirectoryError, Existing, Visibility};
 use crate::directory::{certificate_path, open_authority, write_files};
 use crate::subject::Subject;
 
@@ -23,7 +23,7 @@ pub fn renew(dir: &Path, validity: Validity) -> Result<Vec<Identity>, DirectoryE
     let mut files = vec![(
         certificate_path(dir, AUTHORITY),
         pem.to_owned(),
-        Kind::Public,
+        Visibility::Public,
     )];
     let paths = fs::read_dir(dir).into_iter().flatten().flatten();
     let mut paths: Vec<_> = paths.map(|file| file.path()).collect();
@@ -39,7 +39,7 @@ pub fn renew(dir: &Path, validity: Validity) -> Result<Vec<Identity>, DirectoryE
         files.push((
             path,
             authority.sign(&key, &subject, validity)?,
-            Kind::Public,
+            Visibility::Public,
         ));
         renewed.push(identity);
     }

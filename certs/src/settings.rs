@@ -28,7 +28,7 @@ pub(crate) fn replica(
          # Paths are relative to this file.\n\n\
          {index}{files}\
          listen = {listen}\n\n\
-         # Directory of the log. With \"memory\" instead of \"sync\", the replica stores nothing. This is only\n\
+         # Data directory. With \"memory\" instead of \"sync\", the replica stores nothing. This is only\n\
          # for tests, because its peers refuse it after a restart.\n\
          data_dir = {data}\n\
          durability = {durability}\n",
@@ -61,7 +61,7 @@ fn file_settings(name: &str, has_authority: bool) -> String {
 }
 
 /// Returns the address on which a replica listens. This is the port on all interfaces, because a host may be reached under an
-/// address that none of its interfaces has. Loopback addresses stay as they are.
+/// address that none of its interfaces has. Loopback IP addresses stay as they are.
 fn listen_address(address: &str) -> String {
     match address.parse::<SocketAddr>() {
         Ok(socket) if socket.ip().is_loopback() => address.into(),

@@ -7,7 +7,7 @@ use std::net::IpAddr;
 
 use bts_link::{Role, is_usable_name, replica_name};
 
-/// Maximum number of hosts in a certificate.
+/// Maximum number of hosts in a replica's certificate, besides the replica's own name.
 const HOSTS_MAX: usize = 64;
 
 /// The replica or client for which a certificate is issued.

@@ -29,7 +29,7 @@ pub type Machine = Box<dyn StateMachine>;
 /// Why the cluster could not be started.
 #[derive(Debug, thiserror::Error)]
 pub enum ClusterError {
-    /// Keys, certificates or settings could not be written.
+    /// Private keys, certificates or settings could not be written.
     #[error("cannot create the embedded cluster: {0}")]
     Directory(#[from] DirectoryError),
     /// The operating system provided no directory or port.

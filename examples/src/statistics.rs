@@ -14,7 +14,7 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(10);
 pub struct Reports(BTreeMap<ReplicaId, StatusReport>);
 
 impl Reports {
-    /// Collects the reports of all replicas that answer.
+    /// Fetches the reports of all replicas that answer.
     pub async fn collect(client: &Client) -> Result<Self, Error> {
         let replicas = client.inspect(REPORT_TIMEOUT).await?.into_iter();
         let reports = replicas.filter_map(|status| Some((status.replica, status.report?)));

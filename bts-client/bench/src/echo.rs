@@ -30,7 +30,7 @@ const BYTES: usize = 256;
 /// Duration of the measurement, and of the warm-up before it.
 const MEASURED: Duration = Duration::from_millis(400);
 const WARM_UP: Duration = Duration::from_millis(100);
-/// How long all clients may take to connect.
+/// Time limit for connecting all clients, the warm-up and the measurement together.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Servers that send back each request, and the identity of their clients.

@@ -22,15 +22,15 @@ use crate::usage;
 use crate::worker::{Clock, Common, Worker};
 use crate::workload::{QUEUE, Workload};
 
-/// How long replicas may take to start and to connect to each other.
+/// How long replicas may take to start and to accept the first client.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
 /// How long replicas may take to send their reports.
 const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum number of live tuples for a useful measurement of their memory.
 const LIVE_MIN: u64 = 20_000;
-/// Number of tuples that are written or removed concurrently before and after the measurement.
+/// Minimum number of workers that write or remove tuples before and after the measurement.
 const CONCURRENT: usize = 128;
-/// Number of clients that write and remove these tuples.
+/// Maximum number of clients that these workers use.
 const CLIENTS: usize = 4;
 
 pub(crate) struct Environment {

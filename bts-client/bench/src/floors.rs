@@ -20,14 +20,14 @@ use crate::load::Load;
 use crate::options::Durability;
 use crate::workload::Workload;
 
-/// Minimum duration and minimum number of repetitions of each measurement.
+/// Minimum duration and minimum number of repetitions for measuring signatures and disk syncs.
 const MEASURED: Duration = Duration::from_millis(300);
 const TIMES_MIN: u64 = 200;
 /// Bytes of one write, and the number of such blocks in the file.
 const BLOCK_BYTES: usize = 4096;
 const BLOCKS: u64 = 256;
 
-/// The measured costs, as medians.
+/// The measured costs. Latencies are medians.
 #[derive(Clone, Debug)]
 pub(crate) struct Floors {
     /// Time from a request to `n` servers until `q` have replied.

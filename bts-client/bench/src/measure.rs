@@ -33,7 +33,7 @@ pub(crate) struct Figures {
     pub(crate) clients_cpu: Option<Duration>,
     /// Bytes that the clients sent and received.
     pub(crate) bytes: u64,
-    /// Increase of each counter of the replicas, all replicas together.
+    /// Increase of each counter, summed over the replicas that reported. Unlike the other figures, it includes the warm-up.
     pub(crate) counters: BTreeMap<String, u64>,
 }
 

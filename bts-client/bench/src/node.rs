@@ -82,7 +82,7 @@ impl Node {
     }
 }
 
-/// Suspends a process for 45 of every 50 ms, until it exits.
+/// Suspends a process for 45 of every 50 ms, until it exits. Works only on Unix.
 pub(crate) async fn throttle(pid: u32) {
     while signal(pid, JobControl::Stop) {
         sleep(SUSPENDED_FOR).await;

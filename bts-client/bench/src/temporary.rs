@@ -23,7 +23,7 @@ pub(crate) struct TemporaryCluster {
     nodes: Vec<(ReplicaId, Node)>,
     /// Tasks that suspend the slow replicas.
     throttles: JoinSet<()>,
-    /// Processes that use a processor all the time.
+    /// Processes that each keep a CPU busy.
     busy: Vec<Process>,
     directory: TempDir,
 }

@@ -14,7 +14,7 @@ pub(crate) const SIZE_MIN: u32 = 48;
 pub(crate) enum Tag {
     /// Stays in the space all the time.
     Live,
-    /// Written by `out`, and taken by `inp`.
+    /// Taken by the workload `inp`, and written by the workload `out` or in preparation for `inp`.
     Job,
     /// Written for a waiting worker.
     Worker,

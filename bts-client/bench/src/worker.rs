@@ -1,4 +1,5 @@
-//! A worker. It calls operations one after the other, measures them, and records them if a history is requested.
+//! A worker. It calls operations one after the other, and measures them. If a history is requested, the worker also records its
+//! operations on tuples.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -20,7 +21,7 @@ const TAKE_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) struct Clock {
     /// Operations that end earlier do not count.
     pub(crate) from: Instant,
-    /// Workers begin no operation after this time.
+    /// The end of the measurement, unless it is stopped earlier.
     until: Instant,
     stopped: OnceLock<Instant>,
     stopping: Notify,

@@ -8,7 +8,7 @@
         _, number, data = jobs.take("task", int, bytes)
 
 `Space` has the operations. `Tasks` and `Executor` run functions on many machines. `bts.aio` is the client for asyncio.
-Operations release the GIL, and Ctrl-C cancels them. Values travel as plain data, never as pickles.
+Operations release the GIL while they wait, and Ctrl-C cancels them. Values travel as plain data, never as pickles.
 """
 
 from ._blocking import Claim, Client, Key, Lease, Log, Queue, Results, Space, SealingKey, Stream, connect

@@ -49,7 +49,8 @@ class Client:
 
         timeout: the seconds that each operation may take. By default, the wait for a match is unlimited.
             It does not limit the waits for tasks and results.
-        ttl: the seconds after which the tuples and keys that this handle writes expire.
+        ttl: the seconds after which the tuples and values of keys that this handle writes expire. `Key.once`, logs,
+            barriers and leases ignore it.
         readers, takers: the only clients that may read or take the tuples that this handle writes, as names or public keys.
         """
         return Space(self._connected().space(name, timeout, ttl, readers, takers))
@@ -86,14 +87,14 @@ class Space:
     A field of a tuple is a 64-bit int, a float, bool, str or bytes. Readers accept up to 1 GiB per tuple.
 
     A template matches tuples of the same length. In a template, a value matches itself, a type matches all values of
-    this type, and ``...`` matches anything.
+    this type, and ``...`` matches anything. As an exception, ``int`` matches only the integers below 2**63.
     """
 
     def __init__(self, native: _native.Space) -> None:
         self._native = native
 
     def out(self, *fields: Field) -> None:
-        """Write a tuple. Once this returns, every reader finds it until a client takes it."""
+        """Write a tuple. Once this returns, every client that may read it finds it, until it is taken or expires."""
         self.out_all([fields])
 
     def out_all(self, tuples: Iterable[Sequence[Field]]) -> None:
@@ -141,14 +142,14 @@ class Space:
         return cast(int, wait(self._native.purge(template)))
 
     def rd_all(self, *template: Pattern) -> Stream[Tuple]:
-        """Iterate over all matching tuples. Those that are written or taken meanwhile may be missing."""
+        """Iterate over all matching tuples. Those that are written, taken or swapped meanwhile may be missing."""
         return Stream(lambda: self._native.rd_all(template), found)._begin()
 
     def watch(self, *template: Pattern, existing: bool = False, taken: bool = False) -> Stream[Tuple]:
         """Iterate over the matching tuples that clients write from now on, even if others take them at once.
 
         existing: first yield the tuples that already exist.
-        taken: also yield removed tuples, with `Tuple.is_taken` set.
+        taken: also yield tuples that are taken, are replaced, or expire, with `Tuple.is_taken` set.
 
         The stream raises `MissedEventsError` if it may have skipped tuples.
         """
@@ -203,15 +204,15 @@ class Space:
         return cast(int, wait(self._native.keys().barrier(name, parties)))
 
     def create_sealing_key(self, layout: Sequence[Literal["open", "matchable", "secret"]], members: Sequence[str] = ()) -> SealingKey:
-        """Create a key for `sealed`, and share it with the `members`. `layout` protects the first fields; others are secret."""
+        """Create a sealing key, and share it with the `members`. `layout` protects the first fields; others are secret."""
         return SealingKey(wait(self._native.create_sealing_key(layout, members)))
 
     def load_sealing_key(self, founder: str) -> SealingKey:
-        """Return the key that the client `founder` has created for this space."""
+        """Return the sealing key that the client `founder` has created for this space."""
         return SealingKey(wait(self._native.load_sealing_key(founder)))
 
     def is_sealed(self) -> bool:
-        """Return whether a client has created a sealing key. A handle without that key still writes plain tuples."""
+        """Return whether the space is marked as sealed. Any writer can change this mark, and can still write plain tuples."""
         return cast(bool, wait(self._native.is_sealed()))
 
     def sealed(self, key: SealingKey) -> Space:
@@ -307,7 +308,7 @@ class Queue:
         return cast(int, wait(self._native.retry(ids)))
 
     def cancel(self, id: str) -> bool:
-        """Cancel a task, which then fails. Return False if the task has finished, or kept changing during the call."""
+        """Cancel a task, which then fails. Return False if the task is unknown, has ended, or kept changing during the call."""
         return cast(bool, wait(self._native.cancel(id)))
 
     def close(self) -> None:
@@ -336,7 +337,7 @@ class Claim:
         wait(self._native.fail(error))
 
     def abandon(self) -> None:
-        """Stop the heartbeats, so that another worker gets the task after `heartbeat_timeout` seconds."""
+        """Stop the heartbeats, so that another worker gets the task after at least `heartbeat_timeout` seconds."""
         self._native.abandon()
 
 
@@ -359,7 +360,7 @@ class Key:
         return cast(bool, wait(self._keys.compare_and_set(self._name, version, value)))
 
     def once(self, value: Field) -> Any:
-        """Set a permanent value, unless another client was first. Return the permanent value."""
+        """Set a permanent value, unless the key already has a permanent one. Return the permanent value."""
         return wait(self._keys.once(self._name, value))
 
     def add(self, amount: int = 1) -> int:
@@ -425,13 +426,13 @@ class Lease:
 
 
 class SealingKey:
-    """The key of a sealed space. Get it from `Space.create_sealing_key` or `Space.load_sealing_key`."""
+    """The sealing key of a space. Get it from `Space.create_sealing_key` or `Space.load_sealing_key`."""
 
     def __init__(self, native: _native.SealingKey) -> None:
         self._native = native
 
     def replace(self, *, add: Sequence[str] = (), remove: Sequence[str] = ()) -> None:
-        """Replace the key, and change the members. Removed members cannot read later tuples."""
+        """Replace the sealing key, and change the members. Removed members cannot read later tuples."""
         wait(self._native.replace(add, remove))
 
     def members(self) -> list[str]:

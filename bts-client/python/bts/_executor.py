@@ -41,7 +41,7 @@ class Executor(concurrent.futures.Executor):
     executor at a time may use the queue of a `Tasks`, because the executor reads all its results.
 
     A function must be defined at the top level of a module, and may run more than once. Its arguments and result must
-    be plain data, as for `Tasks`. Built-in exceptions keep their type, and others become `TaskError`.
+    be plain data, as for `Tasks`. Most built-in exceptions keep their type, and others become `TaskError`.
     """
 
     def __init__(
@@ -60,7 +60,7 @@ class Executor(concurrent.futures.Executor):
         self._tasks = tasks or Tasks(f"executor-{secrets.token_hex(8)}", heartbeat_timeout=10, retries=0)
         with connect(config) as client:
             self._tasks.queue(client)
-        # Other clients can push tasks too. Unless functions are registered, workers therefore run only this executor's tasks.
+        # Without a `Tasks`, a task can name any function. Other clients can push tasks too, so workers demand an HMAC.
         self._secret = secrets.token_bytes(32) if self._is_private else None
         find = _import if self._is_private else self._tasks._find
         start = functools.partial(initializer, *initargs) if initializer else None

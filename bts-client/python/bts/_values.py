@@ -42,7 +42,7 @@ class Versioned(NamedTuple):
 
 
 class TaskInfo(NamedTuple):
-    """A task in a queue, with the errors of its attempts so far."""
+    """A task in a queue, with its latest errors, at most 10."""
 
     id: str
     task: Any
@@ -60,7 +60,7 @@ class Finished:
     value: Any
     """The result, or None if the task has failed."""
     errors: list[str]
-    """The errors of all attempts if the task has failed, and otherwise empty."""
+    """The latest errors, at most 10, if the task has failed. Otherwise empty."""
 
     def result(self) -> Any:
         """Return the result, or raise `TaskError`."""

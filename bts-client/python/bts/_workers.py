@@ -21,7 +21,7 @@ from .errors import Error, LeaseLostError, MalformedError
 Config = str | os.PathLike[str] | None
 
 _log = logging.getLogger("bts")
-# Seconds before a dead worker is replaced.
+# Seconds before `Pool.wait` replaces a dead worker.
 _RESTART_PAUSE = 1.0
 # A pool gives up if one of its workers fails to start this often in a row.
 _FAILED_STARTS_MAX = 3
@@ -107,7 +107,7 @@ class Pool:
             self.replace_dead()
 
     def stop(self) -> None:
-        """End the processes. Their tasks return to the queue after `heartbeat_timeout` seconds."""
+        """End the processes. Their tasks return to the queue after at least `heartbeat_timeout` seconds."""
         for process in self._processes:
             process.terminate()
         for process in self._processes:

@@ -38,7 +38,7 @@ class TimeoutError(Error, builtins.TimeoutError):
 
 
 class RefusedError(Error):
-    """The cluster does not admit this client, or the client lacks a right."""
+    """The cluster does not admit this client, the client lacks a right, or the key is permanent or write-protected."""
 
     _advice = "`bts admin show` prints the clients and their rights."
 
@@ -52,11 +52,11 @@ class UnreadableError(Error):
 
 
 class SealingKeyError(Error):
-    """The key of a sealed space cannot be created or used."""
+    """A sealing key cannot be created or used."""
 
 
 class LeaseLostError(Error):
-    """A lock or claim was not renewed in time, or the claimed task was cancelled."""
+    """A lease or claim is lost, for example because it was not renewed in time or the claimed task was cancelled."""
 
 
 class QueueClosedError(Error):

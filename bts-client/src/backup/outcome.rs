@@ -11,7 +11,8 @@ use super::entry::EntryKind;
 use crate::client::Client;
 use crate::error::{Error, LinkState};
 
-/// Maximum number of different reasons in a summary. A malicious client can cause any number.
+/// Number of different reasons that a summary lists. It merges further ones into one for each space, because a malicious client can
+/// cause any number.
 const REASONS_MAX: usize = 200;
 
 /// The data that was saved or restored, and the data that was left out.

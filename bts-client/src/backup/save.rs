@@ -19,7 +19,7 @@ const PARTIAL: &str = "the replicas have not listed all spaces, because this cli
 /// Saves these spaces in a new file, or all spaces if `spaces` is empty. `size_limit` is the
 /// [limit](crate::Space::with_size_limit) on the large values in one tuple.
 ///
-/// Data that cannot be read does not stop the backup, so check [`Summary::problems`]. After an error there is no file.
+/// Data that cannot be read does not stop the backup, so check [`Summary::problems`]. An error leaves no partial file.
 pub async fn save(
     client: &Client,
     path: &Path,
@@ -105,7 +105,7 @@ fn check_counts(
 }
 
 /// Returns the spaces to read, including each `NAME#keys`. `NAME#keys` sorts after `NAME`, so the backup has the sealing key of
-/// each sealed tuple even if a member replaces the key meanwhile.
+/// each sealed tuple even if a member replaces the sealing key meanwhile.
 fn spaces_to_save(client: &Client, named: &[SpaceName], sizes: &SpaceSizes) -> BTreeSet<SpaceName> {
     let mut spaces: BTreeSet<_> = named.iter().cloned().collect();
     if named.is_empty() {

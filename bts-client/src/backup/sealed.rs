@@ -1,7 +1,7 @@
 //! Sealed spaces in a backup. The file has the sealed tuples and the records of their sealing keys, as the replicas stored them.
 //!
-//! A sealed tuple is bound to its author, and a record to its cluster. So neither can be copied: a member opens each tuple in
-//! memory, and seals it again.
+//! A sealed tuple is bound to its author, and a record to its cluster. So a restore can copy neither. Instead, a member opens each
+//! tuple in memory, and seals it again.
 
 use std::path::PathBuf;
 
@@ -21,7 +21,7 @@ use crate::seal::keyring::Keyring;
 use crate::seal::{KEY_LOG, SEALED_MARKER, SealingKey};
 use crate::space::Space;
 
-/// How a restore treats sealed tuples. Sealed tuples need a member's key, so they are restored in a separate run.
+/// How a restore treats sealed tuples. Sealed tuples need a member's private key, so they are restored in a separate run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum SealedTuples {
     /// Restores all other data, and reports the sealed spaces as problems.
@@ -42,7 +42,7 @@ pub enum SealedTuples {
 /// The sealing key of a space in the old cluster.
 pub(super) struct OldKey {
     keyring: Keyring,
-    /// The name of the log with the records of the key.
+    /// The name of the log with the records of the sealing key.
     log: String,
 }
 
@@ -77,7 +77,7 @@ impl OldKey {
         })
     }
 
-    /// Applies an entry of the backup, if it is a record of this key.
+    /// Applies an entry of the backup, if it is a record of this sealing key.
     pub(super) fn apply(&self, entry: &Entry) {
         if let (EntryKind::Log(index), Some((name, value))) = (entry.kind, entry.key())
             && name == self.log
@@ -109,8 +109,8 @@ impl OldKey {
 
     /// Loads or creates the sealing key in the new cluster. Also returns a note for the user.
     ///
-    /// A new key has no other members. Adding the old members by name would let the authors of the cluster file choose who can
-    /// read.
+    /// A new sealing key has no other members. Adding the old members by name would let the authors of the cluster file choose who
+    /// can read.
     pub(super) async fn successor(
         &self,
         client: &Client,

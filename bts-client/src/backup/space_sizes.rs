@@ -18,7 +18,7 @@ const WAITS: [Duration; 2] = [Duration::from_secs(7), Duration::from_secs(30)];
 pub(super) struct SpaceSizes {
     /// The spaces and their sizes. Some correct replica has at least this many entries in the space.
     pub(super) sizes: BTreeMap<SpaceName, u64>,
-    /// Whether `f+1` reports may omit spaces, because the client has no right to read them, or because the report was full.
+    /// Whether `f+1` reports may omit spaces, because the client has no right to read them, or because the reports are full.
     pub(super) is_partial: bool,
     /// Whether `f+1` reports were full: they list the maximum number of spaces.
     pub(super) is_full: bool,
@@ -35,7 +35,7 @@ impl SpaceSizes {
     }
 
     fn of(reports: &[StatusReport], size: ClusterSize) -> Self {
-        let mut claims = BTreeMap::<SpaceName, Vec<u64>>::new();
+        let mut reported = BTreeMap::<SpaceName, Vec<u64>>::new();
         let (mut partial, mut full) = (0, 0);
         for report in reports {
             // A faulty replica may name a space twice.
@@ -49,14 +49,14 @@ impl SpaceSizes {
             partial += usize::from(listed < report.entries || spaces.len() == REPORTED_SPACES_MAX);
             full += usize::from(spaces.len() == REPORTED_SPACES_MAX);
             for (space, entries) in spaces {
-                claims.entry(space).or_default().push(entries);
+                reported.entry(space).or_default().push(entries);
             }
         }
         // An acknowledged entry appears in at least `listed_by` listings, so its space appears in as many reports.
-        claims.retain(|_, sizes| sizes.len() >= size.listed_by(reports.len()));
+        reported.retain(|_, sizes| sizes.len() >= size.listed_by(reports.len()));
         let certain = |sizes| reached_by(size.weak_quorum(), sizes).unwrap_or(0);
         Self {
-            sizes: claims
+            sizes: reported
                 .into_iter()
                 .map(|(space, sizes)| (space, certain(sizes)))
                 .collect(),

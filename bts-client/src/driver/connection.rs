@@ -31,7 +31,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(5);
 const BATCH_BYTES: usize = 64 << 10;
 /// Each reply counts as at least this many bytes of a batch, because small replies grow when they are decoded.
 const REPLY_BYTES_MIN: usize = 1 << 10;
-/// Maximum length of a replica's reason in errors and log lines.
+/// Maximum number of characters that `printable` keeps of a replica's text, before it escapes them.
 const REASON_CHARS_MAX: usize = 300;
 
 /// An event for the driver.

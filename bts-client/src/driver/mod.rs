@@ -36,7 +36,7 @@ use connection::{Connections, Event, bind};
 use replicas::ConnectionTable;
 use spans::Spans;
 
-/// Maximum number of commands, and of events, that the driver handles before it sends the outputs.
+/// Maximum number of further commands, and of further events, that the driver handles after it wakes and before it flushes.
 const BATCH_MAX: usize = 64;
 /// How long a closing client waits for operations that continue in the background, such as cancelled takes.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);

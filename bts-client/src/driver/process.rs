@@ -9,7 +9,6 @@ use bts_core::verified::VerifiedRoots;
 
 use super::network::Threads;
 
-/// The state that the clients of one process share.
 #[derive(Debug)]
 pub(crate) struct Process {
     id: u32,

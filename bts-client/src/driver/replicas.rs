@@ -15,7 +15,6 @@ use crate::error::{LinkState, MissingAnswer, ReplicaAnswers};
 /// refuse once.
 const PERSISTENT_REFUSALS_MIN: u32 = 2;
 
-/// The state of all connections.
 #[derive(Debug)]
 pub(crate) struct ConnectionTable {
     /// The current configuration. It may be newer than the cluster file.

@@ -30,8 +30,8 @@ impl Barrier {
     /// Waits until all parties have arrived. Returns the number of the round, which starts at 0.
     ///
     /// If the wait fails, the client withdraws its arrival, so that the caller can try again. If the withdrawal fails too, the
-    /// error has [`Effect::Possible`](crate::Effect::Possible). The arrival also stays counted if the caller drops the future, or
-    /// if the process dies.
+    /// arrival may stay counted. A timeout or a closed client then reports [`Effect::Possible`](crate::Effect::Possible). The
+    /// arrival also stays counted if the caller drops the future, or if the process dies.
     pub async fn wait(&self) -> Result<u64, Error> {
         let round = self.rounds_of(self.arrivals.add(1).await? - 1);
         let Err(error) = self.wait_for_end(round).await else {

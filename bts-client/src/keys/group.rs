@@ -20,7 +20,7 @@ use crate::template::Authored;
 use crate::value::{from_field, to_field};
 use crate::watch::{Observed, Watch, WatchOptions};
 
-/// Maximum length of the contention window, which bounds the pauses of `Backoff`.
+/// Maximum length of the contention window, which bounds the pauses of `RandomPauses`.
 const WINDOW_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Debug)]
@@ -28,7 +28,7 @@ pub(super) struct KeyGroup {
     pub(super) entries: Entries,
     /// The kind of primitive and the name that the user chose, such as `lock/deploy`.
     name: Arc<str>,
-    /// The contention window of [`Backoff`], and when the last attempt began.
+    /// The contention window of [`RandomPauses`], and when the last attempt began.
     contention: Arc<Mutex<(Duration, Instant)>>,
 }
 
@@ -116,7 +116,7 @@ impl KeyGroup {
 
     /// Begins a write. If earlier writes through this handle met contention, the client first pauses, so that other clients can
     /// write.
-    pub(super) async fn backoff(&self) -> Backoff<'_> {
+    pub(super) async fn backoff(&self) -> RandomPauses<'_> {
         let began = Instant::now();
         let pause = {
             let (window, last) = &mut *self.contention();
@@ -125,7 +125,7 @@ impl KeyGroup {
                 .mul_f64(rand::random())
                 .saturating_sub(last.elapsed())
         };
-        let mut backoff = Backoff {
+        let mut backoff = RandomPauses {
             keys: self,
             began,
             attempt_began: began,
@@ -240,13 +240,13 @@ impl Changes {
 /// The length of a pause is random, between zero and the *contention window*. The window grows with each lost attempt, and
 /// shrinks by an eighth with each write. A client also pauses between two successful writes. If only the losers paused, as in
 /// exponential backoff, a client that writes in a loop would starve the others.
-pub(super) struct Backoff<'a> {
+pub(super) struct RandomPauses<'a> {
     keys: &'a KeyGroup,
     began: Instant,
     attempt_began: Instant,
 }
 
-impl Backoff<'_> {
+impl RandomPauses<'_> {
     /// Pauses after a lost attempt. Fails if the timeout of the operation has passed.
     pub(super) async fn pause(&mut self) -> Result<(), Error> {
         let entries = &self.keys.entries;

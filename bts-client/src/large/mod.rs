@@ -28,8 +28,8 @@ use reference::{Reference, bytes_of, is_reference, referenced_bytes};
 const PIECE_BYTES: usize = 60 * 1024;
 /// Number of pieces of one value that the client writes or reads at the same time.
 const CONCURRENT: usize = 16;
-/// How long the replicas keep pieces after their writer has died or their tuple was removed, unless the handle has its own TTL
-/// for leases.
+/// How long the replicas keep pieces after their writer has died or their tuple was removed, unless the handle has its own TTL for
+/// leases. Placeholders have the same TTL.
 const PIECES_TTL: Duration = Duration::from_secs(30);
 
 /// The pieces of a value to which no tuple refers yet. Dropping the upload removes the pieces.

@@ -24,7 +24,7 @@ use crate::large::reference::bytes_of;
 use crate::template::{Pattern, Template};
 use crate::tuple::{Field, FieldType, Tuple, type_name};
 
-/// A random key. The keys for encryption and for hashes are derived from it.
+/// A sealing key, or a secret that is derived from one for encryption or for hashes.
 pub(crate) type SymmetricKey = [u8; 32];
 
 /// The protection of a field in a sealed space. Replicas always see its type.
@@ -112,7 +112,7 @@ impl Cipher<'_> {
         Ok(Template(stored))
     }
 
-    /// Returns the tuple, unless it was altered, or was not sealed by this author with one of the keys.
+    /// Returns the tuple, unless it was altered, or was not sealed by this author with one of the sealing keys.
     pub(crate) fn open(&self, mut stored: Tuple, author: PublicKey) -> Option<Tuple> {
         let key = self.keys.get(key_number(&stored)?)?;
         let envelope = stored.0.pop()?;
@@ -140,7 +140,8 @@ impl Cipher<'_> {
             .unwrap_or(Protection::Secret)
     }
 
-    /// Hashes a matchable field. The hash always uses the first key, so that one template finds the tuples of all keys.
+    /// Hashes a matchable field. The hash always uses the first sealing key, so that a template also finds the tuples of later
+    /// ones.
     fn hash(&self, position: usize, field: &Field) -> Field {
         let key = derive(&self.keys[0], b"BTS matchable field");
         let hmac = Hmac::<Sha256>::new_from_slice(&key).expect("HMAC accepts keys of any length");
@@ -163,7 +164,7 @@ pub(crate) fn key_number(stored: &Tuple) -> Option<usize> {
 /// Returns whether the last field of a tuple has the form of an envelope.
 pub(crate) fn has_envelope(stored: &Tuple) -> bool {
     // The shortest envelope has the number of the sealing key, a nonce and an authentication tag. The number is below 2048, because
-    // one record of at most 64 KiB contains all keys, with 32 bytes each.
+    // one record of at most 64 KiB contains all sealing keys, with 32 bytes each.
     matches!(stored.fields().last(), Some(Field::Bytes(it)) if it.len() >= 8 + 24 + 16)
         && key_number(stored).is_some_and(|number| number < 64 * 1024 / 32)
 }

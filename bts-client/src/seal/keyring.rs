@@ -1,8 +1,8 @@
 //! The current and earlier sealing keys of a space, and the signed records by which members share them.
 //!
-//! The records are in a log. Each one contains a new key, encrypted for each member with HPKE (RFC 9180), and all earlier keys.
+//! The records are in a log. Each contains a new sealing key, encrypted for each member with HPKE (RFC 9180), and all earlier ones.
 //! A record counts only if it names the previous one, and a member of the previous one has signed it. The founder signs the first.
-//! So neither other clients nor any number of replicas can inject a key of their own.
+//! So neither other clients nor any number of replicas can inject a sealing key of their own.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -25,10 +25,10 @@ use crate::tuple::Tuple;
 
 /// The prefix of the signed bytes. It separates records from everything else that a client signs.
 const SIGNATURE_PREFIX: &[u8] = b"BTS space key 1 ";
-/// The associated data of the earlier keys. The associated data of a tuple has a different prefix.
+/// The associated data of the earlier sealing keys. The associated data of a tuple has a different prefix.
 const EARLIER_KEYS: &[u8] = b"earlier keys";
 
-/// One client's view of the keys of a sealed space.
+/// One client's view of the sealing keys of a space.
 pub(crate) struct Keyring {
     /// The space whose log has the records.
     pub(crate) space: SpaceName,
@@ -46,20 +46,20 @@ struct State {
     /// The members in the last valid record. Empty before the first one.
     members: BTreeSet<PublicKey>,
     layout: Vec<Protection>,
-    /// The keys that this client could decrypt, the oldest first.
+    /// The sealing keys that this client could decrypt, the oldest first.
     keys: Vec<SymmetricKey>,
-    /// Whether this client could decrypt the key of the last valid record.
+    /// Whether this client could decrypt the sealing key of the last valid record.
     is_member: bool,
 }
 
 #[derive(Serialize, Deserialize)]
-struct Record {
+struct KeyringRecord {
     previous: [u8; 32],
     signer: PublicKey,
     layout: Vec<Protection>,
-    /// For each member, the encapsulated key of HPKE and the encrypted new key.
+    /// For each member, the encapsulated key of HPKE and the encrypted new sealing key.
     wrapped_keys: BTreeMap<PublicKey, (Vec<u8>, Vec<u8>)>,
-    /// All earlier keys, encrypted with the new one.
+    /// All earlier sealing keys, encrypted with the new one.
     earlier: Vec<u8>,
 }
 
@@ -98,7 +98,7 @@ impl Keyring {
         self.state().layout.clone()
     }
 
-    /// Checks that this client has the latest key.
+    /// Checks that this client has the latest sealing key.
     pub(crate) fn check_member(&self) -> Result<(), SealingKeyError> {
         self.state_as_member().map(drop)
     }
@@ -126,7 +126,7 @@ impl Keyring {
         true
     }
 
-    /// Returns the first record, which shares a new key with these members.
+    /// Returns the first record, which shares a new sealing key with these members.
     pub(crate) fn first_record(
         &self,
         layout: &[Protection],
@@ -143,7 +143,7 @@ impl Keyring {
         self.record(state)
     }
 
-    /// Returns the next record, which shares a new key with the updated members.
+    /// Returns the next record, which shares a new sealing key with the updated members.
     pub(crate) fn next_record(
         &self,
         add: &[PublicKey],
@@ -172,7 +172,7 @@ impl Keyring {
         self.state().cipher(space).seal_template(template)
     }
 
-    /// Returns whether a sealed tuple names a newer key than this client knows.
+    /// Returns whether a sealed tuple names a newer sealing key than this client knows.
     pub(crate) fn lacks_key_of(&self, stored: &Tuple) -> bool {
         key_number(stored).is_some_and(|number| number >= self.state().keys.len())
     }
@@ -189,7 +189,7 @@ impl Keyring {
             .cipher(space)
             .open(stored, author)
             .ok_or_else(|| match state.is_member {
-                true => "this author has not sealed it with the key of the space".into(),
+                true => "this author has not sealed it with the space's sealing key".into(),
                 false => "this client is no longer a member of the sealed space".into(),
             })
     }
@@ -203,7 +203,7 @@ impl Keyring {
         }
     }
 
-    /// Returns a signed record with a new key for the members in `state`.
+    /// Returns a signed record with a new sealing key for the members in `state`.
     fn record(&self, state: State) -> Result<Vec<u8>, SealingKeyError> {
         let key: SymmetricKey = rand::random();
         let wrap = |member: &PublicKey| {
@@ -213,7 +213,7 @@ impl Keyring {
                 wrap.ok_or(SealingKeyError::InvalidMember(*member))?,
             ))
         };
-        let mut record = codec::encode(&Record {
+        let mut record = codec::encode(&KeyringRecord {
             previous: state.last_hash,
             signer: self.public_key(),
             wrapped_keys: state.members.iter().map(wrap).collect::<Result<_, _>>()?,
@@ -228,9 +228,9 @@ impl Keyring {
         Ok(record)
     }
 
-    fn verify(&self, state: &State, value: &[u8]) -> Option<Record> {
+    fn verify(&self, state: &State, value: &[u8]) -> Option<KeyringRecord> {
         let (encoded, signature) = value.split_last_chunk()?;
-        let record: Record = codec::decode_payload(encoded).ok()?;
+        let record: KeyringRecord = codec::decode_payload(encoded).ok()?;
         let may_sign = match state.members.is_empty() {
             true => record.signer == self.founder,
             false => state.members.contains(&record.signer),
@@ -249,8 +249,8 @@ impl Keyring {
         Some(record)
     }
 
-    /// Returns all keys in a record, if the record has a wrapped key for this client.
-    fn decrypt_keys(&self, record: &Record) -> Option<Vec<SymmetricKey>> {
+    /// Returns all sealing keys in a record, if this client can decrypt them.
+    fn decrypt_keys(&self, record: &KeyringRecord) -> Option<Vec<SymmetricKey>> {
         let (encapsulated, encrypted) = record.wrapped_keys.get(&self.public_key())?;
         let encapsulated = <X25519 as Kem>::EncappedKey::from_bytes(encapsulated).ok()?;
         let own =

@@ -8,7 +8,7 @@
 //! # let cluster = bts_examples::cluster::Cluster::start_with_faulty(4, 1, &["alice", "bob"])?;
 //! # let connect = async |name| bts_client::Client::connect(bts_client::Config::load(cluster.settings(name)).unwrap()).await;
 //! # let (alice, bob) = (connect("alice").await?, connect("bob").await?);
-//! // Alice creates the key, and shares it with Bob.
+//! // Alice creates the sealing key, and shares it with Bob.
 //! let space = alice.space("payroll")?;
 //! let key = space.create_sealing_key(&[Open, Matchable, Secret], &[bob.public_key()]).await?;
 //! space.sealed(&key).out(("salary", "carol", 5200)).await?;
@@ -25,7 +25,7 @@
 //! ```
 //!
 //! Replicas cannot see the sign of a hidden integer. So `?u64` also finds negative integers, and the read then fails: use `?i64`
-//! if a field may be negative. A sealing key can have about 500 members. With fewer than 250 members, the key can be replaced
+//! if a field may be negative. A sealing key can have about 500 members. With fewer than 250 members, it can be replaced
 //! about 1,000 times.
 //!
 //! `docs/guide/sealed.md` says what replicas and former members can still learn.
@@ -52,11 +52,11 @@ pub(crate) const SEALED_MARKER: &str = "bts-sealed";
 /// The prefix of the name of the log with the records of a sealing key. The public key of the founder follows.
 pub(crate) const KEY_LOG: &str = "bts-space-key/";
 
-/// The key that the members of a sealed space share. Cheap to clone. If another member replaces the key, this handle switches to
-/// the new key.
+/// The secret that the members of a sealed space share. Cheap to clone. If another member replaces the sealing key, this handle
+/// switches to the new one.
 ///
-/// The key is stored in its space, encrypted for the public key of each member. So a member needs no file besides its certificate
-/// and its private key.
+/// The sealing key is stored in its space, encrypted for the public key of each member. So a member needs no file besides its
+/// certificate and its private key.
 #[derive(Clone, Debug)]
 pub struct SealingKey {
     entries: Entries,
@@ -85,8 +85,8 @@ impl SealingKey {
         Ok(key)
     }
 
-    /// Replaces the key by a new one, and adds and removes members. Every member may do this. All writes that begin afterwards use
-    /// the new key. New members can also read the existing tuples.
+    /// Replaces the sealing key by a new one, and adds and removes members. Every member may do this. All writes that begin
+    /// afterwards use the new sealing key. New members can also read the existing tuples.
     pub async fn replace(&self, add: &[PublicKey], remove: &[PublicKey]) -> Result<(), Error> {
         let members = self.members().await?;
         if let Some(unknown) = remove.iter().find(|it| !members.contains(it)) {

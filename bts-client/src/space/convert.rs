@@ -24,22 +24,22 @@ pub(super) fn read_tuple<Q: Query>(tuple: &Tuple, author: PublicKey) -> Result<Q
 }
 
 /// Why the caller's code cannot use a tuple. The operation then declines the tuple, so that nothing is taken.
-enum Failure {
+enum UnusableTuple {
     Failed(Error),
     Panicked(Box<dyn Any + Send>),
 }
 
 /// The failure of a callback's last run, if any. The driver's thread stores it, and the caller's task reads it.
 #[derive(Clone, Default)]
-pub(super) struct CallbackFailure(Arc<Mutex<Option<Failure>>>);
+pub(super) struct CallbackFailure(Arc<Mutex<Option<UnusableTuple>>>);
 
 impl CallbackFailure {
     /// Runs the caller's code, and remembers how it failed. This runs on the driver's thread, so it catches panics.
     pub(super) fn catch<T>(&self, code: impl FnOnce() -> Result<Option<T>, Error>) -> Option<T> {
         let (value, failure) = match catch_unwind(AssertUnwindSafe(code)) {
             Ok(Ok(value)) => (value, None),
-            Ok(Err(error)) => (None, Some(Failure::Failed(error))),
-            Err(panic) => (None, Some(Failure::Panicked(panic))),
+            Ok(Err(error)) => (None, Some(UnusableTuple::Failed(error))),
+            Err(panic) => (None, Some(UnusableTuple::Panicked(panic))),
         };
         *self.lock() = failure;
         value
@@ -47,8 +47,10 @@ impl CallbackFailure {
 
     /// Resumes a panic of the caller's code.
     pub(super) fn resume_panic(&self) {
-        let panicked = self.lock().take_if(|it| matches!(it, Failure::Panicked(_)));
-        if let Some(Failure::Panicked(panic)) = panicked {
+        let panicked = self
+            .lock()
+            .take_if(|it| matches!(it, UnusableTuple::Panicked(_)));
+        if let Some(UnusableTuple::Panicked(panic)) = panicked {
             resume_unwind(panic);
         }
     }
@@ -57,12 +59,12 @@ impl CallbackFailure {
     pub(super) fn check(&self) -> Result<(), Error> {
         self.resume_panic();
         match self.lock().take() {
-            Some(Failure::Failed(error)) => Err(error),
-            Some(Failure::Panicked(_)) | None => Ok(()),
+            Some(UnusableTuple::Failed(error)) => Err(error),
+            Some(UnusableTuple::Panicked(_)) | None => Ok(()),
         }
     }
 
-    fn lock(&self) -> MutexGuard<'_, Option<Failure>> {
+    fn lock(&self) -> MutexGuard<'_, Option<UnusableTuple>> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

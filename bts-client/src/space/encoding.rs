@@ -79,7 +79,7 @@ impl<M: Mode> Space<M> {
             return Ok((new, uploads));
         }
         if let Encoding::Sealed(keyring) = &self.encoding {
-            // The tuple needs the latest key, so that removed members cannot read it.
+            // The tuple needs the latest sealing key, so that removed members cannot read it.
             Box::pin(update_keyring(&self.entries, keyring)).await?;
             new.tuple = keyring.seal(&self.entries.name, new.tuple)?;
         }

@@ -138,7 +138,8 @@ impl<M: Mode> Space<M> {
     }
 
     /// Returns the same space with access lists. Only the clients on these lists may read or take the tuples that are written
-    /// through this handle, and only if the policy of the space allows it too.
+    /// through this handle, and only if the policy of the space allows it too. `once`, logs and barriers ignore the lists, and
+    /// leases ignore the list `take`.
     #[must_use]
     pub fn with_access(&self, access: Access) -> Self {
         let mut space = self.clone();
@@ -156,8 +157,8 @@ impl<M: Mode> Space<M> {
         space
     }
 
-    /// Returns the same space with a limit on the size of the large values in one tuple, task or result of `rd_all`. The default
-    /// is 1 GiB. The limit keeps a malicious writer from filling the memory of readers.
+    /// Returns the same space with a limit on the size of the large values in one tuple. The limit also applies to all large tuples
+    /// of one `rd_all` together. The default is 1 GiB. The limit keeps a malicious writer from filling the memory of readers.
     #[must_use]
     pub fn with_size_limit(&self, bytes: u64) -> Self {
         Self {

@@ -11,8 +11,7 @@ use crate::seal::{Protection, SEALED_MARKER, SealingKey};
 use crate::tuple::Field;
 
 impl Space {
-    /// Creates a sealing key for this space, and shares it with these members. This client becomes the *founder* of the key, and
-    /// a member too.
+    /// Creates a sealing key for this space, and shares it with these members. This client becomes its *founder*, and a member too.
     ///
     /// `layout` says how the first fields of each tuple are protected. All further fields are secret.
     pub async fn create_sealing_key(

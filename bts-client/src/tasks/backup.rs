@@ -20,7 +20,8 @@ pub(crate) fn constant_fields(tuple: &Tuple) -> Option<[&Field; 3]> {
     }
 }
 
-/// Returns the template that finds this task in any state, if the tuple is a task.
+/// Returns the template that finds this task in any state. Returns `None` if the tuple is no task, or if it exceeds
+/// `NAMES_BYTES_MAX`.
 pub(crate) fn template_of(tuple: &Tuple) -> Option<Template> {
     let [Field::Text(queue), Field::Text(id), _] = constant_fields(tuple)? else {
         return None;
@@ -28,7 +29,7 @@ pub(crate) fn template_of(tuple: &Tuple) -> Option<Template> {
     (queue.len() + id.len() <= NAMES_BYTES_MAX).then(|| find::with_id(id, queue).template())
 }
 
-/// Returns the task without its worker or reader, if the tuple is a task that has one.
+/// Returns the task without its worker or reader, if the tuple is a task that has one, and the changed task fits into a tuple.
 pub(crate) fn released(tuple: &Tuple) -> Option<Tuple> {
     constant_fields(tuple)?;
     let task = TaskTuple::from_row(from_tuple(tuple.clone()).ok()?)?;

@@ -96,7 +96,7 @@ impl<T, R: Serialize> Claim<T, R> {
         &self.task
     }
 
-    /// Delivers the result. Fails with [`TaskError::ClaimLost`] if another worker may have the task.
+    /// Delivers the result. Fails with [`TaskError::ClaimLost`] if the task was cancelled, or if the claim has expired.
     pub async fn deliver(self, result: &R) -> Result<(), TaskError> {
         let output = to_field(result).map_err(|reason| TaskError::Unstorable {
             what: "result",
@@ -216,7 +216,7 @@ impl Claimer {
         }
     }
 
-    /// Claims a task or a result, if there is one.
+    /// Claims a task or a result, without waiting for one.
     async fn try_next(&self) -> Result<Option<TaskTuple>, Error> {
         let queue = &self.queue.name;
         match self.order {

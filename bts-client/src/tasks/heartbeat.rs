@@ -1,10 +1,11 @@
 //! Heartbeats for claimed tasks, and the reaper, which requeues tasks whose holders stopped responding.
 //!
 //! Each heartbeat of a holder increases the version of its task. If another process sees the same version for a whole heartbeat
-//! timeout, it requeues the task. Each process measures this time with its own clock, so the clocks need not agree.
+//! timeout, it requeues the task, or fails a task that has lost too many claims. Each process measures this time with its own
+//! clock, so the clocks need not agree.
 //!
-//! A [`Lease`](crate::Lease) works differently: the replicas delete its entry when the TTL expires. A task must outlive its
-//! holder, so its tuple has no TTL.
+//! A [`Lease`](crate::Lease) works differently: the replicas delete its entry when the TTL expires. A task must outlive its holder,
+//! so claims do not use a TTL.
 
 use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
@@ -23,13 +24,13 @@ use crate::error::Error;
 use crate::large::Attached;
 use crate::tuple::Field;
 
-/// Number of heartbeats within one heartbeat timeout.
+/// Number of heartbeats within one heartbeat timeout. Progress reports cause more.
 const HEARTBEATS_PER_TIMEOUT: u32 = 4;
-/// Minimum time between two writes of the progress of a task.
+/// Delay between a progress report and the heartbeat that writes it, unless a regular heartbeat comes first.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Number of consecutive scans before a reaper pauses. These scans span at least one heartbeat timeout, which is long enough to
-/// see that a claim has expired.
+/// Number of consecutive scans before a reaper pauses. These scans span at least one heartbeat timeout of this process, so that the
+/// reaper can see a claim expire.
 const SCANS_IN_A_ROW: u32 = 3;
 /// About this many reapers scan at the same time. Each scan reads all tasks that are held or blocked, so the workers of a large
 /// queue would otherwise keep the replicas busy.
@@ -159,7 +160,7 @@ async fn send_heartbeats(
 }
 
 /// A reaper in the background, for a program that claims tasks one by one. It starts with the first claim, and ends
-/// when the last handle of the queue is dropped.
+/// when the last clone of its `Tasks` handle is dropped.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LazyReaper(Arc<OnceLock<JoinSet<()>>>);
 
@@ -227,7 +228,7 @@ impl Reaper {
                         task = id,
                         state,
                         holder,
-                        "no heartbeat: others get the task"
+                        "no heartbeat: the claim has expired"
                     );
                 }
                 Ok(false) => {}

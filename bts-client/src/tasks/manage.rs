@@ -28,7 +28,7 @@ pub struct TaskInfo {
     pub state: TaskState,
     /// The latest errors of the task, at most 10, the oldest first.
     pub errors: Vec<String>,
-    /// How many workers stopped responding during this task.
+    /// How many workers stopped responding during this task. A result or a retry resets this count and `errors`.
     pub lost_claims: u32,
 }
 
@@ -46,7 +46,8 @@ pub enum TaskState {
         worker: String,
         /// When the attempt began, by the clock of the worker.
         since: SystemTime,
-        /// When the worker sent its last heartbeat, by its own clock. A worker sends four heartbeats per heartbeat timeout.
+        /// When the worker sent its last heartbeat, by its own clock. A worker sends about four heartbeats per heartbeat timeout,
+        /// and more if it reports progress.
         heartbeat: SystemTime,
         progress: String,
     },
@@ -106,7 +107,8 @@ fn time(unix_ms: u64) -> SystemTime {
 }
 
 impl<T, R> Tasks<T, R> {
-    /// Returns all tasks in the queue, the oldest first. Tasks whose result was confirmed are no longer in the queue.
+    /// Returns the tasks in the queue, the oldest first. A task that keeps changing during the call may be missing. Tasks whose
+    /// result was confirmed are no longer in the queue.
     pub async fn list(&self) -> Result<Vec<TaskInfo>, TaskError> {
         // One listing can miss a task that changes meanwhile. So the client lists twice, and looks up each task that is missing
         // from the second listing.
@@ -139,7 +141,8 @@ impl<T, R> Tasks<T, R> {
         Ok(tasks)
     }
 
-    /// Returns failed tasks to the queue: those in `ids`, or all if `ids` is empty. Returns their number. If a task is retried
+    /// Retries the failed tasks in `ids`, or all failed tasks if `ids` is empty, and returns their number. Skips tasks whose
+    /// failure a reader has claimed. A task fails again at once if one of its dependencies is still failed. If a task is retried
     /// before a reader has read its failure, no reader gets this failure.
     pub async fn retry(&self, ids: &[String]) -> Result<usize, TaskError> {
         let mut failed = Vec::new();

@@ -35,7 +35,8 @@
 //!
 //! These hold while at most `f` replicas are faulty, even if worker processes crash, freeze or lose their connection:
 //!
-//! - Each task has exactly one result, but may run more than once: make its side effects idempotent.
+//! - Each task ends with exactly one result or failure, unless a client retries it. A task may run more than once: make its side
+//!   effects idempotent.
 //! - If a worker process stops responding, its task [returns to the queue](Tasks::heartbeat_timeout).
 //!   Other workers notice the missing heartbeats, so no coordinator is needed. Clocks need not agree, but should run at about the same
 //!   speed. A task that hangs in a running worker stays claimed, so give long tasks their own time limit.
@@ -50,13 +51,14 @@
 //!
 //! # Tuples
 //!
-//! A task is one tuple until a reader confirms its result. The second field is the name of the queue.
+//! A task is one tuple until a reader confirms its result. A failed task stays after that. The second field of the tuple is the
+//! name of the queue.
 //!
 //! | state of the task | first field | third field |
 //! |---|---|---|
 //! | not finished | `"task"` | `"blocked"`, `"waiting"` or `"running"` |
-//! | finished | `"result"` | `"finished"` or `"reading"` |
-//! | failed, and confirmed by a reader | `"failed task"` | `"failed"` |
+//! | finished or failed, not yet confirmed | `"result"` | `"finished"` or `"reading"` |
+//! | failure confirmed, or unreadable for a reader | `"failed task"` | `"failed"` |
 
 pub(crate) mod backup;
 mod claim;
@@ -97,7 +99,8 @@ const ATTEMPTS: u32 = 3;
 
 /// A queue of tasks of type `T` with results of type `R`. Cheap to clone. See the [module](self).
 ///
-/// Text, numbers and bytes are stored as such, everything else as JSON. Tasks and results may have any size.
+/// Text, numbers, booleans and bytes are stored as such, everything else as JSON. Tasks and results may have any size up to the
+/// [size limit](Space::with_size_limit) of the workers and readers.
 #[derive(Debug)]
 pub struct Tasks<T, R> {
     /// The handle for workers and readers. It has no timeout, because a claim that timed out could still take effect.
@@ -141,9 +144,10 @@ impl Space {
 }
 
 impl<T, R> Tasks<T, R> {
-    /// Sets how long a worker or reader may send no heartbeat before it loses its task. The default is 30 seconds. Another worker
-    /// gets the task after one to about two timeouts. This can take about twelve timeouts if most workers of a large queue stop
-    /// at once. Workers send heartbeats while a task runs, so long tasks need no long timeout.
+    /// Sets how long a worker or reader may send no heartbeat before it loses its task. The default is 30 seconds. Values are
+    /// clamped to between 50 ms and one day. Another worker gets the task after one to about two timeouts. This can take about
+    /// twelve timeouts if most workers of a large queue stop at once. Workers send heartbeats while a task runs, so long tasks need
+    /// no long timeout.
     #[must_use]
     pub fn heartbeat_timeout(mut self, timeout: Duration) -> Self {
         self.heartbeat_timeout = timeout;
@@ -151,7 +155,7 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Sets the attempts per task, including the first. The default is 3. Heartbeat timeouts do not count as attempts. But a task
-    /// fails after ten timeouts, because it may have crashed its workers.
+    /// fails at its tenth heartbeat timeout, because it may have crashed its workers.
     #[must_use]
     pub fn attempts(mut self, attempts: u32) -> Self {
         self.attempts = attempts;

@@ -15,7 +15,7 @@ use crate::value::to_field;
 /// Number of tasks that `push_all` writes at the same time.
 const CONCURRENT: usize = 64;
 
-/// How urgent a task is. Workers that take tasks by [`Order::Priority`](super::Order::Priority) start tasks of high
+/// How urgent a task is. Workers that claim tasks by [`Order::Priority`](super::Order::Priority) start tasks of high
 /// priority first.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Priority {

@@ -14,7 +14,6 @@ use crate::template::TypedTemplate;
 /// The first field of the tuple that closes a queue.
 const CLOSED: &str = "tasks are closed";
 
-/// A queue in a space.
 #[derive(Clone, Debug)]
 pub(crate) struct Queue {
     /// A raw handle, so that heartbeats and listings do not transfer large values.
@@ -30,7 +29,8 @@ impl Queue {
         }
     }
 
-    /// Replaces this version of a task. Returns false if another process has replaced or removed the version.
+    /// Replaces this version of a task, or removes it if `new` is `None`. Returns false if another process has replaced or removed
+    /// the version.
     pub(crate) async fn replace(
         &self,
         old: &TaskTuple,
@@ -152,7 +152,7 @@ impl Queue {
         Ok(removed)
     }
 
-    /// Takes a task from a holder that has exceeded its heartbeat timeout. Returns false if the task has changed meanwhile.
+    /// Ends the claim of a holder that has exceeded its heartbeat timeout. Returns false if the task has changed meanwhile.
     pub(crate) async fn expire(&self, task: TaskTuple) -> Result<bool, Error> {
         let next = task.clone().expired();
         self.replace(&task, Some(&next)).await

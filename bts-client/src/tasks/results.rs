@@ -24,7 +24,7 @@ use crate::error::Error;
 use crate::tuple::Field;
 use crate::value::from_field;
 
-/// Number of results that a reader claims before the caller asks for them.
+/// Number of results that a reader claims at the same time, before the caller asks for them.
 const PREFETCH: usize = 8;
 const UNREADABLE: &str = "a reader cannot read the task";
 

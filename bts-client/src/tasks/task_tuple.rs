@@ -28,7 +28,6 @@ const LOST_CLAIMS_MAX: u32 = 10;
 const HEARTBEAT_TIMEOUTS: std::ops::RangeInclusive<Duration> =
     Duration::from_millis(50)..=Duration::from_secs(24 * 60 * 60);
 
-/// The state of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) enum State {
     /// Waits for the task that `holder` names.
@@ -37,11 +36,11 @@ pub(crate) enum State {
     Waiting,
     /// Is being executed by the worker `holder`.
     Running,
-    /// Has a result, which waits for a reader.
+    /// Has a result or a failure, which waits for a reader.
     Finished,
-    /// Has a result, which the reader `holder` is processing.
+    /// Has a result or a failure, which the reader `holder` is processing.
     Reading,
-    /// Has failed permanently, and a reader has confirmed the failure.
+    /// Has failed permanently, and a reader has confirmed the failure. Also the state of a task that a reader cannot decode.
     Failed,
 }
 
@@ -123,7 +122,7 @@ pub(crate) struct Notes {
     /// When the holder sent its last heartbeat. 0 if it has only claimed the task.
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) renewed_ms: u64,
-    /// How many claims ended in a heartbeat timeout.
+    /// How many claims of workers ended in a heartbeat timeout.
     #[serde(rename = "lost_leases", skip_serializing_if = "is_default")]
     pub(crate) lost_claims: u32,
     /// How often the task has failed.
@@ -222,7 +221,7 @@ impl TaskTuple {
         to_tuple(&self.to_row()).map_or(usize::MAX, |tuple| codec::encoded_len(&tuple))
     }
 
-    /// Assigns the task to a worker or reader.
+    /// Assigns the task to a worker or reader, or fails the task if it would become too large.
     pub(crate) fn claimed(self, holder: &Holder, now_ms: u64) -> Self {
         let state = match self.state {
             State::Finished => State::Reading,
@@ -257,7 +256,7 @@ impl TaskTuple {
         next
     }
 
-    /// Takes the task from a holder that has exceeded its heartbeat timeout.
+    /// Ends the claim of a holder that has exceeded its heartbeat timeout.
     pub(crate) fn expired(mut self) -> Self {
         if self.state == State::Reading {
             return self.returned();
@@ -361,8 +360,8 @@ impl TaskTuple {
     }
 
     /// Returns the task if it fits into a tuple. Otherwise returns a failed task without its input, so that no worker claims it
-    /// again. Only tasks that other programs wrote can be too large, because [`Tasks::push`](super::Tasks::push) reserves bytes
-    /// for the notes.
+    /// again. Only tasks that other programs wrote can be too large, because [`Tasks::push`](super::Tasks::push) leaves room for
+    /// the notes.
     fn fail_if_too_large(self) -> Self {
         if self.bytes() <= TUPLE_BYTES_MAX {
             return self;

@@ -24,7 +24,8 @@ use super::task_tuple::State;
 use crate::tuple::Field;
 use crate::value::to_field;
 
-/// How long a worker that stops may take to return its tasks. The remaining tasks return after the heartbeat timeout.
+/// Limit on each of the two steps of a worker that stops: waiting for its slots, and returning its tasks. The remaining tasks
+/// return after the heartbeat timeout.
 const REQUEUE_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long a worker waits before it reports a failure. The time doubles with each further failure in a row.
 const FAILED_PAUSE: Duration = Duration::from_millis(50);
@@ -54,9 +55,9 @@ impl<R, E: Display> TaskOutput<R> for Result<R, E> {
 /// The numbers of tasks that a worker has ended, by outcome.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Worked {
-    /// Tasks whose results the worker delivered.
+    /// Tasks that the worker finished successfully.
     pub finished: u64,
-    /// Attempts that failed.
+    /// Attempts that failed. Tasks that the worker could not read do not count.
     pub failed: u64,
     /// Tasks that were cancelled, or given to another worker after a heartbeat timeout.
     pub lost: u64,
@@ -106,8 +107,8 @@ impl Progress {
         self.channels.progress.send_replace(text.into());
     }
 
-    /// Returns whether the task was cancelled or given to another worker. A long computation can stop then, because its result is
-    /// not wanted.
+    /// Returns whether the claim has ended: the task was cancelled, the claim has expired, or the worker has stopped. A long
+    /// computation can stop then, because its result is not wanted.
     pub fn is_lost(&self) -> bool {
         *self.channels.is_lost.borrow()
     }
@@ -118,8 +119,8 @@ where
     T: DeserializeOwned + Send + 'static,
     R: Serialize + 'static,
 {
-    /// Executes up to `at_once` tasks at a time, until the queue is closed and no task is left. On Ctrl-C or SIGTERM, it returns
-    /// its unfinished tasks to the queue and ends.
+    /// Executes up to `at_once` tasks at a time, until the queue is closed and no task is unfinished. On Ctrl-C or SIGTERM, the
+    /// worker returns its unfinished tasks to the queue and ends.
     ///
     /// The first call installs a process-wide signal handler. The handler exits the process on these signals if no worker is
     /// running, even if the program handles them itself.

@@ -211,7 +211,7 @@ fn float(word: &str) -> Option<Field> {
     (value.is_finite() && word.bytes().all(is_decimal)).then(|| value.into())
 }
 
-/// Parses a float without digits: an infinity, or a NaN with its bits.
+/// Parses an infinity or a NaN. The bits of a NaN may follow in hexadecimal.
 pub(super) fn special_float(word: &str) -> Option<f64> {
     match word {
         "nan" => Some(f64::NAN),

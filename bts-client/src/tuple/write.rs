@@ -87,10 +87,10 @@ impl Writer {
         })
     }
 
-    fn collect(self, what: &'static str) -> Result<Collector, ToTupleError> {
+    fn collect(self, what: &'static str) -> Result<SequenceParts, ToTupleError> {
         match self {
-            Self::Top => Ok(Collector::Fields(Vec::new())),
-            Self::Field(index) => Ok(Collector::Bytes {
+            Self::Top => Ok(SequenceParts::Fields(Vec::new())),
+            Self::Field(index) => Ok(SequenceParts::Bytes {
                 index,
                 what,
                 bytes: Vec::new(),
@@ -111,10 +111,10 @@ macro_rules! fields {
 impl Serializer for Writer {
     type Ok = Written;
     type Error = ToTupleError;
-    type SerializeSeq = Collector;
-    type SerializeTuple = Collector;
-    type SerializeTupleStruct = Collector;
-    type SerializeStruct = Collector;
+    type SerializeSeq = SequenceParts;
+    type SerializeTuple = SequenceParts;
+    type SerializeTupleStruct = SequenceParts;
+    type SerializeStruct = SequenceParts;
     type SerializeTupleVariant = Impossible<Written, ToTupleError>;
     type SerializeMap = Impossible<Written, ToTupleError>;
     type SerializeStructVariant = Impossible<Written, ToTupleError>;
@@ -204,19 +204,23 @@ impl Serializer for Writer {
         }
     }
 
-    fn serialize_seq(self, _: Option<usize>) -> Result<Collector, ToTupleError> {
+    fn serialize_seq(self, _: Option<usize>) -> Result<SequenceParts, ToTupleError> {
         self.collect("a sequence of something other than bytes")
     }
 
-    fn serialize_tuple(self, _: usize) -> Result<Collector, ToTupleError> {
+    fn serialize_tuple(self, _: usize) -> Result<SequenceParts, ToTupleError> {
         self.collect("a tuple or an array of something other than bytes")
     }
 
-    fn serialize_tuple_struct(self, _: &'static str, _: usize) -> Result<Collector, ToTupleError> {
+    fn serialize_tuple_struct(
+        self,
+        _: &'static str,
+        _: usize,
+    ) -> Result<SequenceParts, ToTupleError> {
         self.collect("a struct")
     }
 
-    fn serialize_struct(self, _: &'static str, _: usize) -> Result<Collector, ToTupleError> {
+    fn serialize_struct(self, _: &'static str, _: usize) -> Result<SequenceParts, ToTupleError> {
         match self {
             Self::Top => self.collect("a struct"),
             Self::Field(_) | Self::Byte(_) => self.refuse("a struct", NESTED_ADVICE),
@@ -249,7 +253,7 @@ impl Serializer for Writer {
 }
 
 /// The serialized parts of a sequence.
-enum Collector {
+enum SequenceParts {
     Fields(Vec<Field>),
     Bytes {
         index: usize,
@@ -258,7 +262,7 @@ enum Collector {
     },
 }
 
-impl Collector {
+impl SequenceParts {
     fn add<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), ToTupleError> {
         match self {
             Self::Fields(fields) => {
@@ -290,7 +294,7 @@ impl Collector {
 
 macro_rules! collects {
     ($($serialize:ident::$method:ident),*) => {$(
-        impl ser::$serialize for Collector {
+        impl ser::$serialize for SequenceParts {
             type Ok = Written;
             type Error = ToTupleError;
 
@@ -311,7 +315,7 @@ collects!(
     SerializeTupleStruct::serialize_field
 );
 
-impl ser::SerializeStruct for Collector {
+impl ser::SerializeStruct for SequenceParts {
     type Ok = Written;
     type Error = ToTupleError;
 

@@ -81,9 +81,9 @@ pub struct Options {
     pub configuration: Arc<Configuration>,
     pub key: SigningKey,
     pub session: Session,
-    /// Maximum number of versions that each replica reports in one read.
+    /// Maximum number of versions that a read requests from each replica. Prefetching chooses its own number.
     pub candidates: u8,
-    /// Time after which an unanswered request is repeated. It doubles with each repetition.
+    /// Minimum time before the client repeats an unanswered request. The interval doubles with each repetition, up to a limit.
     pub resend: Span,
     /// With at least this many open requests, the client sends an `rdp` to only `q` replicas first (R-4.2e).
     pub thrifty_from: usize,
@@ -168,7 +168,7 @@ impl Client {
         self.shared.batcher.has_unsigned()
     }
 
-    /// Returns the time until which the caller should collect more inputs, or `None` if it should sign and send now. Large batches
+    /// Returns the time until which the caller should wait for more inputs, or `None` if it should sign and send now. Large batches
     /// reduce the load on busy replicas.
     pub fn batch_until(&self) -> Option<Time> {
         self.shared.batcher.until(self.shared.queueing())
@@ -217,7 +217,7 @@ impl Client {
         self.running.get(&op_id)?.handle
     }
 
-    /// Returns whether the session has sent a take request. If so, replicas may keep decisions for the session until it ends.
+    /// Returns whether the session may have sent a take request. If so, replicas may keep decisions for the session until it ends.
     pub fn has_sent_take(&self) -> bool {
         self.shared.takes.any_allocated()
     }
@@ -350,7 +350,8 @@ impl Client {
         }
     }
 
-    /// Calls `act` on an operation, and then [`Operation::advance`]. Removes the operation if it has ended.
+    /// Calls `act` on an operation, and then [`Operation::advance`] unless `act` has returned an outcome. Removes the operation if
+    /// it has ended.
     fn step(
         &mut self,
         now: Time,

@@ -23,7 +23,7 @@ pub(super) type Answers = BTreeMap<ReplicaId, Answer>;
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     by: BTreeMap<ReplicaId, Refused>,
-    /// Replicas that say that the client's session has ended. Other refusals do not support this claim.
+    /// Replicas that say that the client's session has ended. They count separately from those that refuse for other reasons.
     ended: ReplicaSet,
 }
 

@@ -273,7 +273,7 @@ impl Step<'_> {
     }
 
     /// Adds a new take request to the messages to be signed. Other operations of this client skip the version until
-    /// [`Step::end_take`].
+    /// [`Step::end_take`], or until `f+1` replicas have refused the request temporarily.
     pub(super) fn begin_take(
         &mut self,
         id: VersionId,

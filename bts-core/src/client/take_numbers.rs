@@ -1,5 +1,5 @@
 //! The numbers of the session's take requests. Each message of the client carries a watermark: all take requests below this number
-//! are settled (R-6.4, E4).
+//! are settled.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ impl TakeNumbers {
         self.allocated > 0
     }
 
-    /// Notes that the outcome of a take request is known.
+    /// Notes that the outcome of a take request is known, or that the request will never be sent.
     pub(super) fn settle(&mut self, number: TakeNumber) {
         self.unsettled.remove(&number.0);
     }

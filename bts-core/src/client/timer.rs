@@ -2,7 +2,7 @@
 
 use crate::time::{Span, Time};
 
-/// A timer whose interval doubles each time.
+/// A timer whose interval doubles each time, up to `BACKOFF_MAX`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Backoff {
     base: Span,
@@ -10,8 +10,8 @@ pub(super) struct Backoff {
     not_before: Time,
 }
 
-/// The longest interval, unless the round trip takes longer. A blocked `in` depends on repetitions: replicas report a limited
-/// number of versions to it, and then wait for the next request.
+/// The longest interval, unless the caller of [`Backoff::fires`] passes a longer minimum. A blocked `in` depends on repetitions:
+/// replicas report a limited number of versions to it, and then wait for the next request.
 const BACKOFF_MAX: Span = Span::from_millis(5_000);
 
 impl Backoff {

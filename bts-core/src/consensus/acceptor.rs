@@ -136,7 +136,8 @@ impl Acceptor {
         }
     }
 
-    /// Gives a prepare vote. The acceptor must have entered the ballot before, so that a promise for it exists (E3).
+    /// Gives a prepare vote. The acceptor must have entered the ballot before, because peers would otherwise wait forever for its
+    /// promise.
     pub fn prepare_vote(&mut self, ballot: Ballot, hash: TakeHash) {
         assert_eq!(
             self.may_prepare(ballot, hash),

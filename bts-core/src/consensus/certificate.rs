@@ -82,7 +82,7 @@ pub struct SignedVote {
     /// The encoded [`Statement`].
     #[serde(with = "serde_bytes")]
     pub payload: Vec<u8>,
-    /// The claimed voter.
+    /// The alleged voter.
     pub replica: ReplicaId,
     pub signature: BatchSignature,
 }

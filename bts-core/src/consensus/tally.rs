@@ -62,7 +62,7 @@ impl Votes {
         kinds.flat_map(|kind| self.of(kind)).next().is_some()
     }
 
-    /// Returns whether this replica has given its first vote.
+    /// Returns whether the first vote of `replica` has been counted.
     pub fn has_voted(&self, replica: ReplicaId) -> bool {
         self.latest.contains_key(&(VoteKind::First, replica))
     }

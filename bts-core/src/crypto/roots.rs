@@ -7,8 +7,8 @@ use crate::hash::Digest;
 use crate::ids::PublicKey;
 use crate::limits::VERIFIED_ROOTS_MAX;
 
-/// A root with its signer and signature. The signature must be part of the cache key. Otherwise this process would accept and relay
-/// a known root with an invalid signature, and the receivers would consider this process faulty (A12).
+/// A root with its signer and signature. The cache must compare the signature too. Otherwise this process would accept and relay a
+/// known root with an invalid signature, and the receivers would consider this process faulty.
 pub(crate) type SignedRoot = (Digest, PublicKey, [u8; 64]);
 
 /// A cache of verified signatures, which drops the oldest ones. Clones share it, so all clients and threads of a process can use

@@ -25,7 +25,7 @@ pub enum Kind {
     Take = 1,
     /// The end of a session, by its client key.
     EndSession = 2,
-    /// A vote of ballot 0, by a replica.
+    /// A first vote, by a replica.
     First = 3,
     /// A prepare vote of a higher ballot, by a replica.
     Prepare = 4,
@@ -43,7 +43,7 @@ pub enum Kind {
 }
 
 /// The cluster and the configuration that signatures cover. Signatures of clients cover the cluster but not the configuration, so
-/// that entries remain valid when replicas are replaced (C7).
+/// that entries remain valid when replicas are replaced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SigningContext {
     pub cluster: ClusterId,
@@ -96,7 +96,7 @@ pub struct BatchSignature {
 pub struct SignedBytes {
     #[serde(with = "serde_bytes")]
     pub payload: Vec<u8>,
-    /// The claimed signer.
+    /// The alleged signer.
     pub signer: PublicKey,
     pub signature: BatchSignature,
 }
@@ -126,7 +126,7 @@ impl fmt::Debug for SignedBytes {
     }
 }
 
-/// Returns the bytes that are signed for a root. They differ from everything that TLS signs with the same key.
+/// Returns the bytes that are signed for a root. They differ from everything that TLS signs with the same private key.
 pub(crate) fn root_message(root: &Digest) -> [u8; 48] {
     let mut message = [0; 48];
     message[..16].copy_from_slice(b"BTS batch root 1");

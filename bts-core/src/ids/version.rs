@@ -14,7 +14,7 @@ use crate::hash::Digest;
 /// All fields except `version` identify the entry. Ids are ordered by entry, and then by version.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, Serialize, Deserialize)]
 pub struct VersionId {
-    /// Votes name the whole id, so a vote in one space does not count in another (E1).
+    /// Votes name the whole id, so a vote in one space does not count in another.
     space: SpaceName,
     /// The client key that wrote version 0. A key has no creator: its id stores a [`KeyId`] in this field and the next two.
     creator: PublicKey,
@@ -117,7 +117,7 @@ impl VersionId {
         self.session
     }
 
-    /// Returns the number of the entry within the session that created it. For a key, returns its index.
+    /// Returns the counter of the entry. For a key, returns its index.
     pub fn seq(&self) -> Seq {
         self.seq
     }

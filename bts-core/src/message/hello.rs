@@ -26,7 +26,8 @@ pub enum HelloRole {
     Replica {
         replica: ReplicaId,
         incarnation: Incarnation,
-        /// The record at which the receiver is to continue its stream of decisions.
+        /// The record at which the receiver is to continue its stream of decisions. The receiver ignores it, and uses the
+        /// one in [`HelloReply::Ack`].
         stream_next: u64,
         /// The last durable record of its write-ahead log.
         position: Lsn,
@@ -55,7 +56,7 @@ pub enum HelloReply {
     },
     /// The replica refuses the connection for this reason.
     Refused(String),
-    /// The replica refuses the connection, because the connecting replica has lost its write-ahead log or a part of it (A8).
+    /// The replica refuses the connection, because the connecting replica has lost its write-ahead log or a part of it.
     WalRejected(String),
     /// The connecting side names a configuration that has ended, with this encoded
     /// [`Transition`](crate::reconfiguration::Transition).

@@ -4,10 +4,10 @@ use super::{ClientBody, PeerMessage, ReplyBody};
 
 /// The effect of a request at a replica.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Effect {
+enum RequestEffect {
     /// The replica stores no record, and does not keep the request after its reply.
     Transient,
-    /// The replica keeps the request after its reply, until the client cancels it.
+    /// The replica keeps the request after its reply, until the client cancels it or disconnects.
     Registers,
     /// The replica may have to store a record.
     Mutates,
@@ -50,8 +50,8 @@ impl ClientBody {
         "watch",
     ];
 
-    fn properties(&self) -> (&'static str, Effect) {
-        use Effect::{Mutates, Registers, Transient};
+    fn properties(&self) -> (&'static str, RequestEffect) {
+        use RequestEffect::{Mutates, Registers, Transient};
         match self {
             Self::Out { .. } => ("out", Mutates),
             Self::Read(read) if read.mode.waits() => ("read", Registers),
@@ -76,11 +76,11 @@ impl ClientBody {
     }
 
     pub(crate) fn stays_registered(&self) -> bool {
-        self.properties().1 == Effect::Registers
+        self.properties().1 == RequestEffect::Registers
     }
 
     pub(crate) fn mutates(&self) -> bool {
-        self.properties().1 == Effect::Mutates
+        self.properties().1 == RequestEffect::Mutates
     }
 }
 

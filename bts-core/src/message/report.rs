@@ -18,13 +18,14 @@ pub struct StatusReport {
     pub uptime_us: u64,
     /// Present entries.
     pub entries: u64,
-    /// Present entries in each space that the client may read. Operators see all spaces.
+    /// Present entries in each space that the client may read, for at most [`crate::limits::REPORTED_SPACES_MAX`] spaces. Operators
+    /// also see spaces that they may not read.
     pub spaces: Vec<(SpaceName, u64)>,
     /// Decisions that the replica keeps.
     pub kept_decisions: u64,
     /// Number of `rd` and `in` that wait for a match.
     pub waiters: u64,
-    /// Some blocked `rd` and `in`, in spaces that the client may read. Only operators see those of other clients.
+    /// Some blocked `rd` and `in`, in spaces that the client may read. Only operators see those of other client keys.
     #[serde(deserialize_with = "codec::at_most::<REPORTED_WAITERS_MAX, _, _>")]
     pub blocked: Vec<ReportedWaiter>,
     /// Connected client sessions.
@@ -40,7 +41,7 @@ pub struct StatusReport {
     /// The first pair of conflicting statements of each accused replica, for at most `max(f, 1)` replicas.
     #[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")]
     pub evidence: Vec<Evidence>,
-    /// Verified Ed25519 signatures.
+    /// Ed25519 signatures that the replica has checked, without those found in its cache.
     pub signatures_checked: u64,
     /// Further counters, by name.
     pub counters: Vec<(String, u64)>,

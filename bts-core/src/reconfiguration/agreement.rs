@@ -36,7 +36,7 @@ pub struct Ballots {
     /// The promise for the current ballot, and the value of the prepared certificate in it.
     pub promise: Option<(SignedBytes, Option<Successor>)>,
     /// The replica's own proposal for the current ballot.
-    pub proposal: Option<Proposal>,
+    pub proposal: Option<SuccessorProposal>,
     /// The last prepare vote.
     pub prepare: Option<SignedVote>,
     /// The last commit vote, the prepared certificate behind it, and its value.
@@ -45,7 +45,7 @@ pub struct Ballots {
 
 /// A proposed value, with the `P` promises that justify it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Proposal {
+pub struct SuccessorProposal {
     pub successor: Successor,
     #[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")]
     pub promises: Vec<SignedBytes>,
@@ -180,7 +180,7 @@ impl Agreement {
     }
 
     /// Verifies the promises of a proposal. Returns its value, and whether a prepared certificate forces that value.
-    fn justify(&self, proposal: Proposal) -> Option<(Successor, bool)> {
+    fn justify(&self, proposal: SuccessorProposal) -> Option<(Successor, bool)> {
         match self.choice(&proposal.promises)? {
             Choice::Forced(hash) => {
                 (hash == proposal.successor.hash()).then_some((proposal.successor, true))
@@ -234,7 +234,7 @@ impl Agreement {
             Some(Choice::Free(_)) => values.propose(),
             None => return,
         };
-        self.own.proposal = successor.map(|successor| Proposal {
+        self.own.proposal = successor.map(|successor| SuccessorProposal {
             successor,
             promises,
         });

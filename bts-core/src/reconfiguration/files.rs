@@ -69,7 +69,7 @@ pub(super) struct Download {
 }
 
 /// The state of a download after a part has arrived.
-pub(super) enum Progress {
+pub(super) enum DownloadProgress {
     Incomplete(Download),
     /// The bytes have the expected hash.
     Complete(Vec<u8>),
@@ -88,15 +88,15 @@ impl Download {
         self.bytes.len() as u64
     }
 
-    pub(super) fn add(mut self, part: &[u8]) -> Progress {
+    pub(super) fn add(mut self, part: &[u8]) -> DownloadProgress {
         if part.len() as u64 != PART_BYTES.min(self.file.length - self.offset()) {
-            return Progress::Failed;
+            return DownloadProgress::Failed;
         }
         self.bytes.extend_from_slice(part);
         match self.offset() < self.file.length {
-            true => Progress::Incomplete(self),
-            false if FileId::of(&self.bytes) == self.file => Progress::Complete(self.bytes),
-            false => Progress::Failed,
+            true => DownloadProgress::Incomplete(self),
+            false if FileId::of(&self.bytes) == self.file => DownloadProgress::Complete(self.bytes),
+            false => DownloadProgress::Failed,
         }
     }
 }

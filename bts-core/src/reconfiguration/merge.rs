@@ -35,7 +35,7 @@ pub enum MergeError {
 /// The state with which the next configuration begins.
 #[derive(Debug, Default)]
 pub struct MergedState {
-    /// Tombstones: removed entries whose decisions were garbage-collected, as ranges of their numbers within a session.
+    /// Tombstones: removed entries whose decisions were garbage-collected, as ranges of their counters within a session.
     pub removed: BTreeMap<CreatorSession, Vec<(u64, u64)>>,
     /// Decisions with their votes.
     pub decided: BTreeMap<VersionId, Arc<DecidedTake>>,
@@ -98,13 +98,13 @@ pub fn merge(ending: &Configuration, snapshots: &[&Snapshot]) -> Result<MergedSt
         snapshots: by_replica.into_values().collect(),
         merged: MergedState::default(),
     };
-    merge.collect_decisions()?;
+    merge.keep_decisions()?;
     merge.recover_instances()?;
     merge.find_removed()?;
-    merge.collect_written(ending.policy());
+    merge.keep_written(ending.policy());
     merge.find_swapped();
     merge.find_settled();
-    merge.collect_ends(ending.policy());
+    merge.keep_ends(ending.policy());
     Ok(merge.merged)
 }
 
@@ -126,7 +126,7 @@ impl Merge<'_> {
         reports.count() >= self.size.weak_quorum()
     }
 
-    fn collect_decisions(&mut self) -> Result<(), MergeError> {
+    fn keep_decisions(&mut self) -> Result<(), MergeError> {
         for decided in self
             .snapshots
             .iter()
@@ -184,7 +184,7 @@ impl Merge<'_> {
 
     /// Keeps a content of version 0 if the policy allows it, or if `f+1` snapshots hold it. The second case preserves the entries
     /// of excluded clients.
-    fn collect_written(&mut self, policy: &Policy) {
+    fn keep_written(&mut self, policy: &Policy) {
         let snapshots = self.snapshots.iter();
         for content in snapshots.clone().flat_map(|snapshot| snapshot.written()) {
             let key = (content.id.clone(), content.hash);
@@ -232,9 +232,10 @@ impl Merge<'_> {
         }
     }
 
-    /// Keeps the ends of sessions. One snapshot suffices, because the client key has signed each end. If an ended session could
-    /// continue, it would not learn of its wins: replicas that know the end collect its decisions at once.
-    fn collect_ends(&mut self, policy: &Policy) {
+    /// Keeps the ends of sessions whose client keys the policy admits. One snapshot suffices, because the client key has signed
+    /// each end. If an ended session could continue, it would not learn of its wins: replicas that know the end collect its
+    /// decisions at once.
+    fn keep_ends(&mut self, policy: &Policy) {
         let ends = self.snapshots.iter().flat_map(|snapshot| &snapshot.ends);
         for (session, end) in ends.filter(|(session, _)| policy.admits(&session.key)) {
             self.merged

@@ -22,7 +22,7 @@ mod reconfigurer;
 mod snapshot;
 mod snapshots;
 
-pub use agreement::{Ballots, Proposal};
+pub use agreement::{Ballots, SuccessorProposal};
 pub use change::{ConfigurationChange, InvalidChange, SignedChange, Successor, Transition};
 pub use effects::{Action, ChangeReply, ChangeRequest, Condition, Input, Outputs, StoppedStatus};
 pub use files::{FileName, FileOp, PART_BYTES, decode_records, encode_records};

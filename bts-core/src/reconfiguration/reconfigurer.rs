@@ -17,7 +17,7 @@ use super::change::{InvalidChange, SignedChange, Transition};
 use super::effects::{
     Action, ChangeReply, ChangeRequest, Condition, Input, Outputs, StoppedStatus,
 };
-use super::files::{Download, FileName, FileOp, Progress};
+use super::files::{Download, DownloadProgress, FileName, FileOp};
 use super::snapshot::sign_snapshot;
 use super::snapshots::{Snapshots, Successors};
 use crate::codec;
@@ -346,14 +346,14 @@ impl Reconfigurer {
         let file = download.file;
         source.due = now;
         match download.add(part) {
-            Progress::Incomplete(download) => source.download = Some(download),
-            Progress::Failed => {
+            DownloadProgress::Incomplete(download) => source.download = Some(download),
+            DownloadProgress::Failed => {
                 source.due = now + POLL_PAUSE;
                 if let Phase::Fetching { is_remote, .. } = &mut self.phase {
                     *is_remote = true;
                 }
             }
-            Progress::Complete(bytes) => self.on_file(from, (file, bytes), out),
+            DownloadProgress::Complete(bytes) => self.on_file(from, (file, bytes), out),
         }
     }
 
@@ -376,7 +376,8 @@ impl Reconfigurer {
         }
     }
 
-    /// Moves on to the next configuration. Returns false if the transition does not end the current one.
+    /// Moves on to the next configuration. Returns false if the transition is invalid, or does not end the current
+    /// configuration.
     fn on_transition(&mut self, transition: Transition, out: &mut Outputs) -> bool {
         let Ok(next) = transition.verify(self.configuration()) else {
             return false;
@@ -436,7 +437,8 @@ impl Reconfigurer {
         }
     }
 
-    /// Enters a configuration for which the replica has no write-ahead log yet.
+    /// Enters a configuration. The phase becomes `Fetching` if the configuration has an initial state and contains this replica,
+    /// and otherwise `Standby`.
     fn enter(&mut self, next: Arc<Configuration>) {
         let previous = std::mem::replace(&mut self.verifier, Verifier::new(Arc::clone(&next)));
         let genesis = next.genesis().filter(|_| self.me().is_some());

@@ -1,6 +1,6 @@
 //! Snapshots: the write-ahead log of a stopped replica, under one signature. A faulty replica can leave out records. It can
-//! also lie about its votes, about removed entries, and about settled watermarks. It cannot forge entries, take requests or
-//! decisions, because their signatures are verified here.
+//! also lie about its votes, about removed entries, and about settled watermarks. It cannot forge entries, the take requests of
+//! clients, or decisions, because their signatures are verified here.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -1,4 +1,4 @@
-//! The snapshots that a stopped replica has collected, and the successors that follow from them.
+//! The snapshots that a stopped replica has fetched, and the successors that follow from them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ const BYTES_PER_MICROSECOND: u64 = 20;
 /// A snapshot, as its signed header names it.
 type SnapshotId = (ReplicaId, FileId);
 
-/// Collects and verifies the snapshots of all replicas.
+/// Tracks the snapshots that replicas announce, and verifies those that arrive.
 #[derive(Debug)]
 pub(super) struct Snapshots {
     me: ReplicaId,
@@ -87,7 +87,8 @@ impl Snapshots {
         file_to_fetch.map(|(_, file)| file)
     }
 
-    /// Verifies a fetched file. Stores it if it is a valid snapshot, because peers may need it to check a proposal.
+    /// Verifies a fetched file. Stores it if it is a valid snapshot of another replica, because peers may need it to check a
+    /// proposal.
     pub(super) fn on_file(
         &mut self,
         (file, bytes): (FileId, Vec<u8>),

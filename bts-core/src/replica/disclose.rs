@@ -1,4 +1,5 @@
-//! Disclosure of contents to clients. Replies hold contents as [`Disclosed`], and only this file makes them.
+//! Disclosure of contents to clients. Replies hold contents as [`Disclosed`], and only this file makes them. The tuples in
+//! journal pages are the exception: `readers/watches.rs` checks the rights to them.
 
 use super::context::Context;
 use super::options::PublicOptions;

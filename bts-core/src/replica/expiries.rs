@@ -27,7 +27,7 @@ const BATCH_PAUSE: Span = Span::from_millis(20);
 #[derive(Debug, Default)]
 pub(super) struct Expiries {
     /// A version has several contents only if its creator is faulty.
-    of_entry: BTreeMap<VersionId, Vec<ExpiryState>>,
+    of_version: BTreeMap<VersionId, Vec<ExpiryState>>,
     /// Each author has its own queue, so that many expiring contents do not delay those of other authors.
     queues: BTreeMap<PublicKey, BTreeSet<(Time, VersionId, ContentHash)>>,
     /// The contents whose timers have not started, by parent. A *parent* is a version of another entry that must be removed before
@@ -61,7 +61,7 @@ impl Expiries {
             return;
         };
         let (id, hash) = (&content.id, content.hash);
-        let contents = self.of_entry.entry(id.clone()).or_default();
+        let contents = self.of_version.entry(id.clone()).or_default();
         contents.reserve_exact(1);
         contents.push(ExpiryState {
             hash,
@@ -84,7 +84,7 @@ impl Expiries {
 
     /// Drops the contents of a version that is removed, and starts the timers of its children.
     pub(super) fn on_removed(&mut self, ctx: &mut Context, id: &VersionId) {
-        for state in self.of_entry.remove(id).unwrap_or_default() {
+        for state in self.of_version.remove(id).unwrap_or_default() {
             if let Some(due) = state.due {
                 let queued = (due, id.clone(), state.hash);
                 remove_from(&mut self.queues, &state.author, &queued);
@@ -181,7 +181,7 @@ impl Expiries {
     }
 
     fn get_mut(&mut self, id: &VersionId, hash: ContentHash) -> Option<&mut ExpiryState> {
-        let contents = self.of_entry.get_mut(id)?;
+        let contents = self.of_version.get_mut(id)?;
         contents.iter_mut().find(|it| it.hash == hash)
     }
 

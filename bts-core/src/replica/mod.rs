@@ -2,7 +2,7 @@
 //!
 //! - The `kernel` holds the durable state. Only the kernel can vote, sign, and mutate this state.
 //! - The `derived` state follows from the durable state: the indexes, the journal, and the used quotas.
-//! - The `context` holds both, and whatever else all handlers share. Handlers collect their effects in it.
+//! - The `context` holds both, and whatever else all handlers share. Handlers add their effects to it.
 //! - The *components* are the other fields of [`Replica`]. Each owns its state, and handles the messages that concern it.
 //! - The `handlers` handle all other messages.
 
@@ -37,7 +37,7 @@ pub use outputs::{Event, Outputs, Principal};
 
 use anti_entropy::AntiEntropy;
 use collector::Collector;
-use context::{Context, Deferred, Page};
+use context::{Context, Deferred, PageRequest};
 use deferred_for_index::{ANSWERS_AT_ONCE, DeferredForIndex};
 use derived::Derived;
 use expiries::Expiries;
@@ -240,7 +240,7 @@ impl Replica {
                 after,
             } => {
                 let arrived = ctx.kernel.last_lsn();
-                let page = Page {
+                let page = PageRequest {
                     space,
                     template,
                     after,

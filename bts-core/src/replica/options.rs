@@ -20,7 +20,7 @@ pub struct Options {
     pub key: SigningKey,
     /// The random id of the replica's write-ahead log.
     pub incarnation: Incarnation,
-    /// A random number for each start, so that absence checks of earlier runs are not mistaken for those of this one (B3).
+    /// A random number for each start, so that absence checks of earlier runs are not mistaken for those of this one.
     pub run: u64,
     /// The wall clock at `Time::ZERO`, as the time since 1970. Only long TTLs depend on it.
     pub started_at: Span,
@@ -64,17 +64,18 @@ impl From<Options> for PublicOptions {
 /// Tests lower the others, so that a few entries are enough to reach them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Maximum number of undecided first votes for take requests of one client key.
+    /// Maximum number of undecided first votes for take requests of one client key. Also limits the instances that the promises of
+    /// one peer may open for this client key.
     pub open_votes_per_client: usize,
     /// Maximum memory for the waiters and absence checks of one client key, in bytes.
     pub waiting_bytes_per_client: usize,
-    /// Maximum number of bytes that one client key may store.
+    /// Size of each of the three quotas of a client key, in bytes.
     pub stored_bytes_per_client: u64,
-    /// Maximum number of disconnected sessions of one client key.
+    /// While a client key has this many disconnected sessions, the replica refuses take requests of its new sessions.
     pub disconnected_sessions_per_client: usize,
     /// How long a session counts as live after its last connection ended.
     pub session_lingers: Span,
-    /// Number of contents that are added to a new index in one step.
+    /// Maximum number of contents that are added to a new index in one step.
     pub index_chunk: usize,
     /// Maximum number of matching versions that the replica examines for one read. Contested versions do not count.
     pub scanned_entries: usize,
@@ -84,11 +85,11 @@ pub struct Limits {
     pub contents_per_status: usize,
     /// Maximum number of bytes of contents in a reply. The last content may exceed the limit.
     pub reply_bytes: usize,
-    /// Maximum total size of the take requests in one peer's promises, over all pending instances.
+    /// Maximum total size of the take requests that first became known through one replica's promises, over all pending instances.
     pub promised_bytes_per_replica: usize,
     /// Maximum number of decisions in a message of the stream to a peer.
     pub applied_batch: usize,
-    /// Number of removed contents that the journal keeps.
+    /// Maximum number of removed contents that the journal keeps.
     pub journal_removals: usize,
 }
 

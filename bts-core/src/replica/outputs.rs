@@ -15,8 +15,8 @@ pub struct Outputs {
     /// Records to append to the write-ahead log in this order. When they are durable, the driver reports
     /// [`Input::Synced`](super::Input::Synced).
     pub records: Vec<(Lsn, Record)>,
-    /// Records that a restart does not need. The driver may delete them once `records` and all earlier records are
-    /// durable. Deleting them late, or never, only costs space.
+    /// Records that a restart does not need. The driver may delete them once `records` and all earlier records are durable.
+    /// Deleting them late, or never, only costs disk space.
     pub obsolete: Vec<Lsn>,
     /// Messages to send. Losing, repeating or reordering them is safe, but may delay operations.
     pub send: Vec<Outgoing>,

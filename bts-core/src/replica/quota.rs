@@ -13,8 +13,8 @@ use crate::tuple::Tuple;
 pub(super) enum Quota {
     /// The client key's own contents, the kept decisions that it has won, and the tombstone ranges of its entries.
     Own(PublicKey),
-    /// The copy quota: entries that did not fit into their creator's `Own` quota. A reader pays for an entry that it sends, and
-    /// the creator pays for one that comes from a peer.
+    /// The copy quota: entries that did not fit into their creator's `Own` quota. A client pays for an entry that it sends in a
+    /// write-back or with a take request. The creator pays for one that comes from a peer.
     Copies(PublicKey),
 }
 
@@ -46,8 +46,8 @@ impl Quotas {
         }
     }
 
-    /// Counts a content that became present. Charges it to the `Copies` quota of `copy_quota_of` if that is set, and otherwise to the
-    /// `Own` quota of its author.
+    /// Counts a content that became present. Charges it to the `Copies` quota of `copy_quota_of` if that is set, and otherwise to
+    /// the `Own` quota of its author.
     pub(super) fn add(
         &mut self,
         author: PublicKey,

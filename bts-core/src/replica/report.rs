@@ -57,9 +57,9 @@ impl Replica {
         }
     }
 
-    /// Returns the part of this replica's state that the client may see. An operator sees everything. Other clients see the names
-    /// of the spaces that they may read, the waiters of their own client key, and accusations against replicas and
-    /// against themselves.
+    /// Returns the part of this replica's state that the client may see. An operator sees the names of all spaces, accusations
+    /// against anybody, and the waiters in the spaces that it may read. Other clients see the names of the spaces that they may
+    /// read, the waiters of their own client key, and accusations against replicas and against themselves.
     pub(super) fn report(&self, to: &ClientId) -> StatusReport {
         let configuration = &self.ctx.options.configuration;
         let policy = configuration.policy();

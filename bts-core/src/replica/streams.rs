@@ -119,7 +119,7 @@ impl Streams {
     }
 
     /// Notes a decision that a peer has applied. Returns false if this replica lacks the decision, and the limit on fetches is
-    /// reached. The peer must then announce the decision again, or this replica would never get it (E5).
+    /// reached. The peer must then announce the decision again, or this replica would never get it.
     fn note_applied(
         &mut self,
         ctx: &mut Context,

@@ -17,9 +17,9 @@ pub(super) enum Timer {
     Expiry(PublicKey),
     /// Requests the target again if no peer has sent it in time.
     Fetch(FetchTarget),
-    /// Garbage-collects the decisions that nobody needs.
+    /// Garbage-collects the decisions that nobody needs, and asks peers about old ones.
     Collect,
-    /// Ends the ballot of a pending instance after its timeout, or repeats messages about the instance.
+    /// Advances a pending instance: its ballot times out, first votes are late, or messages must be repeated.
     Instance(HashedId),
     /// Offers a version to further blocked `in`s.
     Offer(HashedId),
@@ -29,7 +29,7 @@ pub(super) enum Timer {
     StaleInstances,
     /// Continues the anti-entropy pass with a peer.
     Pass(ReplicaId),
-    /// Announces the decisions that the replica has applied.
+    /// Announces the decisions that the replica has applied, and resumes the paused streams of peers.
     Announce,
     /// Sends first votes. This timer only wakes the replica, which sends due votes after every input.
     Votes,

@@ -3,7 +3,8 @@
 #   docker compose up --detach
 #   docker compose run --rm client status
 #
-# Each volume has the private key of one replica or client. `docker compose down --volumes` deletes the cluster.
+# The volume `authority` has all private keys. Each other volume has only that of its replica or client.
+# `docker compose down --volumes` deletes the cluster.
 name: bts
 
 x-container: &container

@@ -45,8 +45,7 @@ impl<F> MachineFactory<F> {
         F: FnMut(Start<'_>) -> Result<M, Unreplayable>,
     {
         let Self { options, make } = self;
-        // Absence checks are lost in a restart. A new run number ensures that an earlier check is not mistaken for a new one
-        // (B3).
+        // Absence checks are lost in a restart. A new run number ensures that an earlier check is not mistaken for a new one.
         options.run = rand::random();
         let (mut made, mut last) = (None, Lsn(0));
         let began = Instant::now();

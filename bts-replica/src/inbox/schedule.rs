@@ -1,4 +1,5 @@
-//! Start-time fair queueing: shares time evenly among the flows that have items waiting. A *flow* is a sender, or a class of senders.
+//! Start-time fair queueing: shares time evenly among the flows that have items waiting. A *flow* is a sender, or a class of
+//! senders.
 //!
 //! The flow that has used the least time is next. The *virtual time* is the time that the last served flow had used when its turn
 //! began. After an idle period, a flow counts as having used at least the virtual time, so it earns no credit while it is idle. A

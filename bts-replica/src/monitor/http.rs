@@ -28,7 +28,7 @@ use crate::run_error::RunError;
 const CONNECTIONS_MAX: usize = 64;
 /// Maximum age of a connection. Each one serves a single request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum length of a request.
+/// Maximum length of a request's first line and headers.
 const REQUEST_BYTES_MAX: usize = 16 << 10;
 /// Pause after each new connection. It limits the CPU time that a flood of requests can use.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(2);

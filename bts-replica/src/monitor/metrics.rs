@@ -1,4 +1,4 @@
-//! The metrics of a replica. Label values are constants or names of replicas, so clients cannot add any.
+//! The metrics of a replica. Label values are constants, the cluster id, or names of replicas, so clients cannot add any.
 
 use std::fmt::Result;
 use std::time::SystemTime;

@@ -55,7 +55,7 @@ pub(super) struct Status {
     pub(super) phase: Phase,
 }
 
-/// The condition of a replica. Only `Ready` is ready, and only `Stuck` is not live.
+/// The state of a replica, as `/readyz` names it. Only `Ready` is ready, and only `Stuck` is not live.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum State {
     Ready,
@@ -100,7 +100,7 @@ impl Sample {
         passes.any(|pass| pass.peer == peer && pass.is_caught_up)
     }
 
-    /// Returns the most urgent condition.
+    /// Returns the most urgent state that applies.
     fn state(&self, quorum: usize) -> State {
         let conditions = [
             (self.at.elapsed() > STUCK_AFTER, State::Stuck),
@@ -183,7 +183,7 @@ impl State {
 mod tests {
     use super::*;
 
-    /// `tests/monitoring.rs` causes the other conditions in real replicas.
+    /// `tests/monitoring.rs` causes the other states in real replicas.
     #[test]
     fn state_depends_on_the_disk() {
         let state = |disk, seconds| {

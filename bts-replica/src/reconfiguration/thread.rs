@@ -38,7 +38,7 @@ pub(crate) enum Instruction {
 }
 
 /// Owns the reconfigurer on its thread.
-struct Worker {
+struct ReconfigurerThread {
     machine: Reconfigurer,
     dir: DataDir,
     history: History,
@@ -64,7 +64,7 @@ impl Reconfiguration {
         let (handle, inputs) = Handle::channel();
         let ((sender, instructions), (end, ended)) =
             (mpsc::unbounded_channel(), oneshot::channel());
-        let worker = Worker {
+        let worker = ReconfigurerThread {
             machine: machine.map_err(|error| StoreError::Other(error.to_string()))?,
             dir,
             history: history.clone(),
@@ -93,7 +93,7 @@ impl Reconfiguration {
     }
 }
 
-impl Worker {
+impl ReconfigurerThread {
     fn run(mut self, inputs: &Inputs) -> Result<(), Shutdown> {
         match self.machine.is_serving() {
             true => self.instruct(Instruction::Serve)?,
@@ -222,7 +222,8 @@ impl Worker {
         }
     }
 
-    /// Repeats an access to the disk until it succeeds. The change cannot be undone, so giving up would not help.
+    /// Repeats an access to the disk until it succeeds or the process shuts down. The change cannot be undone, so giving up would
+    /// not help.
     fn retry<T>(&self, access: impl Fn() -> Result<T, StoreError>) -> Result<T, Shutdown> {
         while !self.instructions.is_closed() {
             match access() {

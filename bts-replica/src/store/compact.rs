@@ -1,7 +1,7 @@
-//! Compaction: copies the live records of several old files to a new one. It runs in small steps, so that a batch waits for at
-//! most one step.
+//! Compaction: copies the live records of several old files to new files. It runs in small steps, so that a batch waits for at most
+//! one step.
 //!
-//! The new file does not belong to the write-ahead log until a batch lists it in place of the old files. So a crash before this
+//! The new files do not belong to the write-ahead log until a batch lists them in place of the old files. So a crash before this
 //! batch loses nothing.
 
 use super::StoreError;
@@ -18,11 +18,11 @@ use super::wal_files::WalFiles;
 
 use bts_core::ids::Lsn;
 
-/// Minimum number of bytes that one step reads.
+/// Minimum number of bytes that each step reads, except the last.
 pub(super) const STEP_BYTES: u64 = if cfg!(test) { 2 << 10 } else { 64 << 10 };
-/// Bytes of records in one frame of a new file.
+/// A frame of a new file ends after the record with which it reaches this length.
 const FRAME_RECORDS_BYTES: usize = if cfg!(test) { 1 << 10 } else { 64 << 10 };
-/// Maximum number of bytes that are written between two syncs, except for the last frame.
+/// The store syncs a new file whenever at least this many of its bytes are unsynced.
 const SYNC_BYTES: u64 = if cfg!(test) { 4 << 10 } else { 512 << 10 };
 
 /// A compaction that is under way.

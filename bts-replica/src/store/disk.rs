@@ -1,4 +1,5 @@
-//! The store on disk: an append-only log. A batch takes one write and one sync, unless it exceeds `BATCH_BYTES_MAX` and is split.
+//! The store on disk: an append-only log. A batch takes one write and one sync, unless it exceeds `BATCH_BYTES_MAX` and is split. A
+//! switch to the next segment takes another write and sync.
 
 #[cfg(test)]
 mod for_tests;
@@ -16,7 +17,7 @@ use super::ballast::Ballast;
 use super::compact::{Compaction, set_records_length};
 use super::directory::{Directory, OsDirectory};
 use super::disk_space::DiskSpace;
-use super::format::{self, Changes, CompleteFile, SegmentId, State, StoreIdentity};
+use super::format::{self, CompleteFile, MetadataUpdate, SegmentId, State, StoreIdentity};
 use super::frame::{self, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, Salt};
 use super::live_records::LiveRecords;
 use super::locked_dir::{Closed, LockedDir, io_error};
@@ -50,7 +51,7 @@ pub(crate) struct DiskStore {
     compacted: Option<Vec<(CompleteFile, LiveRecords)>>,
     /// A file without records, which is obsolete after the next batch.
     emptied: Option<SegmentId>,
-    /// Bytes written since the last step of a compaction.
+    /// Bytes written since the store last chose files for a compaction, or did a step of one.
     added: u64,
 }
 
@@ -71,7 +72,7 @@ pub(crate) enum StateAtOpen {
     Created,
     /// The store had been closed.
     Clean,
-    /// The store had not been closed, for example after a crash or with a full disk. Records that were not synced are lost.
+    /// The store had not been closed, for example after a crash or with a full disk. Unsynced records may be lost.
     Unclean,
 }
 
@@ -282,13 +283,17 @@ impl DiskStore {
             format::push_record(&mut self.buffer, lsn.0, &record);
             written.push((lsn.0, record.len()));
             if self.buffer.len() > BATCH_BYTES_MAX {
-                self.write_buffer(&std::mem::take(&mut written), &[], Changes::default())?;
+                self.write_buffer(
+                    &std::mem::take(&mut written),
+                    &[],
+                    MetadataUpdate::default(),
+                )?;
             }
         }
-        let changes = Changes {
+        let changes = MetadataUpdate {
             accepted: batch.accepted,
             peers,
-            ..Changes::default()
+            ..MetadataUpdate::default()
         };
         self.write_buffer(&written, &obsolete, changes)
     }
@@ -298,7 +303,7 @@ impl DiskStore {
         &mut self,
         records: &[(u64, usize)],
         obsolete: &[Lsn],
-        mut changes: Changes,
+        mut changes: MetadataUpdate,
     ) -> Result<(), StoreError> {
         set_records_length(&mut self.buffer, BODY);
         let bytes = self.buffer.len();
@@ -355,7 +360,7 @@ impl DiskStore {
     }
 
     /// Writes the content of the buffer, and these changes.
-    fn append(&mut self, buffer: &mut Vec<u8>, changes: Changes) -> Result<(), StoreError> {
+    fn append(&mut self, buffer: &mut Vec<u8>, changes: MetadataUpdate) -> Result<(), StoreError> {
         let Self { state, log, .. } = self;
         let Writing::Open(log) = log else {
             return Ok(());
@@ -382,11 +387,11 @@ impl DiskStore {
     fn rotate(&mut self) -> Result<(), StoreError> {
         let state = self.state.clone();
         let next = self.segments()?.prepare_next(&state)?;
-        let changes = Changes {
+        let changes = MetadataUpdate {
             last: state.last,
             accepted: state.accepted,
             next_file: Some(next),
-            ..Changes::default()
+            ..MetadataUpdate::default()
         };
         self.append(&mut new_buffer(), changes)?;
         let complete = self

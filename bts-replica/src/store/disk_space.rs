@@ -1,5 +1,5 @@
 //! The disk space of a store. A part of it, the *headroom*, is only for operations that free disk space, and for compaction
-//! . New entries cannot use it.
+//! . When only the headroom is left, the disk is *low*, and the replica refuses new entries.
 
 use std::io;
 
@@ -13,8 +13,7 @@ use super::format::{SEGMENT_BYTES, State};
 const HEADROOM_FRACTION: u64 = 8;
 const HEADROOM_MIN: u64 = 4 * SEGMENT_BYTES;
 const HEADROOM_MAX: u64 = 128 * SEGMENT_BYTES;
-/// Hysteresis: after the disk was low, the replica accepts new entries again when the free disk space reaches `headroom + headroom
-/// / MARGIN_FRACTION`.
+/// Hysteresis: a low disk stays low until its free disk space reaches `headroom + headroom / MARGIN_FRACTION`.
 const MARGIN_FRACTION: u64 = 4;
 
 /// The total and the free disk space of one store.
@@ -59,13 +58,13 @@ impl DiskSpace {
         (self.total / HEADROOM_FRACTION).clamp(HEADROOM_MIN, HEADROOM_MAX)
     }
 
-    /// Returns whether only the headroom was left at the last check.
+    /// Returns whether the last check found the disk low.
     pub(super) fn is_low(&self) -> bool {
         self.is_low
     }
 
-    /// Measures the free disk space. If the ballast was deleted, the result is `Low`: a write has found the disk full, even if the
-    /// file system reports free disk space.
+    /// Measures the free disk space. Without a ballast, the result is `Low`: a write has failed, even if the file system reports
+    /// free disk space.
     pub(super) fn check(
         &mut self,
         dir: &dyn Directory,

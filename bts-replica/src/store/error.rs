@@ -1,4 +1,4 @@
-//! Errors of the store. Each one names the file, the problem, and what to do about it.
+//! Errors of the store.
 
 use std::io;
 use std::path::PathBuf;
@@ -20,7 +20,7 @@ pub enum StoreError {
         /// The id of the process, if it is known.
         by: String,
     },
-    /// The store belongs to another replica.
+    /// The store belongs to another replica, cluster or configuration.
     #[error(
         "{path} holds the store of {theirs}, but this is {ours}. Nothing was changed. Correct `data_dir` or \
          `cluster` in the settings"

@@ -15,7 +15,7 @@ pub(super) const FORMAT: &str = "bts log 8";
 /// The prefix that all versions of `FORMAT` share.
 pub(super) const ANY_FORMAT: &str = "bts log ";
 
-/// Maximum length of a segment, unless its first batch is longer.
+/// Maximum length of a segment, unless its first batch is longer. A compaction also begins a new file at this length.
 pub(super) const SEGMENT_BYTES: u64 = if cfg!(test) { 32 << 10 } else { 8 << 20 };
 
 /// The hash of a frame, truncated to 16 bytes. It covers the hash of the previous frame, so the hashes form a chain (see
@@ -87,7 +87,7 @@ pub(super) struct State {
 }
 
 impl State {
-    /// Returns the length of all files together.
+    /// Returns the length of the log: the sum of its files, each up to the end of its last frame.
     pub(super) fn bytes(&self) -> u64 {
         let complete: u64 = self
             .complete_files
@@ -98,10 +98,10 @@ impl State {
     }
 }
 
-/// The part of a batch besides its records. `None` means that nothing changed. The first batch in a file contains the whole state,
-/// so that no earlier file is needed to read it.
+/// The part of a batch besides its records. `None` means that nothing changed. The first batch in a segment contains the whole
+/// [`State`], so the store can read the state from that segment alone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Changes {
+pub(super) struct MetadataUpdate {
     pub(super) last: Lsn,
     pub(super) accepted: bool,
     pub(super) identity: Option<(StoreIdentity, Incarnation)>,
@@ -112,7 +112,6 @@ pub(super) struct Changes {
 }
 
 impl SegmentId {
-    /// Returns a new id.
     pub(super) fn random(kind: Kind) -> Self {
         let number = rand::random();
         Self { kind, number }
@@ -173,7 +172,7 @@ pub(super) fn split_record(rest: &[u8]) -> Option<(u64, &[u8], &[u8])> {
     Some((u64::from_le_bytes(*lsn), record, rest))
 }
 
-/// Splits the body of a frame into its records and its [`Changes`].
+/// Splits the body of a frame into its records and its [`MetadataUpdate`].
 pub(super) fn split_body(body: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = body.split_first_chunk::<4>()?;
     rest.split_at_checked(usize::try_from(u32::from_le_bytes(*length)).ok()?)

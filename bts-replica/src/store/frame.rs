@@ -22,7 +22,7 @@ use sha2::{Digest as _, Sha256};
 use super::directory::OpenFile;
 use super::format::{FORMAT, FrameHash, Kind, SegmentId};
 
-/// A random secret of the store, at the beginning of all its files.
+/// A random secret of the store, in the header of each log file.
 pub(super) type Salt = [u8; 16];
 
 /// Bytes before the first frame of a file: the format and the salt.
@@ -31,7 +31,7 @@ pub(super) const FILE_HEADER_BYTES: usize = 32;
 pub(super) const FRAME_HEADER_BYTES: usize = 64;
 /// Frames begin at multiples of this.
 const ALIGNMENT: usize = 8;
-/// Bytes read at once.
+/// Bytes read at once, unless a frame is longer.
 const WINDOW_BYTES: usize = if cfg!(test) { 8 << 10 } else { 512 << 10 };
 const MAGIC: [u8; 4] = *b"btsf";
 

@@ -67,7 +67,7 @@ impl LiveRecords {
         self.offsets.len() as u64
     }
 
-    /// Returns how many bytes of a file with this length belong to live records.
+    /// Estimates how many bytes of a file with this length belong to live records.
     pub(super) fn share_of(&self, file_bytes: u64) -> u64 {
         let share = u128::from(file_bytes) * u128::from(self.live_bytes);
         u64::try_from(share / u128::from(self.bytes.max(1))).unwrap_or(u64::MAX)

@@ -29,7 +29,7 @@ pub(super) struct Closed {
 }
 
 impl Closed {
-    /// Encodes the state after a checksum, which reveals accidental changes.
+    /// Encodes the state, preceded by a checksum that reveals accidental changes.
     fn encode(&self) -> Vec<u8> {
         let body = codec::encode(self);
         [&digest(&[b"closed", &body]), &*body].concat()

@@ -6,7 +6,7 @@ use bts_core::replica::Unreplayable;
 use super::{Log, Store, StoreError, WriteBatch};
 
 /// Discards all records. A restart creates a new incarnation, which the peers refuse if they remember the old one. This keeps the
-/// replica from returning without its votes (A8).
+/// replica from returning without its votes.
 #[derive(Debug, Default)]
 pub(crate) struct MemoryStore {
     last: Option<Lsn>,

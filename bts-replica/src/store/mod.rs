@@ -35,7 +35,7 @@ pub(crate) use locked_dir::{LockedDir, io_error};
 pub(crate) use memory::MemoryStore;
 pub(crate) use wal_files::Totals;
 
-/// Returns the total length of a store's log files, and the free space on their disk.
+/// Returns the total length of a store's log files, and their free disk space.
 pub(crate) fn sizes(dir: &Path) -> io::Result<(u64, u64)> {
     let directory = OsDirectory(dir.to_owned());
     let mut names = directory.names()?;
@@ -94,7 +94,7 @@ pub(crate) trait Store: Send + 'static {
         Ok(DiskState::Normal)
     }
 
-    /// Returns how full the store was at the last call of [`Store::disk_state`]. Does not access the disk.
+    /// Returns how full the store is, without accessing the disk. `free` dates from the last call of [`Store::disk_state`].
     fn usage(&self) -> Usage {
         Usage::default()
     }

@@ -11,7 +11,7 @@ use super::StoreError;
 use super::compact::set_records_length;
 use super::directory::{OpenFile, OpenMode};
 use super::format::{
-    self, ANY_FORMAT, Changes, CompleteFile, FORMAT, FrameHash, Kind, SegmentId, State,
+    self, ANY_FORMAT, CompleteFile, FORMAT, FrameHash, Kind, MetadataUpdate, SegmentId, State,
     StoreIdentity, Tail,
 };
 use super::frame::{
@@ -152,7 +152,7 @@ fn open(wal_dir: &WalDir, file: SegmentId) -> Result<Box<dyn OpenFile>, StoreErr
     opened.map_err(wal_dir.error(file, "open"))
 }
 
-/// Returns the file that begins with the latest batch. Ignores files that do not begin with an intact batch.
+/// Returns the segment whose first batch has the highest number. Ignores files that do not begin with an intact batch.
 fn newest(wal_dir: &WalDir, files: &[SegmentId]) -> Result<Option<NewestFile>, StoreError> {
     let mut newest: Option<NewestFile> = None;
     let mut other_version = None;
@@ -249,7 +249,7 @@ fn read_batches(
 }
 
 /// Returns the state that the first batch of a segment describes, or `None` if a part is missing.
-fn first_state(changes: Changes, first: &Frame, file: SegmentId) -> Option<State> {
+fn first_state(changes: MetadataUpdate, first: &Frame, file: SegmentId) -> Option<State> {
     let (identity, incarnation) = changes.identity?;
     Some(State {
         identity,
@@ -325,7 +325,7 @@ fn read_changes(
     reader: &FrameReader,
     frame: &Frame,
     records: &mut Records,
-) -> Result<Changes, StoreError> {
+) -> Result<MetadataUpdate, StoreError> {
     let mut read = || {
         let (mut rest, changes) = format::split_body(reader.body(frame))?;
         while !rest.is_empty() {
@@ -344,11 +344,11 @@ fn read_changes(
 /// Creates a log under a temporary name first, so that a crash leaves no incomplete log.
 pub(super) fn create(wal_dir: &WalDir, identity: &StoreIdentity) -> Result<(), StoreError> {
     let failed = |doing| wal_dir.error(UNFINISHED, doing);
-    let changes = Changes {
+    let changes = MetadataUpdate {
         identity: Some((identity.clone(), Incarnation(rand::random()))),
         complete_files: Some(Vec::new()),
         peers: Some(Peers::new()),
-        ..Changes::default()
+        ..MetadataUpdate::default()
     };
     let (salt, file) = (rand::random(), SegmentId::random(Kind::Segment));
     let mut frame = vec![0; FRAME_HEADER_BYTES + 4];

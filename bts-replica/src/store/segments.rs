@@ -13,7 +13,7 @@ use super::format::{Kind, SEGMENT_BYTES, SegmentId, State, Tail};
 use super::frame::{Binding, FILE_HEADER_BYTES, Salt, header};
 use super::locked_dir::io_error;
 
-/// The page size of file systems and of the page cache. Each write ends at the end of a page, so that the system need not read
+/// The page size of file systems and of the page cache. Each batch is padded to the end of a page, so that the system need not read
 /// the page first.
 pub(super) const PAGE_BYTES: u64 = 4096;
 /// Number of zeros that are written at a time.
@@ -140,7 +140,7 @@ impl Segment {
 }
 
 impl Segments {
-    /// Opens the current segment. `retired` are the files in the directory that do not belong to the log.
+    /// Opens the current segment. `retired` are the store's files that the log no longer needs.
     pub(super) fn open(
         wal_dir: WalDir,
         salt: Salt,
@@ -181,7 +181,7 @@ impl Segments {
         self.active.is_fresh()
     }
 
-    /// Returns whether a batch of this length fits into the current segment.
+    /// Returns whether a batch of this length fits into the current segment. The first batch of a segment always fits.
     pub(super) fn fits(&self, bytes: usize) -> bool {
         self.is_fresh() || self.active.end + bytes as u64 <= SEGMENT_BYTES - 2 * PAGE_BYTES
     }

@@ -9,7 +9,7 @@ use super::format::{CompleteFile, SEGMENT_BYTES, SegmentId};
 use super::frame::FILE_HEADER_BYTES;
 use super::live_records::LiveRecords;
 
-/// Files with fewer bytes of live records are compacted together with their neighbours.
+/// A file is *small* if it has fewer bytes of live records. A compaction may include small files without obsolete records.
 const SMALL_BYTES: u64 = SEGMENT_BYTES / 16;
 /// If this many small files follow each other, they are compacted even if all their records are live.
 const SMALL_MAX: usize = 8;
@@ -157,7 +157,7 @@ impl WalFiles {
     /// soon be obsolete.
     pub(super) fn choose(&mut self, is_low: bool) -> Vec<CompleteFile> {
         self.has_new_obsolete = false;
-        let mut chosen = Candidates::default();
+        let mut chosen = SparseFiles::default();
         let old = self.tracked.split_last().map_or(&[][..], |(_, old)| old);
         for tracked in old {
             let live = tracked.live_bytes();
@@ -167,7 +167,7 @@ impl WalFiles {
                 if chosen.is_worth_compacting() {
                     break;
                 }
-                chosen = Candidates::default();
+                chosen = SparseFiles::default();
             }
             if is_candidate {
                 chosen.files.push(tracked.complete.clone());
@@ -225,13 +225,13 @@ impl WalFiles {
 
 /// Neighbouring files with few live records.
 #[derive(Debug, Default)]
-struct Candidates {
+struct SparseFiles {
     files: Vec<CompleteFile>,
     bytes: u64,
     has_sparse: bool,
 }
 
-impl Candidates {
+impl SparseFiles {
     fn is_worth_compacting(&self) -> bool {
         self.has_sparse || self.files.len() >= SMALL_MAX
     }

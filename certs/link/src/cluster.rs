@@ -1,7 +1,7 @@
-//! The cluster file: the replicas, their addresses and keys, how many of them may be faulty, and the rights of clients.
+//! The cluster file: the replicas, their addresses and public keys, how many of them may be faulty, and the rights of clients.
 //!
-//! When two processes connect, they compare the hash of everything except the names and addresses of replicas. Errors in the file
-//! are reported with line and reason. [`Cluster::new`] formats a cluster file and parses it, so that all checks are in one place.
+//! Two processes that connect must agree on everything except the names and addresses of replicas. Errors in the file are
+//! reported with line and reason. [`Cluster::new`] formats a cluster file and parses it, so that all checks are in one place.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -50,8 +50,9 @@ impl Cluster {
         render(None, None, faults, replicas, policy)
     }
 
-    /// Returns whether the id is the hash of the replicas' keys, `f` and the policy. Signatures are valid in every cluster with
-    /// the same id, so anybody who chooses the id can replay the entries of another cluster. A derived id cannot be chosen.
+    /// Returns whether the id is the hash of the replicas' public keys, `f` and the policy. Clients' signatures are valid in every
+    /// cluster with the same id, so anybody who chooses the id can replay the entries of another cluster. A derived id cannot be
+    /// chosen.
     pub fn has_derived_id(&self) -> bool {
         let keys: Vec<_> = self.replicas.iter().map(|replica| replica.key).collect();
         let configuration = &self.configuration;

@@ -55,8 +55,8 @@ impl Dialer {
         })
     }
 
-    /// Connects to the replica at `address`. Its certificate must contain `server_name`, a DNS name or an IP address (see
-    /// [`crate::replica_name`]). Fails after five seconds.
+    /// Connects to the replica at `address`. With an authority, the replica's certificate must contain `server_name`, a DNS name
+    /// or an IP address (see [`crate::replica_name`]). Without one, the name is not checked. Fails after five seconds.
     pub async fn connect(
         &self,
         address: SocketAddr,
@@ -152,7 +152,8 @@ pub(crate) fn end_of(connection: &Connection, reason: &str) -> LinkError {
     }
 }
 
-/// Closes an endpoint, and waits a short time until the peers know. Other peers notice it after the idle timeout.
+/// Closes an endpoint, and waits at most [`SHUTDOWN_TIMEOUT`] until the peers know. A peer that misses the close notices it after
+/// the idle timeout.
 pub(crate) async fn shutdown(endpoint: &Endpoint, reason: &str) {
     endpoint.close(CLOSE_CODE, reason.as_bytes());
     let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, endpoint.wait_idle()).await;

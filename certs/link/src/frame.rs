@@ -5,7 +5,7 @@
 
 /// Bytes of the length that precedes each frame.
 pub(crate) const HEADER_BYTES: usize = 4;
-/// Maximum memory to reserve for a frame before its content arrives, in bytes.
+/// Maximum number of bytes to allocate for a frame before its content arrives. After a longer frame, the buffer shrinks to this.
 const RESERVE_BYTES_MAX: usize = 16 << 10;
 
 /// A violation of the framing.

@@ -125,8 +125,8 @@ impl State {
         }
     }
 
-    /// Returns the handshake whose slot a newcomer takes over. Returns `None` if the newcomer would then occupy more slots than
-    /// the address or network that loses one.
+    /// Returns the handshake whose slot a newcomer takes over. Returns `None` if the takeover would not distribute the slots more
+    /// evenly. Exception: if each network holds one slot, a newcomer from another network takes over the oldest.
     fn choose_takeover(&self, newcomer: IpAddr) -> Option<u64> {
         let count = |counts: &HashMap<IpAddr, usize>, of| counts.get(&of).copied().unwrap_or(0);
         let own_network = network_of(newcomer);

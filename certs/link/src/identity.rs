@@ -1,4 +1,4 @@
-//! The holder of a certificate: role, name and key.
+//! The holder of a certificate: role, name and public key.
 //!
 //! [`Identity::from_der`] checks the content of a certificate, but not the signature of the authority. For certificates of peers,
 //! TLS has already checked this signature or, without an authority, that the cluster file lists the key. `from_der` refuses weak
@@ -126,8 +126,8 @@ impl fmt::Display for Identity {
     }
 }
 
-/// Returns the name of a replica, `replica-<index>`. It is the common name and a DNS name in the certificate, so dialers use it
-/// as the server name.
+/// Returns the name that an authority gives to a replica, `replica-<index>`. It is the common name and a DNS name in the
+/// certificate, so dialers use it as the server name.
 pub fn replica_name(index: u32) -> String {
     format!("replica-{index}")
 }

@@ -84,7 +84,7 @@ impl Listener {
         Ok(self.endpoint.local_addr()?)
     }
 
-    /// Returns how many connections were refused before their link was open.
+    /// Returns the number of handshakes that failed, timed out or lost their slot.
     pub fn refused_total(&self) -> u64 {
         self.refusals.total.load(Ordering::Relaxed)
     }

@@ -106,8 +106,8 @@ impl LocalIdentity {
         Self::assemble(&Source::read(certificate)?, &Source::read(key)?, trust)
     }
 
-    /// Returns this identity for the next configuration of its cluster. Without an authority, it trusts the keys of the next
-    /// configuration. It also trusts those of the one before, so that removed replicas and clients can learn of their removal.
+    /// Returns this identity for the next configuration of its cluster. Without an authority, it trusts the public keys of `next`.
+    /// It also keeps trusting those of the current configuration, so that removed replicas and clients can learn of their removal.
     #[must_use]
     pub fn also_trusting(mut self, next: &Cluster) -> Self {
         if let Trust::Pinned(keys) = &mut self.trust {

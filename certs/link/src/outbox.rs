@@ -26,8 +26,8 @@ pub enum SendError {
     Length(usize),
 }
 
-/// Sends frames to a peer. When the last clone is dropped, the link still sends the queued frames for at most five seconds, and
-/// then finishes the stream.
+/// Sends frames to a peer. When the last clone is dropped, the link sends the queued frames and finishes the stream. If that
+/// takes more than five seconds, the link is closed.
 #[derive(Clone)]
 pub struct FrameWriter {
     sender: Arc<Sender>,
@@ -87,7 +87,7 @@ impl FrameWriter {
     }
 
     /// Queues a frame that `write` appends to the buffer, which saves a copy. `write` must not change the existing bytes of the
-    /// buffer. It is not called if the queue is full.
+    /// buffer. Even if the result is an error, `write` may have been called.
     pub fn try_send_with(&self, write: impl FnOnce(&mut Vec<u8>)) -> Result<(), SendError> {
         self.sender.outbox.push(write)
     }

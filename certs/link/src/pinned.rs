@@ -21,7 +21,7 @@ use crate::identity::{Identity, Role};
 #[derive(Debug)]
 pub(crate) struct PinnedKeys {
     current: Roles,
-    /// The keys of the previous configuration.
+    /// The public keys of the previous configuration. Empty until this process follows a change.
     previous: Roles,
 }
 

@@ -37,7 +37,7 @@ struct SpaceFile {
     take: AllowFile,
 }
 
-/// `"all"` or a list of keys.
+/// `"all"`, or a list of client keys or their names.
 #[derive(Default)]
 enum AllowFile {
     #[default]
@@ -175,7 +175,7 @@ impl<'de> Visitor<'de> for AllowVisitor {
     type Value = AllowFile;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("\"all\" or a list of public keys in hexadecimal")
+        f.write_str("\"all\" or a list of names, or of public keys in hexadecimal")
     }
 
     fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<AllowFile, E> {

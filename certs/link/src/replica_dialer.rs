@@ -40,8 +40,8 @@ impl ReplicaDialer {
         self.connect_to_any(found, replica).await
     }
 
-    /// Connects to a replica at the first of these addresses that answers. A host name may have several addresses, and the replica
-    /// may listen at only one of them.
+    /// Connects to a replica at the first of these addresses that answers with the replica's public key. A host name may have
+    /// several addresses, and the replica may listen at only one of them.
     pub async fn connect_to_any(
         &self,
         addresses: impl IntoIterator<Item = SocketAddr>,

@@ -18,8 +18,8 @@ const PURPOSE: &[u8] = b"bts/1 stateless reset";
 /// Bytes of a connection id.
 const ID_BYTES: usize = 8;
 
-/// Returns the endpoint settings of a listener. Only one process at a time may listen with a key, because two processes with the
-/// same tokens would reset each other's links.
+/// Returns the endpoint settings of a listener. Only one process at a time may listen with a private key, because two processes
+/// with the same tokens would reset each other's links.
 pub(crate) fn endpoint_config(local: &LocalIdentity) -> EndpointConfig {
     let secret = hmac::Key::new(hmac::HMAC_SHA256, local.signing_key().as_bytes());
     let derived = hmac::sign(&secret, PURPOSE);

@@ -1,4 +1,4 @@
-//! Configuration files in TOML, with errors that name file, line and reason.
+//! Settings and cluster files in TOML, with errors that name file, line and reason.
 //!
 //! [`TomlFile`] keeps the text of the file, so that checks after parsing can also name the line. Paths in a file are relative to
 //! its directory, so that a deployment can be moved.
@@ -14,17 +14,17 @@ use toml::Spanned;
 
 use crate::identity::strong;
 
-/// Largest configuration file that is read, in bytes.
+/// Maximum size of a file, in bytes.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// A configuration file: its path and its text.
+/// A settings or cluster file: its path and its text.
 #[derive(Clone, Debug)]
 pub struct TomlFile {
     path: PathBuf,
     text: String,
 }
 
-/// Why a configuration file cannot be used.
+/// Why a settings or cluster file cannot be used.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FileError {
@@ -57,7 +57,7 @@ impl TomlFile {
         Ok(Self::given(path, text))
     }
 
-    /// Creates a configuration file from its text. `path` is only used in errors and to resolve paths.
+    /// Wraps a text that is already in memory. `path` is only used in errors and to resolve paths.
     pub fn given(path: impl Into<PathBuf>, text: impl Into<String>) -> Self {
         Self {
             path: path.into(),

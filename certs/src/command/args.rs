@@ -120,7 +120,7 @@ pub(crate) enum Command {
         #[command(flatten)]
         options: Options,
     },
-    /// Renew the certificates of the authority and of all replicas and clients in a directory. All keys stay the same.
+    /// Renew the certificates of the authority and of all replicas and clients in a directory. All private keys stay the same.
     Renew {
         /// Directory of the authority.
         #[arg(value_name = "DIR")]
@@ -192,7 +192,7 @@ pub(crate) struct Options {
     /// Days until the certificates expire. They never outlive the authority's certificate.
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u16).range(1..))]
     pub(crate) days: u16,
-    /// Replace files that exist.
+    /// Replace files that exist. `replica` and `client` keep existing settings.
     #[arg(long)]
     pub(crate) force: bool,
 }

@@ -130,7 +130,7 @@ fn run(command: Command) -> Result<(), Failure> {
     }
 }
 
-/// Returns the names of all clients, each once. Operators are clients too.
+/// Returns the names of all clients, with the operators last. A name in both lists counts only as an operator's.
 fn with_operators(mut clients: Vec<String>, operators: &[String]) -> Vec<String> {
     clients.retain(|name| !name.is_empty() && !operators.contains(name));
     clients.extend_from_slice(operators);
@@ -146,8 +146,8 @@ fn authority(directory: &Path, days: u16, existing: Existing) -> Result<(), Fail
     Ok(())
 }
 
-/// Issues a certificate. If the role is known, also writes the settings, and says how to add the replica or client to a running
-/// cluster.
+/// Makes a private key and its certificate. If `role` is given, also writes the settings unless they exist, and says how to add
+/// the replica or client to a running cluster.
 fn add(
     directory: &Path,
     subject: &Subject,

@@ -24,7 +24,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         .map(|text| text.parse())
         .collect::<Result<_, _>>()?;
     if numbers.is_empty() {
-        // Four tasks at a time, until Ctrl-C. If a task fails or panics, it is tried again.
+        // Four tasks at a time, until Ctrl-C. A task that fails or panics gets up to three attempts.
         queue.work(4, |task| async move { factors(task) }).await?;
     } else {
         let tasks = numbers.into_iter().map(|number| Task { number });

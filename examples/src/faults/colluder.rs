@@ -20,10 +20,10 @@ use bts_replica::StateMachine;
 /// The id of the absence check in a false reply "nothing matches". No correct replica uses this id.
 const FALSE_CHECK: AbsenceCheckId = AbsenceCheckId(u64::MAX);
 
-/// The behaviour of faulty replicas. All of them answer `rdp` from a list of wrong tuples, instead of the stored ones.
+/// The behaviour of faulty replicas. All of them answer `rd` and `rdp` from a list of wrong tuples, instead of the stored ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lie {
-    /// Also answers `inp` from the wrong tuples, and otherwise follows the protocol.
+    /// Also answers `in` and `inp` from the wrong tuples, and otherwise follows the protocol.
     WrongFile,
     /// Ignores write-backs. Waits until two clients want a tuple, does not vote, and tells both that they have won.
     AllWin,

@@ -13,7 +13,8 @@ use bts_replica::StateMachine;
 /// The versions of the entries that each replica holds.
 type Held = BTreeMap<u32, Vec<VersionId>>;
 
-/// Observes replicas. It copies all their ids after each change, so it suits only small clusters. Clones share the observations.
+/// An observer of replicas. It copies the ids of all entries after each change, so it suits only replicas with few entries.
+/// Clones share the observations.
 #[derive(Clone, Debug, Default)]
 pub struct Probe(Arc<Mutex<Held>>);
 

@@ -69,7 +69,6 @@ pub struct OperationLine {
     pub start_ns: u64,
     /// When the operation ended. `None` if it may still take effect.
     pub end_ns: Option<u64>,
-    /// How it ended.
     pub outcome: Outcome,
     /// The tuple that was written, read or taken.
     pub tuple: Option<Tuple>,
@@ -167,7 +166,7 @@ pub enum InvalidLine {
     /// The id of an entry is invalid.
     #[error(transparent)]
     Id(#[from] BadId),
-    /// The fields contradict each other.
+    /// The fields contradict each other, or the history has another format version.
     #[error("{0}")]
     Contradiction(&'static str),
 }

@@ -12,7 +12,7 @@ use crate::worker::Worker;
 
 /// Number of queues in the workload `queues`.
 pub(super) const QUEUES: usize = 32;
-/// Maximum number of tuples in a queue for each of its takers.
+/// Initial credits of each taker. During the measurement, a queue holds at most this many tuples per taker.
 const AHEAD: usize = 2;
 
 #[derive(Debug)]
@@ -69,7 +69,7 @@ pub(super) async fn exchange(
     }
 }
 
-/// Writes a tuple for each credit. At the end, writes one more for each taker, because it may be waiting.
+/// Writes a tuple for each credit. At the end, writes one more for each taker, because the taker may be waiting.
 async fn produce(
     worker: Worker,
     mut credits: UnboundedReceiver<usize>,

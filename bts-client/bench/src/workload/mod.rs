@@ -90,7 +90,7 @@ impl Workload {
         }
     }
 
-    /// Returns whether workers compete, so that some may be served less than others.
+    /// Returns whether all measured workers compete for the same data, so that some may be served less than others.
     pub(super) fn do_workers_compete(self) -> bool {
         matches!(
             self,

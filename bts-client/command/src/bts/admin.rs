@@ -16,7 +16,7 @@ use clap::Subcommand;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
-/// Minimum number of hexadecimal digits by which a key can be named.
+/// Minimum number of hexadecimal digits by which `--remove` can name a client key.
 const KEY_DIGITS_MIN: usize = 8;
 
 #[derive(Debug, Subcommand)]
@@ -101,7 +101,7 @@ impl ChangeArgs {
         let mut change = current.unchanged();
         if let Some(path) = &self.to {
             let edited = Cluster::load(path).map_err(|error| error.to_string())?;
-            // An outdated file would undo later changes, for example the removal of a stolen key.
+            // An outdated file would undo later changes, for example the removal of a compromised client.
             if (edited.id(), edited.configuration().number()) != (current.id(), change.number - 1) {
                 let why = "the file does not describe the current configuration: edit the output of `bts admin show`";
                 return Err(format!("{}: {why}", path.display()));
@@ -147,7 +147,7 @@ fn remove(change: &mut ConfigurationChange, name: &str) -> Result<Option<usize>,
     };
     let clients: Vec<_> = listed.into_iter().filter(is_named).collect();
     let replica = change.replicas.iter().position(|it| it.name == name);
-    // Clients choose their own names, so a name may imitate another name or a key.
+    // Clients choose their own names, so a name may imitate another name or a client key.
     match (replica, &clients[..]) {
         (Some(index), []) => drop(change.replicas.remove(index)),
         (None, [key]) => change.policy.remove(key),
@@ -158,13 +158,13 @@ fn remove(change: &mut ConfigurationChange, name: &str) -> Result<Option<usize>,
         }
         (None, []) => {
             return Err(format!(
-                "{name} is neither the name of a replica or client, nor the first {KEY_DIGITS_MIN} digits of a client's key: \
+                "{name} is neither the name of a replica or client, nor the first {KEY_DIGITS_MIN} digits of a client key: \
                  `bts admin show` lists them"
             ));
         }
         _ => {
             return Err(format!(
-                "{name} is ambiguous: give the whole key of a client, or use --to"
+                "{name} is ambiguous: give the whole client key, or use --to"
             ));
         }
     }

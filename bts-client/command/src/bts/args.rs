@@ -73,7 +73,7 @@ pub(crate) struct Args {
     #[arg(long, global = true, value_name = "NAME")]
     space: Option<String>,
     /// Time limit for each operation, in seconds, or `none`. Without this option, `rd`, `in` and `swap` wait for a match
-    /// indefinitely
+    /// indefinitely. `tasks work` and `tasks results` always wait indefinitely
     #[arg(long, global = true, value_name = "SECONDS", value_parser = timeout)]
     timeout: Option<Timeout>,
     /// Seal and open tuples with the sealing key that the client FOUNDER has created (see `bts seal`)
@@ -82,7 +82,8 @@ pub(crate) struct Args {
     /// See tuples as replicas store them: sealed, and with references instead of large values
     #[arg(long, global = true, conflicts_with = "sealed")]
     pub(crate) raw: bool,
-    /// Maximum size of the large values in a tuple or task that this client reads, and of the results of `tasks work`
+    /// Maximum size of the large values in a tuple or task that this client reads. Also limits the results of `tasks work`, and
+    /// the request bodies of `serve`
     #[arg(long, global = true, value_name = "BYTES", default_value_t = bts_client::SIZE_LIMIT)]
     pub(crate) size_limit: u64,
     /// Print JSON
@@ -160,7 +161,7 @@ pub(crate) enum Command {
     ///
     /// DATA says whether a replica has caught up with the others. UP is its uptime. ENTRIES counts its stored tuples, including
     /// those of tasks, keys and logs. BLOCKED counts the operations that wait for a tuple. SESSIONS and PEERS count the connected
-    /// clients and replicas. REFUSED counts the requests that the replica has refused since its start.
+    /// client sessions and replicas. REFUSED counts the requests that the replica has refused since its start.
     Status,
     /// Serve a web page on 127.0.0.1 that shows the replicas, tuples and tasks live
     Console(ConsoleOptions),
@@ -254,7 +255,8 @@ pub(crate) struct Read {
     pub(crate) template: Template,
     #[command(flatten)]
     pub(crate) authors: ShowAuthors,
-    /// Print only this field, counted from 0. Text and bytes are written as they are, so `> FILE` saves a large value
+    /// Print only this field, counted from 0. Text and bytes are written unchanged unless you use --json or a terminal, so
+    /// `> FILE` saves a large value
     #[arg(long, value_name = "POSITION", conflicts_with = "author")]
     pub(crate) field: Option<usize>,
 }

@@ -28,7 +28,7 @@ pub(crate) struct Restore {
     /// back. Existing keys keep their values
     #[arg(long)]
     merge: bool,
-    /// With --sealed: the private key that a member had in the old cluster [default: the key of this client]
+    /// With --sealed: the private key that a member had in the old cluster [default: that of this client]
     #[arg(long, value_name = "FILE")]
     old_key: Option<PathBuf>,
 }

@@ -29,7 +29,7 @@ pub(crate) enum KeyCommand {
         #[command(flatten)]
         ttl: Ttl,
     },
-    /// Set a permanent value. The first writer wins; print the winning value
+    /// Set a permanent value unless the key already has a permanent one, and print the permanent value
     Once(NamedValue),
     /// Delete the value
     Delete { name: String },

@@ -5,19 +5,20 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
-/// Time between two checks: just after a write, for a slow reader, and while there is no output.
+/// Time between two checks. `drain` uses `SHORT_PAUSE` until one `LONG_PAUSE` has passed, and then `LONG_PAUSE`. `closed` uses
+/// `IDLE_PAUSE`.
 const SHORT_PAUSE: Duration = Duration::from_micros(20);
 const LONG_PAUSE: Duration = Duration::from_millis(5);
 const IDLE_PAUSE: Duration = Duration::from_millis(100);
 
-/// Waits until the reader has closed the pipe.
+/// Waits until the reader has closed the pipe. Without a pipe, never returns.
 pub(crate) async fn closed() {
     while !inspect().is_some_and(|pipe| pipe.is_closed) {
         sleep(IDLE_PAUSE).await;
     }
 }
 
-/// Waits until the reader has read all output. Returns false if the reader closes the pipe first.
+/// Waits until the reader has read all output. Returns false if the reader closes the pipe first. Without a pipe, returns true.
 pub(crate) async fn drain() -> bool {
     let began = Instant::now();
     while let Some(pipe) = inspect().filter(|pipe| pipe.has_unread) {

@@ -76,8 +76,9 @@ mod unix {
             &mut self.child
         }
 
-        /// Waits for the program, and returns the exit code that a shell would show. Forwards signals that would otherwise end
-        /// `bts` alone, and then also waits for the descendants.
+        /// Waits for the program, and returns the exit code that a shell would show. Forwards SIGHUP and SIGQUIT, and sends
+        /// SIGTERM when `interrupted` completes. After such a signal, also waits up to `GRACE` for the descendants, and then
+        /// kills them.
         pub(crate) async fn wait(
             &mut self,
             mut interrupted: impl Future + Unpin,

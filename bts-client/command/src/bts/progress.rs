@@ -1,6 +1,6 @@
-//! The progress of replicas that catch up with their peers, for `bts status`.
+//! The progress of replicas that catch up with their peers, for `bts status` and the console.
 //!
-//! A replica reports how many entries it has compared with each peer. The peer's own report says how many there are.
+//! A replica reports how many entries it has compared with each peer. The peer's own report says how many entries the peer has.
 
 use bts_client::{AntiEntropyProgress, ReplicaStatus, StatusReport};
 use serde_json::{Value, json};
@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 /// Whether a replica has the entries that its peers have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
-    /// The replica has all acknowledged entries.
+    /// The replica has [caught up](StatusReport::is_caught_up) with `q - 1` peers.
     UpToDate,
     /// The replica is catching up. Contains the estimated percentage.
     CatchingUp(u64),
@@ -30,7 +30,6 @@ impl Progress {
         last.map_or(Self::CutOff, |percent| Self::CatchingUp(*percent))
     }
 
-    /// Formats the progress for the table.
     pub(crate) fn shown(self) -> String {
         match self {
             Self::UpToDate => "up to date".into(),

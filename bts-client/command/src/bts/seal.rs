@@ -88,7 +88,7 @@ pub(crate) async fn run(
 /// Fails with `refusal` if the space is sealed.
 pub(crate) async fn check_not_sealed<E: From<Error>>(space: &Space, refusal: E) -> Result<(), E> {
     match space.is_sealed().await {
-        // The check is a read. A client that may only write cannot make it, and continues.
+        // The check needs the right to read. A client without this right continues unchecked.
         Ok(false) | Err(Error::Refused { .. }) => Ok(()),
         Ok(true) => Err(refusal),
         Err(error) => Err(error.into()),

@@ -38,7 +38,7 @@ pub(crate) async fn run(
     Ok(health)
 }
 
-/// A faulty replica or client, and the replicas that accuse it.
+/// An accused replica or client, and its accusers.
 #[derive(Debug, PartialEq, Eq)]
 struct Accusation {
     accused: PublicKey,
@@ -48,7 +48,7 @@ struct Accusation {
     by: Vec<(usize, u64)>,
 }
 
-/// Returns whether at least one correct replica accuses this replica.
+/// Returns whether `f + 1` replicas accuse this replica of the same kind of fault. At least one of them is then correct.
 fn is_faulty(replica: &ReplicaStatus, accusations: &[Accusation], weak_quorum: usize) -> bool {
     let proves = |it: &Accusation| it.accused == replica.key && it.by.len() >= weak_quorum;
     accusations.iter().any(proves)

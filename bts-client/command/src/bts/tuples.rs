@@ -48,7 +48,7 @@ pub(crate) async fn run<M: Mode>(
         TupleCommand::Inp { read, up_to } if up_to.get() == 1 => {
             printer.take(space, read, false).await
         }
-        // If printing fails, the error message contains the tuples.
+        // If printing fails, the error message contains the tuples. A closed pipe is no failure, so it loses the tuples.
         TupleCommand::Inp { read, up_to } => {
             printer.found(read, &space.take_up_to(up_to.get(), query(read)?).await?)
         }

@@ -1,5 +1,5 @@
 //! Fetches a content of which the client knows only the hash. The client first asks one of the replicas that report the version,
-//! and then all of them (R-4.2, D5).
+//! and then all of them, because the first one may be faulty.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use crate::ids::{ContentHash, ReplicaId, RequestId, VersionId};
 use crate::message::ClientBody;
 use crate::time::{Span, Time};
 
-/// How long the client waits for one replica before it asks the others.
+/// Minimum time for which the client waits for a silent replica before it asks the others.
 const TIMEOUT: Span = Span::from_millis(20);
 /// Maximum number of requests whose answers still count. The client closes older ones.
 const OPEN_MAX: usize = 8;

@@ -141,8 +141,9 @@ impl Candidates {
             .collect()
     }
 
-    /// Returns the version to take next: the first one in hash order. Versions that are reserved for other clients are skipped for
-    /// `RESERVED_WAIT`, and then come after the unreserved ones. Versions that replicas have refused to this client come last.
+    /// Returns the version to take next: the first one in hash order that no other operation of this client is taking. Versions
+    /// that are reserved for other clients are skipped for `RESERVED_WAIT`, and then come after the unreserved ones. Versions that
+    /// replicas have refused to this client come last.
     pub(super) fn choose(
         &mut self,
         step: &mut Step<'_>,
@@ -239,7 +240,7 @@ impl Candidates {
         })
     }
 
-    /// Drops a version that was removed, and tells the replicas that still report it (E5).
+    /// Drops a version that was removed, and tells the replicas that still report it, because they may have missed the decision.
     pub(super) fn drop_removed(&mut self, step: &mut Step<'_>, id: &VersionId) {
         if let Some(mut view) = self.views.remove(id) {
             let removed = ClientBody::RemovalHint { id: id.clone() };
@@ -249,7 +250,7 @@ impl Candidates {
         self.remember(id, Dropped::Removed);
     }
 
-    /// Drops a version that `f+1` replicas refuse to store (E6).
+    /// Drops a version that `f+1` replicas refuse to store.
     pub(super) fn drop_refused(&mut self, step: &mut Step<'_>, id: &VersionId) {
         if let Some(mut view) = self.views.remove(id) {
             view.close_requests(step);

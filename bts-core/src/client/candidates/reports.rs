@@ -197,7 +197,7 @@ impl Candidates {
         }
     }
 
-    /// Drops a version if `f+1` replicas refuse to store it (E6).
+    /// Drops a version if `f+1` replicas permanently refuse to store it. Otherwise the operation would wait forever.
     fn on_refused(
         &mut self,
         step: &mut Step<'_>,
@@ -245,7 +245,7 @@ impl VersionView {
     }
 }
 
-/// Records a content of a candidate. `claimed` is the hash that the replica reported, or that the client requested.
+/// Records a content of a candidate. `expected` is the hash that the replica reported, or that the client requested.
 ///
 /// If the client has no right to the content, the content counts as not matching. Otherwise the operation would wait forever,
 /// because correct replicas do not reveal the state of such a version.
@@ -255,31 +255,31 @@ fn add_content(
     step: &mut Step<'_>,
     from: ReplicaId,
     content: Content,
-    claimed: ContentHash,
+    expected: ContentHash,
 ) {
     view.drop_unreported();
     let context = step.shared.options.configuration.signing_context();
     let checked = UnverifiedContent::new(context, &view.id, from, content);
-    let has_claimed_hash = |(hash, _): &(ContentHash, UnverifiedContent)| *hash == claimed;
-    let Some((_, content)) = checked.filter(has_claimed_hash) else {
+    let has_expected_hash = |(hash, _): &(ContentHash, UnverifiedContent)| *hash == expected;
+    let Some((_, content)) = checked.filter(has_expected_hash) else {
         view.fetch.on_failure(step.now);
         return step.accuse(
             from,
             format_args!("sent a content of {} that does not match its hash", view.id),
         );
     };
-    if view.invalid_proofs.contains(&(claimed, from)) {
+    if view.invalid_proofs.contains(&(expected, from)) {
         return view.fetch.on_failure(step.now);
     }
     let shared = &step.shared;
     let policy = shared.options.configuration.policy();
     let (space, attributes) = (view.id.space(), content.attributes.as_ref());
     if template.matches(&content.tuple) && policy.may(&shared.me.key, space, attributes, is_take) {
-        match view.contents.get_mut(&claimed) {
+        match view.contents.get_mut(&expected) {
             Some(known) if known.has_proof() => known.add(content),
-            _ => drop(view.contents.insert(claimed, content)),
+            _ => drop(view.contents.insert(expected, content)),
         }
     } else {
-        view.non_matching.insert(claimed);
+        view.non_matching.insert(expected);
     }
 }

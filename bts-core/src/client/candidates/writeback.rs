@@ -1,6 +1,6 @@
 //! Write-back of a version that fewer than `q` replicas report as uncontested (R-4.2b). The client sends the version to the others,
 //! until `q` hold it or it turns out to be removed. The replacement of a swap is sent with the whole decision, so that replicas
-//! also remove the old version (A7).
+//! also remove the old version.
 
 use crate::client::step::Step;
 use crate::client::timer::{Backoff, Wake};
@@ -9,7 +9,7 @@ use crate::ids::{ContentHash, ReplicaSet, RequestId, VersionId};
 use crate::message::ClientBody;
 use crate::time::{Span, Time};
 
-/// Time after which the client repeats a write-back that was answered but did not suffice.
+/// Minimum time before the client repeats a write-back that has not sufficed.
 const RETRY_INTERVAL: Span = Span::from_millis(20);
 /// Maximum number of older requests whose answers still count.
 const EARLIER_MAX: usize = 8;

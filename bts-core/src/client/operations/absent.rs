@@ -1,5 +1,5 @@
-//! Proves that nothing matched at the instant when the client sent round 2 (R-4.2c), by a double collect. Before that instant,
-//! `q` replicas had answered "empty" to round 1. In round 2, each of them answers that nothing has matched since (B3).
+//! Proves that nothing matched at the instant when the client sent round 2 (R-4.2c). Before that instant, `q` replicas had answered
+//! "empty" to round 1. In round 2, each of them answers that nothing has matched since.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! One attempt to take one version of an entry (R-4.3b). The client sends its take request to all replicas and counts their
-//! replies. It stops when it knows the decision, or when `f+1` replicas refuse the request. It never stops after a timeout, because
-//! its request may still win.
+//! replies. It stops when it knows the decision, or when `f+1` replicas refuse the request permanently. It never stops after a
+//! timeout, because its request may still win.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -14,10 +14,9 @@ use crate::message::{ClientBody, Refused, Reply, ReplyBody};
 /// The state of an operation that ends sessions.
 #[derive(Debug)]
 pub(super) struct EndSessions {
-    /// Whether the client is closing, and so ends its own session too. A closing client stops looking for crashed sessions if a
-    /// replica replies `Refused::Starting`.
+    /// Whether the client is closing, and so ends its own session too.
     own: bool,
-    /// The request for the sessions of this client key. `None` once `q` replicas have answered.
+    /// The request for the sessions of this client key. `None` once `q` replicas have answered, or a closing client has given up.
     query: Option<RequestId>,
     reports: BTreeMap<ReplicaId, SessionReport>,
     /// Number of ends that wait to be signed.
@@ -58,7 +57,8 @@ impl EndSessions {
         crashed.into_iter().for_each(|id| step.queue_end(id));
     }
 
-    /// Returns the sessions for which `f+1` replicas keep decisions, and which `q` replicas have not seen for a minute.
+    /// Returns up to `SESSIONS_ENDED_AT_ONCE_MAX` crashed sessions: `f+1` replicas report each as disconnected, and `q` do not
+    /// report it as live.
     fn crashed(&self, step: &Step<'_>) -> Vec<Session> {
         let (size, me) = (step.size(), step.shared.me.session);
         let reports = self.reports.values();

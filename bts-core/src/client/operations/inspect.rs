@@ -1,4 +1,4 @@
-//! `inspect`: collects a report from each replica.
+//! `inspect`: requests a report from each replica.
 
 use std::collections::BTreeMap;
 
@@ -24,7 +24,7 @@ impl Inspect {
         }
     }
 
-    fn collected(&mut self) -> Outcome {
+    fn outcome(&mut self) -> Outcome {
         let reports = std::mem::take(&mut self.reports);
         Outcome::Inspected(reports)
     }
@@ -37,7 +37,7 @@ impl Operation for Inspect {
                 .insert(from, (*report, step.now.since(self.began)));
         }
         let is_done = self.reports.len() == step.size().replicas();
-        is_done.then(|| self.collected())
+        is_done.then(|| self.outcome())
     }
 
     fn restart(&mut self, step: &mut Step<'_>) {
@@ -45,6 +45,6 @@ impl Operation for Inspect {
     }
 
     fn cancel(&mut self, _: &mut Step<'_>) -> Cancelled {
-        Cancelled::Ended(self.collected())
+        Cancelled::Ended(self.outcome())
     }
 }

@@ -28,7 +28,7 @@ pub(super) struct List {
     end: Option<End>,
     candidates: Candidates,
     /// The progress of each replica. Empty once no more pages are requested.
-    pages: BTreeMap<ReplicaId, Page>,
+    pages: BTreeMap<ReplicaId, ListProgress>,
     refusals: Refusals,
     began: Time,
     /// When the client stops waiting for stragglers. `None` until `q` replicas have finished.
@@ -37,7 +37,7 @@ pub(super) struct List {
 
 /// The progress of one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Page {
+enum ListProgress {
     /// The client has requested the page after this hash.
     Asked(RequestId, Option<Digest>),
     /// The replica has sent all versions up to this point.
@@ -89,7 +89,7 @@ impl List {
     fn end_pages(&mut self, step: &mut Step<'_>) {
         let finished = self.finished();
         for page in std::mem::take(&mut self.pages).into_values() {
-            if let Page::Asked(request, _) = page {
+            if let ListProgress::Asked(request, _) = page {
                 step.close(request);
             }
         }
@@ -101,8 +101,8 @@ impl List {
     /// Returns the replicas that have answered the last request, and where the last page of each ends.
     fn sent(&self) -> impl Iterator<Item = (ReplicaId, End)> {
         self.pages.iter().filter_map(|(replica, page)| match page {
-            Page::Sent(end) => Some((*replica, *end)),
-            Page::Asked(..) => None,
+            ListProgress::Sent(end) => Some((*replica, *end)),
+            ListProgress::Asked(..) => None,
         })
     }
 
@@ -122,7 +122,8 @@ impl List {
             after,
         };
         let request = step.ask([replica], body);
-        self.pages.insert(replica, Page::Asked(request, after));
+        self.pages
+            .insert(replica, ListProgress::Asked(request, after));
     }
 
     fn on_page(
@@ -144,7 +145,7 @@ impl List {
             return;
         }
         self.pages
-            .insert(from, Page::Sent(next.map_or(End::Last, End::At)));
+            .insert(from, ListProgress::Sent(next.map_or(End::Last, End::At)));
         self.begin_round(step);
         if self.finished().len() >= step.size().quorum() && self.wait_until.is_none() {
             self.wait_until = Some(step.now + straggler_wait(step.now.since(self.began)));
@@ -171,7 +172,7 @@ impl Operation for List {
     fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) -> Option<Outcome> {
         let Reply { request, body } = reply;
         let asked = match self.pages.get(&from) {
-            Some(Page::Asked(asked, after)) if *asked == request => Some(*after),
+            Some(ListProgress::Asked(asked, after)) if *asked == request => Some(*after),
             _ => None,
         };
         match (body, asked) {

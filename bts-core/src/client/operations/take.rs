@@ -106,7 +106,7 @@ impl Take {
     }
 
     /// Begins an `rdp` for equal tuples. Replies to an `rdp` wait for the disk, so they prove that the tuple was present. Replies
-    /// to the `Read` of a take are only hints (R-4.2a, A9).
+    /// to the `Read` of a take are only hints, because a power failure may still erase the entry.
     fn decline(&mut self, step: &mut Step<'_>, choice: &FoundVersion) {
         let space = choice.id.space().clone();
         let template = Template::from(choice.tuple.clone());

@@ -18,12 +18,13 @@ use crate::time::{Span, Time};
 const START_WAIT: Span = Span::from_millis(100);
 /// Minimum time between two requests to a replica. It lets events form batches, and limits the work that a faulty replica causes.
 const PAUSE_MIN: Span = Span::from_millis(2);
-/// Maximum time between two requests to a replica, because a `NewEvents` message may be lost.
+/// Maximum time between two requests to a replica while the caller consumes the events. The client must poll, because a `NewEvents`
+/// message may be lost.
 const PAUSE_MAX: Span = Span::from_millis(2_000);
 /// Maximum time by which unread journal pages can delay the event `Missed`. Otherwise malicious clients could delay it forever, by
 /// writing faster than the watch reads.
 const LAG_MAX: Span = Span::from_millis(30_000);
-/// Maximum number of unconsumed events before fetching pauses.
+/// Number of unconsumed events at which the client stops requesting pages.
 const UNCONSUMED_MAX: usize = 256;
 
 #[derive(Debug)]
@@ -33,7 +34,7 @@ pub(super) struct Watch {
     request: RequestId,
     with_existing: bool,
     /// The replicas that have answered the first request.
-    journals: BTreeMap<ReplicaId, Progress>,
+    journals: BTreeMap<ReplicaId, JournalProgress>,
     /// When the watch starts at the latest. `None` until `q` replicas have answered.
     starts_at: Option<Time>,
     has_started: bool,
@@ -47,7 +48,7 @@ pub(super) struct Watch {
 
 /// How far the client has read the journal of one replica.
 #[derive(Debug)]
-struct Progress {
+struct JournalProgress {
     cursor: Cursor,
     asked_at: Time,
     is_answered: bool,
@@ -85,7 +86,7 @@ impl Watch {
         if self.journals.contains_key(&from) {
             return;
         }
-        let progress = Progress {
+        let progress = JournalProgress {
             cursor: if self.with_existing {
                 cursor.with_existing()
             } else {

@@ -29,14 +29,14 @@ pub(super) struct WatchTally {
     unconfirmed: BTreeMap<ReplicaId, ByAge<()>>,
     /// The delivered events that some replica has not reported yet, each with the replicas that have.
     delivered: ByAge<ReplicaSet>,
-    /// Confirmed removals that wait until the write of their tuple is confirmed. A faulty replica could otherwise reverse the two
+    /// Confirmed removals that wait until the write of their tuple is delivered. A faulty replica could otherwise reverse the two
     /// events.
     delayed_removals: ByAge<JournalEvent>,
     /// The replicas that have reported a gap since the last `Missed` event.
     gaps: ReplicaSet,
     /// The last `Missed` event covers all events that were reported before this time.
     warned_until: Time,
-    /// The argument of `advance` at the last check for overdue events.
+    /// The value of `read_until` at the last check for overdue events.
     checked_until: Time,
 }
 

@@ -1,4 +1,4 @@
-//! Batching. While replicas are busy, the client collects messages, signs them with one signature, and sends them together.
+//! Batching. While replicas are busy, the client delays messages, signs them with one signature, and sends them together.
 
 use std::collections::BTreeSet;
 

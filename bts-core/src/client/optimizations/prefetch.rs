@@ -3,8 +3,8 @@
 //! a candidate.
 //!
 //! All operations of the client share the candidates. The number that the client requests doubles when a take wins a prefetched
-//! version, and falls to 1 when another client has taken one. Only takes use the candidates. A read needs reports that are younger
-//! than the operation, and so does a proof that nothing matches.
+//! version, up to `CANDIDATES_MAX`. It falls to 1 when a take fails to win one. Only takes use the candidates. A read needs reports
+//! that are younger than the operation, and so does a proof that nothing matches.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -17,7 +17,8 @@ use crate::limits::CANDIDATES_MAX;
 use crate::template::Template;
 use crate::time::{Span, Time};
 
-/// How long the client uses prefetched candidates. This is shorter than their reservation, unless the RTT is long.
+/// How long the client uses prefetched candidates, unless the RTT is longer. This is shorter than their reservation. A client that
+/// has won within this time also counts as taking in a loop.
 const FRESH_FOR: Span = Span::from_millis(40);
 /// How long the client uses prefetched candidates if no other client seems to take matching versions.
 const FRESH_FOR_LONG: Span = Span::from_millis(500);

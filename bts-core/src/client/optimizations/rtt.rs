@@ -11,7 +11,7 @@ use crate::time::{Estimate, Span, Time, WindowedMin};
 /// Minimum and maximum time to wait for stragglers after a quorum has answered.
 const STRAGGLER_WAIT_MIN: Span = Span::from_millis(1);
 const STRAGGLER_WAIT_MAX: Span = Span::from_millis(250);
-/// Maximum timeout.
+/// Upper bound on [`RttEstimates::timeout`], and on each RTT that enters an estimate.
 const TIMEOUT_MAX: Span = Span::from_millis(500);
 /// Time after which a minimum RTT expires, because the route may have changed.
 const MIN_RTT_WINDOW: Span = Span::from_millis(30_000);

@@ -1,6 +1,6 @@
-//! Anti-entropy: a replica compares its contents with those of each peer, and fetches what it lacks. A *pass* goes over
-//! all contents with one peer, one range of ids after the other. It runs at full speed when the peer connects, and otherwise
-//! slowly in the background. So a lost message leaves no permanent gap.
+//! Anti-entropy: a replica compares its contents with those of each peer, and fetches what it lacks. A *pass* goes over all
+//! contents with one peer, one range of ids after the other. It runs at full speed when the peer connects, or when the disk is no
+//! longer low or full. Otherwise it runs slowly in the background. So a lost message leaves no permanent gap.
 //!
 //! Each replica fetches only for itself, and its peers do the same. The lists that peers send need no proof, because the replica
 //! verifies each content and decision that it fetches.
@@ -28,7 +28,7 @@ const CATCH_UP_AFTER: Span = Span::from_millis(50);
 /// Time between two ranges that are compared in the background.
 const BACKGROUND_EVERY: Span = Span::from_millis(1000);
 /// How long the replica waits before it acts on a difference, because most are due to messages in flight. A pass at full speed
-/// fetches missing contents without this delay.
+/// fetches missing contents without this delay, and pauses this long before it begins again.
 const IN_FLIGHT: Span = Span::from_millis(300);
 /// Time until an unanswered request is repeated. It doubles with each repetition, at most `ANSWER_DOUBLINGS_MAX` times.
 const ANSWER_WITHIN: Span = Span::from_millis(1000);
@@ -132,8 +132,8 @@ impl AntiEntropy {
         ctx.send_peer(peer, digest);
     }
 
-    /// Tells a peer whether this replica holds the same contents in a range, and lists them if not. The size of an answer and the
-    /// request rate are limited.
+    /// Tells a peer whether this replica holds the same contents in a range, and lists them if not. Ignores the request if the peer
+    /// exceeds its rate limit.
     pub(super) fn on_range_digest(
         &mut self,
         ctx: &mut Context,
@@ -153,7 +153,7 @@ impl AntiEntropy {
         ctx.send_peer(from, PeerMessage::RangeContents(answer));
     }
 
-    /// Handles a peer's answer about a range. Ignores it if it does not fit the request.
+    /// Handles a peer's answer about a range. Ignores an answer that does not fit the request.
     pub(super) fn on_range_contents(
         &mut self,
         ctx: &mut Context,
@@ -190,7 +190,7 @@ impl AntiEntropy {
             let missing = items.into_iter();
             let missing =
                 missing.filter(|(id, hash)| ctx.state().lacks(id, hash) && pass.may_fetch(id));
-            // While the disk is low or full, the replica fetches nothing. Afterwards it starts a new pass.
+            // While the disk is low or full, the pass fetches no contents. Afterwards the replica starts a new pass.
             match ctx.disk {
                 DiskState::Normal => fetching.waiting = own_share_first(missing, share, shares),
                 DiskState::Low(_) | DiskState::Full(_) => {

@@ -182,7 +182,7 @@ impl Pass {
         }
     }
 
-    /// Ends a range. Returns when the next one may begin.
+    /// Ends a range. Returns the time at which the next one may begin.
     pub(super) fn end_range(&mut self, range: Fetching, now: Time) -> Time {
         self.fetched += range.fetched;
         self.unfetched += range.unfetched;
@@ -304,14 +304,14 @@ impl MaybeRemoved {
         self.waiting.len() + self.asked.len()
     }
 
-    /// Adds versions, up to `MAYBE_REMOVED_MAX` in total.
+    /// Adds versions until `MAYBE_REMOVED_MAX` are waiting, and drops the rest.
     pub(super) fn add(&mut self, ids: Vec<VersionId>) {
         let free = MAYBE_REMOVED_MAX.saturating_sub(self.waiting.len());
         self.waiting.extend(ids.into_iter().take(free));
     }
 
-    /// Returns the versions to ask about next. If all versions of the last request are still present, they were not removed, and the
-    /// peer probably just lacks many versions. Later passes then handle the rest. Otherwise the number of versions per request
+    /// Returns the versions to ask about next. If all versions of the last request are still present, they were not removed, and
+    /// the peer probably just lacks many versions. Later passes then handle the rest. Otherwise the number of versions per request
     /// doubles, up to `MAYBE_REMOVED_MAX`.
     pub(super) fn next(&mut self, is_held: impl Fn(&VersionId) -> bool) -> Vec<VersionId> {
         let asked = std::mem::take(&mut self.asked);

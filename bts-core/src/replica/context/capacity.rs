@@ -41,7 +41,7 @@ impl DiskState {
 }
 
 impl Context {
-    /// Sets the state of the disk. Returns whether it has just returned to `Normal`.
+    /// Sets the state of the disk. Returns whether the state has just changed back to `Normal`.
     pub(in crate::replica) fn set_disk_state(&mut self, disk: DiskState) -> bool {
         self.count(match disk {
             DiskState::Normal => counters::DISK_NORMAL,
@@ -88,7 +88,7 @@ impl Context {
         drops
     }
 
-    /// Returns a refusal if `bytes` more do not fit on the disk or in this quota.
+    /// Returns a refusal if the disk is low, or if `bytes` more do not fit in this quota.
     pub(in crate::replica) fn check_fits(&self, quota: Quota, bytes: u64) -> Option<Refused> {
         if let DiskState::Low(why) = &self.disk {
             return Some(Refused::DiskFull(why.clone()));
@@ -128,8 +128,8 @@ impl Context {
         if self.stores_more_than_it_removes(take) {
             return self.check_fits(own, stored);
         }
-        // A swap moves the charge to the swapping client. Without this check, one client could keep writing while another one
-        // takes over the charges.
+        // A swap moves the charge to the swapping client. Without this check, one client could keep writing while another one takes
+        // over the charges.
         let taken = self.state().find(&take.id, &take.content);
         let quotas = &self.derived.quotas;
         let frees_own = taken.is_some_and(|it| quotas.quota_of(it.author(), &take.content) == own);

@@ -9,8 +9,8 @@
 //! In the first queue, another message ends the wait, and the replica handles all woken messages at once. In the second, the wait
 //! ends only when the replica has built the index. So this queue also schedules that work, fairly among client keys.
 //!
-//! A blocked `rd` or `in` is not deferred. The replica has answered it, and keeps only a subscription to new matches, a *waiter*
-//! (`readers/waiters.rs`).
+//! A blocked `rd` or `in` that the replica has answered is not deferred. The replica keeps only a subscription to new matches, a
+//! *waiter* (`readers/waiters.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -28,7 +28,7 @@ use crate::template::Template;
 
 /// A request for one page of a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::replica) struct Page {
+pub(in crate::replica) struct PageRequest {
     pub(in crate::replica) space: SpaceName,
     pub(in crate::replica) template: Template,
     /// Where the last page ended.
@@ -42,7 +42,7 @@ pub(in crate::replica) struct Page {
 pub(in crate::replica) enum Deferred {
     Peer(ReplicaId, PeerMessage),
     Client(ClientId, RequestId, ClientBody),
-    List(ClientId, RequestId, Page),
+    List(ClientId, RequestId, PageRequest),
     /// The read of a key, with the version that was current when the request arrived.
     Get(ClientId, RequestId, VersionId),
 }

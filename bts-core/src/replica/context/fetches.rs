@@ -69,7 +69,7 @@ pub(in crate::replica) enum FetchOutcome {
 
 impl Context {
     /// Requests a missing item. Asks the peer that mentioned the item at once, and all peers later. If no peer mentioned it, asks
-    /// all peers at once.
+    /// all peers at once. Opens no fetch if `by` has reached its limit.
     pub(in crate::replica) fn fetch(&mut self, target: FetchTarget, by: Principal) {
         if self.fetch_after(target.clone(), by, FETCH_AGAIN) != FetchOutcome::Opened {
             return;
@@ -164,7 +164,8 @@ impl Context {
         }
     }
 
-    /// Repeats a fetch if it is due, unless the item has arrived.
+    /// Repeats a fetch if it is due. Closes the fetch instead if the item has arrived, or if the replica gives up
+    /// ([`FETCH_TRIES`]).
     pub(in crate::replica) fn on_fetch_timer(&mut self, target: &FetchTarget, has_fetched: bool) {
         let Some(fetch) = self.fetches.open.get_mut(target) else {
             return;
@@ -174,8 +175,8 @@ impl Context {
             return self.effects.arm(Timer::Fetch(target.clone()), at);
         }
         fetch.tries = (fetch.tries + 1).min(FETCH_TRIES);
-        // Peers announce a decision only once, so the replica repeats the fetch until it has the decision (E5). Other fetches can
-        // end, because the messages that caused them are repeated.
+        // Peers announce a decision only once, so the replica repeats the fetch until it has the decision. Other fetches can end,
+        // because the messages that caused them are repeated.
         let by_peer = matches!(fetch.by, Principal::Replica(_));
         let is_unlimited = by_peer && matches!(target, FetchTarget::Decision(_));
         if has_fetched || (fetch.tries == FETCH_TRIES && !is_unlimited) {

@@ -25,7 +25,7 @@ use crate::verified::Verifier;
 
 pub use capacity::DiskState;
 use deferred::DeferredForVersion;
-pub(super) use deferred::{Deferred, Need, Page};
+pub(super) use deferred::{Deferred, Need, PageRequest};
 use fetches::Fetches;
 pub(super) use fetches::{EXPECT_WITHIN, FetchOutcome};
 use rejections::Rejections;

@@ -125,7 +125,7 @@ impl Journal {
     }
 
     /// Returns true if nothing that matches and that the client may see has arrived after this record. Returns false if something
-    /// has, or if there were too many events to check.
+    /// has, if the journal has a gap, or if there were too many events to check.
     pub(crate) fn was_empty_since(
         &self,
         since: Lsn,

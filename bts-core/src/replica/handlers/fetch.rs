@@ -57,7 +57,8 @@ pub(in crate::replica) fn on_peer_fetch(
     ctx.send_peer(from, answer);
 }
 
-/// Handles a client's notice that a version is removed: fetches the decision from the peers (E5).
+/// Handles a client's notice that a version is removed. If the replica still knows the version, it may have missed the decision,
+/// and fetches it from the peers.
 pub(in crate::replica) fn on_removal_hint(ctx: &mut Context, from: ClientId, id: &VersionId) {
     if ctx.state().is_known(id) {
         let target = FetchTarget::Decision(id.clone());
@@ -81,7 +82,8 @@ pub(in crate::replica) fn has_fetched(
 }
 
 impl Replica {
-    /// Handles an item that a peer sent, but only if this replica has asked for it. Otherwise a peer could fill the disk.
+    /// Handles an item that a peer sent, but only if this replica has asked for it, or for another content of the same version.
+    /// Otherwise a peer could fill the disk.
     pub(in crate::replica) fn on_fetch_reply(&mut self, from: ReplicaId, reply: FetchReply) {
         let by = Principal::Replica(from);
         match reply {
@@ -124,8 +126,8 @@ impl Replica {
         self.instances.on_take_fetched(&mut self.ctx, take);
     }
 
-    /// Stops fetching a version, because its creator's quota is full here. The replica fetches the version again if something
-    /// needs it.
+    /// Stops fetching a version, because it does not fit on the disk or in its creator's quotas. The replica fetches the version
+    /// again if something needs it.
     fn on_fetched_over_quota(&mut self, from: ReplicaId, id: &VersionId) {
         self.anti_entropy.skip_creator_of(from, id);
         let open: Vec<_> = self.ctx.fetches.contents_of(id).cloned().collect();

@@ -13,8 +13,8 @@ use crate::replica::{Principal, Replica};
 use crate::verified::Verified;
 
 impl Replica {
-    /// Stores and acknowledges an entry. Entries that were already removed are acknowledged too. Otherwise a creator whose
-    /// entry is taken early would wait forever.
+    /// Stores and acknowledges an entry, if policy and limits allow it. Entries that were already removed are acknowledged
+    /// too. Otherwise a creator whose entry is taken early would wait forever.
     pub(in crate::replica) fn on_out(
         &mut self,
         from: ClientId,
@@ -55,8 +55,8 @@ impl Replica {
         self.ctx.kernel.acknowledge((from, request), &id, &hash);
     }
 
-    /// Stores a content that a reader found at fewer than `q` replicas (R-4.2b). If `out` wrote the content, relays it to the peers
-    /// (E8). If a swap wrote it, applies the whole decision.
+    /// Stores a content that a reader found at fewer than `q` replicas (R-4.2b). If `out` wrote the content, relays it to the
+    /// peers, so that later readers need not write it back. If a swap wrote the content, applies the whole decision.
     pub(in crate::replica) fn on_write_back(
         &mut self,
         from: ClientId,
@@ -156,7 +156,7 @@ impl Replica {
         }
     }
 
-    /// Stores a verified content that did not come from its author. Returns a refusal if it does not fit.
+    /// Stores a verified content that did not arrive by an `out` request. Returns a refusal if it does not fit.
     fn store_copy(&mut self, by: Principal, content: HeldContent) -> Result<(), Refused> {
         match &content.proof {
             ContentProof::Entry(_) => self.insert_copy(by, content),
@@ -167,7 +167,7 @@ impl Replica {
         }
     }
 
-    /// Inserts an entry that did not come from its creator. If the creator's own quota is full, charges the entry to a
+    /// Inserts an entry that did not arrive by an `out` request. If the creator's own quota is full, charges the entry to a
     /// `Quota::Copies`.
     fn insert_copy(&mut self, by: Principal, content: HeldContent) -> Result<(), Refused> {
         if !self.ctx.state().lacks(&content.id, &content.hash) {

@@ -5,7 +5,7 @@ use crate::counters;
 use crate::ids::{ClientId, RequestId, VersionId};
 use crate::message::{ClientBody, ReadRequest};
 use crate::replica::Replica;
-use crate::replica::context::{Context, Deferred, Need, Page};
+use crate::replica::context::{Context, Deferred, Need, PageRequest};
 
 impl Replica {
     /// Handles a read, or defers it until the index for its template is complete.
@@ -32,7 +32,12 @@ impl Replica {
     }
 
     /// Handles a request for a page of a listing, or defers it until the index for its template is complete.
-    pub(in crate::replica) fn on_list(&mut self, from: ClientId, request: RequestId, page: Page) {
+    pub(in crate::replica) fn on_list(
+        &mut self,
+        from: ClientId,
+        request: RequestId,
+        page: PageRequest,
+    ) {
         let (space, template) = (&page.space, &page.template);
         let viewer = match self.readers.admit(&self.ctx, &from, space, template, false) {
             Ok(viewer) => viewer,

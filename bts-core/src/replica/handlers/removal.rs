@@ -1,7 +1,7 @@
-//! Removals of versions. The replica passes each decision to the kernel, and then tells all other components.
+//! Removals of versions. The replica passes each decision to the kernel, and then tells all other components.
 //!
 //! A decision comes from the replica's own count of votes, or from a peer. A peer may also report that it has garbage-collected the
-//! decision (R-6.3, R-4.5a). The replica needs `f+1` such reports, so that one comes from a correct peer.
+//! decision (R-4.5a). The replica needs `f+1` such reports, so that one comes from a correct peer.
 
 use std::sync::Arc;
 

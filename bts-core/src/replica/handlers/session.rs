@@ -1,6 +1,6 @@
-//! The end of sessions (R-6.9; A5, C3, E7). A session is ended by its own client, or by another client with the same client key.
-//! Then no client needs the outcomes of the session's take requests. So replicas may garbage-collect the decisions that the session
-//! won, and give it no more first votes. A request that replicas already know may still win.
+//! The end of sessions. A session is ended by its own client, or by another client with the same client key. Then no client
+//! needs the outcomes of the session's take requests. So replicas may garbage-collect the decisions that the session won, and give
+//! it no more first votes. A request that replicas already know may still win.
 
 use crate::content::EndPayload;
 use crate::counters;
@@ -27,7 +27,7 @@ pub(in crate::replica) fn on_end_session(
         Err(invalid) => return ctx.refuse_invalid(from, request, invalid),
     };
     // The number of ended sessions that a replica stores is limited for each client key. Without this check, a client could fill
-    // the disks by signing with invented client keys (F6).
+    // the disks by signing with invented client keys.
     if end.key != from.key {
         let why = "a client can only end the sessions of its own client key".to_owned();
         return ctx.refuse(from, request, Refused::Forbidden(why));
@@ -46,7 +46,7 @@ pub(in crate::replica) fn on_relayed_end(
     end: SignedBytes,
 ) {
     match ctx.verifier.end(end) {
-        // A faulty peer can invent client keys (F6). This check stops it only if the policy lists the clients.
+        // A faulty peer can invent client keys too. This check stops the peer only if the policy lists the clients.
         Ok(end) if !ctx.options.configuration.policy().admits(&end.key) => {}
         Ok(end) => _ = end_session(ctx, collector, &end),
         Err(invalid) => ctx.report_invalid(Principal::Replica(from), invalid),

@@ -165,7 +165,7 @@ fn answer_without_vote(ctx: &mut Context, from: ClientId, request: RequestId, wh
 }
 
 /// Returns a refusal if the client has reached a limit, such as the one on unsettled requests. Limits apply only to first
-/// votes, because refusing one is always safe (C6).
+/// votes, because a later refusal could block a decided request (R-4.3a).
 fn check_limits(ctx: &Context, take: &Verified<TakeRequest>) -> Option<Refused> {
     if ctx.state().acceptor(&take.id).first() == Some(take.hash()) {
         return None;

@@ -1,5 +1,5 @@
 //! Ballots. Replicas enter higher ballots by their own timers, as in a PBFT view change, so that no faulty client
-//! or proposer can use up the ballot numbers (B1). The proposer of a ballot proposes when it has `P` promises for the ballot.
+//! or proposer can use up the ballot numbers. The proposer of a ballot proposes when it has `P` promises for the ballot.
 
 use std::collections::BTreeMap;
 
@@ -38,7 +38,7 @@ impl Instances {
         true
     }
 
-    /// Enters a higher ballot, and sends the promise to all peers (R-5.1b, E3).
+    /// Enters a higher ballot, and sends the promise to all peers (R-5.1b).
     pub(super) fn enter(&mut self, ctx: &mut Context, id: &VersionId, ballot: Ballot) {
         let takes = self.takes_to_name(ctx, id);
         let (signed, takes) = ctx.kernel.promise(id, ballot, takes);
@@ -54,7 +54,7 @@ impl Instances {
         self.add_promise(ctx, signed, takes);
     }
 
-    /// Returns the take requests that a promise names: the one that got the first vote, and the best other one (D3).
+    /// Returns the take requests that a promise names: the one that got the first vote, and the best other one (R-5.1b).
     fn takes_to_name(&self, ctx: &Context, id: &VersionId) -> Vec<Verified<TakeRequest>> {
         let first = ctx
             .state()

@@ -40,7 +40,7 @@ pub(super) struct Instances {
     pending: IdMap<Pending>,
     /// Number of open instances that count against each `Opener`.
     opened: Usage<Opener>,
-    /// For each peer, the bytes of the take requests that came with its promises.
+    /// The sums of `Pending::promised_bytes` over all instances.
     promised_bytes: Usage<ReplicaId>,
     /// Take requests that have won according to the votes received. The replica applies them before it handles the next input.
     decided: VecDeque<Arc<DecidedTake>>,
@@ -73,8 +73,8 @@ impl Instances {
         self.decided.pop_front()
     }
 
-    /// Notes a take request that a recovery may choose, and starts the ballot timeout. Returns false if the opener has
-    /// too many open instances.
+    /// Notes a take request that a recovery may choose, and starts the timer of ballot 0. Returns false if this would open
+    /// an instance, and the opener has too many.
     pub(super) fn add_take(
         &mut self,
         ctx: &mut Context,

@@ -17,7 +17,7 @@ use crate::verified::Verified;
 
 /// Maximum number of clients to notify when an instance ends. Others learn the result when they repeat their request.
 const CLIENTS_MAX: usize = 64;
-/// Minimum time to wait for missing first votes while a client or a read waits for the end of the instance.
+/// Minimum time to wait for missing first votes in an urgent instance, unless the ballot timeout is shorter.
 const MISSING_AFTER: Span = Span::from_millis(20);
 
 /// The account that an open instance counts against: a public key and the sending replica. Each account may
@@ -38,7 +38,7 @@ pub(super) struct Pending {
     pub(super) takes: BTreeMap<TakeHash, Verified<TakeRequest>>,
     /// The latest valid promise of each replica, with the take requests that came with it.
     pub(super) promises: BTreeMap<ReplicaId, Promised>,
-    /// For each replica, the bytes of the take requests that came with its promises.
+    /// For each replica, the bytes of the take requests that first became known through its promises.
     pub(super) promised_bytes: BTreeMap<ReplicaId, usize>,
     pub(super) votes: Votes,
     /// The proposal of this replica, if it is the proposer of its current ballot.
@@ -46,7 +46,7 @@ pub(super) struct Pending {
     /// Clients to be told whether their take requests won.
     clients: BTreeMap<ClientId, WaitingClient>,
     /// Whether a read or a client waits for the end of the instance.
-    has_waiter: bool,
+    is_awaited: bool,
     /// The deadline for the missing first votes.
     pub(super) votes_due: Option<Time>,
     /// Whether this deadline has passed. Then the replica no longer waits for these votes.
@@ -112,8 +112,8 @@ impl Pending {
     }
 
     /// Sets the deadline for the missing first votes. Normally they have time until ballot 0 times out. The deadline is earlier if
-    /// the instance is urgent, and either one take request has `q` votes or several have votes. The missing votes
-    /// then get as much time as the others took, but at least `MISSING_AFTER`.
+    /// the instance is urgent, and either one take request has `q` votes or several have votes. The missing votes then get as much
+    /// time as the others took, at least `MISSING_AFTER` and at most `timeout`.
     pub(super) fn expect_votes(&mut self, size: ClusterSize, now: Time, timeout: Span) {
         let (most, has_competition) = self.votes.leading();
         let is_waiting = most >= size.quorum() || has_competition;
@@ -166,13 +166,13 @@ impl Pending {
     }
 
     /// Notes that a client or a read waits for the end of the instance.
-    pub(super) fn note_waiter(&mut self) {
-        self.has_waiter = true;
+    pub(super) fn note_awaited(&mut self) {
+        self.is_awaited = true;
     }
 
     /// Returns whether the instance is urgent: a client or a read waits for it, or take requests compete.
     pub(super) fn is_urgent(&self) -> bool {
-        self.has_waiter || self.takes.len() > 1
+        self.is_awaited || self.takes.len() > 1
     }
 
     /// Returns the highest ballot that this many replicas are known to have reached.

@@ -70,7 +70,7 @@ impl Instances {
     pub(in crate::replica) fn on_urgent(&mut self, ctx: &mut Context, id: &VersionId) {
         if let Some(pending) = self.pending.get_mut(id) {
             self.unsent.send_at = ctx.now;
-            pending.note_waiter();
+            pending.note_awaited();
             self.advance(ctx, id);
         }
     }

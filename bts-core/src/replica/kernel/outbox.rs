@@ -1,5 +1,6 @@
-//! The durability barrier: no message leaves before the records that it depends on are durable. See `send_matches` for the
-//! exception. All records and messages of the replica pass through this file.
+//! The durability barrier: no message leaves before the records that it depends on are durable. `message/properties.rs`
+//! says which messages wait, and `send_matches` makes one exception. All records and messages of the replica pass through this
+//! file.
 
 use std::collections::VecDeque;
 
@@ -42,7 +43,7 @@ impl Outgoing {
 /// A reply with versions that match a read.
 #[derive(Debug)]
 pub(crate) enum MatchReply {
-    /// The versions that matched when the request arrived.
+    /// The versions that matched when the replica handled the request.
     Found(Vec<Candidate>),
     /// A version that arrived later.
     NewMatch(Box<Candidate>),

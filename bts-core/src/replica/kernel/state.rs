@@ -1,5 +1,5 @@
-//! The durable state of a replica: present entries, removed entries, votes, promises and decisions. [`DurableState::apply`] makes
-//! all mutations that are logged. The state also tracks which records are obsolete.
+//! The durable state of a replica: present entries, removed entries, votes, promises and decisions. While the replica runs,
+//! [`DurableState::apply`] makes all mutations that are logged. The state also tracks which records are obsolete.
 
 mod gc;
 mod removed;
@@ -51,7 +51,7 @@ pub(crate) struct DurableState {
     present: Present,
     /// Instances in which the replica has voted or promised something.
     acceptors: IdMap<Box<AcceptorState>>,
-    /// The instances in which the replica has voted for a swap.
+    /// The instances in which the replica has given a swap a first or commit vote.
     swaps: BTreeSet<VersionId>,
     removed: Removed,
     /// The present contents that this replica has announced as expired, with the records that say so.
@@ -286,7 +286,7 @@ impl DurableState {
     }
 
     fn acceptor_state_mut(&mut self, id: &VersionId) -> &mut AcceptorState {
-        // A removal drops the votes. A later vote or promise would claim that the replica had never voted.
+        // A removal drops the votes. A later vote or promise would imply that the replica had never voted.
         assert!(!self.is_removed(id), "no vote follows the removal of {id}");
         self.acceptors.get_or_insert_with(id, Box::default)
     }
@@ -321,7 +321,7 @@ impl DurableState {
         let id = decided.id();
         assert!(
             self.removed.kept(id).is_none(),
-            "an entry is decided once: {id}"
+            "a version is decided once: {id}"
         );
         if !self.present.has(id) && !key::is_unwritten(id) {
             observer.on_indirect_removal(lsn);
@@ -386,7 +386,7 @@ impl DurableState {
 }
 
 impl AcceptorState {
-    /// Returns the take requests in the votes and in the latest promise.
+    /// Returns the take requests of the first vote, the latest commit vote and the latest promise.
     pub(crate) fn takes(&self) -> impl Iterator<Item = &Verified<TakeRequest>> {
         let promised = self.promise.iter().flat_map(|(_, takes)| takes);
         self.first.iter().chain(&self.prepared).chain(promised)

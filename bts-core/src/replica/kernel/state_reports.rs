@@ -88,7 +88,8 @@ impl Kernel {
     }
 
     /// Tells a peer how a version was removed (R-5.1d). If that decision is garbage-collected, sends `Collected` and the next kept
-    /// decision. If the entry ended before this version, sends the decision that ended it.
+    /// decision. If the entry ended before this version, sends the decision that ended it. Omits a decision that the peer is known
+    /// to have logged.
     pub(crate) fn send_outcome(&mut self, to: ReplicaId, id: &VersionId) {
         self.assert_removed(id);
         if to == self.me {

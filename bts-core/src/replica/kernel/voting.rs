@@ -26,11 +26,11 @@ use crate::limits::TAKES_PER_PROMISE_MAX;
 use crate::message::PeerMessage;
 use crate::verified::Verified;
 
-/// A take request whose content the replica holds (A2). If it is an expiry request, `q` replicas have announced the expiry
-/// . A verified request is not enough for a vote, because anybody can make an expiry request.
+/// A take request whose content the replica holds. If it is an expiry request, `q` replicas have announced the expiry. A
+/// verified request is not enough for a vote, because anybody can make an expiry request.
 pub(crate) struct VotableTake(Verified<TakeRequest>);
 
-/// A [`VotableTake`] that the policy allows (A4).
+/// A [`VotableTake`] that the policy allows.
 pub(crate) struct FirstVotableTake(Verified<TakeRequest>);
 
 /// The result of an attempt to give a first vote.
@@ -57,9 +57,9 @@ impl Kernel {
         FirstVoteOutcome::New
     }
 
-    /// Enters a higher ballot, and returns the promise with the take requests that it names (R-5.1b). The promise reports the
-    /// first vote and the prepared certificate. Omits expiry requests with fewer than `q` announcements, because after a
-    /// restart the replica assumes that every logged expiry request had `q`.
+    /// Enters a higher ballot, and returns the promise with the take requests that it names (R-5.1b). The promise reports the first
+    /// vote and the prepared certificate. It omits expiry requests with fewer than `q` announcements, because after a restart the
+    /// replica assumes that every logged expiry request had `q`.
     pub(crate) fn promise(
         &mut self,
         id: &VersionId,
@@ -171,7 +171,7 @@ impl Kernel {
             && !self.is_unagreed_expiry(take)
     }
 
-    /// Returns whether this is an expiry request that fewer than `q` replicas have announced.
+    /// Returns whether this is a request for an expiry that fewer than `q` replicas have announced.
     pub(crate) fn is_unagreed_expiry(&self, take: &TakeRequest) -> bool {
         take.is_expiry() && !self.expiry_tallies.is_agreed(take)
     }

@@ -1,6 +1,6 @@
-//! Waiters, absence checks and reservations of connected clients. All three end when the client disconnects. But if
-//! another client has asked for a reserved version, the replica remembers who held the reservation, so that the holder cannot get
-//! ahead by reconnecting. The memory of waiters and absence checks is charged to the client's key.
+//! Waiters, absence checks and reservations of connected clients. All three end when the client disconnects. But if another client
+//! has asked for a reserved version, the replica remembers who held the reservation, so that the holder cannot get ahead by
+//! reconnecting. The memory of waiters and absence checks is charged to the client key.
 
 mod notifications;
 mod offers;
@@ -115,7 +115,7 @@ impl Readers {
         }
     }
 
-    /// Returns the number of waiters.
+    /// Returns the number of waiters, including watches.
     pub(super) fn blocked(&self) -> usize {
         self.waiters.len()
     }
@@ -219,8 +219,9 @@ impl Readers {
         }
     }
 
-    /// Reserves a version until `until`. A client key cannot renew a reservation at once if another client asked for the version
-    /// meanwhile. It must first wait for the length of one reservation.
+    /// Reserves a version until `until`. Does nothing if the version is reserved, the client key is penalized, or the session has
+    /// too many reservations. A client key cannot renew a reservation at once if another client asked for the version meanwhile. It
+    /// must first wait for the length of one reservation.
     fn reserve(&mut self, id: &VersionId, client: ClientId, now: Time, until: Time) {
         let Some(state) = self.sessions.get_mut(&client) else {
             return;
@@ -261,7 +262,7 @@ impl Readers {
     }
 
     /// Ends the reservation of a version that was taken. If the holder let the reservation expire and another client key took the
-    /// version, marks the holder's key as unresponsive.
+    /// version, penalizes the holder's client key. Ends the taker's penalty if another client key created the entry.
     pub(super) fn on_taken(&mut self, id: &VersionId, taker: PublicKey, now: Time) {
         let held = self.reservations.get(id);
         let ran_out = held.filter(|held| held.until <= now && held.client.key != taker);

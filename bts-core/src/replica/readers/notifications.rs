@@ -1,5 +1,5 @@
-//! Notifies waiters of new matches in small rounds, because one version may match thousands of operations. Other
-//! requests are handled in between, and client keys take turns.
+//! Notifies waiters of new matches in small rounds, because one version may match thousands of waiters. Other requests are handled
+//! in between, and client keys take turns.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -24,7 +24,7 @@ const NOTIFICATIONS_AT_ONCE: usize = 64;
 /// A new content that matches a waiter.
 pub(super) type Notification = Arc<(VersionId, ContentHash)>;
 
-/// The pending notifications. They are dropped with their operation, so the limits on waiters also bound their number.
+/// The pending notifications. They are dropped with their waiter, so the limits on waiters also bound their number.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct Notifications {
     pending: BTreeMap<WaiterKey, VecDeque<Notification>>,
@@ -38,7 +38,7 @@ impl Notifications {
         self.pending.entry(waiter).or_default().push_back(named);
     }
 
-    /// Drops the pending notifications of an operation.
+    /// Drops the pending notifications of a waiter.
     pub(super) fn remove(&mut self, waiter: &WaiterKey) {
         self.pending.remove(waiter);
     }
@@ -82,7 +82,8 @@ impl Readers {
         }
     }
 
-    /// Sends a content to a waiter, if both still exist. Returns the bytes sent.
+    /// Tells a waiter of a content, if both still exist, and returns the size of the candidate. A watch gets only `NewEvents`,
+    /// which counts as 0 bytes.
     fn notify(&mut self, ctx: &mut Context, to: WaiterKey, named: &Notification) -> usize {
         if self
             .waiters

@@ -48,7 +48,7 @@ impl Readers {
         }
     }
 
-    /// Tells every waiter of this kind that matches.
+    /// Queues a notification for each waiter of this kind that matches, may read the content, and has credit left.
     pub(super) fn notify_all(&mut self, ctx: &Context, kind: WaiterKind, content: &HeldContent) {
         let (space, configuration) = (content.id.space(), &ctx.options.configuration);
         if self.waiters.keys(space, kind).next().is_none() {
@@ -92,8 +92,8 @@ impl Readers {
     }
 
     /// Offers a version to the next `in`s. Client keys take turns, in an order that all replicas share, so that a quorum offers the
-    /// version to the same client (B4, D4). The waiters of a client key take turns too. The offers end when every waiter had its
-    /// turn, or when the version becomes contested.
+    /// version to the same client. The waiters of a client key take turns too, so that a stuck one cannot get all offers. The
+    /// offers end when every waiter had its turn, or when the version becomes contested.
     fn offer_next(&mut self, ctx: &mut Context, id: &VersionId, contents: &[HeldContent]) {
         let mut offers = self.offers.remove(id).unwrap_or_default();
         if ctx.state().is_contested(id) {

@@ -13,7 +13,7 @@ use crate::limits::{CANDIDATES_MAX, NOTIFICATIONS_PER_WAITER_MAX, WAITING_SHAPES
 use crate::message::{
     Candidate, ClientBody, ReadRequest, Refused, ReplyBody, Since, VersionStatus,
 };
-use crate::replica::context::{Context, Deferred, Need, Page};
+use crate::replica::context::{Context, Deferred, Need, PageRequest};
 use crate::replica::derived::index::Viewer;
 use crate::replica::kernel::MatchReply;
 use crate::template::Template;
@@ -36,9 +36,9 @@ struct Matches {
 }
 
 impl Readers {
-    /// Replies with the uncontested versions that match. Registers an `rd` or `in` as a waiter. If there are no
-    /// such versions, an `rdp` or `inp` begins an absence check. It first waits for the decision if a contested version or the
-    /// replacement of an undecided swap matches (R-4.2d).
+    /// Replies with the uncontested versions that match. Registers an `rd` or `in` as a waiter. If an `rdp` or `inp` finds
+    /// no such version, begins an absence check. Defers the request instead if a contested version or the replacement of an
+    /// undecided swap matches (R-4.2d).
     pub(in crate::replica) fn on_read(
         &mut self,
         ctx: &mut Context,
@@ -153,7 +153,7 @@ impl Readers {
         from: ClientId,
         request: RequestId,
         viewer: &Viewer,
-        listing: Page,
+        listing: PageRequest,
     ) {
         let (space, template, after) = (&listing.space, &listing.template, listing.after);
         let swap = undecided_swap(ctx, &from, (space, template, false), listing.arrived);
@@ -365,7 +365,8 @@ impl Readers {
     }
 }
 
-/// Returns an undecided swap whose replacement matches. Ignores swaps for which this replica first voted after `until`.
+/// Returns an undecided swap whose replacement matches. Ignores instances in which this replica first voted or promised after
+/// `until`.
 fn undecided_swap(
     ctx: &Context,
     client: &ClientId,

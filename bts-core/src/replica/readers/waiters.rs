@@ -63,7 +63,7 @@ pub(super) struct Waiters {
 }
 
 impl Waiter {
-    /// Returns the memory that is charged to its client's key.
+    /// Returns the memory that is charged to its client key.
     pub(super) fn bytes(&self) -> usize {
         Self::bytes_with(&self.template)
     }
@@ -119,7 +119,8 @@ impl Waiters {
             .collect()
     }
 
-    /// Returns whether the limit on template shapes lets a client key also wait with this template.
+    /// Returns whether the limit on template shapes lets a client key also wait with this template. The limit applies to each space
+    /// and each kind of waiter separately.
     pub(super) fn allows_shape(
         &self,
         key: &PublicKey,

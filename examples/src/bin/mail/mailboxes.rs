@@ -11,7 +11,7 @@ use bts_client::{Error, Lease, Space, template};
 use futures_util::future::try_join_all;
 use uuid::Uuid;
 
-/// Maximum size of a message in bytes. A tuple has at most 64 KiB.
+/// Maximum size of a message in bytes. Such a message fits into one tuple of 64 KiB, without pieces.
 pub(crate) const MESSAGE_MAX: usize = 64_000;
 /// Maximum number of messages that a session reads or deletes at the same time.
 const PARALLEL_MAX: usize = 32;
@@ -29,8 +29,8 @@ pub(crate) async fn deliver(
     space.out(("message", &id, bytes)).await?;
     let users = BTreeSet::from_iter(recipients);
     try_join_all(users.iter().map(|user| space.out(("mailbox", user, &id)))).await?;
-    // After a timeout, an `out` may still take effect. That is harmless above. Here, the sender's next attempt would
-    // deliver a second copy, so this `out` has no deadline.
+    // After a timeout, an `out` may still take effect. That is harmless for the tuples above, which are not visible yet. But after
+    // a timeout of this `out`, the sender's next attempt could deliver a second copy. So this `out` has no deadline.
     let delivered = ("delivered", &id, bytes.len() as u64);
     space.without_timeout().out(delivered).await?;
     Ok(id)

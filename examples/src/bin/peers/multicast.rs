@@ -50,7 +50,7 @@ pub(crate) async fn receive(space: &Space, group: &str, name: &str, count: Optio
     }
 }
 
-/// Holds a tuple that tells senders of this receiver. Writes it again if it expires during an outage.
+/// Holds a tuple that announces this receiver to the senders. Writes the tuple again if it expires during an outage.
 async fn announce(space: &Space, group: &str, name: &str) -> Result {
     let space = space.with_lease_ttl(PRESENCE_TTL);
     loop {
@@ -108,7 +108,7 @@ async fn resume(log: &Log, path: &str) -> Result<(File, u64)> {
     }
 }
 
-/// Returns the line for a message. The quotes escape line breaks.
+/// Returns the line for a message. The text is quoted, and its line breaks are escaped.
 fn line(index: u64, text: &str) -> String {
     format!("{index} {text:?}\n")
 }

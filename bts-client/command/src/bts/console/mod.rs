@@ -47,7 +47,7 @@ pub(crate) struct Console {
 
 /// The channels through which the page controls the processes of `bts up`.
 pub(crate) struct Controls {
-    /// Receives each button that is pressed, with a channel for the reason of a refusal.
+    /// Carries each pressed button to `bts up`, with a channel for the answer.
     pub(crate) pressed: mpsc::Sender<(Button, oneshot::Sender<Result<(), String>>)>,
     /// The state of the processes, and the numbers of written, lost and duplicated tasks of the demo.
     pub(crate) state: watch::Receiver<Value>,

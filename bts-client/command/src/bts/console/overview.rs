@@ -161,7 +161,7 @@ impl Charts {
     }
 }
 
-/// Returns the waiters, and how many equal ones each session has.
+/// Returns each distinct waiter of each session, with its number of copies.
 fn blocked(size: ClusterSize, reports: &[&StatusReport]) -> BTreeMap<ReportedWaiter, u64> {
     let count = |report: &&StatusReport| {
         let mut counts = BTreeMap::new();
@@ -178,9 +178,9 @@ fn agreed<T: Ord>(
     size: ClusterSize,
     reports: impl ExactSizeIterator<Item = BTreeMap<T, u64>>,
 ) -> BTreeMap<T, u64> {
-    let (answered, mut claims) = (reports.len(), BTreeMap::<T, Vec<u64>>::new());
+    let (answered, mut listed) = (reports.len(), BTreeMap::<T, Vec<u64>>::new());
     for (item, count) in reports.flatten() {
-        claims.entry(item).or_default().push(count);
+        listed.entry(item).or_default().push(count);
     }
     let agree = |(item, mut counts): (T, Vec<u64>)| {
         counts.resize(answered, 0);
@@ -189,10 +189,10 @@ fn agreed<T: Ord>(
             agreed_number(size, counts).filter(|count| *count > 0)?,
         ))
     };
-    claims.into_iter().filter_map(agree).collect()
+    listed.into_iter().filter_map(agree).collect()
 }
 
-/// Returns the `f+1`-th largest of a quorum of numbers. It lies between the numbers of two correct replicas.
+/// Returns the `f+1`-th largest number, or `None` without a quorum. The result lies between the numbers of two correct replicas.
 fn agreed_number(size: ClusterSize, numbers: Vec<u64>) -> Option<u64> {
     let has_quorum = numbers.len() >= size.quorum();
     reached_by(size.weak_quorum(), numbers).filter(|_| has_quorum)

@@ -1,4 +1,4 @@
-//! The tuples and tasks of the space that the page shows. The client lists them like `rd_all`, so it checks each of them.
+//! The tuples and tasks of the space that the page shows. The client lists and verifies the tuples as `rd_all` does.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -22,12 +22,12 @@ const PAUSE: Duration = Duration::from_millis(300);
 /// The pause is the duration of the last listing times this factor, so that the console does not slow down a busy cluster.
 const PAUSE_FACTOR: u32 = 2;
 const TIMEOUT: Duration = Duration::from_secs(3);
-/// Maximum time between two searches for tuples of all lengths.
+/// The time after which the lister searches all lengths again. Also the maximum pause between two listings.
 const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 /// A listing ends after this many tuples or bytes.
 const TUPLES_MAX: usize = 1000;
 const BYTES_MAX: usize = 4 << 20;
-/// Maximum number of characters that the page gets for one tuple.
+/// The page gets only this many leading characters of a tuple, and of a task's value, id and queue name.
 const SHOWN_CHARS_MAX: usize = 300;
 const CONCURRENT_LISTINGS: usize = 8;
 

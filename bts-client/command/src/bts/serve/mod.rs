@@ -29,7 +29,7 @@ const TOKEN_LENGTH_MIN: usize = 16;
 #[derive(Clone, Copy, Debug, clap::Args)]
 #[command(
     after_help = "Requests need the header `Authorization: Bearer TOKEN`. The token is the value of BTS_TOKEN, or else \
-a random one that is printed. /openapi.yaml describes the interface."
+a random one that is printed. /openapi.yaml describes the interface, and needs no token."
 )]
 pub(crate) struct Serve {
     /// TCP port on 127.0.0.1 [default: a free one]

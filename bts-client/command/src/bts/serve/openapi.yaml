@@ -2,7 +2,7 @@ openapi: 3.1.0
 info:
   title: bts serve
   version: '1'
-  description: Tuples, keys and task queues of BTS. The server runs on loopback, holds the client key and checks the quorum.
+  description: Tuples, keys and task queues of BTS. The server runs on loopback, holds the private key and checks the quorum.
 security: [{ token: [] }]
 paths:
   /spaces/{space}/out:
@@ -37,7 +37,7 @@ paths:
     post:
       operationId: take
       summary: Take a matching tuple, waiting for one
-      description: If the caller disconnects before the answer is sent, the tuple stays or is put back. The tuple is lost if the caller never reads the response, or if `bts serve` ends or cannot write the tuple again.
+      description: If the caller disconnects before the response is sent, the tuple stays or is put back. The tuple is lost if the caller never reads the response, or if `bts serve` ends or cannot write the tuple again.
       requestBody: { $ref: '#/components/requestBodies/Find' }
       responses:
         '200': { $ref: '#/components/responses/Found' }
@@ -187,6 +187,7 @@ paths:
     post:
       operationId: confirm
       summary: Remove a claimed result from the queue
+      description: A failed task stays in the queue, so that it can be retried.
       responses:
         '200': { $ref: '#/components/responses/Done' }
         default: { $ref: '#/components/responses/Error' }
@@ -246,7 +247,7 @@ components:
             properties:
               template: { $ref: '#/components/schemas/Template' }
               existing: { type: boolean, description: First report the tuples that already exist. }
-              taken: { type: boolean, description: Also report tuples that are taken or expire. }
+              taken: { type: boolean, description: 'Also report tuples that are taken, are replaced, or expire.' }
     Set:
       required: true
       content:
@@ -319,7 +320,7 @@ components:
           schema:
             type: object
     Found:
-      description: The tuple and its author. Both are null if it is proven that nothing matches.
+      description: The tuple and its author. Both are null if nothing matched at one instant during the request.
       content:
         application/json:
           schema: { $ref: '#/components/schemas/Found' }
@@ -404,7 +405,7 @@ components:
               task: { $ref: '#/components/schemas/Field' }
               claim: { type: string }
     Result:
-      description: A finished task with its `result`, or with the `error` of its last attempt.
+      description: A finished task with its `result`, or a failed one with its last `error`.
       content:
         application/json:
           schema:

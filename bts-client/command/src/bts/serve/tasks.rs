@@ -36,13 +36,13 @@ type Names = (String, String);
 
 #[derive(Default)]
 pub(super) struct Claims {
-    by_name: Mutex<HashMap<String, ClaimedTask>>,
+    by_name: Mutex<HashMap<String, CallerClaim>>,
     /// Cached queue handles, with the time of last use. Each handle has a background task that requeues the tasks of crashed
     /// workers. The cache keeps it running between requests.
     queues: Mutex<HashMap<Names, (Queue, Instant)>>,
 }
 
-struct ClaimedTask {
+struct CallerClaim {
     held: Held,
     duration: Duration,
     renewed: Instant,
@@ -222,7 +222,7 @@ impl Claims {
         shown["claim"] = name.as_str().into();
         lock(&self.by_name).insert(
             name,
-            ClaimedTask {
+            CallerClaim {
                 held,
                 duration,
                 renewed: Instant::now(),
@@ -238,7 +238,7 @@ impl Claims {
         pick: fn(Held) -> Result<T, Box<Held>>,
     ) -> Result<T, Problem> {
         let mut by_name = lock(&self.by_name);
-        let ClaimedTask {
+        let CallerClaim {
             held,
             duration,
             renewed,
@@ -246,7 +246,7 @@ impl Claims {
         pick(held).map_err(|held| {
             by_name.insert(
                 name,
-                ClaimedTask {
+                CallerClaim {
                     held: *held,
                     duration,
                     renewed,

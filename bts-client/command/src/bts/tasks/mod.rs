@@ -23,7 +23,7 @@ type Queue = Tasks<Field, Field>;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Add a task for each line of the standard input, and print the ids of the tasks
+    /// Add a task for each non-empty line of the standard input, and print the ids of the tasks
     Push {
         queue: String,
         #[command(flatten)]
@@ -32,7 +32,7 @@ pub(crate) enum Command {
     /// Run a program for each task, until the queue is closed and all tasks have ended, or until Ctrl-C
     ///
     /// The program reads the task from its standard input, and writes the result to its standard output. If the program fails,
-    /// the task is tried again. Run the same command on any number of hosts.
+    /// the task is tried again, until it has used its --attempts. Run the same command on any number of hosts.
     ///
     /// A task can run more than once, for example if its worker dies. The environment variable BTS_TASK_ID contains the id of the
     /// task, which is the same in every attempt. Use it to make side effects idempotent.
@@ -45,11 +45,12 @@ pub(crate) enum Command {
     },
     /// Print a JSON object for each finished task: {"id", "task", "result"} or {"id", "task", "error"}
     ///
-    /// Several readers share the results. After a crash, a result may be printed again, with the same id. Ends when the queue is
-    /// closed and empty.
+    /// Several readers share the results. After a crash, a result may be printed again, with the same id. The command ends when the
+    /// queue is closed and all results are read.
     ///
-    /// Printed results are removed from the queue. On Linux, `bts` removes a result only after the next program in the pipe has
-    /// read it, so `| head` loses nothing. Use --count on other systems, and if another program is between `bts` and `head`.
+    /// Printed results are removed from the queue, but failed tasks stay for `retry`. On Linux, `bts` removes a result only after
+    /// the next program in the pipe has read it, so `| head` loses nothing. Use --count on other systems, and if another program
+    /// is between `bts` and `head`.
     Results {
         queue: String,
         /// Exit after this number of results

@@ -1,4 +1,4 @@
-//! `bts tasks push`: adds a task for each line, and prints its id.
+//! `bts tasks push`: adds a task for each non-empty line, and prints the task's id.
 
 use std::io::{BufRead, IsTerminal, stdin};
 
@@ -10,7 +10,7 @@ use super::{PushOptions, Queue};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
-/// Maximum number of lines in a batch, and of lines that wait for the next one.
+/// Maximum number of lines in a batch, and of lines that wait for the next batch.
 const LINES: usize = 1000;
 
 pub(super) async fn run(
@@ -69,7 +69,7 @@ fn lines() -> mpsc::Receiver<Result<Field, Failure>> {
     receiver
 }
 
-/// Converts a line or the output of a program to a field. Removes the last line break.
+/// Converts a line or the output of a program to a field. Removes one trailing line break.
 pub(super) fn field(mut bytes: Vec<u8>) -> Field {
     for end in [b'\n', b'\r'] {
         if bytes.last() == Some(&end) {

@@ -21,7 +21,7 @@ use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::process_tree::ProcessTree;
 
-/// If a program fails, the error contains this many bytes from the end of its standard error.
+/// If a program fails, the error contains up to this many bytes from the end of its standard error.
 const ERROR_BYTES: usize = 400;
 /// How long to keep reading after the program has exited. Daemons that it started may keep its output open forever.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,7 +39,7 @@ pub(super) async fn run(
         .heartbeat_timeout(work.heartbeat_timeout)
         .attempts(work.attempts)
         .order(work.order.into());
-    let tally = Arc::new(Mutex::new(Tally::new(queue.name())));
+    let tally = Arc::new(Mutex::new(AttemptCounts::new(queue.name())));
     let (shared, name) = (Arc::clone(&tally), queue.name());
     let worked = queue.work_with(jobs, move |task, progress| {
         let (program, tally) = (Arc::clone(&program), Arc::clone(&shared));
@@ -170,7 +170,8 @@ async fn write(input: Option<ChildStdin>, task: Field) -> io::Result<()> {
     }
 }
 
-/// Reads the output of a program until `wants_more` returns false, or until [`DRAIN_TIMEOUT`] after the program has exited.
+/// Reads the output of a program to its end. Stops early if `wants_more` returns false, or [`DRAIN_TIMEOUT`] after the program
+/// has exited.
 async fn read(
     output: Option<impl AsyncRead + Unpin>,
     has_exited: &watch::Sender<bool>,
@@ -197,7 +198,7 @@ async fn read(
 }
 
 /// The numbers of running and ended attempts, which a spinner shows on the terminal.
-struct Tally {
+struct AttemptCounts {
     queue: String,
     spinner: ProgressBar,
     running: u64,
@@ -205,7 +206,7 @@ struct Tally {
     failed: u64,
 }
 
-impl Tally {
+impl AttemptCounts {
     fn new(queue: &str) -> Self {
         let queue = escape(queue);
         Self {
@@ -239,6 +240,6 @@ impl Tally {
     }
 }
 
-fn lock(tally: &Mutex<Tally>) -> MutexGuard<'_, Tally> {
+fn lock(tally: &Mutex<AttemptCounts>) -> MutexGuard<'_, AttemptCounts> {
     tally.lock().unwrap_or_else(PoisonError::into_inner)
 }

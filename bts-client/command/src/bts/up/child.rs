@@ -61,7 +61,7 @@ impl Child {
         ))
     }
 
-    /// Asks the process to stop, and waits for it.
+    /// Stops the process. On Unix, first sends SIGTERM and waits up to `STOP_TIMEOUT`.
     pub(super) async fn stop(mut self) {
         #[cfg(unix)]
         if let Some(pid) = self

@@ -36,12 +36,12 @@ pub(super) struct Producer {
     client: Client,
     space: Space,
     task: JoinHandle<()>,
-    counter: watch::Receiver<Tally>,
+    counter: watch::Receiver<DemoCounts>,
 }
 
 /// The numbers of tasks that the console shows for the demo.
 #[derive(Clone, Debug, Default, Serialize)]
-pub(super) struct Tally {
+pub(super) struct DemoCounts {
     /// Tasks that the cluster has acknowledged.
     written: u64,
     /// Acknowledged tasks that are missing, although the producer has not taken them.
@@ -68,7 +68,7 @@ impl Producer {
         // Without a deadline, each operation waits while too many replicas are stopped, so its effect is always known.
         let client = Client::start(config.with_timeout(None))?;
         let space = client.space(SPACE).expect("the name is valid");
-        let (sender, counter) = watch::channel(Tally::default());
+        let (sender, counter) = watch::channel(DemoCounts::default());
         let producing = space.clone();
         let task = tokio::spawn(async move {
             let Err(error) = produce(&producing, &sender).await;
@@ -82,7 +82,7 @@ impl Producer {
         })
     }
 
-    pub(super) fn counter(&self) -> Tally {
+    pub(super) fn counter(&self) -> DemoCounts {
         self.counter.borrow().clone()
     }
 
@@ -97,7 +97,7 @@ impl Producer {
 
 async fn produce(
     space: &Space,
-    counter: &watch::Sender<Tally>,
+    counter: &watch::Sender<DemoCounts>,
 ) -> Result<std::convert::Infallible, TaskError> {
     let (queue, mut outstanding) = (queue(space), BTreeSet::new());
     queue.clear().await?;

@@ -1,4 +1,4 @@
-//! The directory of `bts up`, with the keys, settings and data of all replicas and clients of the cluster.
+//! The directory of `bts up`, with the private keys, settings and data of all replicas and clients of the cluster.
 
 use std::error::Error;
 use std::fs::{self, File, TryLockError};

@@ -72,7 +72,7 @@ impl<'a> Playground<'a> {
         ))
     }
 
-    /// Waits until a quorum of replicas has accepted the client. Fails if a replica exits first.
+    /// Waits until a quorum of replicas has accepted the client. Fails if a replica exits first, or after `START_TIMEOUT`.
     pub(super) async fn wait_until_ready(&mut self, client: &Client) -> Result<(), Failure> {
         let began = Instant::now();
         loop {

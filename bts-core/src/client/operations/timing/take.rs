@@ -5,10 +5,11 @@ use crate::client::timer::{Backoff, Wake};
 use crate::ids::{ReplicaId, ReplicaSet, RequestId};
 use crate::time::{Span, Time};
 
-/// Time after which the client repeats its take request, to show the replicas that it still waits. The time doubles with each
-/// repetition.
+/// Initial time after which the client repeats its take request, to show the replicas that it still waits. The time doubles with
+/// each repetition.
 const RETRY_INTERVAL: Span = Span::from_millis(200);
-/// Minimum time for which the client waits for `F` first votes after `q` replicas have voted.
+/// Minimum time for which the client waits for `F` first votes after `q` replicas have voted, unless a repetition is due earlier
+/// anyway.
 const RETRY_AFTER_QUORUM: Span = Span::from_millis(10);
 
 /// Decides when the client repeats a take request, and notes which replicas vote late.

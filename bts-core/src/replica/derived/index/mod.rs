@@ -22,10 +22,10 @@ pub(in crate::replica) use spaces::Indexes;
 ///
 /// Templates with only wildcards have the empty shape, whatever their length. So one index is enough to list a whole space.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::replica) struct Shape(Vec<Binding>);
+pub(in crate::replica) struct Shape(Vec<PatternKind>);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Binding {
+enum PatternKind {
     Exact,
     Typed(FieldType),
     Free,
@@ -33,22 +33,22 @@ enum Binding {
 
 impl Shape {
     pub(in crate::replica) fn of(template: &Template) -> Self {
-        let binding = |pattern: &Pattern| match pattern {
-            Pattern::Exact(_) => Binding::Exact,
-            Pattern::Typed(field_type) => Binding::Typed(*field_type),
-            Pattern::Any => Binding::Free,
+        let kind = |pattern: &Pattern| match pattern {
+            Pattern::Exact(_) => PatternKind::Exact,
+            Pattern::Typed(field_type) => PatternKind::Typed(*field_type),
+            Pattern::Any => PatternKind::Free,
         };
         match template.patterns().iter().all(|it| *it == Pattern::Any) {
             true => Self(Vec::new()),
-            false => Self(template.patterns().iter().map(binding).collect()),
+            false => Self(template.patterns().iter().map(kind).collect()),
         }
     }
 
     /// Returns whether a template of this shape can match the tuple.
     fn fits(&self, tuple: &Tuple) -> bool {
-        let accepts = |(binding, field): (&Binding, &Field)| match binding {
-            Binding::Typed(field_type) => field_type.accepts(field),
-            Binding::Exact | Binding::Free => true,
+        let accepts = |(kind, field): (&PatternKind, &Field)| match kind {
+            PatternKind::Typed(field_type) => field_type.accepts(field),
+            PatternKind::Exact | PatternKind::Free => true,
         };
         let has_length = self.0.is_empty() || self.0.len() == tuple.arity();
         has_length && self.0.iter().zip(tuple.fields()).all(accepts)
@@ -195,7 +195,7 @@ impl<'a> Projections<'a> {
         }
         let fields = self.fields.iter_mut().zip(self.tuple.fields());
         let exact = shape.0.iter().zip(fields);
-        let exact = exact.filter(|(binding, _)| **binding == Binding::Exact);
+        let exact = exact.filter(|(kind, _)| **kind == PatternKind::Exact);
         let of_length = start().number(self.tuple.arity() as u64);
         let projection = exact.fold(of_length, |hasher, (_, (key, field))| {
             let key = key.get_or_insert_with(|| FieldKey::of(field));

@@ -182,9 +182,9 @@ impl<T: Positioned> SpaceIndex<T> {
         found
     }
 
-    /// Begins an index for this client, unless it exists. Each index costs memory, and makes each `out` into the space slower. So
-    /// the number of indexes is limited for each client key and for the space. At a limit, the least recently used index is
-    /// evicted.
+    /// Begins an index for this client key, unless the shape has one. Each index costs memory, and makes each `out` into the space
+    /// slower. So the number of indexes is limited for each client key and for the space. At a limit, the least recently used
+    /// complete index is evicted.
     fn begin(&mut self, shape: &Shape, client: PublicKey) {
         if self.shapes.contains_key(shape) {
             return;
@@ -249,7 +249,7 @@ impl<T: Positioned> SpaceIndex<T> {
             positions.extend(keys.map(|key| Indexed::new(key, item)));
             last = Some(item);
         }
-        // Collecting into an empty set is faster, because it sorts all elements first.
+        // Building a new set is faster than extending one, because `collect` sorts all elements first.
         match index.positions.is_empty() {
             true => index.positions = positions.into_iter().collect(),
             false => index.positions.extend(positions),

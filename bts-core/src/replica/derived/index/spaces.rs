@@ -161,7 +161,7 @@ impl Positioned for PresentContent {
 
     /// Contents of one version have the same id hash. So only their hashes are compared, and the id hash is not computed.
     fn compare_positions(&self, other: &Self) -> Ordering {
-        match self.is_of_same_entry(other) {
+        match self.is_of_same_version(other) {
             true => self.hash().cmp(&other.hash()),
             false => self.position().cmp(&other.position()),
         }

@@ -92,7 +92,7 @@ impl Positioned for Item {
     }
 }
 
-/// The index holds exactly what a client may see (H1).
+/// The index holds exactly what a client may see.
 #[test]
 fn index_h1_agrees_with_a_scan() {
     let policy = Policy::default();

@@ -87,8 +87,8 @@ impl PresentContent {
         }
     }
 
-    /// Returns the client key that wrote the content, by `out` or by a swap. The bytes of the content are charged to this key,
-    /// unless the replica stored it as a copy (`Quota::Copies`).
+    /// Returns the client key that wrote the content, by `out` or by a swap. The bytes of the content are charged to this client
+    /// key, unless the replica stored it as a copy (`Quota::Copies`).
     pub(crate) fn author(&self) -> PublicKey {
         match &self.packed {
             Packed::Entry(entry) => entry.session().creator,
@@ -146,7 +146,7 @@ impl PresentContent {
         self.id_hash_head
     }
 
-    pub(crate) fn is_of_same_entry(&self, other: &Self) -> bool {
+    pub(crate) fn is_of_same_version(&self, other: &Self) -> bool {
         self.id_parts() == other.id_parts()
     }
 

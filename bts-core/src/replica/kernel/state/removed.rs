@@ -10,7 +10,7 @@ use crate::ids::{ClientId, Lsn, ReplicaSet, TakeNumber, VersionId};
 use crate::replica::collections::id_map::IdMap;
 use crate::tombstones::{CreatorSession, RemovedRanges};
 
-/// When this many records describe the ranges of one session, the replica may replace them by fewer records.
+/// The replica compacts the tombstone records of a session when there are at least this many, and at least as many as ranges.
 const RANGE_RECORDS_MAX: usize = 16;
 
 /// A decision that is kept, and what peers have said about it.
