@@ -13,6 +13,28 @@ use bts_core::ids::{Ballot, SpaceName, TakeHash};
 use cluster::Cluster;
 use script::{bts, command, expect, expect_script, stderr, stdout, until};
 
+/// `yes` runs until the pipe is closed.
+#[test]
+fn shell_closed_pipe_loses_no_taken_tuple() {
+    expect_script(&[
+        (
+            "bts out '(1)'; { yes; bts in --field 0 '(_)'; } | true; bts count '(_)'",
+            0,
+            "1\n",
+        ),
+        (
+            "{ yes; bts in '(_)' 2> errors; } | true; grep -c 'was: (1)' errors",
+            0,
+            "1\n",
+        ),
+        (
+            "bts out '(2)'; { yes; bts inp --up-to 2 '(_)' 2> errors; } | true; grep -c 'was: (2)' errors",
+            0,
+            "1\n",
+        ),
+    ]);
+}
+
 #[test]
 fn shell_large_values_batches_and_authors() {
     expect_script(&[

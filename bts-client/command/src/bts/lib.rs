@@ -64,7 +64,7 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
         Err(help) => help.exit(),
     };
     log_to_stderr(args.log_level());
-    let output = Output { json: args.json };
+    let output = Output::new(args.json);
     let exit = run(args, &output).unwrap_or_else(|failure| {
         output.message(&failure.message);
         failure.exit

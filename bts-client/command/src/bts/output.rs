@@ -1,5 +1,4 @@
-//! Output to stdout and stderr. Control characters, and others that could mislead readers of a terminal, are escaped. If the
-//! reader of stdout has closed the pipe, this is not an error.
+//! Output to stdout and stderr. Control characters, and others that could mislead readers of a terminal, are escaped.
 
 use std::io::{self, ErrorKind, Write};
 
@@ -11,9 +10,26 @@ use crate::{pipe, value};
 
 pub(crate) struct Output {
     pub(crate) json: bool,
+    /// Whether it is an error if the reader of stdout has closed the pipe.
+    needs_reader: bool,
 }
 
 impl Output {
+    pub(crate) fn new(json: bool) -> Self {
+        Self {
+            json,
+            needs_reader: false,
+        }
+    }
+
+    /// Returns the output for taken tuples. They exist nowhere else, so a closed pipe is an error.
+    pub(crate) fn for_taken_tuples(&self) -> Self {
+        Self {
+            needs_reader: true,
+            ..*self
+        }
+    }
+
     /// Prints a single value, and returns the exit code for it. Text has no quotes, so that scripts can use it.
     pub(crate) fn value(&self, value: Option<Field>) -> Result<Exit, Failure> {
         match &value {
@@ -75,7 +91,7 @@ impl Output {
         };
         let mut stdout = io::stdout().lock();
         match writeln!(stdout, "{line}").and_then(|()| stdout.flush()) {
-            Err(error) if error.kind() != ErrorKind::BrokenPipe => {
+            Err(error) if self.needs_reader || error.kind() != ErrorKind::BrokenPipe => {
                 let lost = format!("cannot print: {error}\nthe output was: {line}");
                 Err(Failure::new(Exit::Failed, lost))
             }

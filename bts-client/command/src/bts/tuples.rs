@@ -17,6 +17,10 @@ pub(crate) async fn run<M: Mode>(
     output: &Output,
 ) -> Result<Exit, Failure> {
     let printer = Printer { client, output };
+    let taker = Printer {
+        client,
+        output: &output.for_taken_tuples(),
+    };
     match command {
         TupleCommand::Out { tuples, file, ttl } => {
             let (space, last) = (
@@ -44,13 +48,13 @@ pub(crate) async fn run<M: Mode>(
                 .await?;
             Ok(Exit::found(is_found.get()))
         }
-        TupleCommand::In(read) => printer.take(space, read, true).await,
+        TupleCommand::In(read) => taker.take(space, read, true).await,
         TupleCommand::Inp { read, up_to } if up_to.get() == 1 => {
-            printer.take(space, read, false).await
+            taker.take(space, read, false).await
         }
-        // If printing fails, the error message contains the tuples. A closed pipe is no failure, so it loses the tuples.
+        // If printing fails, the error message contains the tuples.
         TupleCommand::Inp { read, up_to } => {
-            printer.found(read, &space.take_up_to(up_to.get(), query(read)?).await?)
+            taker.found(read, &space.take_up_to(up_to.get(), query(read)?).await?)
         }
         TupleCommand::Swap(swap) | TupleCommand::Swapp(swap) => {
             let (space, query) = (swap.ttl.apply(space), (&swap.template).with_author());
