@@ -249,6 +249,8 @@ impl Reader {
                     }
                     None => break Ok(()),
                 },
+                // A finished task keeps its memory until it is joined.
+                Some(_) = removing.join_next() => {}
                 Some(ended) = claiming.join_next() => match ended {
                     Ok(Err(error)) => break Err(error.into()),
                     Ok(Ok(never)) => match never {},
