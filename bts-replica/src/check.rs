@@ -49,7 +49,7 @@ pub fn check(dir: &Path, settings: Option<&Settings>) -> Result<StoreSummary, St
             ours: ours.to_string(),
         });
     }
-    let options = settings.map(|settings| options(settings, store.incarnation()));
+    let options = settings.map(options);
     let mut kinds = [0; NAMES.len()];
     let (mut out, mut made) = (Outputs::default(), None);
     store.replay(&mut |log| {

@@ -71,7 +71,7 @@ fn reader<'scope>(
 
 #[cfg(test)]
 mod tests {
-    use bts_core::ids::{ClientId, Incarnation, PublicKey, Session, TakeNumber};
+    use bts_core::ids::{ClientId, PublicKey, Session, TakeNumber};
     use bts_core::replica::{BadRecord, Outputs};
     use bts_core::time::Time;
 
@@ -91,7 +91,7 @@ mod tests {
         let settled = |lsn| (Lsn(lsn), Record::Settled(client, TakeNumber(lsn)));
         let (mut log, mut out) = (lsns.map(settled), Outputs::default());
         replica(Start {
-            options: options(&settings(), Incarnation(1)),
+            options: options(&settings()),
             now: Time::ZERO,
             log: &mut log,
             out: &mut out,

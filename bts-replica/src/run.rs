@@ -167,7 +167,7 @@ impl Process {
         let incarnation = opened.incarnation;
         let shared = Arc::new(Shared::new(settings, incarnation));
         log_identity(&shared, incarnation);
-        let options = options(&shared.settings, incarnation);
+        let options = options(&shared.settings);
         let factory = MachineFactory { options, make };
         let mut driver = Driver::start(shared.clone(), opened, factory, self.monitor.clone())?;
         self.state

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::SystemTime;
 
-use bts_core::ids::{Incarnation, Lsn, ReplicaId};
+use bts_core::ids::{Lsn, ReplicaId};
 use bts_core::message::StatusReport;
 use bts_core::replica::{Input, Options, Outputs, Record, Replica};
 use bts_core::time::{Span, Time};
@@ -91,14 +91,13 @@ impl StateMachine for Replica {
 }
 
 /// Returns the options of a replica that starts now.
-pub(crate) fn options(settings: &Settings, incarnation: Incarnation) -> Options {
+pub(crate) fn options(settings: &Settings) -> Options {
     Options {
         id: settings
             .id()
             .expect("only a replica of the configuration runs"),
         configuration: settings.cluster.configuration().clone(),
         key: settings.identity.signing_key().clone(),
-        incarnation,
         run: rand::random(),
         started_at: Span::from_millis(
             SystemTime::UNIX_EPOCH

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use ed25519_dalek::SigningKey;
 
 use crate::configuration::Configuration;
-use crate::ids::{Incarnation, ReplicaId};
+use crate::ids::ReplicaId;
 use crate::limits;
 use crate::time::Span;
 use crate::verified::VerifiedRoots;
@@ -18,8 +18,6 @@ pub struct Options {
     pub configuration: Arc<Configuration>,
     /// The replica's private key. The configuration contains the public key.
     pub key: SigningKey,
-    /// The random id of the replica's write-ahead log.
-    pub incarnation: Incarnation,
     /// A random number for each start, so that absence checks of earlier runs are not mistaken for those of this one.
     pub run: u64,
     /// The wall clock at `Time::ZERO`, as the time since 1970. Only long TTLs depend on it.

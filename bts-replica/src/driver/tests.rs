@@ -283,7 +283,7 @@ fn driver_knowing(
         is_low: false,
     };
     let shared = Arc::new(Shared::new(settings_among(replicas), Incarnation(1)));
-    let options = crate::state_machine::options(&shared.settings, Incarnation(1));
+    let options = crate::state_machine::options(&shared.settings);
     let opened = Opened {
         store: Box::new(store),
         incarnation: Incarnation(1),

@@ -12,9 +12,7 @@ use bts_core::consensus::certificate::{
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
 use bts_core::hash::{Digest, FileId};
-use bts_core::ids::{
-    Ballot, ClusterId, Incarnation, PublicKey, ReplicaId, Session, TakeHash, VersionId,
-};
+use bts_core::ids::{Ballot, ClusterId, PublicKey, ReplicaId, Session, TakeHash, VersionId};
 use bts_core::time::Span;
 use bts_core::verified::{VerifiedRoots, Verifier};
 use bts_core::{client, codec, replica};
@@ -129,7 +127,6 @@ impl Keys {
             id: ReplicaId(number),
             configuration: Arc::clone(&self.configuration),
             key: key(self.first_seed + number as u8),
-            incarnation: Incarnation(u64::from(number)),
             run: 0,
             ballot_timeout,
             reservation,

@@ -1,7 +1,7 @@
 //! The cluster that all models share: its keys, an entry, and the means to run replicas and clients of bts-core.
 
 use bts_core::client::{self, Client};
-use bts_core::ids::{ClientId, Incarnation, ReplicaId, Session, SpaceName, VersionId};
+use bts_core::ids::{ClientId, ReplicaId, Session, SpaceName, VersionId};
 use bts_core::replica::{Input, Options, Outputs, Replica};
 use bts_core::time::{Span, Time};
 use bts_core::tuple::Tuple;
@@ -52,7 +52,6 @@ impl Cluster {
     pub(super) fn options(&self, number: u16, ballot_timeout: Span) -> Options {
         let reservation = Span::from_millis(100);
         Options {
-            incarnation: Incarnation(1 + u64::from(number)),
             run: 1,
             roots: self.roots.clone(),
             ..self

@@ -100,7 +100,7 @@ impl World {
         };
         let records = node.disk.durable().to_vec();
         let mut options = self.setup.replica_options(&own, id.0);
-        (options.run, options.incarnation) = (run, node.disk.incarnation());
+        options.run = run;
         let now = node.timing.restart(now_us);
         self.trace.line(now_us, || {
             format!("{id} restarts with {} records", records.len())

@@ -103,7 +103,6 @@ impl Setup {
             id: place.expect("a replica of this configuration"),
             configuration: Arc::clone(configuration),
             key,
-            incarnation: incarnation(ReplicaId(number)),
             run: 0,
             ballot_timeout: self.ballot_timeout,
             reservation: self.reservation,
