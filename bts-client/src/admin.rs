@@ -353,7 +353,7 @@ async fn poll_replica(
     }
 }
 
-/// Returns the highest number of approvals that the reports of `f+1` replicas reach or exceed.
+/// Returns the highest number of approvals that the replies of `f+1` replicas reach or exceed.
 fn approvals_in(replies: &Replies, size: ClusterSize) -> usize {
     let approvals = replies.values().filter_map(|reply| match reply {
         Ok(ChangeReply::Serving { approvals, .. }) => Some(usize::from(*approvals)),

@@ -80,7 +80,7 @@ pub struct ReplicaStatus {
     pub link: LinkState,
     /// The replica's report about itself, if it answered. A faulty replica may lie.
     pub report: Option<StatusReport>,
-    /// How long the client waited for the report.
+    /// How long the client waited for the status report.
     pub latency: Option<Duration>,
 }
 
@@ -196,7 +196,7 @@ impl Client {
         self.shared.connections.traffic()
     }
 
-    /// Asks all replicas for reports about themselves. Returns when all reachable replicas have answered, or after the timeout
+    /// Asks all replicas for their status reports. Returns when all reachable replicas have answered, or after the timeout
     /// `within`. The result has an element for each replica, also for those that did not answer.
     pub async fn inspect(&self, within: Duration) -> Result<Vec<ReplicaStatus>, Error> {
         let call = self.shared.call(Op::Inspect, Timeout::Total(within));

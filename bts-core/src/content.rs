@@ -1,7 +1,8 @@
 //! Entries, take requests and decisions. A *content* is the tuple of one version of an entry, with its attributes.
 //! Replicas and clients can relay contents, but cannot forge them.
 
-use std::fmt;
+mod held;
+
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
@@ -20,6 +21,8 @@ use crate::limits::ACCESS_KEYS_MAX;
 use crate::tuple::Tuple;
 use crate::verified::{Verified, Verifier};
 use crate::{codec, key};
+
+pub use held::{ContentFields, ContentProof, HeldContent};
 
 impl Attributes {
     fn check(&self) -> Result<(), Malformed> {
@@ -320,18 +323,6 @@ impl DecidedTake {
             take: self.take.signed().clone(),
         }
     }
-
-    /// Returns the replacement, if the decided request is a swap.
-    pub fn replacement(self: &Arc<Self>) -> Option<HeldContent> {
-        let replacement = self.take.replacement.as_ref()?;
-        Some(HeldContent {
-            id: self.take.id.next(),
-            hash: ContentHash(self.hash().0),
-            tuple: replacement.tuple.clone(),
-            attributes: replacement.attributes.clone(),
-            proof: ContentProof::Replacement(Arc::clone(self)),
-        })
-    }
 }
 
 impl Verifier {
@@ -429,60 +420,4 @@ pub enum Content {
     Signed(SignedBytes),
     /// The replacement of a swap, with the decision as its proof.
     Replacement(Box<Decision>),
-}
-
-/// The proof of a content.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ContentProof {
-    /// The creator's signature.
-    Entry(Verified<EntryPayload>),
-    /// The decision of the swap. Replicas apply the whole decision, because storing the replacement alone would leave both versions
-    /// present.
-    Replacement(Arc<DecidedTake>),
-}
-
-/// A verified content, with its proof.
-#[derive(Clone, PartialEq, Eq)]
-pub struct HeldContent {
-    pub id: VersionId,
-    pub hash: ContentHash,
-    pub tuple: Tuple,
-    /// The access lists and the expiry.
-    pub attributes: Option<Attributes>,
-    pub proof: ContentProof,
-}
-
-impl HeldContent {
-    /// Returns the content of a signed entry.
-    pub fn from_entry(entry: Verified<EntryPayload>) -> Self {
-        Self {
-            id: entry.id.clone(),
-            hash: ContentHash(entry.leaf()),
-            tuple: entry.tuple.clone(),
-            attributes: entry.attributes.clone(),
-            proof: ContentProof::Entry(entry),
-        }
-    }
-
-    /// Returns the client key that wrote the content, by `out` or by a swap.
-    pub fn author(&self) -> PublicKey {
-        match &self.proof {
-            ContentProof::Entry(entry) => entry.signer(),
-            ContentProof::Replacement(decided) => decided.take.client,
-        }
-    }
-
-    /// Returns the content in wire format.
-    pub fn to_wire(&self) -> Content {
-        match &self.proof {
-            ContentProof::Entry(entry) => Content::Signed(entry.signed().clone()),
-            ContentProof::Replacement(decided) => Content::Replacement(Box::new(decided.to_wire())),
-        }
-    }
-}
-
-impl fmt::Debug for HeldContent {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} ({})", self.id, self.hash)
-    }
 }

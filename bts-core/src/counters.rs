@@ -3,7 +3,6 @@
 /// Counts decisions that the replica has applied.
 pub const DECIDED: &str = "decided";
 
-/// Counts commit votes that the replica has given.
 pub const COMMIT_VOTES: &str = "commit votes";
 
 /// Counts ballots above 0 that the replica has entered.
@@ -21,13 +20,12 @@ pub const TAKE_CONTENDED: &str = "take contended";
 /// Counts reads and listings that waited for a decision.
 pub const READ_DEFERRED: &str = "read deferred";
 
-/// Counts ended sessions.
 pub const SESSION_ENDED: &str = "session ended";
 
 /// Counts contents that anti-entropy has fetched.
 pub const FETCHED_BY_ANTI_ENTROPY: &str = "fetched by anti-entropy";
 
-/// Counts the requests of clients, except those for a report. The driver in `bts-replica` adds this counter and the next two.
+/// Counts the requests of clients, except those for a status report. The driver in `bts-replica` adds this and the next two.
 pub const REQUESTS: &str = "requests";
 
 /// The current length of the write-ahead log, which the setting `store_bytes` limits.
@@ -38,7 +36,6 @@ pub const MEMORY_BYTES: &str = "memory_bytes";
 
 // Instances.
 
-/// Counts ballots that the replica has entered because `f+1` others had.
 pub(crate) const BALLOT_FOLLOWED: &str = "ballot: followed f+1";
 /// Counts signed batches of votes.
 pub(crate) const VOTES_SENT: &str = "votes sent";
@@ -48,7 +45,6 @@ pub(crate) const VOTES_LATE: &str = "votes late";
 pub(crate) const PROPOSED_FORCED: &str = "proposed forced";
 /// Counts proposals in which the replica could choose the take request.
 pub(crate) const PROPOSED_FREE: &str = "proposed free";
-/// Counts attempts to propose a take request that the replica does not know.
 pub(crate) const PROPOSAL_LACKS_TAKE: &str = "proposal lacks its take";
 /// Counts justified proposals that the acceptor refused.
 pub(crate) const PROPOSAL_REFUSED: &str = "proposal refused";
@@ -56,7 +52,6 @@ pub(crate) const PROPOSAL_REFUSED: &str = "proposal refused";
 pub(crate) const FREE_CHOICE_DIFFERS: &str = "free choice differs";
 /// Counts proposals that got no vote, because they would use the headroom of the disk.
 pub(crate) const FREE_CHOICE_ON_LOW_DISK: &str = "free choice on a low disk";
-/// Counts promises that the replica could not validate.
 pub(crate) const PROMISE_NOT_VALID: &str = "promise not valid";
 /// Counts promises that exceeded the limit of their sender.
 pub(crate) const PROMISE_OVER_LIMIT: &str = "promise over the limit";
@@ -75,22 +70,17 @@ pub(crate) const GET_DEFERRED: &str = "get deferred";
 pub(crate) const WRITE_BACK_DEFERRED: &str = "write-back deferred";
 /// Counts write-backs of a content that the replica lacked.
 pub(crate) const WRITE_BACK_STORED: &str = "write-back stored";
-/// Counts new matches that were sent to waiters.
 pub(crate) const NEW_MATCHES_SENT: &str = "new matches sent";
 
 // Catching up, and garbage collection.
 
-/// Counts repetitions of fetches.
 pub(crate) const FETCH_REPEATED: &str = "fetch repeated";
-/// Counts gaps in the streams of decisions that peers announce.
 pub(crate) const STREAM_GAP: &str = "stream gap";
 /// Counts streams that were paused at the limit on fetches.
 pub(crate) const STREAM_PAUSED: &str = "stream paused";
 /// Counts decisions that a peer announced, and that contradict one that the replica keeps.
 pub(crate) const OTHER_DECISION_APPLIED: &str = "peer applied another decision";
-/// Counts ranges that anti-entropy has compared.
 pub(crate) const RANGES_COMPARED: &str = "ranges compared";
-/// Counts the compared ranges that differed.
 pub(crate) const RANGES_DIFFERED: &str = "ranges that differed";
 /// Counts digests that the replica ignored, because their peer sent digests too often.
 pub(crate) const DIGEST_TOO_OFTEN: &str = "anti-entropy: asked too often";
@@ -98,22 +88,17 @@ pub(crate) const DIGEST_TOO_OFTEN: &str = "anti-entropy: asked too often";
 pub(crate) const RANGE_NOT_ASKED: &str = "anti-entropy: not what was asked";
 /// Counts versions that a peer lacked, and whose decisions the replica requested.
 pub(crate) const ASKED_WHETHER_REMOVED: &str = "anti-entropy: asked whether removed";
-/// Counts versions that the replica removed without their decisions.
 pub(crate) const REMOVED_WITHOUT_DECISION: &str = "removed without decision";
-/// Counts decisions that the replica has garbage-collected.
 pub(crate) const COLLECTED: &str = "decisions collected";
 /// Counts requests to peers about decisions that the replica has kept for a long time.
 pub(crate) const ASKED_ABOUT_OLD_DECISION: &str = "asked about old decisions";
 
-// The disk.
+// The disk. The counters `DISK_*` count how often the driver has reported each state.
 
 /// Is 1 if the replica started from its write-ahead log.
 pub(crate) const RESTART: &str = "restart";
-/// Counts reports that enough disk space is free again.
 pub(crate) const DISK_NORMAL: &str = "disk: normal";
-/// Counts reports that only the headroom of the disk is left.
 pub(crate) const DISK_LOW: &str = "disk: low";
-/// Counts reports that the disk is full.
 pub(crate) const DISK_FULL: &str = "disk: full";
 /// Counts messages of peers that were dropped while the disk was full.
 pub(crate) const DROPPED_DISK_FULL: &str = "dropped, disk full";

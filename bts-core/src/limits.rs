@@ -111,7 +111,7 @@ pub const FETCHES_PER_SENDER_MAX: usize = 4096;
 /// Largest allowed value of the setting `sessions_per_client`. Also bounds a replica's lists of one client key's sessions that
 /// are no longer connected.
 pub const SESSIONS_PER_CLIENT_MAX: usize = 1024;
-/// Maximum number of disconnected sessions of one client key. At this number, new sessions get no first votes.
+/// While this many open sessions of one client key are not connected, its new sessions get no first votes.
 pub const DISCONNECTED_SESSIONS_PER_CLIENT_MAX: usize = 1024;
 /// Time for which a session counts as live after its last connection has ended, in milliseconds.
 pub const SESSION_LINGERS_MS: u64 = 60_000;

@@ -216,8 +216,8 @@ pub enum ReplyBody {
     Sessions {
         /// Sessions that are connected to this replica, or were within the last minute.
         live: Vec<Session>,
-        /// Other sessions that have not ended, and for which the replica keeps decisions. The oldest come first.
-        disconnected: Vec<Session>,
+        /// Sessions that are open but not live. The oldest come first.
+        not_live: Vec<Session>,
     },
     /// The number and the content of the current version of a key, or `None` if nobody has written the key.
     Current(Option<(u64, Disclosed<Content>)>),
@@ -285,7 +285,7 @@ pub enum Refused {
     /// new configuration.
     #[error("the operators have excluded this client key from the cluster")]
     Excluded,
-    /// Too many disconnected sessions of the client key have not ended. The client must end some of them, and then repeat the
+    /// Too many open sessions of the client key are not connected. The client must end some of them, and then repeat the
     /// take request.
     #[error("too many disconnected sessions of this client key have not ended yet")]
     TooManySessions,

@@ -14,12 +14,10 @@ pub struct Span(u64);
 impl Time {
     pub const ZERO: Self = Self(0);
 
-    /// Returns the point `micros` microseconds after the start.
     pub const fn from_micros(micros: u64) -> Self {
         Self(micros)
     }
 
-    /// Returns the microseconds since the start.
     pub const fn as_micros(self) -> u64 {
         self.0
     }

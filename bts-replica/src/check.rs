@@ -23,7 +23,7 @@ pub struct StoreSummary {
     peers: usize,
     totals: Totals,
     kinds: [(&'static str, u64); NAMES.len()],
-    /// The report of the replica after a replay.
+    /// The status report of the replica after a replay.
     report: Option<Box<StatusReport>>,
 }
 

@@ -17,7 +17,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 
 use crate::event_log::EventKind;
 use crate::handshake::{Admitted, HelloError, WalPositions};
-use crate::inbox::{BATCH_BYTES, Batch, Lane, Sender};
+use crate::inbox::{CHUNK_BYTES, Chunk, Lane, Sender};
 use crate::session_registry::HandshakeGuard;
 use crate::shared::{Arrival, Connection, PositionsRequest, Shared};
 
@@ -161,18 +161,18 @@ async fn read(
     let mut checks = interval_at(Instant::now() + FRAME_TIMEOUT, FRAME_TIMEOUT);
     // If this task was delayed, the next check must not follow at once.
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let (mut batch, mut frame_timer) = (Batch::new(), FrameTimer::default());
+    let (mut chunk, mut frame_timer) = (Chunk::new(), FrameTimer::default());
     let mut long_frame = None;
     loop {
-        let decoded = decode_arrived(reader, &decode, &mut batch);
-        frame_timer.on_frames(batch.len());
-        if batch.len() > 0 {
+        let decoded = decode_arrived(reader, &decode, &mut chunk);
+        frame_timer.on_frames(chunk.len());
+        if chunk.len() > 0 {
             // The driver also gets the messages that preceded an invalid one.
-            lane.send(&mut batch).await;
+            lane.send(&mut chunk).await;
             long_frame = None;
         }
         match decoded {
-            Ok(Decoded::FullBatch) => continue,
+            Ok(Decoded::FullChunk) => continue,
             Ok(Decoded::AllFrames) => {}
             Err(ReadError::Link(error)) => return shared.on_ended(key, who, &error),
             Err(ReadError::Message(error)) => {
@@ -181,7 +181,7 @@ async fn read(
         }
         // Acquires memory for a long frame before it arrives. This bounds the memory that all connections of one public key use for
         // unfinished frames.
-        let long = reader.begun_bytes().filter(|bytes| *bytes > BATCH_BYTES);
+        let long = reader.begun_bytes().filter(|bytes| *bytes > CHUNK_BYTES);
         if let (None, Some(bytes)) = (&long_frame, long) {
             long_frame = tokio::select! {
                 permit = lane.acquire_long_frame(bytes) => Some(permit),
@@ -222,7 +222,7 @@ impl FrameTimer {
 /// Why decoding has stopped.
 enum Decoded {
     AllFrames,
-    FullBatch,
+    FullChunk,
 }
 
 /// Why a connection cannot be read any further.
@@ -231,19 +231,19 @@ enum ReadError {
     Message(DecodeError),
 }
 
-/// Decodes the frames that have arrived, until the batch is full.
+/// Decodes the frames that have arrived, until the chunk is full.
 fn decode_arrived(
     reader: &mut FrameReader,
     decode: impl Fn(&[u8]) -> Result<Arrival, DecodeError>,
-    batch: &mut Batch<Arrival>,
+    chunk: &mut Chunk<Arrival>,
 ) -> Result<Decoded, ReadError> {
-    while !batch.is_full() {
+    while !chunk.is_full() {
         match reader.arrived().map_err(ReadError::Link)? {
-            Some(frame) => batch.add(decode(frame).map_err(ReadError::Message)?, frame.len()),
+            Some(frame) => chunk.add(decode(frame).map_err(ReadError::Message)?, frame.len()),
             None => return Ok(Decoded::AllFrames),
         }
     }
-    Ok(Decoded::FullBatch)
+    Ok(Decoded::FullChunk)
 }
 
 /// The reason why a connection has no Hello.

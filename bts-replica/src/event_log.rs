@@ -19,7 +19,7 @@ const TOTAL_LIMIT: (u32, Duration) = (100, Duration::from_millis(200));
 /// Maximum number of public keys that are counted separately, for each kind of event. All others share one count. Each kind has its
 /// own limit, so a flood of one kind cannot hide the senders of another kind.
 const KEYS_MAX: usize = 1024;
-/// Maximum number of public keys that a report names, for each kind of event.
+/// Maximum number of public keys that a status report names, for each kind of event.
 const REPORTED_KEYS_MAX: usize = 16;
 
 /// The kind of an event, named after what the client or peer did.
@@ -119,7 +119,7 @@ impl EventLog {
         EventKind::ALL.map(total).into()
     }
 
-    /// Adds the counts to a report of the replica.
+    /// Adds the counts to a status report.
     pub(crate) fn add_to(&self, report: &mut StatusReport) {
         let counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
         for kind in EventKind::ALL {

@@ -22,8 +22,8 @@ use schedule::Schedule;
 
 /// Minimum number of bytes that are counted for an item, because small messages grow when they are decoded.
 const ITEM_BYTES_MIN: usize = 4 << 10;
-/// A batch is full when it counts this many bytes. A frame with more bytes is *long*.
-pub(crate) const BATCH_BYTES: usize = 64 << 10;
+/// A chunk is full when it counts this many bytes. A frame with more bytes is *long*.
+pub(crate) const CHUNK_BYTES: usize = 64 << 10;
 
 /// The sender to whom a lane belongs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,9 +49,9 @@ pub(crate) struct Lane<T> {
     long_frames: Arc<Semaphore>,
 }
 
-/// Items of one connection that are queued together. This is unrelated to a batch of the write-ahead log.
+/// Items of one connection that are queued together.
 #[derive(Debug)]
-pub(crate) struct Batch<T> {
+pub(crate) struct Chunk<T> {
     /// The items, each with its counted bytes.
     items: Vec<(T, usize)>,
     bytes: usize,
@@ -165,15 +165,15 @@ impl<T> Lane<T> {
         self.acquire(&self.long_frames, bytes).await
     }
 
-    /// Waits until the whole batch fits into the lane, queues its items, and leaves it empty.
-    pub(crate) async fn send(&self, batch: &mut Batch<T>) {
-        if batch.items.is_empty() {
+    /// Waits until the whole chunk fits into the lane, queues its items, and leaves it empty.
+    pub(crate) async fn send(&self, chunk: &mut Chunk<T>) {
+        if chunk.items.is_empty() {
             return;
         }
-        let bytes = std::mem::take(&mut batch.bytes);
+        let bytes = std::mem::take(&mut chunk.bytes);
         // Each item releases its bytes when the driver takes it.
         self.acquire(&self.free_bytes, bytes).await.forget();
-        self.shared.push(self.sender, batch.items.drain(..));
+        self.shared.push(self.sender, chunk.items.drain(..));
     }
 
     async fn acquire(&self, free_bytes: &Arc<Semaphore>, bytes: usize) -> OwnedSemaphorePermit {
@@ -189,7 +189,7 @@ impl<T> Lane<T> {
     }
 }
 
-impl<T> Batch<T> {
+impl<T> Chunk<T> {
     pub(crate) fn new() -> Self {
         Self {
             items: Vec::new(),
@@ -208,9 +208,9 @@ impl<T> Batch<T> {
         self.items.len()
     }
 
-    /// Returns whether the batch must be sent before more is added. So a batch always fits into a lane.
+    /// Returns whether the chunk must be sent before more is added. So a chunk always fits into a lane.
     pub(crate) fn is_full(&self) -> bool {
-        self.bytes >= BATCH_BYTES
+        self.bytes >= CHUNK_BYTES
     }
 }
 
@@ -340,9 +340,9 @@ mod tests {
         let inbox = Inbox::new();
         for seed in [1, 2] {
             let lane = inbox.lane(client(seed));
-            let mut batch = Batch::new();
-            (0..60).for_each(|_| batch.add(seed, 1));
-            lane.send(&mut batch).await;
+            let mut chunk = Chunk::new();
+            (0..60).for_each(|_| chunk.add(seed, 1));
+            lane.send(&mut chunk).await;
         }
         let time = |seed| if seed == 1 { 10 * MS } else { MS };
         let served = take_with(&inbox, 55, time);
@@ -396,15 +396,15 @@ mod tests {
         assert!(inbox.shared.lock().by_sender.is_empty());
     }
 
-    /// A batch gets no more turns than the same items sent one by one.
+    /// A chunk gets no more turns than the same items sent one by one.
     #[tokio::test]
-    async fn inbox_batch_gets_no_more_turns_than_single_items() {
+    async fn inbox_chunk_gets_no_more_turns_than_single_items() {
         let inbox = Inbox::new();
         let crowded = inbox.lane(client(1));
-        let mut batch = Batch::new();
-        (0..50).for_each(|_| batch.add("crowd", 1));
-        crowded.send(&mut batch).await;
-        assert!(batch.items.is_empty());
+        let mut chunk = Chunk::new();
+        (0..50).for_each(|_| chunk.add("crowd", 1));
+        crowded.send(&mut chunk).await;
+        assert!(chunk.items.is_empty());
         let (quiet, peer) = (
             inbox.lane(client(2)),
             inbox.lane(Sender::Replica(ReplicaId(1))),
@@ -417,24 +417,24 @@ mod tests {
         assert_eq!(take(&inbox, 100).await, ["crowd"; 48]);
     }
 
-    /// Small items count as `ITEM_BYTES_MIN`, in a batch too. Each item frees its own bytes.
+    /// Small items count as `ITEM_BYTES_MIN`, in a chunk too. Each item frees its own bytes.
     #[tokio::test]
-    async fn inbox_batches_fill_a_lane_as_single_items_do() {
+    async fn inbox_chunks_fill_a_lane_as_single_items_do() {
         let inbox = Inbox::new();
         let lane = inbox.lane(client(1));
         let fits = client(1).lane_bytes_max() / ITEM_BYTES_MIN;
-        let (mut batch, mut sent) = (Batch::new(), 0);
+        let (mut chunk, mut sent) = (Chunk::new(), 0);
         while sent < fits {
-            while !batch.is_full() {
-                batch.add(sent, 1);
+            while !chunk.is_full() {
+                chunk.add(sent, 1);
                 sent += 1;
             }
-            lane.send(&mut batch).await;
+            lane.send(&mut chunk).await;
         }
-        assert_eq!(sent, fits, "a lane is filled by whole batches");
-        batch.add(sent, 1);
-        batch.add(sent + 1, 1);
-        let mut waiting = Box::pin(lane.send(&mut batch));
+        assert_eq!(sent, fits, "a lane is filled by whole chunks");
+        chunk.add(sent, 1);
+        chunk.add(sent + 1, 1);
+        let mut waiting = Box::pin(lane.send(&mut chunk));
         for item in 0..2 {
             tokio::select! {
                 biased;
@@ -449,24 +449,24 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn inbox_batch_always_fits_into_an_empty_lane() {
+    async fn inbox_chunk_always_fits_into_an_empty_lane() {
         for sender in [client(1), Sender::Replica(ReplicaId(1))] {
             let frame_max = sender.lane_bytes_max() / 2;
-            let mut batch = Batch::new();
-            while !batch.is_full() {
-                batch.add((), ITEM_BYTES_MIN - 1);
+            let mut chunk = Chunk::new();
+            while !chunk.is_full() {
+                chunk.add((), ITEM_BYTES_MIN - 1);
             }
-            batch.bytes -= ITEM_BYTES_MIN;
-            assert!(!batch.is_full());
-            batch.add((), frame_max);
-            assert!(batch.bytes <= sender.lane_bytes_max());
+            chunk.bytes -= ITEM_BYTES_MIN;
+            assert!(!chunk.is_full());
+            chunk.add((), frame_max);
+            assert!(chunk.bytes <= sender.lane_bytes_max());
         }
     }
 
     async fn send<T>(lane: &Lane<T>, item: T, bytes: usize) {
-        let mut batch = Batch::new();
-        batch.add(item, bytes);
-        lane.send(&mut batch).await;
+        let mut chunk = Chunk::new();
+        chunk.add(item, bytes);
+        lane.send(&mut chunk).await;
     }
 
     /// Waits for items and takes up to `items_max`, each of which takes equally long.

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-/// How long a measurement is reused. Any client can request a report, so a report must be cheap.
+/// How long a measurement is reused. Any client can request a status report, so creating one must be cheap.
 const AGE_MAX: Duration = Duration::from_secs(1);
 
 /// The last measurement, and its time.

@@ -11,14 +11,14 @@ use bts_core::replica::{DecodedRecord, Record, Replica, Unreplayable, WalReader}
 
 use crate::state_machine::Start;
 
-/// Maximum number of records that a thread receives at once. These batches are unrelated to those of the write-ahead log.
-const BATCH_RECORDS: usize = 128;
-/// Number of batches that may be queued for each thread.
-const QUEUED_BATCHES: usize = 4;
+/// Maximum number of records that a thread receives at once.
+const CHUNK_RECORDS: usize = 128;
+/// Number of chunks that may be queued for each thread.
+const QUEUED_CHUNKS: usize = 4;
 /// Maximum number of threads that decode records. With more, the thread that applies the records is the bottleneck.
 const READERS_MAX: usize = 3;
 
-type Batch<T> = Vec<(Lsn, T)>;
+type Chunk<T> = Vec<(Lsn, T)>;
 
 /// Restores the replica of bts-core from its log.
 pub fn replica(start: Start<'_>) -> Result<Replica, Unreplayable> {
@@ -33,16 +33,16 @@ pub fn replica(start: Start<'_>) -> Result<Replica, Unreplayable> {
     thread::scope(|scope| {
         let lane = |_| reader(scope, WalReader::new(options.configuration.clone()));
         let (lanes, read): (Vec<_>, Vec<_>) = (0..readers).map(lane).unzip();
-        // Batches go to the readers round-robin, and come back in the same order. So the log ends at the first closed channel. If
+        // Chunks go to the readers round-robin, and come back in the same order. So the log ends at the first closed channel. If
         // the reader ended because of a panic, this scope panics too.
         let read = (0..readers)
             .cycle()
             .map_while(move |lane| read.get(lane)?.recv().ok());
         let applier = scope.spawn(move || Replica::restore_read(options, now, read.flatten(), out));
         for lane in lanes.iter().cycle() {
-            let batch: Batch<_> = (&mut *log).take(BATCH_RECORDS).collect();
+            let chunk: Chunk<_> = (&mut *log).take(CHUNK_RECORDS).collect();
             // Sending fails if the replay has failed. `applier` has the error.
-            if batch.is_empty() || lane.send(batch).is_err() {
+            if chunk.is_empty() || lane.send(chunk).is_err() {
                 break;
             }
         }
@@ -55,13 +55,13 @@ pub fn replica(start: Start<'_>) -> Result<Replica, Unreplayable> {
 fn reader<'scope>(
     scope: &'scope Scope<'scope, '_>,
     mut reader: WalReader,
-) -> (SyncSender<Batch<Record>>, Receiver<Batch<DecodedRecord>>) {
-    let (lane, records) = sync_channel::<Batch<Record>>(QUEUED_BATCHES);
-    let (done, read) = sync_channel(QUEUED_BATCHES);
+) -> (SyncSender<Chunk<Record>>, Receiver<Chunk<DecodedRecord>>) {
+    let (lane, records) = sync_channel::<Chunk<Record>>(QUEUED_CHUNKS);
+    let (done, read) = sync_channel(QUEUED_CHUNKS);
     scope.spawn(move || {
-        for batch in records {
+        for chunk in records {
             let read = |(lsn, record)| (lsn, reader.read(record));
-            if done.send(batch.into_iter().map(read).collect()).is_err() {
+            if done.send(chunk.into_iter().map(read).collect()).is_err() {
                 break;
             }
         }
@@ -79,7 +79,7 @@ mod tests {
     use crate::driver::tests::settings;
     use crate::state_machine::options;
 
-    const RECORDS: u64 = 10 * (BATCH_RECORDS as u64) + 7;
+    const RECORDS: u64 = 10 * (CHUNK_RECORDS as u64) + 7;
 
     /// Restores a replica from records with these numbers, and returns those that are obsolete. Each record settles more take
     /// requests than the one before it.

@@ -22,7 +22,7 @@ pub trait StateMachine {
     /// Returns the time at which the replica needs an [`Input::Tick`], and the reason.
     fn deadline(&self) -> Option<(Time, &'static str)>;
 
-    /// Returns the number of the next decision that the replica expects from this peer. The Hello contains it.
+    /// Returns the number of the next decision that the replica expects from this peer, for the answer to the peer's Hello.
     fn stream_next(&self, peer: ReplicaId) -> u64;
 
     /// Returns the state of the replica, for `/metrics` and `/readyz`. With the default implementation, a replica that has peers

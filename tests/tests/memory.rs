@@ -54,7 +54,7 @@ fn with_entries(sessions: u64, entries: u64) -> (Replica, i64) {
             .flat_map(share)
             .map(|entry| Record::Entry(entry, None))
     });
-    assert_eq!(replica.live().count() as u64, ENTRIES);
+    assert_eq!(replica.present_contents().count() as u64, ENTRIES);
     (replica, kept - TUPLE_BYTES as i64)
 }
 

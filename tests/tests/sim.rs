@@ -13,6 +13,8 @@ const SEEDS: u64 = 300;
 const RECONFIGURATIONS: u64 = 30;
 /// Number of further seeds in which replicas lose their logs.
 const LOSSES: u64 = 30;
+/// Number of further seeds in which writes fail.
+const FAILED_WRITES: u64 = 60;
 
 #[test]
 fn sim_seeds_hold() {
@@ -64,6 +66,21 @@ fn sim_a8_replicas_with_lost_logs_are_excluded() {
     ] {
         assert!(coverage.count(mark) > 0, "no {mark}");
     }
+}
+
+/// writes fail, and replicas rebuild themselves from their disks without a restart. `BTS_SEEDS` sets the number of seeds.
+#[test]
+fn sim_failed_writes_lose_nothing() {
+    let count = std::env::var("BTS_SEEDS").map_or(Ok(FAILED_WRITES), |it| it.parse());
+    let mut coverage = Coverage::default();
+    for seed in 3_000..3_000 + count.expect("BTS_SEEDS is a number") {
+        let mut params = RunParams::draw(seed);
+        (params.rates.full_disks, params.rates.failed_writes) = (0, 1 + seed % 5);
+        let (report, _) = Run::of(params).finish();
+        assert!(report.violations.is_empty(), "seed {seed}: {report}");
+        coverage.add(&report.coverage);
+    }
+    assert!(coverage.count("failed write") > 0);
 }
 
 #[test]

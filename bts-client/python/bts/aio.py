@@ -289,7 +289,9 @@ class Results(Stream[Finished]):
 
 
 class Queue:
-    """A queue that loses no task. Each task has exactly one result, but may run more than once. Get it from `Space.queue`.
+    """A queue that loses no task. Get it from `Space.queue`.
+
+    Each task ends with exactly one result or failure, unless a client retries it. A task may run more than once.
 
     Tasks and results are fields. Rust programs store their structs as JSON text, so use the module `json` for those.
     """

@@ -265,8 +265,8 @@ impl Restore<'_> {
         }
     }
 
-    /// Returns whether this client has written a marker, or an operator a `done` marker. Ignores all other markers, because a
-    /// malicious client could write one to prevent the restore.
+    /// Returns whether the space `name` has a trusted marker with this state. The client trusts its own markers, and the `done`
+    /// markers of operators. It ignores all others, because a malicious client could write one to prevent the restore.
     async fn has_marker(&self, name: &SpaceName, state: &str) -> Result<bool, Error> {
         let ((space, marker), cluster) = (self.marker(name, state), self.client.cluster());
         let operators = &cluster.configuration().policy().operators;

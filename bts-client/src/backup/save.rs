@@ -112,7 +112,7 @@ fn spaces_to_save(client: &Client, named: &[SpaceName], sizes: &SpaceSizes) -> B
         spaces.extend(sizes.sizes.keys().cloned());
     }
     if named.is_empty() && sizes.is_partial {
-        // A malicious client can create so many spaces that the reports omit others. It cannot remove a space from the cluster
+        // A malicious client can create so many spaces that status reports omit others. It cannot remove a space from the cluster
         // file.
         let (cluster, me) = (client.cluster(), client.public_key());
         let policy = cluster.configuration().policy();

@@ -1,4 +1,4 @@
-//! The names and sizes of the spaces, from the reports of a quorum. Faulty replicas can neither hide a space nor inflate its size.
+//! The names and sizes of the spaces, from `q` status reports. Faulty replicas can neither hide a space nor inflate its size.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -66,7 +66,7 @@ impl SpaceSizes {
     }
 }
 
-/// Returns the reports of at least a quorum.
+/// Returns the status reports of at least a quorum.
 async fn reports(client: &Client) -> Result<(Vec<StatusReport>, ClusterSize), BackupError> {
     let (mut needed, mut answered) = (0, 0);
     for wait in WAITS {

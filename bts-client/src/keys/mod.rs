@@ -1,7 +1,7 @@
 //! Keys, and the coordination primitives that are built on them: counters, logs, locks, barriers and elections.
 //!
 //! Methods of [`Space`](crate::Space), such as [`key`](crate::Space::key) and [`mutex`](crate::Space::mutex), return the handles.
-//! Handles are cheap to clone, and nothing needs to be created first. Writers need the rights to insert and to take in the space.
+//! Handles are cheap to clone, and nothing needs to be created first. Writers need the rights to insert, read and take.
 //!
 //! `docs/guide/` in the repository has examples, and lists the guarantees against malicious replicas and clients.
 

@@ -240,7 +240,7 @@ impl Claimer {
                     let Some(tuple) = self.pick_among_oldest().await? else {
                         break;
                     };
-                    let template = find::version(tuple.version, &tuple.id, queue);
+                    let template = find::revision(tuple.revision, &tuple.id, queue);
                     let claimed = self.queue.claim(template, &self.holder).await?;
                     if claimed.is_some() {
                         return Ok(claimed);

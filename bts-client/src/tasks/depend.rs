@@ -58,7 +58,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Replaces a blocked task if the task that it waits for has ended. Returns the new version, or `None` if the task was not
+    /// Replaces a blocked task if the task that it waits for has ended. Returns the new revision, or `None` if the task was not
     /// replaced.
     async fn unblock_one(&self, blocked: TaskTuple) -> Result<Option<TaskTuple>, Error> {
         let next = self.resolve(blocked.clone()).await?;

@@ -1,4 +1,4 @@
-//! Templates that find tasks. The columns are kind, queue, state, priority, id, version, holder, input, output, notes.
+//! Templates that find tasks. The columns are kind, queue, state, priority, id, revision, holder, input, output, notes.
 
 use super::task_tuple::{Row, State};
 use crate::template;
@@ -35,8 +35,8 @@ pub(crate) fn with_id(id: &str, queue: &str) -> TypedTemplate<Row> {
     template![?String, queue, ?String, ?i64, id, ?u64, ?String, _, _, ?String]
 }
 
-/// Finds a task if nobody has replaced this version of it.
+/// Finds a task if nobody has replaced this revision of it.
 #[rustfmt::skip]
-pub(crate) fn version(version: u64, id: &str, queue: &str) -> TypedTemplate<Row> {
-    template![?String, queue, ?String, ?i64, id, version, ?String, _, _, ?String]
+pub(crate) fn revision(revision: u64, id: &str, queue: &str) -> TypedTemplate<Row> {
+    template![?String, queue, ?String, ?i64, id, revision, ?String, _, _, ?String]
 }

@@ -1,6 +1,6 @@
 //! Heartbeats for claimed tasks, and the reaper, which requeues tasks whose holders stopped responding.
 //!
-//! Each heartbeat of a holder increases the version of its task. If another process sees the same version for a whole heartbeat
+//! Each heartbeat of a holder increases the revision of its task. If another process sees the same revision for a whole heartbeat
 //! timeout, it requeues the task, or fails a task that has lost too many claims. Each process measures this time with its own
 //! clock, so the clocks need not agree.
 //!
@@ -89,7 +89,7 @@ impl HeldTask {
         self.queue.store_result(&task, result).await
     }
 
-    /// Replaces the task by the version that `step` returns, or removes the task if `step` returns `None`. Ends the claim. Fails
+    /// Replaces the task by the revision that `step` returns, or removes the task if `step` returns `None`. Ends the claim. Fails
     /// if the claim is already lost.
     pub(crate) async fn end(
         self,
@@ -179,7 +179,7 @@ impl LazyReaper {
 #[derive(Debug)]
 pub(crate) struct Reaper {
     queue: Queue,
-    /// The version of each held task, and when this process first saw it.
+    /// The revision of each held task, and when this process first saw it.
     seen: HashMap<String, (u64, Instant)>,
     /// Number of holders that claimed a task or sent a heartbeat between the last two scans.
     alive: usize,
@@ -257,19 +257,19 @@ impl Reaper {
         Ok(())
     }
 
-    /// Returns the tasks whose version has not changed for a whole heartbeat timeout.
+    /// Returns the tasks whose revision has not changed for a whole heartbeat timeout.
     fn timed_out(&mut self, held: Vec<TaskTuple>, now: Instant) -> Vec<TaskTuple> {
         let mut seen = HashMap::new();
         let (mut timed_out, mut alive) = (Vec::new(), HashSet::new());
         for tuple in held {
             let since = match self.seen.get(&tuple.id) {
-                Some((version, since)) if *version == tuple.version => *since,
+                Some((revision, since)) if *revision == tuple.revision => *since,
                 _ => {
                     alive.insert(tuple.holder.clone());
                     now
                 }
             };
-            seen.insert(tuple.id.clone(), (tuple.version, since));
+            seen.insert(tuple.id.clone(), (tuple.revision, since));
             if now.duration_since(since) >= tuple.heartbeat_timeout() {
                 timed_out.push(tuple);
             }

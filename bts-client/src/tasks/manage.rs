@@ -133,7 +133,7 @@ impl<T, R> Tasks<T, R> {
             let template = find::of_kind(kind, &self.queue.name);
             for tuple in self.queue_with_timeout().list(template).await? {
                 let known = tasks.get(&tuple.id);
-                if known.is_none_or(|known| known.version < tuple.version) {
+                if known.is_none_or(|known| known.revision < tuple.revision) {
                     tasks.insert(tuple.id.clone(), tuple);
                 }
             }

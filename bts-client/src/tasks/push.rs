@@ -21,7 +21,7 @@ const CONCURRENT: usize = 64;
 pub enum Priority {
     /// After all others.
     Low = 0,
-    /// The default.
+    /// After `High`, and before `Low`.
     #[default]
     Normal = 1,
     /// Before all others.
@@ -151,7 +151,7 @@ fn is_task_id(text: &str) -> bool {
 async fn write(queue: Queue, mut tuple: TaskTuple) -> Result<Option<TaskTuple>, Error> {
     if !tuple.notes.after.is_empty() {
         tuple = queue.resolve(tuple).await?;
-        tuple.version = 0;
+        tuple.revision = 0;
     }
     let tuple = queue.write(tuple).await?;
     Ok(Some(tuple).filter(|tuple| tuple.state == State::Blocked))

@@ -29,14 +29,14 @@ impl Queue {
         }
     }
 
-    /// Replaces this version of a task, or removes it if `new` is `None`. Returns false if another process has replaced or removed
-    /// the version.
+    /// Replaces this revision of a task, or removes it if `new` is `None`. Returns false if another process has replaced or removed
+    /// the revision.
     pub(crate) async fn replace(
         &self,
         old: &TaskTuple,
         new: Option<&TaskTuple>,
     ) -> Result<bool, Error> {
-        let template = find::version(old.version, &old.id, &self.name);
+        let template = find::revision(old.revision, &old.id, &self.name);
         let replaced = match new.map(TaskTuple::to_row) {
             Some(row) => self.space.swapp(template, move |_| row.clone()).await?,
             None => self.space.inp(template).await?,
@@ -65,7 +65,7 @@ impl Queue {
         Ok(TaskTuple::from_row(claiming(holder)(taken)))
     }
 
-    /// Returns the tasks that match. A task that changes during the call may be missing, or appear in several versions.
+    /// Returns the tasks that match. A task that changes during the call may be missing, or appear in several revisions.
     pub(crate) async fn list(&self, template: TypedTemplate<Row>) -> Result<Vec<TaskTuple>, Error> {
         let rows = self.space.rd_all(template).await?;
         Ok(rows.into_iter().filter_map(TaskTuple::from_row).collect())
@@ -168,7 +168,7 @@ impl Queue {
         }
         let mut is_refused = false;
         for id in new {
-            let template = find::version(0, id, &self.name);
+            let template = find::revision(0, id, &self.name);
             is_refused |= self.space.inp(template).await?.is_some();
         }
         match is_refused {

@@ -1,8 +1,8 @@
 //! The tuple that represents a task in the space, from the push until a reader confirms the result.
 //!
-//! Each step replaces the tuple in one atomic swap and increases its version, and each step names the version that it replaces.
-//! If two processes replace the same version, only one succeeds (optimistic concurrency control). So a task is never lost, and
-//! never has two results.
+//! The tuple contains a counter, its *revision*. Each step names the revision that it replaces, and increases it in one swap.
+//! If two processes replace the same revision, only one succeeds (optimistic concurrency control). So a task is never lost, and
+//! ends only once unless a client retries it.
 //!
 //! This file contains the steps as functions without I/O.
 
@@ -17,7 +17,7 @@ use crate::value::shortened;
 
 /// Bytes that a pushed task must leave free in its tuple, for the notes of its workers.
 const NOTES_BYTES: usize = 8 * 1024;
-/// Minimum total length of the fields state, version, holder and notes; padding fills the rest. So claiming a task usually does
+/// Minimum total length of the fields state, revision, holder and notes; padding fills the rest. So claiming a task usually does
 /// not lengthen its tuple, and replicas that are low on disk space accept the swap.
 const PADDED_BYTES: usize = 300;
 /// Maximum number of errors that are stored. The latest are kept.
@@ -81,7 +81,7 @@ pub(crate) const RESULT: &str = "result";
 pub(crate) const FAILED: &str = "failed task";
 pub(crate) const KINDS: [&str; 3] = [TASK, RESULT, FAILED];
 
-/// The fields of the tuple: kind, queue, state, priority, id, version, holder, input, output, notes.
+/// The fields of the tuple: kind, queue, state, priority, id, revision, holder, input, output, notes.
 pub(crate) type Row = (
     String,
     String,
@@ -102,7 +102,7 @@ pub(crate) struct TaskTuple {
     pub(crate) state: State,
     pub(crate) priority: i64,
     pub(crate) id: String,
-    pub(crate) version: u64,
+    pub(crate) revision: u64,
     /// The worker or reader that has the task, or the task for which a blocked one waits.
     pub(crate) holder: String,
     pub(crate) input: Field,
@@ -160,7 +160,7 @@ impl TaskTuple {
             state: State::Waiting,
             priority,
             id,
-            version: 0,
+            revision: 0,
             holder: String::new(),
             input,
             output: nothing(),
@@ -181,14 +181,14 @@ impl TaskTuple {
     /// Reads a task from its tuple. Returns `None` if the tuple contains no task. Notes that cannot be read are ignored, so that
     /// a malicious tuple cannot stop a worker.
     pub(crate) fn from_row(row: Row) -> Option<Self> {
-        let (_, queue, state, priority, id, version, holder, input, output, notes) = row;
+        let (_, queue, state, priority, id, revision, holder, input, output, notes) = row;
         let state = State::ALL.into_iter().find(|one| one.name() == state)?;
         Some(Self {
             queue,
             state,
             priority,
             id,
-            version,
+            revision,
             holder,
             input,
             output,
@@ -200,7 +200,7 @@ impl TaskTuple {
         let mut notes = serde_json::to_string(&self.notes).unwrap_or_default();
         // JSON allows spaces at the end.
         let others =
-            self.state.name().len() + self.holder.len() + codec::encoded_len(&self.version);
+            self.state.name().len() + self.holder.len() + codec::encoded_len(&self.revision);
         let padding = PADDED_BYTES.saturating_sub(others + notes.len());
         notes.extend(std::iter::repeat_n(' ', padding));
         (
@@ -209,7 +209,7 @@ impl TaskTuple {
             self.state.name().into(),
             self.priority,
             self.id.clone(),
-            self.version,
+            self.revision,
             self.holder.clone(),
             self.input.clone(),
             self.output.clone(),
@@ -234,7 +234,7 @@ impl TaskTuple {
         next.fail_if_too_large()
     }
 
-    /// Renews the claim: the new version is a heartbeat.
+    /// Renews the claim: the new revision is a heartbeat.
     pub(crate) fn renewed(self, progress: &str, now_ms: u64) -> Self {
         let (state, holder) = (self.state, self.holder.clone());
         let mut next = self.next(state, &holder);
@@ -348,8 +348,8 @@ impl TaskTuple {
     fn next(mut self, state: State, holder: &str) -> Self {
         self.state = state;
         self.holder = holder.into();
-        // A malicious client can write any version. Wrapping is safe, because each step names the exact version that it replaces.
-        self.version = self.version.wrapping_add(1);
+        // A malicious client can write any revision. Wrapping is safe, because each step names the exact revision that it replaces.
+        self.revision = self.revision.wrapping_add(1);
         self
     }
 
@@ -367,7 +367,7 @@ impl TaskTuple {
             return self;
         }
         let mut next = Self::new(&self.queue, shortened(&self.id), 0, nothing());
-        next.version = self.version;
+        next.revision = self.revision;
         next.state = State::Finished;
         next.notes.has_failed = true;
         next.notes.errors = vec!["the task is too large".into()];
@@ -383,7 +383,7 @@ fn nothing() -> Field {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tasks::find::{of_kind, version};
+    use crate::tasks::find::{of_kind, revision};
     use crate::template::Query;
     use crate::tuple::to_tuple;
 
@@ -405,15 +405,15 @@ mod tests {
             .renewed("half", 1_700_000_007_500);
         let again = TaskTuple::from_row(running.to_row()).expect("it is a task");
         assert_eq!(again, running);
-        assert_eq!(again.version, 2);
+        assert_eq!(again.revision, 2);
         assert_eq!(again.heartbeat_timeout(), Duration::from_secs(30));
     }
 
-    /// A worker that lost its claim names a version that no longer exists.
+    /// A worker that lost its claim names a revision that no longer exists.
     #[test]
-    fn task_tuple_each_step_makes_a_new_version() {
+    fn task_tuple_each_step_makes_a_new_revision() {
         let running = task().claimed(&worker(), 0);
-        let old = version(running.version, &running.id, "frames");
+        let old = revision(running.revision, &running.id, "frames");
         let steps = [
             running.clone().renewed("", 0),
             running.clone().expired(),

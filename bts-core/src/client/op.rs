@@ -171,7 +171,7 @@ pub enum Outcome {
     Current(KeyVersion),
     /// A compare-and-swap has won. Its replacement, if there is one, has this hash.
     Replaced(ContentHash),
-    /// The reports of the replicas that have answered, and how long each answer took.
+    /// The status reports of the replicas that have answered, and how long each answer took.
     Inspected(BTreeMap<ReplicaId, (StatusReport, Span)>),
     /// The sessions have ended. `q` replicas have acknowledged each end.
     Ended,

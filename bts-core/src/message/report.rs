@@ -23,7 +23,7 @@ pub struct StatusReport {
     pub spaces: Vec<(SpaceName, u64)>,
     /// Decisions that the replica keeps.
     pub kept_decisions: u64,
-    /// Number of `rd` and `in` that wait for a match.
+    /// Number of `rd`, `in` and watches that wait for a match.
     pub waiters: u64,
     /// Some blocked `rd` and `in`, in spaces that the client may read. Only operators see those of other client keys.
     #[serde(deserialize_with = "codec::at_most::<REPORTED_WAITERS_MAX, _, _>")]
@@ -67,6 +67,6 @@ pub struct ReportedWaiter {
     pub space: SpaceName,
     /// Whether the operation will take the tuple.
     pub is_take: bool,
-    /// The template, or `None` if it is too long for a report.
+    /// The template, or `None` if it is too long for a status report.
     pub template: Option<Template>,
 }

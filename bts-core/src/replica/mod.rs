@@ -196,7 +196,7 @@ impl Replica {
         timer.into_iter().chain(others).min()
     }
 
-    /// Returns where this peer should continue its stream of decisions. The driver puts the number into the Hello.
+    /// Returns where this peer should continue its stream of decisions. The driver sends it in the answer to the peer's Hello.
     pub fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.streams.expected_next(peer)
     }

@@ -69,7 +69,7 @@ pub struct Limits {
     pub waiting_bytes_per_client: usize,
     /// Size of each of the three quotas of a client key, in bytes.
     pub stored_bytes_per_client: u64,
-    /// While a client key has this many disconnected sessions, the replica refuses take requests of its new sessions.
+    /// While this many open sessions of a client key are not connected, its new sessions get no first votes.
     pub disconnected_sessions_per_client: usize,
     /// How long a session counts as live after its last connection ended.
     pub session_lingers: Span,

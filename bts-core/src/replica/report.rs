@@ -8,8 +8,8 @@ use crate::limits::REPORTED_SPACES_MAX;
 use crate::message::StatusReport;
 
 impl Replica {
-    /// Returns all present contents, in the order of their ids.
-    pub fn live(&self) -> impl Iterator<Item = (VersionId, ContentHash)> {
+    /// Returns the id and the hash of each present content, in the order of their ids.
+    pub fn present_contents(&self) -> impl Iterator<Item = (VersionId, ContentHash)> {
         let contents = self
             .ctx
             .state()
@@ -24,7 +24,7 @@ impl Replica {
         kept.map(|(_, kept)| (kept.decided.id().clone(), kept.decided.take().taker()))
     }
 
-    /// Returns a report without evidence, and without names of spaces and clients. Clients cannot increase its size or its cost.
+    /// Returns a status report without evidence and names of spaces and clients. Clients cannot increase its size or its cost.
     pub fn summary(&self) -> StatusReport {
         let configuration = &self.ctx.options.configuration;
         let of_replicas = |counts: &BTreeMap<PublicKey, u64>| {

@@ -9,11 +9,11 @@ use bts_core::message::{ClientBody, Refused, ReplyBody};
 use crate::harness::{Harness, Sent};
 use crate::reports::forbidden;
 
-fn listing(live: &[u64], disconnected: &[u64]) -> ReplyBody {
+fn listing(live: &[u64], not_live: &[u64]) -> ReplyBody {
     let sessions = |all: &[u64]| all.iter().copied().map(Session).collect();
     ReplyBody::Sessions {
         live: sessions(live),
-        disconnected: sessions(disconnected),
+        not_live: sessions(not_live),
     }
 }
 
@@ -61,8 +61,8 @@ fn sessions_f1_are_ended_only_if_q_replicas_do_not_see_them() {
     assert_eq!(harness.outcome(), Outcome::Ended);
 }
 
-/// A faulty replica has already heard of a process that is just starting, and calls its session disconnected. The client does not end
-/// this session.
+/// A faulty replica has already heard of a process that is just starting, and says that its session is open but not live. The
+/// client does not end this session.
 #[test]
 fn sessions_f2_are_not_ended_if_one_replica_calls_them_disconnected() {
     let mut harness = Harness::of_four();

@@ -71,8 +71,8 @@ impl Samples {
         let current = ReplyBody::Current(Some((1, Disclosed(content.to_wire()))));
         let change = JournalEvent {
             author: PublicKey([5; 32]),
-            id: content.id,
-            tuple: content.tuple,
+            id: content.id.clone(),
+            tuple: content.tuple.clone(),
             is_taken: true,
         };
         let page = JournalPage {

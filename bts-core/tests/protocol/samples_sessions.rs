@@ -31,7 +31,7 @@ impl Samples {
     pub(crate) fn session_replies(&self) -> Vec<Named<ReplyBody>> {
         let sessions = ReplyBody::Sessions {
             live: vec![SESSION],
-            disconnected: vec![Session(1), Session(2)],
+            not_live: vec![Session(1), Session(2)],
         };
         let (ended, too_many) = (Refused::SessionEnded, Refused::TooManySessions);
         vec![

@@ -53,7 +53,7 @@ fn catch_up_r66_catching_up_is_reported() {
     let asking = progress(&mut world, &client, 0, 1);
     assert!(!asking.is_caught_up && asking.complete_at_us.is_none());
     assert_eq!((asking.passed, asking.fetched, asking.fetching), (0, 0, 0));
-    let list = world.replica(1).live().collect();
+    let list = world.replica(1).present_contents().collect();
     world.peer(1, 0, list_of_all(list));
     let fetching = progress(&mut world, &client, 0, 1);
     assert!(!fetching.is_caught_up);
@@ -65,7 +65,7 @@ fn catch_up_r66_catching_up_is_reported() {
     let done = progress(&mut world, &client, 0, 1);
     assert!(done.is_caught_up && done.complete_at_us > before.complete_at_us);
     assert_eq!((done.fetching, done.maybe_removed), (0, 0));
-    assert_eq!(world.replica(0).live().count(), 120);
+    assert_eq!(world.replica(0).present_contents().count(), 120);
     // There is no progress to report while the peer is disconnected.
     world.step(0, Input::PeerDisconnected(ReplicaId(1)));
     let progress = world.report(&client, 0).anti_entropy;
@@ -126,7 +126,7 @@ impl Outage {
 
     /// Returns whether replica 0 has caught up: it holds as many entries as are left.
     fn is_caught_up(&self, world: &mut World) -> bool {
-        world.replica(0).live().count() == self.left.len()
+        world.replica(0).present_contents().count() == self.left.len()
     }
 
     /// Lets time pass until replica 0 has caught up, and prints how many messages this took.
@@ -228,7 +228,7 @@ fn catch_up_peer_that_sends_no_contents_delays_little() {
     world.wire.clear();
     world.step(0, Input::PeerConnected(ReplicaId(2), 0));
     let (began, mut seen) = (world.now, 0);
-    while world.replica(0).live().count() < entries as usize {
+    while world.replica(0).present_contents().count() < entries as usize {
         world.pass_ms(10);
         assert!(world.now < began + PASS_TIME, "s0 does not catch up");
         // The faulty peer connects first.
@@ -241,7 +241,7 @@ fn catch_up_peer_that_sends_no_contents_delays_little() {
             let (0, 2, PeerMessage::RangeDigest(asked)) = (from, to, message) else {
                 continue;
             };
-            let all = world.replica(1).live();
+            let all = world.replica(1).present_contents();
             let after = all.filter(|(id, _)| asked.from.as_ref().is_none_or(|from| id > from));
             let items: Vec<_> = after.take(RANGE_CONTENTS_MAX).collect();
             let is_cut = items.len() == RANGE_CONTENTS_MAX;

@@ -60,7 +60,7 @@ fn low_disk_r33_catches_up_when_disk_space_is_freed() {
     assert!(!world.is_held(&client, 0, &missed));
     world.step(0, Input::Disk(DiskState::Normal));
     world.pass_ms(400);
-    let held: Vec<_> = world.replica(0).live().collect();
+    let held: Vec<_> = world.replica(0).present_contents().collect();
     assert!(held.contains(&(missed.id.clone(), missed.hash)), "{held:?}");
     world.out(&client, 3, task(3), &[0]);
 }

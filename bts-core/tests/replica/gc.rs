@@ -128,9 +128,9 @@ fn gc_e2_replacement_that_was_taken_earlier_is_removed() {
     world.decide(&[0], &decision);
     world.receive_collected(&replacement.id);
     world.assert_state(&client, &[0], &replacement, State::Collected);
-    assert_eq!(world.replica(0).live().count(), 0);
+    assert_eq!(world.replica(0).present_contents().count(), 0);
     world.restart(0);
-    assert_eq!(world.replica(0).live().count(), 0);
+    assert_eq!(world.replica(0).present_contents().count(), 0);
 }
 
 /// After a restart, a replica does not know which peers have logged a decision, and they may have collected it. So it asks them.

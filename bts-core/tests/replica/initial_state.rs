@@ -95,8 +95,8 @@ fn initial_state_c7_contains_the_same_after_a_second_reconfiguration() {
         assert!(again.recovered.is_empty(), "all of it was decided");
         let held = Summary::of(&first).present;
         let mut third = next_configuration(&second, &again, &[]);
-        let live = third.replica(2).live().map(|(id, _)| id);
-        assert_eq!(live.collect::<BTreeSet<_>>(), held, "seed {seed}");
+        let present = third.replica(2).present_contents().map(|(id, _)| id);
+        assert_eq!(present.collect::<BTreeSet<_>>(), held, "seed {seed}");
     }
     assert!(removed > 0 && recovered > 0, "{removed} {recovered}");
 }

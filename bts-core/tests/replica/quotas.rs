@@ -75,7 +75,11 @@ fn quota_c6_decided_swap_is_applied_beyond_the_quota() {
     let swap = client.take_and_replace(&target, 1, longer);
     assert_refused!(world.ask_vote(&client, 0, &swap), Limit(_));
     world.receive_decision(&swap);
-    let present: Vec<_> = world.replica(0).live().map(|(id, _)| id).collect();
+    let present: Vec<_> = world
+        .replica(0)
+        .present_contents()
+        .map(|(id, _)| id)
+        .collect();
     assert_eq!(present, [target.id.next()]);
 }
 
@@ -179,7 +183,7 @@ fn quota_r72_write_backs_beyond_the_writers_limit_count_for_the_reader() {
         let entry = entry();
         world.peer(3, 0, PeerMessage::Relay { entry });
     }
-    assert_eq!(world.replica(0).live().count(), 3 + 3 + 3 + 3);
+    assert_eq!(world.replica(0).present_contents().count(), 3 + 3 + 3 + 3);
     let target = world.target(copied[0].clone());
     world.receive_decision(&writer.take(&target, 1));
     let answer = world.write_back(&reader, entry());
@@ -219,5 +223,5 @@ fn quota_r72_one_key_fills_at_most_twice_its_limit() {
             }
         }
     }
-    assert_eq!(world.replica(0).live().count(), 6);
+    assert_eq!(world.replica(0).present_contents().count(), 6);
 }

@@ -175,7 +175,7 @@ fn sessions_f4_new_sessions_must_end_old_ones() {
 }
 
 /// a replica lists the sessions of a key only after it has run for a while. It reports a session as live if it is
-/// connected or was a moment ago, and as disconnected if it won something but is not live.
+/// connected or was a moment ago, and lists the other open sessions as not live.
 #[test]
 fn sessions_r69_sessions_are_listed_after_a_delay() {
     let mut world = limited();
@@ -187,10 +187,10 @@ fn sessions_r69_sessions_are_listed_after_a_delay() {
     let starting = Some(ReplyBody::Refused(Refused::Starting));
     assert_eq!(ask(&mut world, &two, 0), starting);
     world.pass(LINGERS);
-    let listing = |live: &[u64], disconnected: &[u64]| {
+    let listing = |live: &[u64], not_live: &[u64]| {
         let sessions = |all: &[u64]| all.iter().copied().map(Session).collect();
-        let (live, disconnected) = (sessions(live), sessions(disconnected));
-        Some(ReplyBody::Sessions { live, disconnected })
+        let (live, not_live) = (sessions(live), sessions(not_live));
+        Some(ReplyBody::Sessions { live, not_live })
     };
     assert_eq!(ask(&mut world, &two, 0), listing(&[1, 2], &[]));
     world.disconnect(&one);

@@ -1,4 +1,4 @@
-//! Counts what the driver does, for reports and for the [`Monitor`].
+//! Counts what the driver does, for status reports and for the [`Monitor`].
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -79,7 +79,7 @@ impl Observations {
         self.disk_low_since = disk.warning().map(|_| since);
     }
 
-    /// Adds the counters of the server to a report for a client.
+    /// Adds the counters of the server to a status report for a client.
     pub(super) fn add_to(&mut self, report: &mut StatusReport) {
         let all: u64 = self.requests.values().sum();
         let requests = all - self.requests[ClientBody::Inspect.name()];

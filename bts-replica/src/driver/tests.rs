@@ -18,7 +18,7 @@ use bts_link::cluster::{Cluster, ReplicaInfo};
 use super::*;
 use crate::inbox::Sender;
 use crate::settings::{Durability, Settings};
-use crate::store::{Log, Store};
+use crate::store::{Records, Store};
 
 mod clients;
 
@@ -210,7 +210,7 @@ struct TracedStore {
 }
 
 impl Store for TracedStore {
-    fn replay(&mut self, read: &mut dyn FnMut(Log<'_>)) -> Result<u64, StoreError> {
+    fn replay(&mut self, read: &mut dyn FnMut(Records<'_>)) -> Result<u64, StoreError> {
         read(&mut std::iter::empty());
         Ok(0)
     }

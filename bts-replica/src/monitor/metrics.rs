@@ -129,7 +129,7 @@ impl Metrics<'_> {
         self.gauge("bts_entries", "Stored tuples and keys", report.entries)?;
         let help = "Decisions that a client or peer may still need";
         self.gauge("bts_kept_decisions", help, report.kept_decisions)?;
-        let help = "Operations that wait for a tuple";
+        let help = "Operations that wait for a match, including watches";
         self.gauge("bts_blocked_operations", help, report.waiters)?;
         self.gauge("bts_sessions", "Connected client sessions", report.sessions)?;
         let help = "Length of the write-ahead log";

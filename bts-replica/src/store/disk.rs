@@ -25,7 +25,7 @@ use super::open::{Examined, create, examine};
 use super::replay::Replay;
 use super::segments::{Segments, WalDir};
 use super::wal_files::{Totals, WalFiles};
-use super::{Log, Store, StoreError, Usage, WriteBatch};
+use super::{Records, Store, StoreError, Usage, WriteBatch};
 
 /// A batch is split after the record with which it exceeds this many bytes. Each part is written and synced separately.
 const BATCH_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 64 << 20 };
@@ -427,7 +427,7 @@ fn new_buffer() -> Vec<u8> {
 }
 
 impl Store for DiskStore {
-    fn replay(&mut self, read: &mut dyn FnMut(Log<'_>)) -> Result<u64, StoreError> {
+    fn replay(&mut self, read: &mut dyn FnMut(Records<'_>)) -> Result<u64, StoreError> {
         if matches!(self.log, Writing::Failed) {
             self.discard_compaction();
             let found = examine(&self.wal_dir)?;

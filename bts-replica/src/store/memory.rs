@@ -3,7 +3,7 @@
 use bts_core::ids::Lsn;
 use bts_core::replica::Unreplayable;
 
-use super::{Log, Store, StoreError, WriteBatch};
+use super::{Records, Store, StoreError, WriteBatch};
 
 /// Discards all records. A restart creates a new incarnation, which the peers refuse if they remember the old one. This keeps the
 /// replica from returning without its votes.
@@ -17,7 +17,7 @@ impl Store for MemoryStore {
         false
     }
 
-    fn replay(&mut self, read: &mut dyn FnMut(Log<'_>)) -> Result<u64, StoreError> {
+    fn replay(&mut self, read: &mut dyn FnMut(Records<'_>)) -> Result<u64, StoreError> {
         read(&mut std::iter::empty());
         Ok(0)
     }

@@ -68,7 +68,7 @@ pub(crate) struct Usage {
 }
 
 /// The records that a replay reads, in the order of their numbers.
-pub(crate) type Log<'a> = &'a mut dyn Iterator<Item = (Lsn, Record)>;
+pub(crate) type Records<'a> = &'a mut dyn Iterator<Item = (Lsn, Record)>;
 
 /// A write-ahead log. After an error, it must be replayed before it can be used again.
 pub(crate) trait Store: Send + 'static {
@@ -78,7 +78,7 @@ pub(crate) trait Store: Send + 'static {
     }
 
     /// Passes all durable records to `read`, and returns their number. The store can be used when this has succeeded.
-    fn replay(&mut self, read: &mut dyn FnMut(Log<'_>)) -> Result<u64, StoreError>;
+    fn replay(&mut self, read: &mut dyn FnMut(Records<'_>)) -> Result<u64, StoreError>;
 
     /// Writes and syncs a batch, and returns the number of the last record in the log.
     fn write(&mut self, batch: WriteBatch) -> Result<Option<Lsn>, StoreError>;

@@ -49,18 +49,18 @@ struct NewestFile {
 /// A finished segment: its records, and the next file, which its last batch names.
 struct Rotation {
     next: SegmentId,
-    records: Records,
+    records: RecordSummary,
 }
 
 /// How many records a file has, and the numbers of the first and the last one.
 #[derive(Default)]
-struct Records {
+struct RecordSummary {
     count: u64,
     first: Lsn,
     last: Lsn,
 }
 
-impl Records {
+impl RecordSummary {
     fn add(&mut self, lsn: u64) {
         if self.count == 0 {
             self.first = Lsn(lsn);
@@ -209,7 +209,7 @@ fn read_batches(
     } = newest;
     let file = reader.file();
     let read_error = wal_dir.error(file, "read");
-    let mut records = Records::default();
+    let mut records = RecordSummary::default();
     let changes = read_changes(wal_dir, &reader, &first, &mut records)?;
     let mut next_file = changes.next_file;
     let mut state = first_state(changes, &first, file).ok_or_else(|| {
@@ -324,7 +324,7 @@ fn read_changes(
     wal_dir: &WalDir,
     reader: &FrameReader,
     frame: &Frame,
-    records: &mut Records,
+    records: &mut RecordSummary,
 ) -> Result<MetadataUpdate, StoreError> {
     let mut read = || {
         let (mut rest, changes) = format::split_body(reader.body(frame))?;

@@ -49,7 +49,7 @@ impl Probe {
     }
 
     fn update(&self, index: u32, replica: &Replica) {
-        let ids = replica.live().map(|(id, _)| id).collect();
+        let ids = replica.present_contents().map(|(id, _)| id).collect();
         self.held().insert(index, ids);
     }
 

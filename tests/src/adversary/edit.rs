@@ -94,8 +94,8 @@ fn edit_reply(misbehavior: &Misbehavior, context: &mut LiarContext, mut reply: R
                 let statuses = candidates.iter_mut().map(|c| (&c.id, &mut c.status));
                 statuses.for_each(|(id, status)| falsify(context, id, status));
             }
-            // Claims that connected sessions are disconnected.
-            ReplyBody::Sessions { live, disconnected } => disconnected.append(live),
+            // Claims that live sessions are not live.
+            ReplyBody::Sessions { live, not_live } => not_live.append(live),
             body @ ReplyBody::Removed { .. } => *body = ReplyBody::Won,
             _ => {}
         }

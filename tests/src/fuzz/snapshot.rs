@@ -191,7 +191,7 @@ impl Fixture {
         let log = (1..).map(Lsn).zip(initial.records);
         let replica = Replica::restore(options, Time::ZERO, log, &mut Outputs::default());
         let replica = replica.expect("it is a log");
-        assert_eq!(replica.live().count(), merged.present());
+        assert_eq!(replica.present_contents().count(), merged.present());
     }
 }
 

@@ -13,7 +13,7 @@ use bts_replica::StateMachine;
 /// A state machine that a server can run, and whose contents the simulator can examine.
 pub trait ReplicaMachine: StateMachine + Debug + Send {
     /// Returns the contents that the replica holds. Faulty replicas return nothing.
-    fn live(&self) -> Vec<(VersionId, ContentHash)> {
+    fn present_contents(&self) -> Vec<(VersionId, ContentHash)> {
         Vec::new()
     }
 
@@ -24,9 +24,8 @@ pub trait ReplicaMachine: StateMachine + Debug + Send {
 }
 
 impl ReplicaMachine for Replica {
-    fn live(&self) -> Vec<(VersionId, ContentHash)> {
-        let live = Self::live(self);
-        live.collect()
+    fn present_contents(&self) -> Vec<(VersionId, ContentHash)> {
+        self.present_contents().collect()
     }
 
     fn kept(&self) -> Vec<(VersionId, ClientId)> {

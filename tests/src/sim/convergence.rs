@@ -104,7 +104,9 @@ impl World {
     /// Returns the contents that at least one of these replicas holds.
     fn held_by(&self, ids: &[ReplicaId]) -> Live {
         let nodes = ids.iter().filter_map(|id| self.replicas.get(id));
-        nodes.flat_map(|node| node.machine.live()).collect()
+        nodes
+            .flat_map(|node| node.machine.present_contents())
+            .collect()
     }
 
     /// Describes the wanted contents that a replica lacks although another one holds them.

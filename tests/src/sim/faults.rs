@@ -70,6 +70,12 @@ pub(super) fn plan_faults(params: &RunParams, rng: &mut Rng, world: &mut World) 
     for _ in 0..count(params.rates.full_disks) {
         plan_full_disk(params, rng, world);
     }
+    for _ in 0..count(params.rates.failed_writes) {
+        let (ids, span_us) = (params.all_or_one(300, rng), rng.below(1_500_000));
+        world.after(rng.below(params.faults_us), move |world| {
+            ids.iter().for_each(|id| world.fail_writes(*id, span_us));
+        });
+    }
     for _ in 0..count(params.rates.crashes).min(params.clients as u64) {
         let client = rng.index(params.clients);
         world.after(rng.below(params.faults_us), move |world| {

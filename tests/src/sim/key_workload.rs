@@ -68,7 +68,12 @@ impl Run {
         let expiring: Vec<_> = expiring.map(|(hash, it)| (it.id.clone(), *hash)).collect();
         for content in expiring {
             // The check of convergence shows later that the other replicas remove the content too.
-            let holds = |id| self.world.replicas[id].machine.live().contains(&content);
+            let holds = |id| {
+                self.world.replicas[id]
+                    .machine
+                    .present_contents()
+                    .contains(&content)
+            };
             if connected_replicas.iter().any(holds) {
                 let is_removed = |world: &World| world.contents.removed.contains_key(&content.0);
                 self.require(&format!("{} expires", content.0), is_removed);

@@ -93,11 +93,25 @@ impl World {
 
     /// Recovers a replica from its log, unless the reconfigurer keeps it stopped.
     pub(super) fn recover(&mut self, id: ReplicaId, run: u64) {
-        let now_us = self.now_us();
         let own = self.configuration_of(Node::Replica(id));
-        let (Some(own), Some(node)) = (own, self.replicas.get_mut(&id)) else {
+        let (Some(own), Some(mut out)) = (own, self.replay(id, run)) else {
             return;
         };
+        let node = self.node(id);
+        (node.supervisor, node.run) = (Some(node.disk.supervisor(own.size())), run);
+        // Nobody is connected yet.
+        out.send.clear();
+        self.drop_notices(Node::Replica(id));
+        self.carry_out(id, out);
+        // A single replica needs no peer to accept its write-ahead log.
+        self.run_supervisor(id);
+    }
+
+    /// Replaces the state machine of a replica by one that has replayed its log. Returns the outputs of the replay.
+    pub(super) fn replay(&mut self, id: ReplicaId, run: u64) -> Option<replica::Outputs> {
+        let now_us = self.now_us();
+        let own = self.configuration_of(Node::Replica(id))?;
+        let node = self.replicas.get_mut(&id)?;
         let records = node.disk.durable().to_vec();
         let mut options = self.setup.replica_options(&own, id.0);
         options.run = run;
@@ -108,15 +122,12 @@ impl World {
         let mut out = replica::Outputs::default();
         match Replica::restore(options, now, records, &mut out) {
             Ok(machine) => node.machine = Box::new(machine),
-            Err(why) => return self.violation(format!("{id} cannot restart: {why}")),
+            Err(why) => {
+                self.violation(format!("{id} cannot restart: {why}"));
+                return None;
+            }
         }
-        (node.supervisor, node.run) = (Some(node.disk.supervisor(own.size())), run);
-        // Nobody is connected yet.
-        out.send.clear();
-        self.drop_notices(Node::Replica(id));
-        self.carry_out(id, out);
-        // A single replica needs no peer to accept its write-ahead log.
-        self.run_supervisor(id);
+        Some(out)
     }
 
     /// Returns a copy of a replica's disk.

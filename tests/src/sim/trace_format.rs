@@ -62,12 +62,8 @@ fn reply_body(body: &ReplyBody) -> String {
         ReplyBody::NotHeld { id, hash } => format!("not-held {id} {hash}"),
         ReplyBody::Refused(why) => format!("refused {why:?}"),
         ReplyBody::Page { candidates, .. } => format!("page of {}", candidates.len()),
-        ReplyBody::Sessions { live, disconnected } => {
-            format!(
-                "sessions: live {}, disconnected {}",
-                list(live),
-                list(disconnected)
-            )
+        ReplyBody::Sessions { live, not_live } => {
+            format!("sessions: live {}, not_live {}", list(live), list(not_live))
         }
         other => format!("{other:?}"),
     }

@@ -6,20 +6,34 @@
 
 use bts_core::ids::{Lsn, ReplicaId};
 use bts_core::replica::{DiskState, Input, Outputs, Record};
-use bts_core::supervisor::{Job, WriteBatch};
+use bts_core::supervisor::{Job, Supervisor};
 use bts_core::time::{Span, Time};
 
 use super::events::Event;
 use super::world::{ReplicaNode, World};
+use crate::kit::node::Node;
 
 /// Minimum time between two writes of the positions of peers.
 const SAVE_PEERS_INTERVAL: Span = Span::from_millis(100);
 
 impl World {
-    /// Begins to write the next batch of a replica, unless one is being written.
+    /// Lets the writes of a replica fail for this many microseconds, as on a full disk.
+    pub fn fail_writes(&mut self, id: ReplicaId, span_us: u64) {
+        let until_us = self.now_us() + span_us;
+        if let Some(node) = self.replicas.get_mut(&id) {
+            node.full_until_us = until_us;
+        }
+    }
+
+    /// Begins the next job of a replica's disk, unless one is running.
     pub(super) fn start_batch(&mut self, id: ReplicaId) {
-        while let Some(batch) = self.node(id).begin_batch() {
-            if batch.records.is_empty() {
+        let now = Time::from_micros(self.now_us());
+        while let Some(job) = self.node(id).next_job(now) {
+            let Job::Write(batch) = job else {
+                self.probe_disk(id);
+                continue;
+            };
+            if self.node(id).batch.insert(batch).records.is_empty() {
                 self.node(id).end_batch();
             } else {
                 let (least, most) = self.setup.sync_us;
@@ -31,14 +45,68 @@ impl World {
 
     /// Ends the current batch of a replica.
     pub(super) fn on_synced(&mut self, id: ReplicaId) {
+        let now_us = self.now_us();
         let node = self.node(id);
         let position = node.disk.position();
-        if node.batch.is_some() {
+        if node.batch.is_some() && now_us < node.full_until_us {
+            self.on_write_failed(id);
+        } else if node.batch.is_some() {
             node.end_batch();
             self.run_supervisor(id);
         } else if position > Lsn(0) {
             // The event was planned before a crash or a stop. The replica must tolerate a repeated `Synced`.
             self.drive_replica(id, Input::Synced(position));
+        }
+    }
+
+    /// Drops the unsynced records, rebuilds the replica from its disk, and disconnects its clients, as the server does. The
+    /// connections to its peers stay.
+    fn on_write_failed(&mut self, id: ReplicaId) {
+        self.trace(|| format!("{id} cannot write"));
+        self.observer.coverage.mark("failed write");
+        let (now, run) = (Time::from_micros(self.now_us()), self.rng.number());
+        let node = self.node(id);
+        let (Some(batch), Some(supervisor)) = (node.batch.take(), &mut node.supervisor) else {
+            return;
+        };
+        let lost = [&batch.records[..], &supervisor.next_batch().records].concat();
+        node.disk.cut_power(Vec::new());
+        supervisor.on_restored(now, node.disk.position(), "full".into());
+        if node.correct {
+            self.observer.on_lost(id, &lost);
+        }
+        for link in self.network.links() {
+            if matches!(link, (Node::Client(_), to) if to == Node::Replica(id)) {
+                self.reset(link);
+            }
+        }
+        if let Some(out) = self.replay(id, run) {
+            self.carry_out(id, out);
+        }
+        self.run_supervisor(id);
+        self.plan_probe(id);
+    }
+
+    /// Tells the supervisor whether writes succeed again.
+    fn probe_disk(&mut self, id: ReplicaId) {
+        let now_us = self.now_us();
+        let node = self.node(id);
+        let disk = (now_us >= node.full_until_us).then_some(DiskState::Normal);
+        if let Some(supervisor) = &mut node.supervisor {
+            supervisor.on_disk_probed(Time::from_micros(now_us), disk);
+        }
+        self.plan_probe(id);
+    }
+
+    fn plan_probe(&mut self, id: ReplicaId) {
+        let now = Time::from_micros(self.now_us());
+        let supervisor = self.node(id).supervisor.as_ref();
+        if let Some(at) = supervisor.and_then(Supervisor::deadline) {
+            self.after(at.since(now).as_micros(), move |world| {
+                if world.is_alive(Node::Replica(id)) {
+                    world.run_supervisor(id);
+                }
+            });
         }
     }
 }
@@ -78,17 +146,15 @@ impl ReplicaNode {
         while let (Some(batch), Some(supervisor)) = (self.batch.take(), &mut self.supervisor) {
             records.extend(batch.records);
             supervisor.on_synced(Time::ZERO, None, DiskState::Normal);
-            self.begin_batch();
+            if let Some(Job::Write(next)) = self.next_job(Time::ZERO) {
+                self.batch = Some(next);
+            }
         }
         records
     }
 
-    fn begin_batch(&mut self) -> Option<&WriteBatch> {
-        // The supervisor needs the time only while the disk is low or full, and simulated writes never report that.
-        match self.supervisor.as_mut()?.next_job(Time::ZERO)? {
-            Job::Write(batch) => Some(self.batch.insert(batch)),
-            Job::ProbeDisk => unreachable!("no write fails"),
-        }
+    fn next_job(&mut self, now: Time) -> Option<Job> {
+        self.supervisor.as_mut()?.next_job(now)
     }
 
     fn end_batch(&mut self) {

@@ -58,6 +58,8 @@ pub struct ReplicaNode {
     pub(super) lost: bool,
     /// If set, the replica crashes at its next write, and is down for this many microseconds.
     pub(super) crash_at_write: Option<u64>,
+    /// Writes fail until this virtual time, because the disk is full.
+    pub(super) full_until_us: u64,
 }
 
 impl ReplicaNode {
@@ -175,6 +177,7 @@ impl World {
             timing: self.timing(),
             work_limits: WorkLimits::default(),
             crash_at_write: None,
+            full_until_us: 0,
         };
         self.replicas.insert(ReplicaId(number), node);
         if correct {

@@ -15,14 +15,27 @@ fn mutants_fit_the_code() {
 }
 
 #[test]
-fn mutants_change_only_files_that_the_review_tables_name() {
-    let security = tree::read("SECURITY.md").text;
-    let quoted = security.split('`');
-    let named: Vec<_> = quoted
-        .filter_map(|it| it.strip_prefix("bts-core/src/"))
-        .collect();
-    let all = mutants::all();
-    let files = all.iter().flat_map(|mutant| mutant.files());
+fn mutants_and_safety_code_are_in_the_review_tables() {
+    const CORE: &str = "bts-core/src/";
+    let (security, sources, mutants) =
+        (tree::read("SECURITY.md"), tree::files("rs"), mutants::all());
+    let quoted = security.text.split('`');
+    let named: Vec<_> = quoted.filter_map(|it| it.strip_prefix(CORE)).collect();
+    let guards_safety = |file: &&str| {
+        let has_rules = !["mod.rs", "value.rs", "observer.rs"]
+            .iter()
+            .any(|it| file.ends_with(it));
+        has_rules
+            && ["consensus/", "crypto/", "replica/kernel/"]
+                .iter()
+                .any(|it| file.starts_with(it))
+    };
+    let core = sources
+        .iter()
+        .filter_map(|file| file.path.strip_prefix(CORE));
+    let files = core
+        .filter(guards_safety)
+        .chain(mutants.iter().flat_map(|mutant| mutant.files()));
     let unnamed = files.filter(|file| !named.iter().any(|name| file.starts_with(name)));
     let unnamed: Vec<_> = unnamed.map(str::to_owned).collect();
     demand_none("SECURITY.md names the code of each rule", &unnamed);

@@ -160,8 +160,8 @@ pub(crate) enum Command {
     /// Show the state of each replica. Operators of the cluster see more than other clients
     ///
     /// DATA says whether a replica has caught up with the others. UP is its uptime. ENTRIES counts its stored tuples, including
-    /// those of tasks, keys and logs. BLOCKED counts the operations that wait for a tuple. SESSIONS and PEERS count the connected
-    /// client sessions and replicas. REFUSED counts the requests that the replica has refused since its start.
+    /// those of tasks, keys and logs. BLOCKED counts the `rd`, `in` and watches that wait for a match. SESSIONS and PEERS count the
+    /// connected client sessions and replicas. REFUSED counts the requests that the replica has refused since its start.
     Status,
     /// Serve a web page on 127.0.0.1 that shows the replicas, tuples and tasks live
     Console(ConsoleOptions),

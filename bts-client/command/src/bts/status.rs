@@ -1,6 +1,6 @@
 //! `bts status`: the state of each replica, and the faults that replicas have seen.
 //!
-//! Faulty replicas may lie in their reports. So an accusation affects the exit code only if `f + 1` replicas agree.
+//! Faulty replicas may lie in their status reports. So an accusation affects the exit code only if `f + 1` replicas agree.
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Ends sessions: the client's own when it closes, and the crashed sessions of its client key.
+//! Ends sessions: the client's own when it closes, and those of crashed clients with the same client key.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -29,7 +29,7 @@ pub(super) struct EndSessions {
 #[derive(Debug)]
 struct SessionReport {
     live: BTreeSet<Session>,
-    disconnected: BTreeSet<Session>,
+    not_live: BTreeSet<Session>,
 }
 
 impl EndSessions {
@@ -57,22 +57,18 @@ impl EndSessions {
         crashed.into_iter().for_each(|id| step.queue_end(id));
     }
 
-    /// Returns up to `SESSIONS_ENDED_AT_ONCE_MAX` crashed sessions: `f+1` replicas report each as disconnected, and `q` do not
-    /// report it as live.
+    /// Returns up to `SESSIONS_ENDED_AT_ONCE_MAX` sessions of crashed clients: `q` replicas do not report the session as live, and
+    /// `f+1` report it as open but not live.
     fn crashed(&self, step: &Step<'_>) -> Vec<Session> {
         let (size, me) = (step.size(), step.shared.me.session);
         let reports = self.reports.values();
         let has_crashed = |session: &Session| {
-            let keeping = reports.clone().filter(|r| r.disconnected.contains(session));
+            let keeping = reports.clone().filter(|r| r.not_live.contains(session));
             let unseen = reports.clone().filter(|r| !r.live.contains(session));
             keeping.count() >= size.weak_quorum() && unseen.count() >= size.quorum()
         };
-        let disconnected: BTreeSet<_> = reports
-            .clone()
-            .flat_map(|r| &r.disconnected)
-            .copied()
-            .collect();
-        let crashed = disconnected
+        let not_live: BTreeSet<_> = reports.clone().flat_map(|r| &r.not_live).copied().collect();
+        let crashed = not_live
             .into_iter()
             .filter(|id| *id != me && has_crashed(id));
         crashed.take(SESSIONS_ENDED_AT_ONCE_MAX).collect()
@@ -97,11 +93,10 @@ impl Operation for EndSessions {
             ReplyBody::Ack => {
                 self.sent.get_mut(&reply.request)?.insert(from);
             }
-            ReplyBody::Sessions { live, disconnected } => {
+            ReplyBody::Sessions { live, not_live } => {
                 let live = live.into_iter().collect();
-                let disconnected = disconnected.into_iter().collect();
-                self.reports
-                    .insert(from, SessionReport { live, disconnected });
+                let not_live = not_live.into_iter().collect();
+                self.reports.insert(from, SessionReport { live, not_live });
                 self.end_crashed(step);
             }
             // The replica does not know yet which sessions are connected. A closing client then gives up the query.

@@ -1,4 +1,4 @@
-//! `inspect`: requests a report from each replica.
+//! `inspect`: requests a status report from each replica.
 
 use std::collections::BTreeMap;
 

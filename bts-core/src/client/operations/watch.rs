@@ -131,8 +131,9 @@ impl Watch {
     }
 
     fn request_pages(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
-        // Pauses a replica that is far ahead only while `f+1` others are catching up. An unconditional pause could last forever,
-        // because other replicas might never report these events.
+        // A replica is far ahead if it has reported many events that the others have not. The client reads its journal slowly, but
+        // only while `f+1` other replicas have more pages. Without this condition the client might slow down forever, because the
+        // others may never report those events.
         let behind = self
             .journals
             .iter()

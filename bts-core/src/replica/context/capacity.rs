@@ -128,8 +128,8 @@ impl Context {
         if self.stores_more_than_it_removes(take) {
             return self.check_fits(own, stored);
         }
-        // A swap moves the charge to the swapping client. Without this check, one client could keep writing while another one takes
-        // over the charges.
+        // The replacement counts against the swapping client. So it must fit into that client's quota, unless the old content used
+        // the same quota. Otherwise two clients could store without limit: one writes tuples, and the other swaps them.
         let taken = self.state().find(&take.id, &take.content);
         let quotas = &self.derived.quotas;
         let frees_own = taken.is_some_and(|it| quotas.quota_of(it.author(), &take.content) == own);

@@ -103,9 +103,10 @@ impl Replica {
         }
     }
 
-    /// Handles a peer's reply that it lacks an item. If the item is a decision that this replica keeps, sends it to the peer. The
-    /// stream of decisions might never announce it again, because a restart can restore a garbage-collected decision that
-    /// the stream has already passed. To collect that decision again, the replica may need this peer to store it.
+    /// Handles a peer's reply that it lacks an item. If the item is a decision that this replica keeps, sends it to the peer.
+    ///
+    /// A restart can bring back a decision that this replica had garbage-collected. To collect it again, the replica may need the
+    /// peer to store it. But the stream of decisions may already be past this decision, and would not announce it.
     pub(in crate::replica) fn on_not_held(&mut self, from: ReplicaId, target: FetchTarget) {
         if let FetchTarget::Decision(id) = &target
             && self.ctx.state().kept(id).is_some()

@@ -66,7 +66,7 @@ impl Replica {
         if self.ctx.state().is_known(id) {
             self.ctx.fetch(target.clone(), Principal::Replica(from));
         }
-        // The limit on open fetches also limits the memory for reports.
+        // The limit on open fetches also limits the memory for peers' reports of collected decisions.
         if self.ctx.fetches.contains(&target) {
             self.ctx.kernel.note_collected_range(from, id, until);
         }

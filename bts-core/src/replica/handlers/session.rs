@@ -53,19 +53,19 @@ pub(in crate::replica) fn on_relayed_end(
     }
 }
 
-/// Tells a client which sessions of its client key are live, and which others have not ended.
+/// Tells a client which sessions of its client key are live, and which others are open.
 pub(in crate::replica) fn on_sessions(ctx: &mut Context, from: ClientId, request: RequestId) {
     if ctx.sessions.is_starting(ctx.now) {
         // This does not count as a refusal, because the client only asks too early.
         return ctx.reply(from, request, ReplyBody::Refused(Refused::Starting));
     }
     let live = ctx.sessions.live(from.key, ctx.now);
-    let open = ctx.state().unended_sessions_of(from.key);
-    let disconnected = open.map(|open| open.session);
-    let disconnected = disconnected.filter(|session| !live.contains(session));
-    let disconnected = disconnected.take(SESSIONS_PER_CLIENT_MAX).collect();
+    let open = ctx.state().open_sessions_of(from.key);
+    let open = open.map(|open| open.session);
+    let not_live = open.filter(|session| !live.contains(session));
+    let not_live = not_live.take(SESSIONS_PER_CLIENT_MAX).collect();
     let live = live.into_iter().collect();
-    ctx.reply(from, request, ReplyBody::Sessions { live, disconnected });
+    ctx.reply(from, request, ReplyBody::Sessions { live, not_live });
 }
 
 /// Returns a refusal if take requests of this session get no first vote.
@@ -75,10 +75,10 @@ pub(super) fn check_session(ctx: &Context, session: ClientId) -> Option<Refused>
         return Some(Refused::SessionEnded);
     }
     let limit = ctx.options.limits.disconnected_sessions_per_client;
-    if state.has_won(&session) || state.unended_sessions(&session.key) < limit {
+    if state.has_won(&session) || state.open_sessions(&session.key) < limit {
         return None;
     }
-    let open = state.unended_sessions_of(session.key);
+    let open = state.open_sessions_of(session.key);
     let disconnected = open.filter(|open| !ctx.sessions.connected().contains(open));
     (disconnected.take(limit).count() >= limit).then_some(Refused::TooManySessions)
 }

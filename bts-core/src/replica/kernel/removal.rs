@@ -33,7 +33,7 @@ impl Kernel {
         reports.insert(from, until);
     }
 
-    /// Drops the reports about a version whose decision the replica no longer fetches.
+    /// Drops the peers' reports that they have collected a decision, once the replica no longer fetches it.
     pub(crate) fn drop_collected_reports(&mut self, id: &VersionId) {
         self.collected_reports.remove(id);
     }

@@ -286,7 +286,7 @@ impl DurableState {
     }
 
     fn acceptor_state_mut(&mut self, id: &VersionId) -> &mut AcceptorState {
-        // A removal drops the votes. A later vote or promise would imply that the replica had never voted.
+        // Removing a version drops its acceptor. A new acceptor would not know the earlier votes, and could contradict them.
         assert!(!self.is_removed(id), "no vote follows the removal of {id}");
         self.acceptors.get_or_insert_with(id, Box::default)
     }

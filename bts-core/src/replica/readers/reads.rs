@@ -1,23 +1,19 @@
-//! Reads: the versions that match, and the two rounds of the proof that none does (R-4.2 to R-4.2d, R-4.3, R-4.4).
+//! Finds the versions that match a read or a listing.
 
 use std::ops::ControlFlow;
 
+use super::Readers;
+use super::absence::undecided_swap;
 use super::waiters::{Waiter, WaiterKind};
-use super::{AbsenceCheck, Readers};
 use crate::codec;
-use crate::content::{Attributes, NewTuple};
 use crate::counters;
 use crate::hash::Digest;
-use crate::ids::{AbsenceCheckId, ClientId, ContentHash, Lsn, RequestId, SpaceName, VersionId};
-use crate::limits::{CANDIDATES_MAX, NOTIFICATIONS_PER_WAITER_MAX, WAITING_SHAPES_PER_CLIENT_MAX};
-use crate::message::{
-    Candidate, ClientBody, ReadRequest, Refused, ReplyBody, Since, VersionStatus,
-};
+use crate::ids::{ClientId, ContentHash, RequestId, VersionId};
+use crate::limits::{CANDIDATES_MAX, NOTIFICATIONS_PER_WAITER_MAX};
+use crate::message::{Candidate, ClientBody, ReadRequest, ReplyBody, VersionStatus};
 use crate::replica::context::{Context, Deferred, Need, PageRequest};
 use crate::replica::derived::index::Viewer;
 use crate::replica::kernel::MatchReply;
-use crate::template::Template;
-use crate::tuple::TupleError;
 
 /// The order of versions in a reply. Those that are reserved for another client come last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -80,71 +76,6 @@ impl Readers {
             .send_matches((from, request), mode, MatchReply::Found(candidates));
     }
 
-    /// Begins an absence check, and tells the client that nothing matches (R-4.2c, round 1).
-    fn answer_empty(
-        &mut self,
-        ctx: &mut Context,
-        from: ClientId,
-        request: RequestId,
-        read: ReadRequest,
-    ) {
-        let check = AbsenceCheck {
-            space: read.space,
-            template: read.template,
-            is_take: read.mode.is_take(),
-            since: Some(ctx.kernel.last_lsn()),
-        };
-        let limit = ctx.options.limits.waiting_bytes_per_client;
-        // Without an absence check, the client has to ask again.
-        let check = self.begin_check(&from, check, limit);
-        let candidates = Vec::new();
-        ctx.reply(from, request, ReplyBody::Found { candidates, check });
-    }
-
-    /// Tells the client whether nothing has matched since the absence check began (R-4.2c, round 2).
-    pub(in crate::replica) fn on_still_empty(
-        &mut self,
-        ctx: &mut Context,
-        from: ClientId,
-        request: RequestId,
-        check: AbsenceCheckId,
-        nonce: u64,
-    ) {
-        let known = self.check_of(&from, check).cloned();
-        let since = match known {
-            None => Since::UnknownCheck,
-            Some(known) if !self.was_empty_since(ctx, &from, &known) => {
-                self.advance_check(&from, check, None);
-                Since::MaybeMatched
-            }
-            Some(_) => {
-                let instant = Some(ctx.kernel.last_lsn());
-                self.advance_check(&from, check, instant);
-                Since::Nothing
-            }
-        };
-        let body = ReplyBody::EmptySince {
-            nonce,
-            check,
-            since,
-        };
-        ctx.reply(from, request, body);
-    }
-
-    fn was_empty_since(&self, ctx: &Context, client: &ClientId, check: &AbsenceCheck) -> bool {
-        let policy = ctx.options.configuration.policy();
-        let (space, template) = (&check.space, &check.template);
-        let sees = |attributes: Option<&Attributes>| {
-            policy.may(&client.key, space, attributes, check.is_take)
-        };
-        let journal = &ctx.derived.journal;
-        let sought = (space, template, check.is_take);
-        check
-            .since
-            .is_some_and(|since| journal.was_empty_since(since, space, template, sees))
-            && undecided_swap(ctx, client, sought, ctx.kernel.last_lsn()).is_none()
-    }
-
     /// Sends one page of all versions that match. The page waits for undecided swaps whose replacements match, if this
     /// replica voted for them before the request arrived. The client of such a swap may already know that it has won.
     pub(in crate::replica) fn on_list(
@@ -187,7 +118,7 @@ impl Readers {
     }
 
     /// Converts versions to the candidates of a reply. With `full`, contents are included until `reply_bytes` is reached.
-    pub(in crate::replica) fn candidates(
+    pub(super) fn candidates(
         &self,
         ctx: &Context,
         client: &ClientId,
@@ -215,7 +146,7 @@ impl Readers {
     }
 
     /// Returns the status of a version. It lists `content` first, if this replica holds it.
-    pub(in crate::replica) fn status(
+    fn status(
         &self,
         ctx: &Context,
         id: &VersionId,
@@ -232,69 +163,6 @@ impl Readers {
             is_contested: ctx.state().is_contested(id),
             is_reserved: reserved.is_some_and(|(client, _)| client != asker),
         }
-    }
-
-    /// Checks the template, and whether the policy lets the client read the space, or take from it.
-    pub(in crate::replica) fn admit(
-        &self,
-        ctx: &Context,
-        from: &ClientId,
-        space: &SpaceName,
-        template: &Template,
-        is_take: bool,
-    ) -> Result<Viewer, Refused> {
-        let malformed = |error: TupleError| Refused::Malformed(error.to_string());
-        template.check().map_err(malformed)?;
-        let policy = ctx.options.configuration.policy();
-        Viewer::admit(policy, from.key, space, is_take).ok_or_else(|| {
-            let what = if is_take { "take from" } else { "read" };
-            Refused::Forbidden(format!("no right to {what} space {space}"))
-        })
-    }
-
-    /// Checks a read. If it waits for matches, also checks that it may be registered.
-    pub(in crate::replica) fn admit_read(
-        &self,
-        ctx: &Context,
-        from: &ClientId,
-        request: RequestId,
-        read: &ReadRequest,
-    ) -> Result<Viewer, Refused> {
-        let viewer = self.admit(ctx, from, &read.space, &read.template, read.mode.is_take())?;
-        if !read.mode.waits() {
-            return Ok(viewer);
-        }
-        let kind = WaiterKind::of(read.mode);
-        self.check_waiter_limits(ctx, (*from, request), &read.space, &read.template, kind)
-            .map_or(Ok(viewer), Err)
-    }
-
-    /// Returns a refusal if this waiter would exceed a limit.
-    pub(super) fn check_waiter_limits(
-        &self,
-        ctx: &Context,
-        (from, request): (ClientId, RequestId),
-        space: &SpaceName,
-        template: &Template,
-        kind: WaiterKind,
-    ) -> Option<Refused> {
-        let waiters = &self.waiters;
-        let limit = ctx.options.limits.waiting_bytes_per_client;
-        let before = waiters.get(&(from, request)).map_or(0, Waiter::bytes);
-        let after = Waiter::bytes_with(template);
-        let others = self.memory.of(&from.key) - before;
-        if after > before && others + after > limit {
-            let why =
-                format!("the blocked operations of each client key may use at most {limit} bytes");
-            return Some(Refused::Limit(why));
-        }
-        let is_allowed = waiters.allows_shape(&from.key, space, template, kind);
-        (!is_allowed).then(|| {
-            let why = "the blocked operations of each client key may use at most";
-            Refused::Limit(format!(
-                "{why} {WAITING_SHAPES_PER_CLIENT_MAX} template shapes"
-            ))
-        })
     }
 
     /// Finds versions that match. Includes reserved ones only if there are too few free ones.
@@ -363,22 +231,4 @@ impl Readers {
             self.offer_at(ctx, id, ends);
         }
     }
-}
-
-/// Returns an undecided swap whose replacement matches. Ignores instances in which this replica first voted or promised after
-/// `until`.
-fn undecided_swap(
-    ctx: &Context,
-    client: &ClientId,
-    (space, template, is_take): (&SpaceName, &Template, bool),
-    until: Lsn,
-) -> Option<VersionId> {
-    let policy = ctx.options.configuration.policy();
-    let matches = |replacement: &NewTuple| {
-        template.matches(&replacement.tuple)
-            && policy.may(&client.key, space, replacement.attributes.as_ref(), is_take)
-    };
-    let mut swaps = ctx.state().undecided_swaps(space, until);
-    let swap = swaps.find(|swap| swap.replacement.as_ref().is_some_and(matches));
-    swap.map(|swap| swap.id.clone())
 }

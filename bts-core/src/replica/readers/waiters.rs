@@ -1,4 +1,4 @@
-//! Waiters: the subscriptions of blocked `rd` and `in` operations, with indexes to find those that match a new tuple. A
+//! Waiters: the `rd`s, `in`s and watches that wait for a match, with indexes to find those that match a new tuple. A
 //! waiter differs from a [deferred](crate::replica::context::Deferred) request: the replica has already answered it.
 //!
 //! Waiters must not make the `out`s of other clients expensive. So the number of template shapes and the memory of each

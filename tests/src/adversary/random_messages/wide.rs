@@ -253,8 +253,8 @@ impl RandomMessages<'_> {
 
     pub(super) fn sessions(&mut self) -> ReplyBody {
         let mut some = || self.one_or_several(|random| Some(Session(random.number(4))));
-        let (live, disconnected) = (some(), some());
-        ReplyBody::Sessions { live, disconnected }
+        let (live, not_live) = (some(), some());
+        ReplyBody::Sessions { live, not_live }
     }
 
     pub(super) fn page(&mut self) -> ReplyBody {

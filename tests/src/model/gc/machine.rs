@@ -302,7 +302,7 @@ impl RealReplica {
 
     pub(super) fn holds(&self, entry: Entry) -> bool {
         self.replica
-            .live()
+            .present_contents()
             .any(|(id, _)| id == *self.messages.id(entry))
     }
 

@@ -270,7 +270,7 @@ impl Voter {
     /// Returns whether it has not decided yet.
     pub(super) fn holds_entry(&self) -> bool {
         // Version 0 of a key is not stored, but its replacement is.
-        self.replica.live().next().is_some() == self.signed.entry.is_some()
+        self.replica.present_contents().next().is_some() == self.signed.entry.is_some()
     }
 
     pub(super) fn deadline(&self) -> Option<Time> {

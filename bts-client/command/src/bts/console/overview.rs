@@ -1,4 +1,4 @@
-//! The overview of a cluster: its replicas, its spaces, waiters and evidence, from the reports of the replicas.
+//! The overview of a cluster: its replicas, its spaces, waiters and evidence, from the status reports of the replicas.
 //!
 //! A faulty replica may report anything. So the overview contains a space or an operation only if `f+1` replicas report it, and
 //! evidence only after verifying it. The figures that a replica reports about itself cannot be verified.
@@ -22,7 +22,7 @@ use crate::progress::Progress;
 use crate::status;
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// A replica that needs longer for its report is shown as silent.
+/// A replica that needs longer for its status report is shown as silent.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(1500);
 /// The number of samples in a chart.
 const SAMPLES: usize = 120;

@@ -10,8 +10,9 @@ use crate::ids::{ClientId, Lsn, ReplicaSet, TakeNumber, VersionId};
 use crate::replica::collections::id_map::IdMap;
 use crate::tombstones::{CreatorSession, RemovedRanges};
 
-/// The replica compacts the tombstone records of a session when there are at least this many, and at least as many as ranges.
-const RANGE_RECORDS_MAX: usize = 16;
+/// Minimum number of tombstone records that a session must have before the replica compacts them. A session with more ranges than
+/// this needs at least one record per range.
+const RECORDS_TO_COMPACT_MIN: usize = 16;
 
 /// A decision that is kept, and what peers have said about it.
 #[derive(Debug)]
@@ -190,7 +191,7 @@ impl Removed {
     pub(super) fn ranges_to_compact(&self, session: &CreatorSession) -> Option<Vec<(u64, u64)>> {
         let records = self.range_records.get(session);
         let records = records.map_or(0, |records| records.needed.len());
-        let is_worthwhile = records >= RANGE_RECORDS_MAX.max(self.ranges_of(session));
+        let is_worthwhile = records >= RECORDS_TO_COMPACT_MIN.max(self.ranges_of(session));
         is_worthwhile.then(|| self.tombstones.ranges_of(session))
     }
 }

@@ -1,4 +1,4 @@
-//! Ended and unended sessions. The replica remembers the end of a session while it keeps a decision that the session won.
+//! Ended and open sessions. The replica remembers the end of a session while it keeps a decision that the session won.
 //! It also remembers the latest 64 other ends of each client key.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -8,14 +8,15 @@ use crate::ids::{ClientId, Lsn, PublicKey, Session};
 use crate::limits::ENDED_SESSIONS_PER_CLIENT_MAX;
 use crate::replica::collections::remove_from;
 
-/// The ended and the unended sessions of all client keys.
+/// The ended and the open sessions of all client keys.
 #[derive(Debug, Default)]
 pub(super) struct SessionEnds {
     /// Ended sessions, with the records that say so.
     ended: BTreeMap<ClientId, Lsn>,
     /// Ended sessions that have won no kept decision, in the order of their records.
     idle: BTreeMap<PublicKey, BTreeSet<(Lsn, Session)>>,
-    unended: BTreeMap<PublicKey, BTreeSet<Session>>,
+    /// Sessions that have won a kept decision, and have not ended.
+    open: BTreeMap<PublicKey, BTreeSet<Session>>,
 }
 
 impl SessionEnds {
@@ -23,14 +24,14 @@ impl SessionEnds {
     pub(super) fn on_kept(&mut self, winner: ClientId) {
         match self.ended.get(&winner) {
             Some(lsn) => remove_from(&mut self.idle, &winner.key, &(*lsn, winner.session)),
-            None => insert_into(&mut self.unended, winner.key, winner.session),
+            None => insert_into(&mut self.open, winner.key, winner.session),
         }
     }
 
     /// Notes that the replica no longer keeps any decision that this session has won. Returns the record that has become obsolete,
     /// if any.
     pub(super) fn on_last_collected(&mut self, winner: ClientId) -> Option<Lsn> {
-        remove_from(&mut self.unended, &winner.key, &winner.session);
+        remove_from(&mut self.open, &winner.key, &winner.session);
         let lsn = *self.ended.get(&winner)?;
         self.add_idle(winner, lsn)
     }
@@ -41,7 +42,7 @@ impl SessionEnds {
             return Some(lsn);
         }
         self.ended.insert(session, lsn);
-        remove_from(&mut self.unended, &session.key, &session.session);
+        remove_from(&mut self.open, &session.key, &session.session);
         match has_won {
             true => None,
             false => self.add_idle(session, lsn),
@@ -78,15 +79,15 @@ impl DurableState {
         self.session_ends.ended.contains_key(session)
     }
 
-    /// Returns the number of unended sessions of this client key.
-    pub(crate) fn unended_sessions(&self, key: &PublicKey) -> usize {
-        self.session_ends.unended.get(key).map_or(0, BTreeSet::len)
+    /// Returns the number of open sessions of this client key.
+    pub(crate) fn open_sessions(&self, key: &PublicKey) -> usize {
+        self.session_ends.open.get(key).map_or(0, BTreeSet::len)
     }
 
-    /// Returns the unended sessions of this client key, the oldest first.
-    pub(crate) fn unended_sessions_of(&self, key: PublicKey) -> impl Iterator<Item = ClientId> {
-        let unended = self.session_ends.unended.get(&key).into_iter().flatten();
-        unended.map(move |session| ClientId {
+    /// Returns the open sessions of this client key, the oldest first.
+    pub(crate) fn open_sessions_of(&self, key: PublicKey) -> impl Iterator<Item = ClientId> {
+        let open = self.session_ends.open.get(&key).into_iter().flatten();
+        open.map(move |session| ClientId {
             key,
             session: *session,
         })

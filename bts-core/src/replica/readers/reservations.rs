@@ -1,0 +1,96 @@
+//! Reservations. A replica briefly reserves a version for the client that found it, and reports other versions first to
+//! other clients. This is only a hint that makes clients compete less.
+
+use super::Readers;
+use crate::ids::{ClientId, PublicKey, VersionId};
+use crate::limits::RESERVATIONS_PER_SESSION_MAX;
+use crate::time::Time;
+
+#[derive(Debug)]
+pub(super) struct Reservation {
+    client: ClientId,
+    pub(super) until: Time,
+    /// Whether another client asked for the version meanwhile.
+    pub(super) wanted: bool,
+}
+
+impl Readers {
+    /// Returns the client for which a version is reserved, and until when.
+    pub(super) fn reserved_for(&self, id: &VersionId, now: Time) -> Option<(ClientId, Time)> {
+        self.reservations
+            .get(id)
+            .filter(|held| held.until > now)
+            .map(|held| (held.client, held.until))
+    }
+
+    /// Notes that another client has asked for a reserved version.
+    pub(super) fn note_wanted(&mut self, id: &VersionId) {
+        if let Some(held) = self.reservations.get_mut(id) {
+            held.wanted = true;
+        }
+    }
+
+    /// Reserves a version until `until`. Does nothing if the version is reserved, the client key is penalized, or the session has
+    /// too many reservations. A client key cannot renew a reservation at once if another client asked for the version meanwhile. It
+    /// must first wait for the length of one reservation.
+    pub(super) fn reserve(&mut self, id: &VersionId, client: ClientId, now: Time, until: Time) {
+        let Some(state) = self.sessions.get_mut(&client) else {
+            return;
+        };
+        if self.unresponsive.contains(&client.key) {
+            return;
+        }
+        if let Some(held) = self.reservations.get(id) {
+            let again = held.client.key == client.key && held.wanted;
+            if held.until > now || (again && held.until + until.since(now) > now) {
+                return;
+            }
+        }
+        if state.reservations.len() >= RESERVATIONS_PER_SESSION_MAX {
+            let is_over = |id: &&VersionId| {
+                let held = self.reservations.get(id);
+                held.is_none_or(|held| held.until <= now)
+            };
+            let over: Vec<_> = state.reservations.iter().filter(is_over).cloned().collect();
+            for id in over {
+                state.reservations.remove(&id);
+                self.reservations.remove(&id);
+            }
+        }
+        if state.reservations.len() >= RESERVATIONS_PER_SESSION_MAX {
+            return;
+        }
+        self.unreserve(id);
+        if let Some(state) = self.sessions.get_mut(&client) {
+            state.reservations.insert(id.clone());
+        }
+        let reservation = Reservation {
+            client,
+            until,
+            wanted: false,
+        };
+        self.reservations.insert(id.clone(), reservation);
+    }
+
+    /// Ends the reservation of a version that was taken. If the holder let the reservation expire and another client key took the
+    /// version, penalizes the holder's client key. Ends the taker's penalty if another client key created the entry.
+    pub(in crate::replica) fn on_taken(&mut self, id: &VersionId, taker: PublicKey, now: Time) {
+        let held = self.reservations.get(id);
+        let ran_out = held.filter(|held| held.until <= now && held.client.key != taker);
+        self.unresponsive
+            .extend(ran_out.map(|held| held.client.key));
+        if id.creator().is_some_and(|creator| *creator != taker) {
+            self.unresponsive.remove(&taker);
+        }
+        self.unreserve(id);
+    }
+
+    /// Ends the reservation of a version.
+    pub(super) fn unreserve(&mut self, id: &VersionId) {
+        if let Some(held) = self.reservations.remove(id)
+            && let Some(state) = self.sessions.get_mut(&held.client)
+        {
+            state.reservations.remove(id);
+        }
+    }
+}
