@@ -75,7 +75,7 @@ fn sim_failed_writes_lose_nothing() {
     let mut coverage = Coverage::default();
     for seed in 3_000..3_000 + count.expect("BTS_SEEDS is a number") {
         let mut params = RunParams::draw(seed);
-        (params.rates.full_disks, params.rates.failed_writes) = (0, 1 + seed % 5);
+        params.fail_writes();
         let (report, _) = Run::of(params).finish();
         assert!(report.violations.is_empty(), "seed {seed}: {report}");
         coverage.add(&report.coverage);

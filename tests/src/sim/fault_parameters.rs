@@ -68,7 +68,7 @@ pub struct Rates {
     pub restarts: u64,
     /// Disks that are full for a while, of one correct replica or of all at once.
     pub full_disks: u64,
-    /// Disks that are full without warning, so that a write fails. Seeds do not draw this rate.
+    /// Disks that are full without warning, so that a write fails.
     pub failed_writes: u64,
     /// How many of a thousand entries one correct replica does not receive from their writers.
     pub dropped_outs: u64,

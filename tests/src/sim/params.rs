@@ -180,6 +180,11 @@ impl RunParams {
         }
     }
 
+    /// Lets writes fail on full disks. Seeds do not draw this fault.
+    pub fn fail_writes(&mut self) {
+        (self.rates.full_disks, self.rates.failed_writes) = (0, 1 + self.setup.seed % 5);
+    }
+
     /// Lets clients use keys, TTLs and watches, and lets liars attack them.
     pub fn add_keys(&mut self) {
         if std::mem::replace(&mut self.has_keys, true) {
