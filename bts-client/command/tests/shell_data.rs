@@ -15,7 +15,7 @@ use script::{bts, command, expect, expect_script, stderr, stdout, until};
 
 /// `yes` runs until the pipe is closed.
 #[test]
-fn shell_closed_pipe_loses_no_taken_tuple() {
+fn shell_closed_pipe_is_an_error_for_taken_tuples() {
     expect_script(&[
         (
             "bts out '(1)'; { yes; bts in --field 0 '(_)'; } | true; bts count '(_)'",
@@ -29,6 +29,11 @@ fn shell_closed_pipe_loses_no_taken_tuple() {
         ),
         (
             "bts out '(2)'; { yes; bts inp --up-to 2 '(_)' 2> errors; } | true; grep -c 'was: (2)' errors",
+            0,
+            "1\n",
+        ),
+        (
+            "bts out '(3)'; { yes; bts swap '(_)' '(4)' 2> errors; } | true; grep -c 'was: (3)' errors",
             0,
             "1\n",
         ),

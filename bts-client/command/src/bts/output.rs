@@ -22,7 +22,8 @@ impl Output {
         }
     }
 
-    /// Returns the output for taken tuples. They exist nowhere else, so a closed pipe is an error.
+    /// Returns the output for taken tuples. They exist nowhere else, so a closed pipe is an error. A reader that leaves after
+    /// the write goes unnoticed.
     pub(crate) fn for_taken_tuples(&self) -> Self {
         Self {
             needs_reader: true,

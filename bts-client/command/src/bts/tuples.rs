@@ -62,7 +62,7 @@ pub(crate) async fn run<M: Mode>(
                 TupleCommand::Swap(_) => Some(space.swap(query, replacement(swap)?).await?),
                 _ => space.swapp(query, replacement(swap)?).await?,
             };
-            printer.lines(swap.authors, old.as_slice())
+            taker.lines(swap.authors, old.as_slice())
         }
         TupleCommand::Count { template } => output.value(Some(space.count(template).await?.into())),
         TupleCommand::Purge { template } => output.value(Some(space.purge(template).await?.into())),
