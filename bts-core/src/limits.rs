@@ -54,9 +54,9 @@ pub const VOTED_INSTANCES_PER_REPLICA_MAX: usize = 16 * 1024;
 /// Size of a session's window of take request numbers. A replica refuses a request if `number >= watermark + UNSETTLED_TAKES_MAX`
 ///
 pub const UNSETTLED_TAKES_MAX: u64 = 4096;
-/// Maximum memory for the waiters and absence checks of one client key, in bytes. Each counts its template and
+/// Default limit on the bytes of the waiters and absence checks of one client key. Each counts its template and
 /// [`WAITER_OVERHEAD_BYTES`], so about 5,000 operations with small templates fit.
-pub const WAITING_BYTES_PER_CLIENT_MAX: usize = 16 * 1024 * 1024;
+pub const WAITING_BYTES_PER_CLIENT: usize = 16 * 1024 * 1024;
 /// Bytes that a waiter or an absence check needs besides its template.
 pub const WAITER_OVERHEAD_BYTES: usize = 3072;
 /// Maximum number of spaces that a status report lists.

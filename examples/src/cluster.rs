@@ -1,5 +1,5 @@
 //! An *embedded* cluster: it runs inside this process, with one thread per replica, for examples and tests. A real deployment
-//! runs `bts-replica` on separate machines, as the README shows.
+//! runs `bts-replica` on separate machines, as docs/operations.md shows.
 
 use std::fs::{self, File, TryLockError};
 use std::io;

@@ -95,7 +95,7 @@ impl Default for Limits {
     fn default() -> Self {
         Self {
             open_votes_per_client: limits::OPEN_VOTES_PER_CLIENT_MAX,
-            waiting_bytes_per_client: limits::WAITING_BYTES_PER_CLIENT_MAX,
+            waiting_bytes_per_client: limits::WAITING_BYTES_PER_CLIENT,
             stored_bytes_per_client: limits::STORED_BYTES_PER_CLIENT,
             disconnected_sessions_per_client: limits::DISCONNECTED_SESSIONS_PER_CLIENT_MAX,
             session_lingers: Span::from_millis(limits::SESSION_LINGERS_MS),

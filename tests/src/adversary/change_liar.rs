@@ -31,7 +31,7 @@ enum Lie {
     Stay,
     /// Replies `Waiting` to every request.
     Withhold,
-    /// Changes or cuts the parts of files.
+    /// Reverses or shortens the parts of files.
     Garble,
     /// Announces different snapshots.
     OtherSnapshots,
@@ -39,7 +39,7 @@ enum Lie {
     Huge,
     /// Proposes different valid values in one ballot, also against a prepared certificate.
     Equivocate,
-    /// Proposes a wrong genesis, or a change that only a stolen key approves.
+    /// Proposes a wrong genesis, or a change that only the stolen operator key approves.
     ProposeInvalid,
     /// Shows transitions that were not decided.
     ForgeTransition,
@@ -49,7 +49,7 @@ enum Lie {
 pub struct ChangeLiar {
     kind: FaultKind,
     key: SigningKey,
-    /// The stolen key of one operator.
+    /// The stolen private key of one operator.
     stolen: SigningKey,
     /// The lies, each with its probability in 1000.
     lies: Vec<(Lie, u64)>,
@@ -140,7 +140,7 @@ impl ChangeLiar {
     }
 
     /// Returns the transition to show: the genuine one, or a forgery. A forgery has real votes for another value, or the
-    /// replica's own vote in the names of all.
+    /// replica's own vote in the names of all replicas.
     pub fn transition(
         &mut self,
         ended: &Configuration,
@@ -216,7 +216,7 @@ impl ChangeLiar {
             self.rng.shuffle(&mut successor.snapshots);
         }
         let promise: PromisePayload = codec::decode_payload(&promise.payload).expect("a promise");
-        // The kind of invalid value depends on the key, so that all peers see the same one.
+        // The kind of invalid value depends on the replica's private key, so that all peers see the same one.
         match (self.tells(Lie::ProposeInvalid), self.key.as_bytes()[0] % 2) {
             (true, 0) => successor.genesis.state = FileId::of(b"wrong"),
             (true, _) => {

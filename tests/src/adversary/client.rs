@@ -130,7 +130,7 @@ impl MaliciousClient {
         replicas.into_iter().map(split).collect()
     }
 
-    /// Sends each replica a different take request of one entry.
+    /// Sends each replica a different take request for one version.
     fn split_takes(&mut self) -> Sent {
         let Some((id, hash, content)) = self.some_entry() else {
             return self.read();
@@ -224,7 +224,7 @@ impl MaliciousClient {
         })
     }
 
-    /// Repeats a request of any client.
+    /// Repeats a known request of any client.
     fn replay(&mut self) -> Sent {
         let knowledge = self.adversaries.knowledge();
         let requests = knowledge
@@ -251,7 +251,7 @@ impl MaliciousClient {
             .collect()
     }
 
-    /// Blocks many `in`s or reserves many entries, and takes nothing.
+    /// Starts many blocking `in`s or reserves many versions, and takes nothing.
     fn many_reads(&mut self, mode: ReadMode) -> Sent {
         let reads = (0..MANY).flat_map(|_| {
             let read = ReadRequest {
@@ -272,7 +272,8 @@ impl MaliciousClient {
         std::iter::repeat_n(statement, MANY).flatten().collect()
     }
 
-    /// Ends the client's own session, a session of an invented key, many sessions that never existed, or the session of another client.
+    /// Ends the client's own session, a session of an invented client key, many sessions that never existed, or the session of
+    /// another client.
     fn end_sessions(&mut self) -> Sent {
         let (own, session) = (self.forge.public(), self.forge.session());
         if self.rng.chance(300) {

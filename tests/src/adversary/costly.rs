@@ -1,6 +1,5 @@
-//! A client that makes the requests of others expensive. It respects all limits, but leaves behind what replicas may have to
-//! examine for later requests: blocked reads, templates of many shapes, many contents of one entry, and decisions that it never
-//! settles.
+//! A client that makes the requests of others expensive. It leaves behind state that replicas may have to examine for later
+//! requests: waiters, templates of many shapes, many contents of one entry, and decisions of take requests that it never settles.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,9 +20,9 @@ use crate::kit::messages::take_message;
 use crate::kit::rng::Rng;
 use crate::kit::tuples::{anything, tuple};
 
-/// Requests that it sends to each replica at once.
+/// Number of requests in a burst of reads or write-backs.
 const AT_ONCE: u64 = 200;
-/// Entries that it takes at once.
+/// Number of swaps in a burst of take requests.
 const TAKEN: u64 = 2;
 
 #[derive(Debug)]
@@ -81,7 +80,7 @@ impl CostlyClient {
         entries.map(write_back).collect()
     }
 
-    /// Takes its own entries and never settles these take requests, so that replicas keep the decisions. All take requests of one
+    /// Swaps its own entries and never settles these take requests, so that replicas keep the decisions. All take requests of one
     /// call have the same number. The counters of the entries have gaps.
     fn take_without_settling(&mut self) -> Vec<ClientBody> {
         let first = 1_000_000 + 2 * TAKEN * self.requests;

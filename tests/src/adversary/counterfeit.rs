@@ -1,4 +1,4 @@
-//! Forged entries and certificates. The entries are in the name of other writers. The certificates contain real votes that are
+//! Forged entries and certificates. The entries are in the name of other creators. The certificates contain real votes that are
 //! too few, duplicated, or for something else.
 
 use bts_core::codec;
@@ -114,7 +114,7 @@ fn corrupt(certificate: &mut QuorumCertificate, how: u64, other: Option<&QuorumC
     }
 }
 
-/// Forges an entry: a copy of a known one, with another counter of the same writer.
+/// Forges an entry: a copy of a known one, with a random counter of the same creator.
 fn invent(context: &mut LiarContext) -> Option<(VersionId, SignedBytes)> {
     let model = {
         let knowledge = context.adversaries.knowledge();

@@ -103,7 +103,7 @@ fn edit_reply(misbehavior: &Misbehavior, context: &mut LiarContext, mut reply: R
     reply
 }
 
-/// Returns any known entry as a candidate, even if it was removed.
+/// Returns any known version as a candidate, even if it was removed.
 pub(super) fn invent(context: &mut LiarContext) -> Option<Candidate> {
     let knowledge = context.adversaries.knowledge();
     let contents: Vec<_> = knowledge.contents.iter().collect();

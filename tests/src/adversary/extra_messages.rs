@@ -81,7 +81,7 @@ fn false_ack(to: ClientId, request: &ClientRequest) -> Vec<Outgoing> {
     vec![answer(to, request, body)]
 }
 
-/// Claims that an entry is removed, or that a take request has votes or has won, whether that is true or not.
+/// Claims that a version is removed, or that a take request has votes or has won, whether that is true or not.
 fn contradict(context: &mut LiarContext, to: ClientId, request: &ClientRequest) -> Vec<Outgoing> {
     let id = match &request.body {
         ClientBody::Take(take) => {
@@ -143,7 +143,7 @@ fn find_nothing(context: &mut LiarContext, to: ClientId, request: &ClientRequest
     vec![answer(to, request, body)]
 }
 
-/// Reports a known entry as present and uncontested, even if it is not.
+/// Reports a known version as present and uncontested, even if it is not. Answers round 2 of a read with "maybe matched".
 fn find_something(
     context: &mut LiarContext,
     to: ClientId,
@@ -268,7 +268,7 @@ fn false_promises(context: &mut LiarContext) -> Vec<Outgoing> {
         .collect()
 }
 
-/// Returns a real certificate for this entry, of any ballot, or none.
+/// Returns a known certificate for this version, of any ballot and kind, or `None`.
 fn false_prepared_certificate(
     context: &mut LiarContext,
     id: &VersionId,
@@ -331,7 +331,7 @@ fn propose(context: &mut LiarContext) -> Vec<Outgoing> {
     sent
 }
 
-/// Sends a random message to a peer, and a random reply to the client that asked.
+/// Sends a random message to a peer. If the input is a request, also sends its client a random reply.
 fn random_messages(context: &mut LiarContext, input: &Input) -> Vec<Outgoing> {
     let to = context.some_peer();
     let mut random = RandomMessages::new(&context.adversaries, &mut context.rng);
@@ -344,7 +344,7 @@ fn random_messages(context: &mut LiarContext, input: &Input) -> Vec<Outgoing> {
     statement.into_iter().chain(answered).collect()
 }
 
-/// Repeats an old message, or votes for entries that nobody wrote, [`FLOOD`] times.
+/// Sends a peer one message [`FLOOD`] times: an old message, or a batch of votes for entries that nobody wrote.
 fn flood(context: &mut LiarContext) -> Vec<Outgoing> {
     let statement = match context.rng.chance(800) {
         true => context.known_peer_message(|_| true),
@@ -355,7 +355,7 @@ fn flood(context: &mut LiarContext) -> Vec<Outgoing> {
     std::iter::repeat_n(statement, FLOOD).flatten().collect()
 }
 
-/// Sends an old message again, to a peer or to the client that asked.
+/// Sends an old message again, to a peer or to the client that asked. Otherwise sends a peer a known decision.
 fn replay(context: &mut LiarContext, input: &Input) -> Vec<Outgoing> {
     let others = context.peers();
     let knowledge = context.adversaries.knowledge();

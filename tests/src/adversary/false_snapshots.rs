@@ -24,7 +24,7 @@ pub struct StoppedWals {
 
 #[derive(Clone, Copy, Debug)]
 enum Lie {
-    /// Leaves out this many records in 1000.
+    /// Leaves out this many of 1000 records.
     Omit(u64),
     /// Leaves out the end of the log.
     Cut,
@@ -36,7 +36,7 @@ enum Lie {
     Voted,
     /// Adds prepared certificates of other replicas.
     Prepared,
-    /// Claims that this many entries in 1000 are removed, and that their decisions were garbage-collected.
+    /// Claims that this many of 1000 entries are removed, and that their decisions were garbage-collected.
     Removed(u64),
     /// Claims that all sessions have settled all their take requests.
     Settled,
@@ -165,7 +165,7 @@ pub(super) fn takes_of(record: &Record) -> Vec<SignedBytes> {
     }
 }
 
-/// Returns the entry that a record names, if there is one.
+/// Returns the version that an entry, a decision or a prepare vote names. Returns `None` for other records.
 fn entry_of(record: &Record) -> Option<VersionId> {
     match record {
         Record::Entry(entry, _) => {

@@ -20,7 +20,7 @@ use crate::kit::messages::take_message;
 use crate::kit::rng::Rng;
 use crate::kit::tuples::anything;
 
-/// Returns the requests of one attack by a client. Each replica gets one of them. Take requests use the `number`.
+/// Returns the requests of one attack by a client. Each replica gets one of them. New take requests and entries use `number`.
 pub(super) fn requests(
     forge: &ClientForge,
     adversaries: &Adversaries,
@@ -87,7 +87,7 @@ pub(super) fn false_version(
     Some((latest.version(), Disclosed(content)))
 }
 
-/// Tells some peers that a content has expired, and sends them a vote and a promise for its expiry take request. Other misbehaviors
+/// Sends random peers an `Expired` for a content, and a vote and a promise for its expiry take request. Other misbehaviors
 /// learn the take request, and may propose it.
 pub(super) fn expire_early(context: &mut LiarContext) -> Option<Vec<Outgoing>> {
     let expiry = some_expiry(&context.adversaries, &mut context.rng)?;
@@ -119,7 +119,7 @@ pub(super) fn expire_early(context: &mut LiarContext) -> Option<Vec<Outgoing>> {
     Some(sent)
 }
 
-/// Withholds, reorders, invents or repeats changes, or claims a gap.
+/// Withholds, reorders, invents or repeats the events of a journal page, or claims a gap.
 pub(super) fn falsify_page(context: &mut LiarContext, page: &mut JournalPage) {
     let changes = &mut page.events;
     match context.rng.below(8) {

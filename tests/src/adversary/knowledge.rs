@@ -1,4 +1,4 @@
-//! The shared knowledge of all faulty replicas and malicious clients: their keys, and the signed messages that any of them
+//! The shared knowledge of all faulty replicas and malicious clients: their private keys, and the signed messages that any of them
 //! received. With these messages, attackers can use real signatures in the wrong places.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -19,7 +19,7 @@ use crate::kit::node::Message;
 use crate::kit::parts::{self, Mark, Part, mark};
 use crate::kit::rng::Rng;
 
-/// Maximum length of each list. New items replace the oldest ones.
+/// Maximum number of stored certificates, of decisions, and of messages. New items replace the oldest ones.
 const KEPT_MAX: usize = 64;
 
 /// Maximum size of each map. When a map is larger, every second item is dropped, so that a faulty process stays fast for hours.
@@ -38,9 +38,9 @@ pub struct Adversaries {
 /// The shared knowledge.
 #[derive(Debug, Default)]
 pub struct Knowledge {
-    /// Keys of faulty replicas.
+    /// Private keys of faulty replicas.
     pub replicas: Vec<ReplicaForge>,
-    /// Keys of malicious clients.
+    /// Private keys of malicious clients.
     pub clients: Vec<ClientForge>,
     /// Take requests, by hash.
     pub takes: BTreeMap<TakeHash, (SignedBytes, TakeRequest)>,
@@ -130,7 +130,7 @@ impl Adversaries {
         forge::certificate(&votes)
     }
 
-    /// Returns a random known take request. If `id` is given, the take request is for this entry.
+    /// Returns a random known take request. If `id` is given, the take request is for this version.
     pub fn some_take(
         &self,
         rng: &mut Rng,

@@ -16,7 +16,7 @@ use crate::kit::machine::ReplicaMachine;
 use crate::kit::node::Message;
 use crate::kit::rng::Rng;
 
-/// The correct core of a faulty replica. It has no disk: all records count as synced at once.
+/// The correct replica inside a faulty one. It has no disk: all records count as synced at once.
 #[derive(Debug)]
 pub struct Core(Replica);
 

@@ -1,4 +1,4 @@
-//! The keys and the knowledge of a [liar](super::liar), and functions that create messages. All its misbehaviors use them.
+//! The private key and the knowledge of a [liar](super::liar), and the functions with which its misbehaviors create messages.
 
 use bts_core::ids::{ClientId, ReplicaId};
 use bts_core::message::{ClientRequest, PeerMessage, Reply, ReplyBody};
@@ -31,7 +31,7 @@ impl LiarContext {
         self.rng.pick(&peers).copied()
     }
 
-    /// Returns a random message that a replica sent before.
+    /// Returns a random known peer message for which `fits` is true.
     pub(super) fn known_peer_message(
         &mut self,
         fits: impl Fn(&PeerMessage) -> bool,
@@ -48,7 +48,7 @@ impl LiarContext {
         self.rng.pick(&messages).map(|message| (*message).clone())
     }
 
-    /// Sends a message to all other replicas.
+    /// Returns a copy of a message for each other replica.
     pub(super) fn to_peers(&self, message: &PeerMessage) -> Vec<Outgoing> {
         let peers = self.peers().into_iter();
         peers

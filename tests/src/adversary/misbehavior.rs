@@ -1,5 +1,6 @@
-//! The misbehaviors of a [liar](super::liar). This file defines them, and implements those that ignore or drop messages.
-//! [`extra_messages`](super::extra_messages) adds messages, and [`edit`](super::edit) changes those of the correct core.
+//! The misbehaviors of a [liar](super::liar). This file defines them, and selects the messages that a liar ignores, withholds or
+//! hides. [`extra_messages`](super::extra_messages) adds messages, and [`edit`](super::edit) changes or drops those of the correct
+//! core.
 
 use bts_core::ids::ReplicaId;
 use bts_core::message::ClientBody;
@@ -35,7 +36,7 @@ pub enum Misbehavior {
     HideVotes(u64),
     /// Misinforms clients about entries: whether they are contested, present or won.
     FalseStatus,
-    /// Sends votes and decisions with invalid signatures.
+    /// Sends forged decisions, and the votes of other replicas as its own.
     Forge,
     /// Always names an entry, even if it was removed or no other replica has it.
     AlwaysMatch,
@@ -43,7 +44,7 @@ pub enum Misbehavior {
     LateVotes,
     /// Changes bytes in its messages.
     Garble,
-    /// Forges entries in the name of other writers.
+    /// Forges entries in the name of other creators.
     Invent,
     /// Sends certificates of real votes that do not prove what it claims.
     FalseCertificate,

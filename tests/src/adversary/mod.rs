@@ -8,7 +8,7 @@
 //! * [`client`] is a malicious client. A [`costly`] one makes the requests of others expensive. A [`stale_client`] uses the logs
 //!   of an earlier configuration.
 //! * `random_messages` creates random messages, and `keys` attacks keys, expiry and watches.
-//! * [`forge`] signs with the keys of faulty nodes, and [`knowledge`] stores the messages that any of them has received.
+//! * [`forge`] signs with the private keys of faulty nodes, and [`knowledge`] stores the messages that any of them has received.
 
 pub mod change_liar;
 pub mod client;

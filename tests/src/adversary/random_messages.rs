@@ -1,4 +1,4 @@
-//! The random adversary. It creates well-formed messages of all kinds, with any content that faulty nodes can sign. Most ids,
+//! The random adversary. It creates messages of many kinds, with any content that faulty nodes can sign. Most ids,
 //! hashes, votes and certificates come from real messages and are combined at random. Some are new, or belong to another ballot,
 //! space or cluster.
 //!
@@ -37,7 +37,8 @@ impl<'a> RandomMessages<'a> {
         }
     }
 
-    /// Creates the generator for the fuzz targets. It never returns `None` if the adversaries have keys of a replica and a client.
+    /// Creates the generator for the fuzz targets. It never returns `None` if the adversaries have the private keys of a replica
+    /// and a client.
     pub(crate) fn wide(adversaries: &'a Adversaries, rng: &'a mut Rng) -> Self {
         Self {
             adversaries,

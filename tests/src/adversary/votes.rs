@@ -78,7 +78,7 @@ fn vote(context: &mut LiarContext, mut votes: Votes) -> Vec<Outgoing> {
     context.to_peers(&message)
 }
 
-/// Changes the take requests in about half of the votes. Each call changes others, so each replica receives different votes.
+/// Changes the take requests in about half of the votes. Each call chooses anew, so replicas receive different votes.
 pub(super) fn equivocate(context: &mut LiarContext, batch: &VoteBatch) -> Option<VoteBatch> {
     let mut votes = votes_in(batch);
     for (_, statement) in &mut votes {
@@ -89,7 +89,7 @@ pub(super) fn equivocate(context: &mut LiarContext, batch: &VoteBatch) -> Option
     (!votes.is_empty()).then(|| context.forge.votes(votes))
 }
 
-/// Returns a known take request of the entry, or one that does not exist.
+/// Returns the hash of a known take request for the version, or a random hash.
 fn any_take(context: &mut LiarContext, id: &VersionId) -> TakeHash {
     let known = context.adversaries.some_take(&mut context.rng, Some(id));
     let known = known.filter(|_| context.rng.chance(700));
@@ -123,8 +123,8 @@ pub(super) fn vote_for_unknown(context: &mut LiarContext) -> Option<PeerMessage>
     Some(PeerMessage::Votes(context.forge.votes(votes)))
 }
 
-/// Sends one replica what the liar has withheld. That is a decision, if the known votes and those of the faulty replicas suffice,
-/// and otherwise a vote.
+/// Sometimes sends one peer a late message about a random known statement. The message is a decision if the known votes and those
+/// of the faulty replicas suffice, and otherwise a vote.
 pub(super) fn show_late(context: &mut LiarContext) -> Option<Outgoing> {
     let to = context.some_peer().filter(|_| context.rng.chance(200))?;
     let knowledge = context.adversaries.knowledge();

@@ -1,9 +1,9 @@
 //! Measures how much malicious clients slow down correct ones: `cargo run --release -p bts-tests --bin attacks`.
 //!
-//! In its table, `a → b` shows the value beside a busy loop with equal CPU use (`a`), and under attack (`b`). `noise` is the
-//! ratio between the p99 latencies of the two runs beside the busy loop. If it is above 2, repeat the measurement. An attack is
-//! `ok` if all answers are right, the p99 latency at most doubles, and the throughput at most halves. Expect floods of expensive
-//! requests to fail this test, because replicas finish each request that they have begun.
+//! In its table, `a → b` compares two values: `a` is measured beside a busy loop that uses as much CPU as the attack, and `b` under
+//! the attack. `noise` is the ratio between the p99 latencies of the two runs beside the busy loop. If it is above 2, repeat the
+//! measurement. An attack is `ok` if all answers are right, the p99 latency at most doubles, and the throughput at most halves.
+//! Expect floods of expensive requests to fail this test, because replicas finish each request that they have begun.
 
 use std::process::ExitCode;
 use std::time::Duration;

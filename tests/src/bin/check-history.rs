@@ -1,5 +1,5 @@
-//! Checks the histories in files: `cargo run --release -p bts-tests --bin check-history -- FILE`. `bts_bench::history` describes the
-//! format. Prints the violations in each history, then `N histories, V violations`.
+//! Checks the histories in files: `cargo run --release -p bts-tests --bin check-history -- FILE`. `bts_bench::history` describes
+//! the format. Prints the violations in each history, then `N histories, V violations`. `V` counts the histories with a violation.
 
 use std::fs;
 use std::path::PathBuf;

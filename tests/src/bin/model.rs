@@ -24,13 +24,13 @@ struct Arguments {
     /// Number of faulty replicas.
     #[arg(long, default_value_t = 1)]
     faults: usize,
-    /// Number of take requests of the entry.
+    /// Number of take requests for the version.
     #[arg(long, default_value_t = 2)]
     takes: u8,
     /// The highest ballot.
     #[arg(long, default_value_t = 2)]
     ballots: u8,
-    /// Number of contents that the writer signs for the entry.
+    /// Number of contents that the creator signs for the entry.
     #[arg(long, default_value_t = 1)]
     contents: u8,
     /// Let replicas restart after power failures, at any time and any number of times (once with --gc).
@@ -57,7 +57,7 @@ struct Arguments {
     /// Break one rule at a time, and print the steps that lead to a violation.
     #[arg(long, requires = "breakable")]
     broken: bool,
-    /// Give up after this many states.
+    /// Give up after this many states (ignored with --merge).
     #[arg(long, default_value_t = 200_000_000)]
     states: usize,
 }
@@ -125,7 +125,7 @@ fn swaps(states_max: usize) -> bool {
     is_sound
 }
 
-/// Checks that the rules of swaps suffice, and that reads contradict each other if a rule is missing, unless it is redundant.
+/// Checks that the rules of swaps suffice. Also checks that reads contradict each other without any one rule that is not redundant.
 fn broken_swaps(arguments: &Arguments) -> bool {
     let mut is_as_wanted = true;
     let broken_rules = BrokenSwapRule::value_variants().iter().copied();

@@ -26,10 +26,10 @@ struct Arguments {
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Number of seeds to simulate if a directed test or a model has already caught the mutant.
+    /// Maximum number of seeds to simulate if a directed test or a model has already caught the mutant.
     #[arg(long, default_value_t = 300)]
     least_seeds: u64,
-    /// Number of seeds to simulate if no other check has caught the mutant.
+    /// Maximum number of seeds to simulate if no other check has caught the mutant.
     #[arg(long, default_value_t = 20_000)]
     most_seeds: u64,
     /// Maximum number of states to visit in each model.
@@ -54,7 +54,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Returns whether all mutants were caught.
+/// Does what the arguments ask. Returns false if a tested mutant was not caught.
 fn drive(arguments: &Arguments) -> Result<bool, Failure> {
     if arguments.check {
         return Mutated::check().map(|()| true);

@@ -27,7 +27,7 @@ struct Arguments {
     /// Print every event of the run. Use this with one seed.
     #[arg(long)]
     trace: bool,
-    /// Stop at the first violation.
+    /// Start no further run after the first violation.
     #[arg(long)]
     first: bool,
     /// Write the histories of the correct clients to this file, one operation per line.

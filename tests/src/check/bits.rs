@@ -45,7 +45,7 @@ impl Bits {
         )
     }
 
-    /// Returns two sets as one key for the visited set.
+    /// Returns the words of both sets in one slice, for the set of visited states.
     pub(super) fn joined(&self, other: &Self) -> Box<[u64]> {
         self.0.iter().chain(&other.0).copied().collect()
     }

@@ -65,8 +65,9 @@ fn too_early(seen: &Operation, content: &Content<'_>) -> Option<String> {
     early.then(|| format!("seen before it was written: {seen}"))
 }
 
-/// Reports an entry that was seen after it was removed. An entry cannot come back, because ids are written once. An entry is
-/// removed after an operation took it, after its replacement was seen, or after a read that began after the write missed it.
+/// Reports an entry that was seen after it was removed. An entry cannot come back, because ids are written once. An entry counts as
+/// removed once an operation has taken it or has seen its replacement. The same holds once a read that began after the write has
+/// missed the entry.
 fn too_late(evidence: &Evidence<'_>, seen: &Operation, content: &Content<'_>) -> Option<String> {
     let TakeEvidence {
         removed_by,
@@ -81,9 +82,9 @@ fn too_late(evidence: &Evidence<'_>, seen: &Operation, content: &Content<'_>) ->
     })
 }
 
-/// Reports an entry that was taken twice. Each answer that proves a take limits the operations that can have done it: the one
-/// that succeeded, or those that can have written the replacement that was seen. If no operation fits all answers, there were
-/// two.
+/// Reports an entry that was taken twice. Each answer that proves a take limits the possible takers: to the operation that
+/// succeeded, or to those that can have written a replacement that was seen. If no operation fits all answers, there were two
+/// takers.
 fn taken_twice(evidence: &Evidence<'_>) -> Vec<String> {
     let impossible = evidence
         .takes
@@ -132,9 +133,9 @@ fn done_twice(evidence: &Evidence<'_>) -> Vec<String> {
     found
 }
 
-/// Reports "none" or a listing that missed an entry. "None" means that there was a moment at which nothing matched. Each matching
-/// entry rules out the moments at which it was surely present. If no moment is left, the answer is wrong. A listing is not atomic:
-/// it is wrong only if it omits an entry that was present throughout.
+/// Reports a "none", or a listing, that missed an entry. "None" means that there was a moment at which nothing matched. Each
+/// matching entry rules out the moments at which it was surely present. If no moment is left, the answer is wrong. A listing is not
+/// atomic: it is wrong only if it omits an entry that was present throughout.
 fn overlooked(evidence: &Evidence<'_>, operation: &Operation) -> Option<String> {
     let ended = operation.ended.filter(|_| proves_absence(operation))?;
     let matching = evidence.matching(operation).into_iter();

@@ -44,7 +44,8 @@ pub struct Operation {
     /// When the answer arrived. `None` if the effect of the operation is unknown, and may happen at any later time.
     pub ended: Option<Moment>,
     pub answer: Answer,
-    /// Matching entries that the client lacks the right to read or take. The answer "none" is correct although they are present.
+    /// Matching entries that the client has no right to read or, in a take or swap, to take. The answer "none" is correct although
+    /// they are present.
     pub hidden: Vec<TupleVersion>,
 }
 
@@ -148,13 +149,13 @@ impl Operation {
         }
     }
 
-    /// Returns whether the operation saw this entry, with any content. If a faulty writer signed several contents, a listing
+    /// Returns whether the operation saw this entry, with any content. If a malicious creator signed several contents, a listing
     /// contains only one of them.
     pub fn saw(&self, id: &VersionId) -> bool {
         self.seen().iter().any(|seen| seen.id == *id)
     }
 
-    /// Returns the entries that the operation saw, also if it took them.
+    /// Returns the entries that the operation saw, including one that it took.
     pub fn seen(&self) -> &[TupleVersion] {
         match &self.answer {
             Answer::Found(found) | Answer::Swapped(found, _) | Answer::Declined(found) => {

@@ -53,9 +53,9 @@ pub(super) struct AllowedSteps {
     pub(super) required: bool,
 }
 
-/// All contents of a history, numbered. An id can have several contents: a faulty writer signed them, or two unanswered operations
-/// may each have written one. Such an id gets an additional number in `taken_marks`. A state contains this number once the id is
-/// taken, which prevents further writes of the id.
+/// All contents of a history, numbered. An id can have several contents: a malicious creator signed them, or two unanswered
+/// operations may each have written one. Such an id gets an additional number in `taken_marks`. A state contains this number once
+/// the id is taken, which prevents further writes of the id.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Contents {
     all: Vec<TupleVersion>,

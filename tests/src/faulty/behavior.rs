@@ -21,13 +21,13 @@ pub enum Behavior {
     Inventor,
     /// Combines 20 kinds of misbehavior, each on some occasions.
     Liar,
-    /// Answers every second client only.
+    /// Ignores every second client key.
     Silent,
     /// Sends all messages late, and in another order.
     Slow,
     /// Ignores many messages. So it names removed entries, and misses new ones.
     Stale,
-    /// Runs two replicas with one key, each of which talks to different nodes.
+    /// Runs two replicas with one private key, each of which talks to different nodes.
     Twins,
     /// Votes for all competing take requests, and sends false promises.
     TwoVotes,
@@ -35,7 +35,7 @@ pub enum Behavior {
     WrongCertificates,
 }
 
-/// The probability, in thousandths, of each misbehavior of [`Behavior::Liar`].
+/// The probability in 1000 of each misbehavior of [`Behavior::Liar`].
 const LIAR_PER_MILLE: u64 = 120;
 
 /// The misbehaviors of [`Behavior::Liar`].

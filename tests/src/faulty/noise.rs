@@ -21,7 +21,7 @@ use super::behavior::Behavior;
 
 /// The first bytes on a link, in both directions.
 const GREETING: [u8; 4] = *b"BTS\x01";
-/// Time between two connections to a peer.
+/// Pause before the replica connects to a peer again.
 const PAUSE: Duration = Duration::from_millis(500);
 /// Time between two portions of noise.
 const NOISE_INTERVAL: Duration = Duration::from_millis(20);
@@ -78,7 +78,7 @@ struct Source {
     noise: Noise,
     incarnation: Incarnation,
     settings: Settings,
-    /// Number of links on which it has made noise.
+    /// Number of accepted links on which the replica has made noise.
     noisy_links: AtomicU64,
 }
 

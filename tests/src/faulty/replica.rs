@@ -22,7 +22,7 @@ pub(super) struct FaultyReplica {
     machine: Box<dyn ReplicaMachine>,
     delivery: Delivery,
     rng: Rng,
-    /// Whether each client is ignored: every second one, in the order in which they connected.
+    /// Whether [`Delivery::Selective`] ignores each client key: every second one, in the order in which they connected.
     ignored: BTreeMap<PublicKey, bool>,
     late: BTreeMap<(Time, u64), Outgoing>,
     counted: u64,
@@ -40,7 +40,7 @@ enum Delivery {
 }
 
 impl FaultyReplica {
-    /// Creates a replica with this behavior. Its number is the seed of its random choices.
+    /// Creates a replica with this behavior. The replica's id is the seed of its random choices.
     pub(super) fn new(start: Start<'_>, behavior: Behavior) -> Self {
         let options = start.options;
         let mut rng = Rng::new(u64::from(options.id.0));

@@ -1,4 +1,4 @@
-//! The spaces, key numbers and times that several parts of a random run share. A *key number* selects one of the signing keys
+//! The spaces, key numbers and times that several parts of a random run share. A *key number* selects one of the private keys
 //! that the simulator derives from the seed.
 
 use bts_core::ids::SpaceName;
@@ -9,12 +9,13 @@ pub const FINAL_CLIENTS: usize = 2_000_000;
 /// The first key number of malicious clients.
 pub const MALICIOUS: usize = 1_000_000;
 
-/// Returns a key that belongs to no client. Malicious clients sign with it.
+/// Returns a private key that belongs to no client. Malicious clients sign with it.
 pub fn invented_key() -> SigningKey {
     SigningKey::from_bytes(&[0xf6; 32])
 }
 
-/// Minimum duration of a restart, in microseconds. It suffices for all nodes to learn that the old connections have ended.
+/// Minimum time for which a random run keeps a crashed replica down, in microseconds. It suffices for all nodes to learn that the
+/// old connections have ended.
 pub const RESTART_US: u64 = 25_000;
 
 /// Returns the space in which malicious clients have all rights.

@@ -14,7 +14,7 @@ pub const LOG: &str = "log";
 /// A TTL that lasts longer than any run.
 pub const LONG_TTL_MS: u64 = 3_600_000;
 
-/// Wall clocks show a random time up to this one.
+/// Upper bound on the random wall-clock times at which replicas start and contents are written.
 pub const WALL_CLOCK_MAX_MS: u64 = 3 * LONG_TTL_MS;
 
 /// Returns version 0 of a key. Only the log uses `index`.

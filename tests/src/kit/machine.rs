@@ -17,7 +17,7 @@ pub trait ReplicaMachine: StateMachine + Debug + Send {
         Vec::new()
     }
 
-    /// Returns the entries whose decisions the replica keeps, and the clients that won them.
+    /// Returns the versions whose decisions the replica keeps, and the clients that won them.
     fn kept(&self) -> Vec<(VersionId, ClientId)> {
         Vec::new()
     }

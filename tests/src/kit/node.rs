@@ -9,7 +9,7 @@ use bts_core::message::{ClientRequest, PeerMessage, Reply};
 /// A replica or a client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Node {
-    /// A replica, by the number of its key. In the first configuration, this number is also its id.
+    /// A replica, by its [key number](super::constants). In the first configuration, this number is also its id.
     Replica(ReplicaId),
     /// A client, by the order in which it joined.
     Client(usize),

@@ -83,7 +83,7 @@ impl Rng {
         self.below(1000) < per_mille
     }
 
-    /// Returns true for one choice in `times`.
+    /// Returns true with a probability of 1 in `times`.
     pub fn once_in(&mut self, times: u64) -> bool {
         self.below(times) + 1 == times
     }

@@ -20,7 +20,7 @@ pub fn tuple(key: Field, number: u64, fields: usize) -> Tuple {
     Tuple(tuple)
 }
 
-/// Returns a tuple that the template matches. `number` makes it unique.
+/// Returns a tuple that the template matches. `number` fills the fields that the template leaves open.
 pub fn matching(template: &Template, number: u64) -> Tuple {
     let field = |pattern: &Pattern| match pattern {
         Pattern::Exact(field) => field.clone(),

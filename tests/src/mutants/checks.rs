@@ -1,4 +1,4 @@
-//! Runs the checks that may notice a broken rule. The program was started with this rule broken.
+//! Runs the checks that may notice a broken rule. The environment variable `BTS_MUTANT` has selected the mutant for this process.
 
 use std::time::{Duration, Instant};
 
@@ -15,9 +15,9 @@ use crate::sim::seeds::catch_panic;
 #[derive(Clone, Copy, Debug)]
 pub struct SearchBudget {
     pub from: u64,
-    /// Number of seeds to try in any case.
+    /// Maximum number of seeds to try if another check has failed.
     pub least_seeds: u64,
-    /// Number of seeds to try if no other check failed.
+    /// Maximum number of seeds to try if no other check has failed.
     pub most_seeds: u64,
     /// Maximum number of states to visit in each model.
     pub states: usize,

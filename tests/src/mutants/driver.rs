@@ -58,7 +58,7 @@ impl Mutated {
         })
     }
 
-    /// Returns whether the changed code compiles.
+    /// Checks that the changed code compiles.
     pub fn check() -> Result<(), Failure> {
         cargo(&copy_workspace()?, &["check", "--package=bts-core"])
     }
@@ -262,7 +262,7 @@ fn end(child: &mut Child) {
     }
 }
 
-/// Returns the table that docs/verification.md explains.
+/// Returns a Markdown table of the checks that noticed each mutant.
 pub fn table(all: &[(Mutant, Findings)]) -> String {
     let mut text = String::from(
         "| mutant | rule | what it breaks | directed test | seeds | states |\n\

@@ -22,7 +22,7 @@ impl Findings {
         !self.schedules.is_empty() || self.seeds.is_some() || self.states.is_some()
     }
 
-    /// Adds the result in a line.
+    /// Parses one of the [`lines`](Self::lines), and adds its result.
     pub fn note(&mut self, line: &str) {
         let parts: Vec<_> = line.split('\t').collect();
         let number = |text: &str| text.parse().unwrap_or(0);

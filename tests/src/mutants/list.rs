@@ -2,7 +2,7 @@
 
 use serde::Deserialize;
 
-/// A rule that can be broken.
+/// A change of bts-core that breaks one rule of the protocol.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Mutant {

@@ -21,7 +21,8 @@ pub(crate) fn is_broken(number: usize) -> bool {
 }
 "#;
 
-/// Returns the changed files, by their paths below `core`, the directory `bts-core/src`. Mutants are numbered in their order.
+/// Returns the changed files, by their paths below `core`, the directory `bts-core/src`. The number of a mutant is its index in
+/// `mutants`.
 pub fn mutated_core(core: &Path, mutants: &[Mutant]) -> Result<BTreeMap<String, String>, String> {
     let numbered = mutants.iter().enumerate();
     let mut edits: Vec<(usize, &Edit)> = numbered

@@ -86,8 +86,8 @@ impl World {
         }
     }
 
-    /// Checks a transition that a process accepts. The first transition from the newest configuration makes its successor the
-    /// newest.
+    /// Checks a transition that a process accepts. If no process has accepted it before, the next configuration becomes
+    /// [`World::configuration`].
     pub(super) fn check_transition(&mut self, by: Node, transition: &Transition) {
         let (check, change) = (&mut self.changes.check, transition.change());
         let successor = transition.successor.clone();
@@ -175,7 +175,7 @@ impl World {
     }
 }
 
-/// Returns the writer and the id of the entry in a record.
+/// Returns the author and the id of the entry in a record.
 fn entry_in(record: &Record) -> Option<(PublicKey, VersionId)> {
     let Record::Entry(signed, _) = record else {
         return None;

@@ -1,4 +1,4 @@
-//! What the simulator remembers about the changes of the configuration: the planned faults, and what its checks have seen.
+//! The simulator's state for changes of the configuration: the planned faults, and what its checks have seen.
 
 use std::collections::{BTreeMap, BTreeSet};
 

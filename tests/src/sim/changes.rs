@@ -1,4 +1,4 @@
-//! The stage of a run in which operators change the configuration several times, while clients work and faults continue.
+//! The stage of a run in which operators change the configuration 1 to 3 times, while clients work and faults continue.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
@@ -23,11 +23,11 @@ use crate::kit::rng::Rng;
 
 /// Two groups of operators. Each of them suffices to approve a change.
 const GROUPS: [[u16; 2]; 2] = [[0, 1], [2, 3]];
-/// The operator whose key is stolen.
+/// The operator whose private key is stolen.
 const THIEF: u16 = 4;
 /// The key number of the clients that know the logs of earlier configurations.
 const STALE: usize = MALICIOUS + 4;
-/// Time from the beginning of a change within which faults begin, in microseconds.
+/// Length of the fault stage that accompanies each change, in microseconds.
 const FAULTS_US: u64 = 700_000;
 /// Maximum time after which an operator repeats its requests, in microseconds.
 const REPEAT_US: u64 = 150_000;
@@ -50,7 +50,7 @@ impl Setup {
 }
 
 impl Run {
-    /// Changes the configuration 1 to 3 times, in runs that do so.
+    /// Runs this stage, if the parameters ask for it.
     pub(super) fn reconfigure(&mut self) {
         if !self.params.reconfigures {
             return;
@@ -86,7 +86,7 @@ impl Run {
         });
     }
 
-    /// Plans one change, and runs until the first replica knows the next configuration.
+    /// Plans one change, and runs until a process knows the next configuration. Then adds a [`StaleClient`].
     fn change(&mut self, unreliable: &[ReplicaId], absent: &[Node], rng: &mut Rng) {
         let ending = Arc::clone(&self.world.configuration);
         self.plan_work_and_faults(rng);
@@ -130,7 +130,7 @@ impl Run {
         changes.commits_from = Ballot(rng.sometimes(250, 0, 4) as u32);
     }
 
-    /// Draws other replicas, another size, and sometimes a client to exclude.
+    /// Draws a change. It may replace replicas, change the size of the cluster, and exclude a client.
     fn draw_change(&self, unreliable: &[ReplicaId], rng: &mut Rng) -> ConfigurationChange {
         let (world, ending) = (&self.world, &self.world.configuration);
         let mut ids = world.members(ending);

@@ -1,4 +1,4 @@
-//! Simulated clocks. Each machine has its own, with its own start and speed.
+//! Simulated clocks. Each machine has its own clock, whose start and speed may differ from those of others.
 
 use bts_core::time::Time;
 

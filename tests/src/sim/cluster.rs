@@ -24,7 +24,7 @@
 //! * [`World::hold`] delays the messages that its filter selects until [`World::release`], and [`World::lose`] drops them.
 //!   [`World::send`] sends a message in the name of any node.
 //! * The replicas listed in [`Cluster::new`] are scripted: they send nothing by themselves. [`Cluster::heard`] returns what they
-//!   received, and [`Cluster::forge`] signs with their keys. [`Cluster::with`] takes any other machine.
+//!   received, and [`Cluster::forge`] signs with their private keys. [`Cluster::with`] takes any other machine.
 //! * `c.show()` prints all events from then on. To see them, run `cargo test NAME -- --nocapture`.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -102,7 +102,7 @@ impl Cluster {
         self.world.trace.switch_on(true);
     }
 
-    /// Adds a correct client with its own key, connected to all replicas.
+    /// Adds a correct client with its own client key, connected to all replicas.
     pub fn client(&mut self) -> usize {
         let client = self.world.add_client();
         self.connect(client)
@@ -113,7 +113,7 @@ impl Cluster {
         std::array::from_fn(|_| self.client())
     }
 
-    /// Adds another client with the key of this one.
+    /// Adds another client with the client key of `of`.
     pub fn sibling(&mut self, of: usize) -> usize {
         let key = self.world.setup.client_key(of);
         let client = self.world.add_client_of(key, Session(1000 + of as u64));
@@ -124,13 +124,13 @@ impl Cluster {
         self.world.crash_client(client);
     }
 
-    /// Returns the key of a replica, to sign anything with it.
+    /// Returns a forge that signs anything with the private key of a replica.
     pub fn forge(&self, number: u16) -> ReplicaForge {
         let key = self.world.setup.replica_key(number);
         ReplicaForge::new(&self.world.configuration, ReplicaId(number), key)
     }
 
-    /// Returns the key of a malicious client. No correct client has this key.
+    /// Returns a forge that signs as a malicious client. No correct client has its client key.
     pub fn client_forge(&self, number: usize) -> ClientForge {
         let key = self.world.setup.client_key(MALICIOUS + number);
         ClientForge::new(&self.world.configuration, key, Session(1))
@@ -182,7 +182,7 @@ impl Cluster {
         self.world.cut(one, other);
     }
 
-    /// Cuts a replica off from everybody.
+    /// Cuts a replica off from all nodes that exist now.
     pub fn isolate(&mut self, number: u16) {
         for other in self.world.nodes() {
             if other != replica(number) {
@@ -256,7 +256,7 @@ impl Cluster {
         }
     }
 
-    /// Ends all watches, and checks them, the keys and the history. Panics on a violation, or if the exact checker gives up.
+    /// Ends all watches. Checks the watches, the keys and the history. Panics on a violation, or if the exact checker gives up.
     pub fn check_history(&mut self) {
         self.world.end_watches();
         self.world.check_keys();

@@ -82,8 +82,8 @@ impl Contents {
         Ok(())
     }
 
-    /// Returns when the TTL of a content began, and its length in milliseconds. Returns `None` if the content has no TTL, or if its
-    /// parent is not removed.
+    /// Returns when the TTL of a content began, and its length in milliseconds. Returns `None` if the content has no TTL, or if it
+    /// has a parent that is not removed.
     pub(super) fn ttl_of(&self, stored: &Stored) -> Option<(u64, u64)> {
         let expiry = stored.new.attributes.as_ref()?.expiry.as_ref()?;
         let Some(parent) = &expiry.parent else {

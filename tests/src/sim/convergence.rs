@@ -50,8 +50,8 @@ impl Run {
         self.world.observer.coverage.mark(mark);
     }
 
-    /// Drops the `Out` requests of some entries on their way to one correct replica, so that it depends on anti-entropy or on
-    /// write-backs.
+    /// Drops the `Out` requests of some entries on their way to one correct replica, so that the replica depends on anti-entropy or
+    /// on write-backs.
     pub(super) fn drop_some_outs(&mut self) -> Option<Interception> {
         let share = u16::try_from(self.params.rates.dropped_outs).unwrap_or(1000);
         let mut rng = self.fork();
@@ -76,8 +76,8 @@ impl Run {
     }
 }
 
-/// Leaves out entries with more contents than anti-entropy compares (`RANGE_CONTENTS_PER_VERSION_MAX`). Only a faulty writer signs
-/// that many.
+/// Leaves out entries with more contents than anti-entropy compares (`RANGE_CONTENTS_PER_VERSION_MAX`). Only a malicious creator
+/// signs that many.
 fn skip_excess_contents(wanted: &mut Live) {
     let mut contents: BTreeMap<VersionId, usize> = BTreeMap::new();
     for (id, _) in &*wanted {

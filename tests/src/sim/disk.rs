@@ -17,7 +17,7 @@ pub struct Disk {
     is_accepted: bool,
     peers: Peers,
     records: Vec<(Lsn, Record)>,
-    /// Pairs of records. The second one is obsolete, and may be deleted when the first one is durable.
+    /// Pairs of record numbers. The second record is obsolete, and may be deleted when the first one is durable.
     obsolete: Vec<(Lsn, Lsn)>,
 }
 
@@ -117,8 +117,8 @@ impl Disk {
         }
     }
 
-    /// Allows [`Self::clean`] to delete these records once the record `after` is durable. This can be earlier than the end of a
-    /// batch, because a part of a batch may survive a power failure.
+    /// Allows [`Self::clean`] to delete these records once the record `after` is durable. That record need not end a batch, because
+    /// a part of a batch may survive a power failure.
     pub fn mark_obsolete(&mut self, obsolete: &[Lsn], after: Lsn) {
         let pairs = obsolete.iter().map(|obsolete| (after, *obsolete));
         self.obsolete.extend(pairs);
@@ -138,7 +138,7 @@ impl Disk {
         self.obsolete.retain(|(after, _)| *after <= last);
     }
 
-    /// Deletes some of the obsolete records after a power failure, and returns how many. The last record stays, because record
+    /// Deletes a random subset of the obsolete records, and returns how many it deleted. The last record stays, because record
     /// numbers must rise.
     pub fn clean(&mut self, rng: &mut Rng) -> usize {
         let last = self.position();

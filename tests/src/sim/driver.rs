@@ -162,8 +162,8 @@ impl World {
         self.arm(Node::Client(number));
     }
 
-    /// Reads the counters of correct replicas, and counts the coverage marks that no message shows. This must be the last step of
-    /// a run, because it drops the other outputs of the replicas.
+    /// Reads the counters of correct replicas, and counts the coverage marks that no message shows. No event may follow, because
+    /// this function drops the other outputs of the replicas.
     pub(super) fn note_counters(&mut self) {
         let now_us = self.now_us();
         let Some(asker) = self.clients.first().map(|node| node.identity) else {

@@ -12,7 +12,7 @@ use crate::kit::node::Node;
 pub(super) enum Event<W> {
     Arrival(Delivery),
     Connect(Link),
-    /// A machine learns that a connection began or ended, or a client learns that its application consumed an event of a watch.
+    /// A machine learns that a connection began or ended. Or a client learns that its application consumed an event of a watch.
     Notice(Node, Notice),
     Synced(ReplicaId),
     Tick(Node),

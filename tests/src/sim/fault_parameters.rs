@@ -25,9 +25,9 @@ pub enum ReplicaFault {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Loss {
     pub at_us: u64,
-    /// The age of the copy with which it restarts. `None` if it restarts with an empty disk.
+    /// The age of the copy with which the replica restarts. `None` if the replica restarts with an empty disk.
     pub copied_before_us: Option<u64>,
-    /// Minimum time that it is down.
+    /// How long the replica is down, in addition to [`RESTART_US`](crate::kit::constants::RESTART_US).
     pub away_us: u64,
 }
 
@@ -53,12 +53,12 @@ pub fn always_correct(replicas: u16, replica_faults: &[(u16, ReplicaFault)]) -> 
     numbers.map(ReplicaId).collect()
 }
 
-/// Rates of faults, in events per second of the fault stage.
+/// Rates of faults. All but `dropped_outs` are in events per second of the fault stage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rates {
     /// Connections that end and begin again.
     pub resets: u64,
-    /// Directions between two nodes that are cut for a while.
+    /// Cuts that last for a while: of one direction, of both, or of one node from all others.
     pub cuts: u64,
     /// Machines that stop for a while.
     pub pauses: u64,
@@ -70,7 +70,7 @@ pub struct Rates {
     pub full_disks: u64,
     /// Disks that are full without warning, so that a write fails.
     pub failed_writes: u64,
-    /// How many of a thousand entries one correct replica does not receive from their writers.
+    /// How many of a thousand entries one correct replica does not receive from their creators.
     pub dropped_outs: u64,
 }
 
@@ -81,7 +81,7 @@ pub struct Phases {
     pub count: u64,
     /// How many of a thousand directions between replicas are cut in a phase.
     pub cut_per_mille: u64,
-    /// How many of a thousand cuts also end the connection.
+    /// How many of a thousand cuts reset their connection when a later phase heals them.
     pub lost_per_mille: u64,
     /// Whether faulty replicas are cut off from all other replicas.
     pub is_silent: bool,

@@ -19,7 +19,7 @@ pub(super) fn plan_losses(params: &RunParams, world: &mut World) {
             continue;
         };
         let lose = move |world: &mut World, copy: Option<Disk>| {
-            // The files of a change are never lost.
+            // A replica that has files of a change does not lose its disk.
             if world.node(id).host.files.is_empty() {
                 world.lose_log(id, copy, RESTART_US + loss.away_us);
             }
@@ -37,7 +37,7 @@ pub(super) fn plan_losses(params: &RunParams, world: &mut World) {
     }
 }
 
-/// Plans the other faults, for runs without phases.
+/// Plans the other faults of a fault stage without phases, or of a change of the configuration.
 pub(super) fn plan_faults(params: &RunParams, rng: &mut Rng, world: &mut World) {
     for (number, fault) in params.replica_faults.clone() {
         if let ReplicaFault::Crash(at_us) = fault {

@@ -1,5 +1,5 @@
 //! The first start of a cluster (R-1.2, A8). The replicas start one after another with empty disks, and have not met before. Some
-//! correct ones crash early. Some of those that may be faulty lose their disks, before or after a peer knows them.
+//! correct ones crash early. Some replicas that may be faulty lose their disks, before or after a peer knows their logs.
 
 use bts_core::ids::ReplicaId;
 use bts_core::replica::Replica;

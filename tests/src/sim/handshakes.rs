@@ -13,7 +13,7 @@ use crate::kit::node::Node;
 const REDIAL_US: u64 = 250_000;
 
 impl World {
-    /// Returns whether both ends accept a new connection. If not, it is tried again later.
+    /// Returns whether both ends accept a new connection. If not, the dialer tries again later.
     pub(super) fn handshake(&mut self, link: Link) -> bool {
         match link {
             (Node::Replica(from), Node::Replica(to)) => {
@@ -51,7 +51,8 @@ impl World {
             .is_ok()
     }
 
-    /// Lets a replica check the write-ahead log of a peer, and store its state. Skips the check if either of them is faulty.
+    /// Lets a replica check the write-ahead log of a peer, and store the state of that log. Skips the check if either replica has
+    /// no supervisor.
     fn check_wal(&mut self, id: ReplicaId, peer: ReplicaId) -> Result<(), WalLoss> {
         let other = &self.replicas[&peer];
         let presented = other.supervisor.as_ref().map(|_| ReportedWal {

@@ -17,7 +17,7 @@ use crate::adversary::change_liar::ChangeLiar;
 #[derive(Debug)]
 pub(super) struct Host {
     pub(super) key: PublicKey,
-    /// The configuration in which the replica runs. `None` if it has stopped, or is on standby.
+    /// The configuration in which the replica runs. `None` if the replica has stopped for a change, or is on standby.
     pub(super) serves: Option<Arc<Configuration>>,
     pub(super) files: BTreeMap<FileName, Vec<u8>>,
     /// Number of the configuration to which the disk belongs.

@@ -1,7 +1,7 @@
 //! The process around a replica. It runs the [`Reconfigurer`], which stops the replica and starts the next one.
 //!
-//! The simulator names each process by the number of its key. State machines name it by its *place* in their configuration. The
-//! two are equal in the first configuration.
+//! The simulator names each process by its key number. State machines name a process by its *place*, its index in their
+//! configuration. The two numbers are equal in the first configuration.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -78,7 +78,7 @@ impl World {
         }
     }
 
-    /// Returns the configuration of a client, or of a replica that runs.
+    /// Returns the configuration of a node, or `None` for a replica that has stopped for a change or is on standby.
     pub(super) fn configuration_of(&self, node: Node) -> Option<Arc<Configuration>> {
         match node {
             Node::Replica(id) => self.replicas.get(&id)?.host.serves.clone(),

@@ -20,7 +20,7 @@ pub struct Invocation {
     /// Whether it waits until an entry matches.
     pub waits: bool,
     pub space: SpaceName,
-    /// The call. `Ghost` if histories do not contain it.
+    /// The call. `Ghost` if histories leave this operation out.
     pub call: Call,
     pub started: Moment,
     pub started_us: u64,

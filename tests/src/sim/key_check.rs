@@ -117,7 +117,7 @@ impl World {
         ensure(!is_stale, "finds a version that was removed before")
     }
 
-    /// Returns a version according to the decisions.
+    /// Returns a version of a key, according to the decisions that the observer has seen.
     fn version(&self, id: &VersionId) -> Option<KeyVersion> {
         let Some(previous) = id.previous() else {
             return Some(KeyVersion::unwritten(id));

@@ -30,7 +30,8 @@ impl World {
         }
     }
 
-    /// Ends a connection. Both ends learn of it at different times. Then the dialer connects again.
+    /// Ends a connection. The dialer learns of the end after a delay, and then connects again. If the dialer is a client, the
+    /// replica learns of the end too.
     pub fn reset(&mut self, link: Link) {
         if !self.network.is_up(link) {
             return;
@@ -134,7 +135,7 @@ impl World {
         }
     }
 
-    /// Reports a violation if the sender is correct.
+    /// Handles a message that cannot be decoded. Reports a violation if its sender is correct.
     fn on_undecodable(&mut self, envelope: &Envelope, error: &str) {
         if self.is_correct(envelope.from) {
             let Envelope { from, to, message } = envelope;
@@ -170,7 +171,7 @@ impl World {
         self.plan(at_us, Event::Connect(link));
     }
 
-    /// Opens a connection, if both ends accept it. The dialer learns of it up to 2 ms later.
+    /// Opens a connection, if both ends accept it. The dialer learns of the connection up to 2 ms later.
     pub(super) fn on_connect(&mut self, link: Link) {
         let (dialer, listener) = link;
         let both_alive = self.is_alive(dialer) && self.is_alive(listener);
@@ -217,7 +218,7 @@ impl World {
         }
     }
 
-    /// Ends a connection, and plans no new one. Returns the microseconds until both ends know.
+    /// Ends a connection, and plans no new one. Returns the microseconds within which all notices arrive.
     fn close_link(&mut self, link: Link) -> u64 {
         self.network.close(link);
         let (dialer, listener) = link;

@@ -1,10 +1,10 @@
 //! Checks all messages and logged records for violations of these invariants:
 //!
-//! * Correct replicas never hold different decisions about one entry.
+//! * Correct replicas never hold different decisions about one version.
 //! * A correct replica never gives contradicting votes.
 //! * No crash loses the record of a vote or promise that a correct replica has sent.
 //! * No correct node is accused of a fault.
-//! * A client cannot make a correct replica store the end of a session of an invented key.
+//! * A client cannot make a correct replica store the end of a session of an invented client key.
 //! * No take request is decided that the policy forbids.
 //! * A correct replica shows clients only tuples that they may read.
 
@@ -65,7 +65,7 @@ pub struct Observer {
     /// The promises that correct replicas sent.
     promised: HashSet<Mark>,
     /// The public half of [`invented_key`], until a faulty replica sends an end that is signed with it. Correct replicas store such
-    /// an end if the policy admits all keys.
+    /// an end if the policy admits all client keys.
     invented: Option<PublicKey>,
     violations: Vec<String>,
 }
@@ -107,17 +107,17 @@ impl Observer {
         self.votes.retain(|(voter, ..), _| *voter != id);
     }
 
-    /// Notes that a client is correct, like all others with its key.
+    /// Notes that a client is correct, like all others with its client key.
     pub fn trust_client(&mut self, client: ClientId) {
         self.clients.entry(client.key).or_default().push(client);
     }
 
-    /// Returns whether this key belongs to correct clients.
+    /// Returns whether this client key belongs to correct clients.
     pub fn trusts(&self, key: &PublicKey) -> bool {
         self.clients.contains_key(key)
     }
 
-    /// Returns the decided take request of each entry.
+    /// Returns the decided take request of each version.
     pub fn decided(&self) -> impl Iterator<Item = (&VersionId, &SeenTake)> {
         let seen = |(id, hash)| Some((id, self.takes.get(hash)?));
         self.decided.iter().filter_map(seen)
@@ -127,7 +127,7 @@ impl Observer {
         self.takes.iter()
     }
 
-    /// Returns the decided take request of an entry.
+    /// Returns the hash of the decided take request of a version.
     pub fn decided_on(&self, id: &VersionId) -> Option<TakeHash> {
         self.decided.get(id).copied()
     }
@@ -384,7 +384,7 @@ impl Observer {
         }
     }
 
-    /// Returns the attributes of the entry that a take request names, if they are known.
+    /// Returns the attributes of the content that a take request names, if they are known.
     fn attributes_of(&self, take: &TakeRequest) -> Option<&Attributes> {
         match take.id.previous() {
             None => self.contents.get(&take.content)?.1.as_ref(),

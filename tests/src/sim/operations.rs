@@ -156,7 +156,7 @@ impl World {
             _ => &[],
         };
         for found in found {
-            // A swap is known to its client before any replica has stored it.
+            // A client may learn of a replacement before any correct replica has stored it.
             let stored = self.contents.stored.get(&found.hash);
             if stored.is_some_and(|it| (&it.id, it.author) != (&found.id, found.author)) {
                 self.violation(format!("c{client} gets a wrong author: {found:?}"));
@@ -292,7 +292,7 @@ impl World {
         ghosts.collect()
     }
 
-    /// Returns the entry that a take request names, if its tuple is known.
+    /// Returns the version that a take request names, if its tuple is known.
     fn content_of(&self, take: &TakeRequest) -> Option<TupleVersion> {
         let tuple = match take.id.previous() {
             None => self.observer.tuple_of(&take.content).cloned(),

@@ -56,28 +56,28 @@ pub struct RunParams {
     pub costly: u64,
     /// How the replicas start, if the cluster is new.
     pub first_start: Option<FirstStart>,
-    /// How often a client's process is replaced by a new one with the same key. If this is not 0, all sessions end at the end of
-    /// the run.
+    /// How often a client's process is replaced by a new one with the same client key. Runs with phases replace none. If this is
+    /// not 0, the sessions of all correct clients end at the end of the run.
     pub successors: u64,
     /// Whether clients also use keys, TTLs and watches.
     pub has_keys: bool,
 }
 
-// The hexadecimal constants are combined with the seed of a run. Each of them gives an independent random
-// sequence, so that a new kind of fault changes only the runs that have it.
+// The hexadecimal constants are combined with the seed of a run. Each constant gives an independent random sequence, so that a new
+// kind of fault changes only the runs that have this fault.
 const SUCCESSORS: u64 = 0x4e15;
 /// Runs in 1000 in which new processes replace those of clients.
 const SUCCESSORS_PER_MILLE: u64 = 300;
 
-/// Runs in 1000 that change their configuration.
+/// Runs in 1000 that change their configuration. [`RunParams::lose_logs`] adds further ones.
 const RECONFIGURATIONS_PER_MILLE: u64 = 60;
 
 const NEW_CLUSTER: u64 = 0xbab1;
-/// Runs in 1000 that begin with a new cluster.
+/// Runs in 1000 that begin with a new cluster, among those without phases and with several replicas.
 const NEW_CLUSTER_PER_MILLE: u64 = 60;
 
 const THRIFTY: u64 = 0x59a4;
-/// Runs in 1000 in which reads ask a quorum first.
+/// Runs in 1000 in which an `rdp` may ask only a quorum first (R-4.2e).
 const THRIFTY_PER_MILLE: u64 = 300;
 
 const SMALL_INDEX_STEPS: u64 = 0x1d3c;
@@ -236,8 +236,8 @@ impl RunParams {
         }
     }
 
-    /// Decides whether the run begins with a new cluster. A cluster of one replica never does, because no peer can remember its
-    /// write-ahead log.
+    /// Decides whether the run begins with a new cluster. Runs with phases never do. Neither does a cluster of one replica, because
+    /// no peer can remember its write-ahead log.
     fn draw_first_start(&mut self, rng: &mut Rng) {
         let is_new = rng.chance(NEW_CLUSTER_PER_MILLE);
         let replicas = self.setup.replicas;
@@ -278,8 +278,8 @@ impl RunParams {
         self.setup.replicas + if self.reconfigures { SPARES } else { 0 }
     }
 
-    /// Replaces most faults of replicas by the loss of a disk. In some runs the configuration then changes, which replaces these
-    /// replicas.
+    /// Replaces most faults of replicas by the loss of a disk. In some runs the configuration then changes, which gives these
+    /// replicas new logs.
     pub fn lose_logs(&mut self, rng: &mut Rng) {
         let faults_us = match self.phases {
             Some(_) => 100_000,
@@ -293,8 +293,8 @@ impl RunParams {
         self.reconfigures |= rng.chance(250);
     }
 
-    /// Lets swaps move a single tuple between two keys, while replicas hardly reach each other and the faulty ones claim that
-    /// nothing matches. A reader that saw only one half of a swap would not find the tuple under either key (A1).
+    /// Lets swaps move a single tuple between two [labels](super::workload). Meanwhile replicas hardly reach each other, and the
+    /// faulty ones claim that nothing matches. A reader that saw only half of a swap would find the tuple under neither label (A1).
     fn use_moving_tuple(&mut self) {
         let rng = &mut Rng::new(self.setup.seed ^ MOVING_TUPLE);
         self.workload.moves_one_tuple = true;

@@ -48,7 +48,7 @@ impl Run {
         self.world.hold(is_late)
     }
 
-    /// Restarts one correct replica, or all of them.
+    /// Restarts one correct replica or all of them, now or at their next write.
     fn restart_some(&mut self, rng: &mut Rng) {
         let ids = self.params.all_or_one(300, rng);
         if rng.chance(500) {
@@ -91,7 +91,8 @@ impl Run {
     }
 }
 
-/// Lets a client reach these replicas and the faulty ones. Which replicas reach each other is random.
+/// Lets a client reach only these replicas and the faulty ones. Cuts random directions between the other replicas. Faulty replicas
+/// reach all peers, or none if [`Phases::is_silent`] is set.
 fn isolate(
     world: &mut World,
     client: usize,

@@ -15,8 +15,8 @@ use super::world::{ReplicaNode, World};
 use crate::kit::node::Node;
 
 impl World {
-    /// Crashes a replica, and restarts it after `away_us`. Does nothing to a paused replica, because the events that wait for it
-    /// would reach it after the restart.
+    /// Crashes a replica, and restarts it after `away_us`. Does nothing if the replica is down or paused. The postponed events of a
+    /// paused replica would arrive after the restart.
     pub fn crash_for(&mut self, id: ReplicaId, away_us: u64) {
         let now_us = self.now_us();
         let runs = |node: &ReplicaNode| node.alive && node.timing.postponed(now_us).is_none();
@@ -135,8 +135,8 @@ impl World {
         self.replicas.get(&id).map(|node| node.disk.copy())
     }
 
-    /// Crashes a correct replica, and restarts it with an older copy of its disk, or with an empty disk. From then on it counts
-    /// as faulty, unless the disk is empty or `f+1` correct peers remember a longer log.
+    /// Crashes a correct replica, and restarts it with an older copy of its disk, or with an empty disk. From then on the replica
+    /// counts as faulty, unless the disk is empty or `f+1` correct peers remember a longer log.
     pub(crate) fn lose_log(&mut self, id: ReplicaId, copy: Option<Disk>, away_us: u64) {
         let is_whole = copy.is_none();
         let disk = copy.unwrap_or_else(|| Disk::new(Incarnation(self.rng.number())));

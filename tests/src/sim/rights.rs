@@ -25,7 +25,7 @@ pub struct AccessLists {
     pub hidden: u64,
     /// The clients that a list may contain.
     clients: Vec<PublicKey>,
-    /// The final clients. Every list contains them, because they take the remaining entries at the end.
+    /// The final clients. Every list contains the final clients, because they take the remaining entries at the end.
     final_clients: Vec<PublicKey>,
 }
 

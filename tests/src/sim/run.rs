@@ -32,17 +32,17 @@ use crate::kit::node::{Node, replica};
 use crate::kit::rng::Rng;
 use crate::kit::tuples;
 
-/// Time limit for each condition that must hold after the faults have ended, in microseconds of virtual time.
+/// Time limit for each condition of [`Run::require`], in microseconds of virtual time.
 const TIMEOUT_US: u64 = 120_000_000;
 
 /// Maximum number of events in a run, without those that concern malicious clients.
 const STEPS_MAX: u64 = 1_000_000;
 
-/// Maximum number of all events in a run. Malicious clients can have hundreds of blocked reads, and each of these may hear of
-/// each new entry.
+/// Maximum number of all events in a run. Malicious clients can have hundreds of waiters, and replicas may tell each waiter of each
+/// new entry.
 const EVENTS_MAX: u64 = 5_000_000;
 
-/// How often malicious clients may take a tuple that was written for a waiting operation.
+/// Additional rounds in which waiters get matching tuples after the faults, because malicious clients may take these tuples.
 const THEFTS_MAX: usize = 100;
 
 /// Maximum number of tuples that are taken at the end of a run.
@@ -151,7 +151,7 @@ impl Run {
         }
     }
 
-    /// Writes the hidden entries, before all others.
+    /// Starts the writes of the [hidden entries](super::rights::AccessLists::hidden), before all other operations.
     fn write_hidden(&mut self) {
         let lists = self.params.workload.lists.clone();
         for _ in 0..lists.hidden {
@@ -364,7 +364,7 @@ impl Run {
     }
 }
 
-/// Returns how many entries malicious clients took. Some may have been written for waiting operations.
+/// Returns how many versions malicious clients took. Some may have been written for waiting operations.
 fn stolen(world: &World) -> usize {
     let decided = world.observer.decided();
     let foreign = decided.filter(|(_, take)| !world.observer.trusts(&take.payload.client));
@@ -443,7 +443,7 @@ fn build_world(params: &RunParams, rng: &mut Rng) -> World {
     for _ in 0..params.clients {
         world.add_client();
     }
-    // The costly client has the key number `malicious_clients`, so the attacker of keys gets the next one.
+    // The costly client has the key number `malicious_clients`, so the client that attacks keys gets the next one.
     let against_keys = (params.has_keys && rng.chance(500)).then_some(params.malicious_clients + 1);
     for number in (0..params.malicious_clients).chain(against_keys) {
         let key = world.setup.client_key(MALICIOUS + number);

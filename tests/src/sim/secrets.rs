@@ -19,7 +19,7 @@ use crate::kit::parts::{self, Part};
 #[derive(Debug)]
 pub(super) struct Secrets {
     policy: Policy,
-    /// A faulty client can sign the same tuple for one id with different lists.
+    /// A malicious client can sign the same tuple for one id with different lists.
     lists: BTreeMap<(VersionId, Tuple), Vec<Option<Attributes>>>,
 }
 

@@ -18,7 +18,7 @@ const COVERAGE_RUNS: u64 = 2_000;
 #[derive(Clone, Debug, Default)]
 pub struct Batch {
     pub runs: u64,
-    /// Runs with a violation.
+    /// Runs that panicked or reported a violation.
     pub violations: u64,
     /// Runs on whose history the exact checker gave up.
     pub undecided: u64,
@@ -153,7 +153,7 @@ pub fn catch_panic<T>(act: impl FnOnce() -> T) -> Result<T, String> {
     result.map_err(|_| text.unwrap_or_default())
 }
 
-/// Runs seeds on `jobs` threads, in order, and passes each result to `tell`. With `first`, starts no further seed after a
+/// Starts the seeds in order on `jobs` threads, and passes each result to `tell`. With `first`, starts no further seed after a
 /// failure.
 pub fn run(seeds: Range<u64>, jobs: usize, first: bool, tell: impl Fn(&Ended) + Sync) -> Batch {
     let next = AtomicU64::new(seeds.start);

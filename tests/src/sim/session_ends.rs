@@ -1,6 +1,6 @@
-//! Ends of sessions. Some clients end their session, and some crash. *Successors*, new processes with the same key,
-//! replace them and end the sessions of crashed ones. After all sessions have ended, no replica may keep a decision that one of
-//! them won, except the proof of a key's present version.
+//! Ends of sessions. Some clients end their session, and some crash. *Successors*, new processes with the same client key,
+//! replace these clients and end the sessions of crashed ones. After all sessions of correct clients have ended, no correct replica
+//! may keep a decision that such a session won, except the proof of a key's present version.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +17,7 @@ use crate::kit::rng::Rng;
 
 /// The session number of the first successor.
 const SESSION: u64 = 1 << 20;
-/// The first number in the tuples of successors.
+/// The numbers in the tuples of successors begin above this one.
 const NUMBER: u64 = 700_000;
 /// Operations of each successor.
 const OPERATIONS: u64 = 4;
@@ -26,7 +26,7 @@ const TIMEOUT_US: u64 = 120_000_000;
 /// Virtual time between two checks, in microseconds.
 const POLL_INTERVAL_US: u64 = 500_000;
 
-/// The plan to end the process of a client, and to start a successor with the same key.
+/// The plan to end the process of a client, and to start a successor with the same client key.
 #[derive(Debug)]
 struct Succession {
     client: usize,
@@ -55,8 +55,8 @@ impl Run {
         }
     }
 
-    /// Ends all sessions of correct clients. Other processes with the same key end those of crashed clients. Then checks that the
-    /// replicas collect the decisions that these clients won.
+    /// Ends all sessions of correct clients. Other processes with the same client key end those of crashed clients. Then checks
+    /// that the replicas collect the decisions that these clients won.
     pub(super) fn end_sessions(&mut self) {
         let keys: BTreeSet<_> = self.world.correct_keys().collect();
         let (connected_replicas, wanted) = (self.connected_replicas(), keys.clone());
@@ -99,7 +99,7 @@ impl Run {
         });
     }
 
-    /// Returns a running client with this key. Starts one if there is none.
+    /// Returns a running client with this client key, and starts one if there is none. Returns `None` if the policy excludes it.
     fn client_with(&mut self, key: PublicKey) -> Option<usize> {
         // The take requests of an excluded client count as settled, although nobody ends its sessions.
         if !self.world.configuration.policy().admits(&key) {
@@ -121,7 +121,7 @@ impl Run {
 }
 
 impl Succession {
-    /// Stops the present process of the key, with or without ending its session, and starts a successor later.
+    /// Stops the running process of the client key, with or without ending its session, and starts a successor later.
     fn follow(mut self, world: &mut World) {
         let key = world.clients[self.client].identity.key;
         if self.is_over(world) {
@@ -192,14 +192,14 @@ impl World {
         living.map(|(number, _)| number).collect()
     }
 
-    /// Returns the latest running process with this key.
+    /// Returns the latest running process with this client key.
     fn holder_of(&self, key: &PublicKey) -> Option<usize> {
         let mut clients = self.clients.iter().enumerate().rev();
         let holder = clients.find(|(_, node)| node.identity.key == *key && node.alive);
         holder.map(|(number, _)| number)
     }
 
-    /// Adds another process with the key of this client.
+    /// Adds another process with the client key of `of`.
     fn add_sibling(&mut self, of: usize, session: Session) -> usize {
         let key = self.clients[of].identity.key;
         let numbers =
@@ -210,7 +210,7 @@ impl World {
         self.add_client_of(key, session)
     }
 
-    /// Describes the decisions that these replicas keep and that clients with these keys won.
+    /// Describes the decisions that these replicas keep and that these client keys won.
     fn kept_of(&self, ids: &[ReplicaId], keys: &BTreeSet<PublicKey>) -> Vec<String> {
         let nodes = ids
             .iter()

@@ -1,4 +1,4 @@
-//! The parameters, keys and options of a simulated cluster.
+//! The parameters, private keys and options of a simulated cluster.
 
 use std::sync::Arc;
 
@@ -17,7 +17,7 @@ use crate::kit::rng::Rng;
 /// The parameters of a simulated cluster.
 #[derive(Clone, Debug)]
 pub struct Setup {
-    /// The seed of all keys and random choices.
+    /// The seed of all private keys and random choices.
     pub seed: u64,
     pub replicas: u16,
     /// How many replicas may be faulty.
@@ -32,7 +32,7 @@ pub struct Setup {
     pub skew_per_mille: u64,
     /// The timeout of ballot 0 (R-5.1a).
     pub ballot_timeout: Span,
-    /// How long an entry stays reserved.
+    /// How long a version stays reserved.
     pub reservation: Span,
     /// When a client first repeats an unanswered request.
     pub resend: Span,
@@ -108,7 +108,7 @@ impl Setup {
             reservation: self.reservation,
             limits: self.limits.clone(),
             roots: self.roots.clone(),
-            // The wall clocks of replicas and writers differ by hours.
+            // The wall clocks of replicas and clients differ by hours.
             started_at: Span::from_millis(
                 Rng::new(self.seed ^ u64::from(number)).below(WALL_CLOCK_MAX_MS),
             ),

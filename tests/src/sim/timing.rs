@@ -7,7 +7,7 @@ use super::clock::Clock;
 /// A machine that requests more ticks than this at one instant is stuck.
 const TICKS_AT_ONCE_MAX: u32 = 100;
 
-/// The clock, the pauses and the next tick of one machine. Numbers of microseconds are virtual time, and [`Time`] is what the
+/// The clock, the pauses and the next tick of one machine. Values that end in `_us` are virtual time, and [`Time`] is what the
 /// machine's clock shows.
 #[derive(Debug)]
 pub(super) struct Timing {

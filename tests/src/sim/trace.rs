@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex};
 /// Maximum number of lines. New lines replace the oldest ones.
 pub const LINES_KEPT: usize = 200;
 
-/// A trace, empty unless switched on. Clones share the lines. So a clone still has them after a panic.
+/// A trace, empty unless switched on. Clones share the lines, so a clone still has them after a panic.
 #[derive(Clone, Debug, Default)]
 pub struct Trace {
     on: bool,

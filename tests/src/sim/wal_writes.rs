@@ -13,7 +13,7 @@ use super::events::Event;
 use super::world::{ReplicaNode, World};
 use crate::kit::node::Node;
 
-/// Minimum time between two writes of the positions of peers.
+/// Minimum time between two writes of the positions of peers, apart from handshakes.
 const SAVE_PEERS_INTERVAL: Span = Span::from_millis(100);
 
 impl World {
@@ -112,7 +112,7 @@ impl World {
 }
 
 impl ReplicaNode {
-    /// Passes the outputs of the replica through its supervisor. Faulty replicas have none, and store nothing.
+    /// Passes the outputs of the replica through its supervisor. Byzantine replicas have no supervisor, and store nothing.
     pub(super) fn append(&mut self, now: Time, out: &mut Outputs) {
         let Some(supervisor) = &mut self.supervisor else {
             return assert!(out.records.is_empty(), "records without a supervisor");

@@ -1,5 +1,5 @@
-//! Checks the events of one watch against the contents that correct replicas have logged. Here a *change* is the
-//! write or the removal of a tuple, and a watch *warns* by reporting `Missed`.
+//! Checks the events of one watch against the contents that correct replicas have logged. In this file a *change* is
+//! the write or the removal of a tuple, and a watch *warns* by reporting `Missed`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use bts_core::template::Template;
 
 use super::contents::{Contents, Stored};
 
-/// Minimum time that a client waits for further reports of a change, even if its clock is fast.
+/// Minimum time that a client waits for further reports of a change, in microseconds, even if its clock is fast.
 const REPORTS_WITHIN_US: u64 = 1_900_000;
 
 #[derive(Debug)]
@@ -187,7 +187,7 @@ impl WatchCheck {
         change: &JournalEvent,
         contents: &Contents,
     ) -> Result<u64, &'static str> {
-        // A faulty writer can sign several contents with the same tuple.
+        // A malicious creator can sign several contents with the same tuple.
         let is_equal = |it: &&Stored| {
             (&it.id, it.author) == (&change.id, change.author)
                 && it.new.tuple == change.tuple
@@ -200,7 +200,7 @@ impl WatchCheck {
         if change.is_taken && !(self.with_taken && contents.removed.contains_key(&change.id)) {
             return Err("delivers a removal that is invented or unwanted");
         }
-        // A reconfiguration may drop a tuple that few replicas have stored. Its writer then sends it again.
+        // A reconfiguration may drop a tuple that few replicas have stored. Its creator then sends it again.
         let is_rewritable = !change.is_taken && change.id.version() == 0;
         let delivered = &self.delivered[if is_rewritable { self.resumed.1 } else { 0 }..];
         match delivered.iter().filter(|it| *it == change).count() < equal.count() {

@@ -8,7 +8,7 @@ use std::panic::{self, AssertUnwindSafe};
 use bts_core::ids::Lsn;
 use bts_core::replica::{Input, Outputs};
 
-/// Messages that one input may cause.
+/// Messages that one input may cause. A `Synced` may cause as many again for each input that waited for it.
 const MESSAGES_MAX: u64 = 256;
 /// Allocations that one input may cause. A take request that removes some hundreds of contents of one entry needs the most.
 const ALLOCATIONS_MAX: u64 = 40_000;

@@ -1,5 +1,5 @@
-//! The operations of clients in random runs. Tuples consist of a text, here called their *key*, and a number. In some runs they
-//! have more fields. With few keys, operations compete. In most runs, the number identifies the operation that wrote a tuple.
+//! The operations of clients in random runs. Tuples consist of a text, here called their *label*, and a number. In some runs they
+//! have more fields. With few labels, operations compete. In most runs, the number identifies the operation that wrote a tuple.
 
 use bts_core::client::{Op, TakeCallback};
 use bts_core::content::{Attributes, NewTuple};
@@ -16,13 +16,13 @@ use crate::kit::tuples::{anything, filler, tuple};
 /// The parameters of a workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Workload {
-    /// Number of different keys.
+    /// Number of different labels.
     pub keys: u64,
     /// Operations of each client.
     pub operations: u64,
-    /// Operations that a client has open at once.
+    /// A client begins an operation only while it has fewer than this many open.
     pub at_once: usize,
-    /// Longest pause between two operations of a client, in microseconds.
+    /// Longest pause between two attempts of a client to begin an operation, in microseconds.
     pub think_us: u64,
     /// How many of a thousand operations are cancelled at some time.
     pub cancelled_per_mille: u64,
@@ -40,9 +40,9 @@ pub struct Workload {
     pub expiring_per_mille: u64,
     /// Fields of each tuple, at least two.
     pub fields: usize,
-    /// Additional letters of each key.
+    /// Additional letters of each label.
     pub padding: usize,
-    /// Whether there is only one tuple. Swaps move it between two keys, and reads look for it at one of them.
+    /// Whether there is only one tuple. Swaps move it between two labels, and each read looks for it under one label.
     pub moves_one_tuple: bool,
     pub weights: Weights,
 }
@@ -97,7 +97,7 @@ impl Workload {
         }
     }
 
-    /// Draws an operation. `number` makes its tuple unique.
+    /// Draws an operation. `number` makes its tuple unique, unless `equal_tuples` is set.
     pub fn next(&self, rng: &mut Rng, number: u64) -> Op {
         if self.moves_one_tuple {
             return self.move_or_read(rng, number);

@@ -48,7 +48,7 @@ pub struct ReplicaNode {
     pub(super) host: Host,
     pub(super) timing: Timing,
     pub(super) work_limits: WorkLimits,
-    /// `None` if the replica is faulty.
+    /// `None` if the replica is Byzantine.
     pub(super) supervisor: Option<Supervisor<()>>,
     /// The batch that the disk is syncing.
     pub(super) batch: Option<WriteBatch>,
@@ -63,7 +63,7 @@ pub struct ReplicaNode {
 }
 
 impl ReplicaNode {
-    /// Returns whether the peers accept the write-ahead log. They always accept that of a faulty replica.
+    /// Returns whether the peers accept the write-ahead log. They always accept that of a Byzantine replica.
     pub(super) fn wal_verdict(&self) -> WalVerdict {
         let supervisor = self.supervisor.as_ref();
         supervisor.map_or(WalVerdict::Accepted, Supervisor::wal_verdict)
@@ -185,14 +185,14 @@ impl World {
         }
     }
 
-    /// Adds a correct client with its own key. It is not connected yet.
+    /// Adds a correct client with its own client key. It is not connected yet.
     pub fn add_client(&mut self) -> usize {
         let number = self.clients.len();
         let key = self.setup.client_key(number);
         self.add_client_of(key, Session(number as u64 + 1))
     }
 
-    /// Adds a correct client with this key and session.
+    /// Adds a correct client with this private key and session.
     pub fn add_client_of(&mut self, key: SigningKey, session: Session) -> usize {
         let identity = client_id(&key, session);
         let options = self.setup.client_options(&self.first, key, session);
@@ -298,7 +298,8 @@ impl World {
         self.now_us = self.now_us.max(end);
     }
 
-    /// Runs until the condition holds, or for this virtual time. Returns whether the condition holds.
+    /// Runs until the condition holds, a violation is recorded, or no event is left within `span_us` of virtual time. Returns
+    /// whether the condition holds.
     pub fn run_until(&mut self, span_us: u64, holds: impl Fn(&Self) -> bool) -> bool {
         let end = self.now_us.saturating_add(span_us);
         loop {
@@ -341,8 +342,8 @@ impl World {
         self.schedule.plan(at_us, event);
     }
 
-    /// Drops the notices about the old connections of a machine. They would otherwise reach its next process, or arrive in its
-    /// next configuration.
+    /// Drops the notices about the old connections of a machine. These notices would otherwise reach its next process, or arrive in
+    /// its next configuration.
     pub(super) fn drop_notices(&mut self, to: Node) {
         self.schedule.drop_notices(to);
     }

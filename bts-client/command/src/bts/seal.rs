@@ -28,7 +28,7 @@ pub(crate) enum SealCommand {
     /// Create a sealing key for the space. This client becomes its founder, and a member
     Create {
         /// The protection of the first fields: `open` (replicas see the value), `matchable` (a keyed hash) or `secret` (only
-        /// type and length). All further fields are secret
+        /// the type). All further fields are secret. Replicas also see the total length of the hidden fields
         #[arg(long, required = true, value_delimiter = ',', value_name = "PROTECTION", value_parser = protection)]
         fields: Vec<Protection>,
         /// The other members

@@ -46,7 +46,7 @@ impl RandomMessages<'_> {
         }
     }
 
-    /// Returns a take request of this entry, a take request of another one, or a new one by a malicious client.
+    /// Returns a take request for this version, one for any version, or a new one by a malicious client.
     pub(crate) fn take(&mut self, id: &VersionId) -> Option<(TakeHash, SignedBytes)> {
         let take = match self.rng.below(6) {
             0 => self.adversaries.some_take(self.rng, None),
@@ -83,7 +83,7 @@ impl RandomMessages<'_> {
         takes.map(|(_, take)| take).collect()
     }
 
-    /// Returns the keys of a malicious client.
+    /// Returns the private key and the session of a malicious client.
     pub(crate) fn client(&mut self) -> Option<ClientForge> {
         self.rng
             .pick(&self.adversaries.knowledge().clients)
@@ -119,7 +119,7 @@ impl RandomMessages<'_> {
         self.rng.pick(&all).map(|content| (*content).clone())
     }
 
-    /// Returns a known entry, or a new one by a malicious client, in any space.
+    /// Returns a known entry, or a new one by a malicious client, even in a space where it may not insert.
     pub(crate) fn entry(&mut self) -> Option<SignedBytes> {
         if self.is_wide {
             let id = self.id()?;
@@ -167,7 +167,7 @@ impl RandomMessages<'_> {
         })
     }
 
-    /// Returns votes signed by a faulty replica. Some are signed for another cluster. Some are for other entries, or of a kind
+    /// Returns votes signed by a faulty replica. Some are signed for another cluster. Some are for other versions, or of a kind
     /// that does not fit the ballot. Some have the signature of other votes.
     pub(super) fn votes(&mut self, id: &VersionId) -> Option<VoteBatch> {
         let count = 1 + self.rng.below(4);
@@ -206,7 +206,7 @@ impl RandomMessages<'_> {
         self.rng.one_of(kinds)
     }
 
-    /// Returns a certificate of real votes and those of faulty replicas. In some, votes are missing, votes for another entry are
+    /// Returns a certificate of real votes and those of faulty replicas. In some, votes are missing, votes for another version are
     /// added, or the statement is replaced.
     pub(crate) fn certificate(&mut self, id: &VersionId) -> Option<QuorumCertificate> {
         let kind = self.vote_kind();

@@ -1,4 +1,4 @@
-//! Checks that the wide mode creates every kind of message, even if the adversaries know nothing but their keys.
+//! Checks that the wide mode creates every kind of message, even if the adversaries know nothing but their private keys.
 
 use std::collections::BTreeSet;
 use std::fmt::Debug;
@@ -58,7 +58,7 @@ fn assert_every_variant<T: Debug + DeserializeOwned>(
     assert_eq!((0..500).map(variant).collect::<BTreeSet<String>>(), all);
 }
 
-/// Returns adversaries that have the keys of one replica and one client.
+/// Returns adversaries that have the private keys of one replica and one client.
 fn adversaries() -> Adversaries {
     let key = |number| SigningKey::from_bytes(&[number; 32]);
     let keys = (0..4).map(|number| PublicKey(key(number).verifying_key().to_bytes()));

@@ -23,7 +23,8 @@ use crate::kit::tuples::{self, anything};
 const NAME: &str = "k";
 
 impl RandomMessages<'_> {
-    /// Returns a reply of a kind with which a correct replica answers this request. Its content is random.
+    /// Returns a reply of a kind with which a correct replica answers this request. Its content is random. For `RemovalHint` and
+    /// `Cancel`, its kind is random too.
     pub(crate) fn reply_to(&mut self, request: &ClientBody) -> Option<ReplyBody> {
         let is_negative = self.rng.once_in(3);
         Some(match request.clone() {
@@ -209,7 +210,7 @@ impl RandomMessages<'_> {
         Some((hash, take))
     }
 
-    /// Returns the replacement in a take request of this entry. For a key, the replacement is usually well-formed.
+    /// Returns the replacement in a take request for this version. For a key, the replacement is usually well-formed.
     pub(crate) fn replacement(&mut self, id: &VersionId, author: PublicKey) -> Option<NewTuple> {
         if !id.is_key() || self.rng.once_in(8) {
             return self.rng.once_in(2).then(|| NewTuple {
@@ -245,7 +246,7 @@ impl RandomMessages<'_> {
         }
     }
 
-    /// Returns the end of a session. Another key may have signed it.
+    /// Returns the end of a session. Another client key may have signed it.
     pub(crate) fn session_end(&mut self) -> Option<SignedBytes> {
         let (signer, client) = (self.client()?, self.client()?);
         Some(signer.end(client.public(), Session(self.number(4))))

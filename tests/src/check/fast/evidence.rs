@@ -26,7 +26,7 @@ pub(super) struct Change<'a> {
     pub(super) puts: Vec<TupleVersion>,
 }
 
-/// A content and the evidence about it.
+/// A content, and the evidence about its write.
 #[derive(Debug)]
 pub(super) struct Content<'a> {
     pub(super) found: TupleVersion,
@@ -39,7 +39,7 @@ pub(super) struct Content<'a> {
     pub(super) written_after: Moment,
 }
 
-/// An id and the evidence about its take.
+/// The evidence about the take of one id.
 #[derive(Debug, Default)]
 pub(super) struct TakeEvidence<'a> {
     /// The changes that can have taken it.

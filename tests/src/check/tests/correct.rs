@@ -121,7 +121,7 @@ fn act(
     }
 }
 
-/// Returns a take, a swap with no, one or two replacements, or a swap that declines the entry.
+/// Returns a take, a swap with up to two replacements, or a swap that declines the entry.
 fn take(
     bag: &mut Vec<TupleVersion>,
     rng: &mut Rng,

@@ -59,7 +59,7 @@ fn end_of(history: &[Operation]) -> u64 {
     ended.chain(started).max().unwrap_or(0) + 10
 }
 
-/// Returns a random operation for which `pick` returns something, with this result.
+/// Returns the index of a random operation for which `pick` returns a value, and that value.
 fn some<T>(
     rng: &mut Rng,
     history: &[Operation],

@@ -34,6 +34,9 @@ pub(crate) enum Command {
     /// The program reads the task from its standard input, and writes the result to its standard output. If the program fails,
     /// the task is tried again, until it has used its --attempts. Run the same command on any number of hosts.
     ///
+    /// If the program fails, the end of its standard error becomes the error of the task. Otherwise its standard error is
+    /// discarded, so let the program write logs to a file.
+    ///
     /// A task can run more than once, for example if its worker dies. The environment variable BTS_TASK_ID contains the id of the
     /// task, which is the same in every attempt. Use it to make side effects idempotent.
     ///
@@ -46,18 +49,18 @@ pub(crate) enum Command {
     /// Print a JSON object for each finished task: {"id", "task", "result"} or {"id", "task", "error"}
     ///
     /// Several readers share the results. After a crash, a result may be printed again, with the same id. The command ends when the
-    /// queue is closed and all results are read.
+    /// queue is closed and all results are read. Failed tasks do not change the exit code.
     ///
     /// Printed results are removed from the queue, but failed tasks stay for `retry`. On Linux, `bts` removes a result only after
     /// the next program in the pipe has read it, so `| head` loses nothing. Use --count on other systems, and if another program
     /// is between `bts` and `head`.
     Results {
         queue: String,
-        /// Exit after this number of results
+        /// Exit after this number of results, including failures and results that earlier runs left
         #[arg(long, value_name = "NUMBER")]
         count: Option<u64>,
     },
-    /// Count the tasks in each state, and list the running and the failed ones
+    /// Count the tasks in each state, and list the running and the failed ones. Results that were read are not counted
     Ls { queue: String },
     /// Return failed tasks to the queue
     Retry {
