@@ -54,11 +54,14 @@ pub enum Error {
     /// The client lacks a right that the operation needs.
     #[error("permission denied: {reason}")]
     Refused { reason: String },
-    /// The replicas had not seen this client for a minute, so another process with the same client key ended its session. Create
-    /// a new client. Operations that had begun may still take effect.
+    /// Another process with the same client key has ended this client's session, or may have. Create a new client. Operations that
+    /// had begun may still take effect.
+    ///
+    /// A process ends a session that the replicas have not seen for a minute. The client also returns this error on suspicion: if
+    /// a take request had no replies from a quorum for 30 seconds, and then seems to have lost.
     #[error(
-        "another process with the same client key ended this session, because the replicas had not seen this client for a \
-         minute: create a new client; operations that had begun may still take effect"
+        "this client lost contact with the replicas, so another process with the same client key may have ended its \
+         session: create a new client; operations that had begun may still take effect"
     )]
     SessionEnded,
     /// The operators have removed the client key from the cluster. Operations that had begun may have taken effect.

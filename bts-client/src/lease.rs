@@ -226,7 +226,7 @@ impl Held {
             }
             held_until.send_replace(self.held_until());
         };
-        let last = last.or_else(|| key::tombstone(&self.id, &self.tuple).map(Into::into));
+        let last = last.or_else(|| key::deleted_tuple(&self.id, &self.tuple).map(Into::into));
         let entries = self.entries.with_timeout(Timeout::Total(self.ttl));
         let released = entries.compare_and_swap(&self.id, self.hash, last).await?;
         released.map(drop).ok_or(Error::LeaseLost)

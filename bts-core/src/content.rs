@@ -193,14 +193,14 @@ impl TakeRequest {
         content: ContentHash,
         tuple: Option<&Tuple>,
     ) -> Self {
-        let tombstone = tuple.and_then(|tuple| key::tombstone(&id, tuple));
+        let deleted_tuple = tuple.and_then(|tuple| key::deleted_tuple(&id, tuple));
         Self {
             client: author,
             session: Session(0),
             number: TakeNumber::EXPIRY,
             id,
             content,
-            replacement: tombstone.map(NewTuple::from),
+            replacement: deleted_tuple.map(NewTuple::from),
         }
     }
 }

@@ -130,6 +130,8 @@ macro_rules! digest {
 digest!(
     /// The hash of a whole take request, without its signature. Votes name a request by this hash. It also identifies a decision,
     /// because each version of an entry is taken at most once.
+    ///
+    /// In a reconfiguration, votes name the successor configuration by a hash of this type too.
     TakeHash
 );
 digest!(

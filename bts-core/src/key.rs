@@ -51,7 +51,7 @@ pub fn parse(tuple: &Tuple) -> Option<(&str, Option<&Field>)> {
 }
 
 /// Returns the tuple that replaces this one when a key is deleted, or `None` if the entry is not a key.
-pub fn tombstone(id: &VersionId, current: &Tuple) -> Option<Tuple> {
+pub fn deleted_tuple(id: &VersionId, current: &Tuple) -> Option<Tuple> {
     let (name, _) = parse(current).filter(|_| id.is_key())?;
     Some(tuple(name, None))
 }

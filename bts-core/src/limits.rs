@@ -24,8 +24,8 @@ pub const CANDIDATES_MAX: usize = 16;
 pub const REPLY_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of matching versions that a replica examines for one read. Contested versions do not count.
 pub const SCAN_MAX: usize = 128;
-/// Maximum number of indexes of a space. Each index serves the templates of one *shape*: which fields have a value, a type or a
-/// wildcard. A new index replaces the least recently used one.
+/// Maximum number of indexes of a space. Each index serves the templates of one shape (see `replica/derived/index/mod.rs`). A new
+/// index replaces the least recently used one.
 pub const SHAPES_MAX: usize = 64;
 /// Maximum number of indexes of a space that were built for one client key.
 pub const SHAPES_PER_CLIENT_MAX: usize = 8;
@@ -63,7 +63,7 @@ pub const WAITER_OVERHEAD_BYTES: usize = 3072;
 pub const REPORTED_SPACES_MAX: usize = 1000;
 /// Maximum number of waiters that a status report lists.
 pub const REPORTED_WAITERS_MAX: usize = 128;
-/// Maximum number of template shapes of one client key's waiters in a space.
+/// Maximum number of template shapes of one client key's waiters in a space. `rd`, `in` and watches count separately.
 pub const WAITING_SHAPES_PER_CLIENT_MAX: usize = 32;
 /// Maximum number of versions that a replica reports to a waiter before its client repeats the request.
 pub const NOTIFICATIONS_PER_WAITER_MAX: u32 = 16;

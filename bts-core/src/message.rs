@@ -371,7 +371,8 @@ pub struct Proposal {
     pub hash: TakeHash,
     /// Exactly `P` promises for this ballot, by different replicas.
     pub promises: Vec<SignedBytes>,
-    /// The take requests that the promises name.
+    /// The proposed take request, and those that needs: the requests of the promises' first votes, and the other requests in
+    /// the promises that the policy allows.
     pub takes: Vec<SignedBytes>,
 }
 

@@ -1,7 +1,5 @@
-//! Rollback detection. A replica that has lost all or a part of its write-ahead log (WAL) may have lost votes and promises.
-//! So replicas remember the id and the length of their peers' WALs. If a peer returns with another or a shorter WAL, they *reject*
-//! the WAL. Otherwise they *accept* it. A replica takes part only when enough peers have accepted its WAL. Peers cannot detect the
-//! loss of the latest records, which the replica has not yet reported to them.
+//! Rollback detection: remembers the write-ahead logs (WALs) of peers, and accepts or rejects them. in docs/protocol.md
+//! explains the rule and its limits.
 
 use std::collections::BTreeMap;
 

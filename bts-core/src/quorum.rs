@@ -92,8 +92,9 @@ impl ClusterSize {
         (self.quorum() + finished).saturating_sub(self.n + self.f)
     }
 
-    /// Returns the minimum number of snapshots, out of `heard`, that show a removal which `n-f` replicas have stored. At most `f`
-    /// replicas lack the decision, and `f` more may deny it. The result is at least 1 for `P` replicas.
+    /// Returns how many of `heard` snapshots must show a removal if `n-f` replicas have stored its decision. At most `2f` snapshots
+    /// omit the removal: `f` from replicas that lack the decision, and `f` from faulty ones. The result is at least 1 for `P`
+    /// snapshots.
     pub fn snapshots_showing_removal_min(self, heard: usize) -> usize {
         heard.saturating_sub(2 * self.f)
     }

@@ -1,8 +1,7 @@
 //! The supervisor, a state machine between a replica and its write-ahead log (WAL). It has three tasks:
 //!
 //! - **Group commit.** The disk writes one batch at a time. The records that arrive meanwhile form the next one.
-//! - **Rollbacks** (R-1.2). The replica takes part only after its peers have accepted its WAL. The replica in turn stores the
-//!   id and length of a peer's WAL before it accepts that peer.
+//! - **Rollback detection** (R-1.2). The supervisor stores the id and length of a peer's WAL before it accepts that WAL.
 //! - **A full disk** (R-3.3). The supervisor tells the replica the [`DiskState`], and checks for free disk space every second while
 //!   the disk is low or full.
 //!

@@ -89,13 +89,9 @@ pub enum FieldType {
     Int,
     /// Integers that fit into a `u64`.
     Uint,
-    /// Every [`Field::Float`].
     Float,
-    /// Every [`Field::Bool`].
     Bool,
-    /// Every [`Field::Text`].
     Text,
-    /// Every [`Field::Bytes`].
     Bytes,
 }
 

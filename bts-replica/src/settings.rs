@@ -52,7 +52,7 @@ const CLIENT_BYTES_MIN: u64 = 1 << 20;
 /// send_queue_bytes_total = 268435456        # unsent answers for all clients
 ///
 /// [timing]
-/// ballot_timeout_ms = 200                   # minimum time that a take stays undecided before recovery starts
+/// ballot_timeout_ms = 200                   # time until recovery of an undecided take; split votes start it at once
 /// reservation_ms = 50                       # minimum time for a client to take a version that is reserved for it
 /// ```
 #[allow(missing_docs)]

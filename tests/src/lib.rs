@@ -2,16 +2,17 @@
 //!
 //! * [`kit`]: random numbers, nodes, messages and tuples for all other modules
 //! * [`sim`]: a deterministic simulator, with the state machines of the real programs
-//! * [`adversary`]: malicious replicas and clients
+//! * [`adversary`]: the behavior of malicious replicas and clients, as state machines that any driver can run
 //! * [`check`]: checks whether histories are linearizable
-//! * [`directed`]: directed tests, which execute attacks step by step
+//! * [`directed`]: tests that each execute one attack or accident, in a fixed order of messages and faults
 //! * [`model`]: a model check of all states of a small system
 //! * [`mutants`]: rules that are broken on purpose, to show that some check notices it
 //! * [`fuzz`]: fuzz targets
-//! * [`process`], [`faulty`]: clusters of real processes, and their malicious replicas
+//! * [`process`]: clusters of real processes
+//! * [`faulty`]: malicious replicas as real processes, most of which run a state machine of [`adversary`]
 //! * [`crash`], [`farm`]: replicas and workers that are killed while clients work
 //! * [`soak`], [`live`], [`away`]: replicas under constant load, with many entries, or after a long absence
-//! * [`attacks`]: measures how much malicious clients slow down correct ones
+//! * [`attacks`]: a benchmark with real processes, which measures how much malicious clients slow down correct ones
 
 pub mod adversary;
 pub mod attacks;

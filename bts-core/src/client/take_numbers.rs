@@ -24,7 +24,6 @@ impl TakeNumbers {
         self.allocated > 0
     }
 
-    /// Notes that the outcome of a take request is known, or that the request will never be sent.
     pub(super) fn settle(&mut self, number: TakeNumber) {
         self.unsettled.remove(&number.0);
     }

@@ -1,7 +1,7 @@
 //! Determines which value may be proposed in a ballot, given exactly `P` valid promises for it. The proposer of the ballot
 //! and the replicas that check its proposal run the same code.
 //!
-//! The section "Why one value" in docs/protocol.md says why this is safe.
+//! The section "Agreement" in docs/protocol.md says why this is safe.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,4 +1,4 @@
-//! The id of one version of an entry.
+//! Version ids: their order, and how tuples and keys share one layout.
 
 use std::cmp::Ordering;
 use std::fmt;

@@ -10,7 +10,6 @@ use crate::limits;
 use crate::time::Span;
 use crate::verified::VerifiedRoots;
 
-/// The options with which a replica starts.
 #[derive(Clone, Debug)]
 pub struct Options {
     /// The replica's number in the configuration.
@@ -22,8 +21,8 @@ pub struct Options {
     pub run: u64,
     /// The wall clock at `Time::ZERO`, as the time since 1970. Only long TTLs depend on it.
     pub started_at: Span,
-    /// How long an instance may stay in ballot 0 before its recovery begins (R-5.1a). The replica lengthens this timeout while
-    /// decisions are slow.
+    /// The timeout of ballot 0 (R-5.1a). The replica lengthens it for higher ballots, and while decisions are slow. Recovery begins
+    /// without this timeout if the first votes are so split that no take request can get `q`.
     pub ballot_timeout: Span,
     /// How long a version stays reserved for the client to which the replica offered it. Offers to blocked `in`s last longer while
     /// clients answer slowly.

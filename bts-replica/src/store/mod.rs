@@ -1,5 +1,30 @@
 //! The store: the write-ahead log of a replica on disk (docs/storage.md). The store appends records in batches, and deletes
 //! obsolete records in the background.
+//!
+//! # File format
+//!
+//! The store appends batches to *segments* (`log-*`). A compaction copies the live records of old files to `kept-*` files. Each
+//! file begins with 16 bytes for the name of the format, and 16 for the store's salt. Frames follow, as `frame.rs` defines them.
+//! The body of a frame contains:
+//!
+//! | bytes | content |
+//! |---|---|
+//! | 4 | length of all records |
+//! | | the records, each with its number (8 bytes), its length (4 bytes) and its encoding |
+//! | | in a segment, a `MetadataUpdate` (`format.rs`), which may list the files of the log or name the next segment |
+//!
+//! These integers are little-endian. The first batch of each segment lists all earlier files that the log still needs.
+//!
+//! # Why a crash loses no durable record
+//!
+//! The argument assumes that the disk keeps synced data.
+//!
+//! 1. The store syncs each batch before it reports success or writes the next one. So only the last batch can be incomplete, and
+//!    no sent message depends on that batch. The next start cuts it off (`open.rs`).
+//! 2. A new segment or `kept-*` file is durable before a batch names it.
+//! 3. The store deletes or reuses a file only after a durable batch has dropped it from the log. So a crash leaves the old files or
+//!    the new ones.
+//! 4. After a crash of the process, the last batch may exist only in the page cache. So each start writes and syncs it again.
 
 mod ballast;
 mod compact;

@@ -159,6 +159,9 @@ pub(crate) enum Command {
     Restore(Restore),
     /// Show the state of each replica. Operators of the cluster see more than other clients
     ///
+    /// STATE is `ok`, `full` (short of disk space), `faulty` (accused by f+1 replicas), `silent` (connected, but no answer),
+    /// `unreachable`, `refuses you`, or `not trusted` (the server is not the replica in the cluster file).
+    ///
     /// DATA says whether a replica has caught up with the others. UP is its uptime. ENTRIES counts its stored tuples, including
     /// those of tasks, keys and logs. BLOCKED counts the `rd`, `in` and watches that wait for a match. SESSIONS and PEERS count the
     /// connected client sessions and replicas. REFUSED counts the requests that the replica has refused since its start.

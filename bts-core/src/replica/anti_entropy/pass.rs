@@ -269,8 +269,8 @@ impl Fetching {
         let has_waited = self
             .waits_since
             .is_some_and(|since| since + IN_FLIGHT <= now);
-        // If the peer has sent nothing yet, contents that it does not have also count towards `FETCHES_AT_ONCE`. So a peer that
-        // sends nothing is asked for at most this many.
+        // Until the first content of this range arrives, failed fetches count as open ones. So if the peer sends nothing, the
+        // replica asks it for at most `FETCHES_AT_ONCE` contents of the range.
         let tried = match self.fetched {
             0 => usize::try_from(self.unfetched).unwrap_or(usize::MAX),
             _ => 0,

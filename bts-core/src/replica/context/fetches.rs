@@ -21,8 +21,8 @@ pub(in crate::replica) const EXPECT_WITHIN: Span = Span::from_millis(50);
 const FETCH_AGAIN: Span = Span::from_millis(100);
 /// Paused streams resume this long after a fetch ended, so that several fetches can end first.
 const RESUME_AFTER: Span = Span::from_millis(10);
-/// After this many timeouts the replica gives up a fetch. If a replica caused the fetch of a decision, the fetch instead continues
-/// at a constant rate.
+/// Number of timeouts after which the replica gives up a fetch. The exception is the fetch of a decision that a replica has
+/// mentioned: this fetch continues, and its delay stops doubling.
 const FETCH_TRIES: u32 = 9;
 
 #[derive(Debug)]

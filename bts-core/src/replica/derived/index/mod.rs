@@ -17,8 +17,7 @@ use crate::tuple::{Field, FieldType, Tuple};
 pub(in crate::replica) use audience::Viewer;
 pub(in crate::replica) use spaces::Indexes;
 
-/// The kind of each field of a template: value, type or wildcard. Types are part of the shape and not of the projection, because
-/// an integer can match two types.
+/// The shape of a template. Types are part of the shape and not of the projection, because an integer can match two types.
 ///
 /// Templates with only wildcards have the empty shape, whatever their length. So one index is enough to list a whole space.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

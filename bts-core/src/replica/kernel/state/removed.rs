@@ -10,8 +10,8 @@ use crate::ids::{ClientId, Lsn, ReplicaSet, TakeNumber, VersionId};
 use crate::replica::collections::id_map::IdMap;
 use crate::tombstones::{CreatorSession, RemovedRanges};
 
-/// Minimum number of tombstone records that a session must have before the replica compacts them. A session with more ranges than
-/// this needs at least one record per range.
+/// Minimum number of tombstone records of a session before the replica compacts them. The replica also waits until the session has
+/// at least as many records as ranges.
 const RECORDS_TO_COMPACT_MIN: usize = 16;
 
 /// A decision that is kept, and what peers have said about it.
