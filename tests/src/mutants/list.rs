@@ -24,7 +24,7 @@ impl Mutant {
 /// A change of bts-core.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 pub(super) struct Edit(
-    /// File and function, as in `quorum.rs quorum` or `content.rs TakeRequest::well_formed`.
+    /// File and function, as in `quorum.rs quorum` or `content/mod.rs TakeRequest::well_formed`.
     pub(super) String,
     /// The original code.
     pub(super) String,

@@ -19,12 +19,18 @@ fn mutants_and_safety_code_are_in_the_review_tables() {
     const CORE: &str = "bts-core/src/";
     let (security, sources, mutants) =
         (tree::read("SECURITY.md"), tree::files("rs"), mutants::all());
-    let quoted = security.text.split('`');
+    let rows = security.text.lines().filter(|line| line.starts_with('|'));
+    let quoted = rows.flat_map(|row| row.split('`'));
     let named: Vec<_> = quoted.filter_map(|it| it.strip_prefix(CORE)).collect();
     let guards_safety = |file: &&str| {
-        let has_rules = !["mod.rs", "value.rs", "observer.rs"]
-            .iter()
-            .any(|it| file.ends_with(it));
+        let has_rules = ![
+            "consensus/mod.rs",
+            "crypto/mod.rs",
+            "value.rs",
+            "observer.rs",
+        ]
+        .iter()
+        .any(|it| file.ends_with(it));
         has_rules
             && ["consensus/", "crypto/", "replica/kernel/"]
                 .iter()

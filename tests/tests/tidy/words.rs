@@ -70,7 +70,7 @@ fn words_only_one_file_of_the_replica_discloses() {
 /// The files of bts-core that may skip signature checks. A reviewer must check each call.
 const MAY_ASSUME_VERIFIED: &[&str] = &[
     "verified.rs",                      // defines the functions
-    "content.rs",                       // expiry requests have no signature
+    "content/mod.rs",                   // expiry requests have no signature
     "client/operations/attempt.rs",     // the client has just signed the request
     "replica/kernel/restore.rs",        // the replica's own write-ahead log
     "replica/kernel/present/packed.rs", // the replica's own memory

@@ -10,7 +10,7 @@
 //! | `collect.rs` | A decision is collected only when nobody needs it. |
 //! | `state_reports.rs` | Acknowledgements, and reports of votes, removals and current versions of keys are true. |
 //! | `outbox.rs` | No message leaves before the records that it depends on are durable, except as allows. |
-//! | `record.rs`, `restore.rs`, `state.rs` | A restart restores all that was logged. |
+//! | `record.rs`, `restore.rs`, `state/` | A restart restores all that was logged. |
 //!
 //! The kernel deletes three things without a record: swap decisions that it collects, unused watermarks, and votes about versions
 //! that were removed without a decision. If a replay restores them, the replica deletes them again.
