@@ -27,6 +27,7 @@ use crate::tuple::Tuple;
 pub use anti_entropy::{AntiEntropyProgress, RangeContents, RangeDigest};
 pub use disclosed::Disclosed;
 pub use hello::{Hello, HelloReply, HelloRole};
+pub(crate) use properties::{BuiltBy, Leaves};
 pub use report::{ReportedWaiter, StatusReport};
 pub use watch::{Cursor, JournalEvent, JournalPage, Position, WatchRequest};
 

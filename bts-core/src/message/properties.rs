@@ -15,7 +15,7 @@ enum RequestEffect {
 
 /// The time at which a message may leave a replica.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Leaves {
+pub(crate) enum Leaves {
     /// When everything logged so far is durable. `Kernel::send_matches` makes the one exception.
     AfterSync,
     /// Without waiting for the disk. The message must stay true if a crash loses the last records. For example, `EmptySince` says
@@ -25,7 +25,7 @@ enum Leaves {
 
 /// The code that may build a message.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum BuiltBy {
+pub(crate) enum BuiltBy {
     /// Only the safety kernel, from its own state.
     Kernel,
     Handler,
@@ -113,12 +113,9 @@ impl ReplyBody {
         self.properties().0
     }
 
-    pub(crate) fn waits_for_disk(&self) -> bool {
-        self.properties().1 == Leaves::AfterSync
-    }
-
-    pub(crate) fn is_built_by_kernel(&self) -> bool {
-        self.properties().2 == BuiltBy::Kernel
+    pub(crate) fn rules(&self) -> (Leaves, BuiltBy) {
+        let (_, leaves, built_by, ..) = self.properties();
+        (leaves, built_by)
     }
 
     pub(crate) fn is_answer(&self) -> bool {
@@ -153,11 +150,8 @@ impl PeerMessage {
         self.properties().0
     }
 
-    pub(crate) fn waits_for_disk(&self) -> bool {
-        self.properties().1 == Leaves::AfterSync
-    }
-
-    pub(crate) fn is_built_by_kernel(&self) -> bool {
-        self.properties().2 == BuiltBy::Kernel
+    pub(crate) fn rules(&self) -> (Leaves, BuiltBy) {
+        let (_, leaves, built_by, ..) = self.properties();
+        (leaves, built_by)
     }
 }

@@ -8,7 +8,7 @@ use super::Kernel;
 use super::record::{Mutation, Record};
 use crate::consensus::certificate::{Statement, VoteKind};
 use crate::ids::{ClientId, Lsn, ReplicaId, ReplicaSet, RequestId, VersionId};
-use crate::message::{Candidate, PeerMessage, ReadMode, Reply, ReplyBody};
+use crate::message::{BuiltBy, Candidate, Leaves, PeerMessage, ReadMode, Reply, ReplyBody};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outgoing {
@@ -25,17 +25,11 @@ impl Outgoing {
         Self::Client(to, Reply { request, body })
     }
 
-    fn is_built_by_kernel(&self) -> bool {
+    /// Returns when the message may leave, and which code may build it.
+    fn rules(&self) -> (Leaves, BuiltBy) {
         match self {
-            Self::Client(_, reply) => reply.body.is_built_by_kernel(),
-            Self::Peer(_, message) => message.is_built_by_kernel(),
-        }
-    }
-
-    fn waits_for_disk(&self) -> bool {
-        match self {
-            Self::Client(_, reply) => reply.body.waits_for_disk(),
-            Self::Peer(_, message) => message.waits_for_disk(),
+            Self::Client(_, reply) => reply.body.rules(),
+            Self::Peer(_, message) => message.rules(),
         }
     }
 }
@@ -112,9 +106,9 @@ impl Outbox {
     }
 
     pub(super) fn send(&mut self, message: Outgoing) {
-        match message.waits_for_disk() {
-            true => self.hold(Unsynced::Message(message)),
-            false => self.ready.push(message),
+        match message.rules() {
+            (Leaves::AfterSync, _) => self.hold(Unsynced::Message(message)),
+            (Leaves::AtOnce, _) => self.ready.push(message),
         }
     }
 
@@ -146,7 +140,7 @@ impl Kernel {
     /// Sends a message that a handler has built. Panics if only the kernel may build it.
     pub(crate) fn send(&mut self, message: Outgoing) {
         assert!(
-            !message.is_built_by_kernel(),
+            message.rules().1 == BuiltBy::Handler,
             "only the kernel may build {message:?}"
         );
         self.outbox.send(message);
