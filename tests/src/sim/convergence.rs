@@ -26,7 +26,7 @@ type Live = BTreeSet<(VersionId, ContentHash)>;
 impl Run {
     /// Waits until all connected correct replicas hold the same entries. Reports a violation if that takes too long.
     pub(super) fn converge(&mut self) {
-        let ids = self.connected_replicas();
+        let ids = self.await_restarts();
         let end_us = self.world.now_us() + TIMEOUT_US;
         // Faulty replicas may never stop relaying new entries, so only those that exist now are compared.
         let mut wanted = self.world.held_by(&ids);
@@ -64,6 +64,16 @@ impl Run {
                 && bucket_of(&envelope.message).is_some_and(|bucket| bucket < share)
         };
         Some(self.world.lose(is_unheard))
+    }
+
+    /// Waits until all connected correct replicas run, and returns them. The state machine of a crashed replica still shows the
+    /// contents that the crash has lost.
+    pub(super) fn await_restarts(&mut self) -> Vec<ReplicaId> {
+        let ids = self.connected_replicas();
+        self.require("crashed replicas restart", |world| {
+            ids.iter().all(|id| world.is_alive(Node::Replica(*id)))
+        });
+        ids
     }
 
     /// Returns the correct replicas of the newest configuration that are connected after the faults have ended.

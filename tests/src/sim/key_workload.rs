@@ -57,7 +57,7 @@ impl Run {
 
     /// Checks that contents with short TTLs expire and that watches are complete. Then `reader` reads all keys that were used.
     pub(super) fn end_keys(&mut self, reader: usize) {
-        let connected_replicas = self.connected_replicas();
+        let connected_replicas = self.await_restarts();
         let stored = self.world.contents.stored.iter();
         let expiring = stored.filter(|(_, it)| {
             self.world
@@ -182,4 +182,40 @@ impl KeyPlan {
 
 fn may_begin(world: &World, client: usize) -> bool {
     !world.is_healing() && world.is_alive(Node::Client(client))
+}
+
+#[cfg(test)]
+mod tests {
+    use bts_core::expiry::Expiry;
+    use bts_core::ids::ReplicaId;
+
+    use super::*;
+    use crate::sim::cluster::{Cluster, space, tuple};
+    use crate::sim::params::RunParams;
+
+    /// The only replica loses an entry in a crash, the client gives up, and the check begins before the restart.
+    #[test]
+    fn keys_content_that_a_crash_has_lost_need_not_expire() {
+        let mut cluster = Cluster::new(1, 0, &[]);
+        let client = cluster.client();
+        let expiry = Expiry {
+            ttl_ms: 100,
+            written_at_ms: 0,
+            parent: None,
+        };
+        let mut new = NewTuple::from(tuple("job"));
+        new.attributes.get_or_insert_default().expiry = Some(expiry);
+        let space = space();
+        let out = cluster.start(client, Op::Out { space, new });
+        cluster.run_until("it is stored", |world| !world.contents.stored.is_empty());
+        let mut world = cluster.world;
+        world.cut_power(ReplicaId(0));
+        world.cancel(out);
+        world.after(30_000, |world| world.restart_replica(ReplicaId(0)));
+        let is_single = |params: &RunParams| params.setup.replicas == 1 && !params.reconfigures;
+        let mut run = Run::of((0..).map(RunParams::draw).find(is_single).expect("a seed"));
+        run.world = world;
+        run.end_keys(client);
+        assert_eq!(run.world.violations(), [""; 0]);
+    }
 }

@@ -178,6 +178,14 @@ impl World {
         if !both_alive || self.network.is_up(link) {
             return;
         }
+        // Real drivers report the end of a connection before the next one begins.
+        if let Some(&at_us) = self
+            .closed_at_us
+            .get(&link)
+            .filter(|at| **at >= self.now_us())
+        {
+            return self.plan(at_us + 1, Event::Connect(link));
+        }
         if self.network.is_blocked(dialer, listener) || self.network.is_blocked(listener, dialer) {
             self.undialled.insert(link);
             return;
@@ -240,6 +248,25 @@ impl World {
                 self.plan(at_us, Event::Notice(dialer, end));
             }
         }
-        delays_us.0.max(delays_us.1)
+        let within_us = delays_us.0.max(delays_us.1);
+        self.closed_at_us.insert(link, self.now_us() + within_us);
+        within_us
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::kit::node::{Node, replica};
+    use crate::sim::cluster::{Cluster, template};
+
+    /// A dial that was planned earlier can come just after a reset.
+    #[test]
+    fn links_end_of_a_connection_precedes_the_next_one() {
+        let mut cluster = Cluster::new(1, 0, &[]);
+        let client = cluster.client();
+        cluster.world.reset((Node::Client(client), replica(0)));
+        cluster.world.connect_client(client, 1);
+        cluster.run_ms(50);
+        assert_eq!(cluster.inp(client, template("job")), None);
     }
 }

@@ -107,6 +107,8 @@ pub struct World {
     pub(super) undialled: BTreeSet<Link>,
     /// Connections of clients that wait until a replica serves.
     pub(super) unserved: BTreeSet<Link>,
+    /// When both ends have learnt that the last connection of a link has ended, in microseconds.
+    pub(super) closed_at_us: BTreeMap<Link, u64>,
     pub(super) intercepts: Intercepts,
     now_us: u64,
     steps: u64,
@@ -134,6 +136,7 @@ impl World {
             moment: 0,
             undialled: BTreeSet::new(),
             unserved: BTreeSet::new(),
+            closed_at_us: BTreeMap::new(),
             intercepts: Intercepts::default(),
             now_us: 0,
             steps: 0,

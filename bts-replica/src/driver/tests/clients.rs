@@ -3,43 +3,65 @@
 use std::time::Duration;
 
 use bts_core::ids::{ClientId, PublicKey, Session};
-use bts_link::{Dialer, LinkLimits, Listener};
+use bts_link::{Authenticated, Dialer, LinkLimits, Listener};
 
 use super::{StoreFault, driver};
 use crate::inbox::Sender;
-use crate::shared::{Arrival, Connection};
+use crate::shared::{Arrival, Connection, Shared};
+
+const CLIENT: ClientId = ClientId {
+    key: PublicKey([1; 32]),
+    session: Session(1),
+};
 
 /// A restored machine has lost the waiters, and clients repeat these only on a new connection.
 #[tokio::test]
 async fn driver_disconnects_clients_when_it_restores_the_machine() {
     let (mut driver, _) = driver(StoreFault::Full);
-    let (address, identity) = (
-        driver.shared.settings.listen,
-        &driver.shared.settings.identity,
-    );
-    let mut listener = Listener::bind(address, identity, LinkLimits::default()).expect("a port");
-    let dialer = Dialer::bind(address, identity, LinkLimits::default()).expect("a port");
-    let address = listener.local_addr().expect("an address");
-    let (dialed, accepted) = tokio::join!(dialer.connect(address, "replica-0"), listener.accept());
-    let (dialed, (_reader, writer, closer)) = (
-        dialed.expect("a link"),
-        accepted.expect("a link").link.split(),
-    );
-    let client = ClientId {
-        key: PublicKey([1; 32]),
-        session: Session(1),
-    };
-    let connection = Connection {
-        id: driver.shared.connection_id(),
-        name: "alice".into(),
-        writer,
-        closer,
-    };
-    let lane = driver.shared.inbox.lane(Sender::Client(client.key));
-    lane.send_now(Arrival::ClientOpened(client, connection));
+    let (connection, dialed, _open) = connect(&driver.shared).await;
+    let lane = driver.shared.inbox.lane(Sender::Client(CLIENT.key));
+    lane.send_now(Arrival::ClientOpened(CLIENT, connection));
     tokio::select! {
         ended = driver.run() => panic!("{ended:?}"),
         why = dialed.link.closer.closed() => assert!(why.to_string().contains("disk"), "{why}"),
         () = tokio::time::sleep(Duration::from_secs(20)) => panic!("the connection stays open"),
     }
+}
+
+/// The machine would otherwise consider the session disconnected, and serve it without waiters.
+#[tokio::test]
+async fn driver_ignores_the_late_end_of_a_replaced_connection() {
+    let (mut driver, trace) = driver(StoreFault::Never);
+    let (old, ..) = connect(&driver.shared).await;
+    let (new, ..) = connect(&driver.shared).await;
+    let (old_id, new_id) = (old.id, new.id);
+    driver.on_arrival(Arrival::ClientOpened(CLIENT, old));
+    driver.on_arrival(Arrival::ClientOpened(CLIENT, new));
+    let inputs = || trace.lock().expect("not poisoned").len();
+    let before = inputs();
+    driver.on_arrival(Arrival::ClientClosed(CLIENT, old_id));
+    assert_eq!(inputs(), before);
+    driver.on_arrival(Arrival::ClientClosed(CLIENT, new_id));
+    assert_eq!(inputs(), before + 1);
+}
+
+/// Returns the replica's end of a new connection, the client's end, and what keeps them open.
+async fn connect(shared: &Shared) -> (Connection, Authenticated, impl Sized + use<>) {
+    let (address, identity) = (shared.settings.listen, &shared.settings.identity);
+    let mut listener = Listener::bind(address, identity, LinkLimits::default()).expect("a port");
+    let dialer = Dialer::bind(address, identity, LinkLimits::default()).expect("a port");
+    let address = listener.local_addr().expect("an address");
+    let (dialed, accepted) = tokio::join!(dialer.connect(address, "replica-0"), listener.accept());
+    let (reader, writer, closer) = accepted.expect("a link").link.split();
+    let connection = Connection {
+        id: shared.connection_id(),
+        name: "alice".into(),
+        writer,
+        closer,
+    };
+    (
+        connection,
+        dialed.expect("a link"),
+        (listener, dialer, reader),
+    )
 }
