@@ -329,4 +329,11 @@ impl Configuration {
     pub fn replica_of(&self, key: &PublicKey) -> Option<ReplicaId> {
         self.by_key.get(key).copied()
     }
+
+    /// Returns whether a status report may tell a client what the holder of a public key has done. Clients may know this about
+    /// themselves and the replicas, and operators about everybody.
+    pub fn may_know(&self, client: &PublicKey, about: &PublicKey) -> bool {
+        let is_operator = self.policy().operators.contains(client);
+        is_operator || about == client || self.replica_of(about).is_some()
+    }
 }

@@ -119,14 +119,15 @@ impl EventLog {
         EventKind::ALL.map(total).into()
     }
 
-    /// Adds the counts to a status report.
-    pub(crate) fn add_to(&self, report: &mut StatusReport) {
+    /// Adds the totals to a status report, and the counts of the public keys that its receiver may know.
+    pub(crate) fn add_to(&self, report: &mut StatusReport, may_know: impl Fn(&PublicKey) -> bool) {
         let counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
         for kind in EventKind::ALL {
             let of_kind = counters.by_kind.get(&kind).into_iter().flatten();
             let total = of_kind.clone().map(|(_, counter)| counter.total).sum();
             report.counters.push((kind.phrase().into(), total));
-            for (key, counter) in of_kind.take(REPORTED_KEYS_MAX) {
+            let known = of_kind.filter(|(key, _)| key.as_ref().is_none_or(&may_know));
+            for (key, counter) in known.take(REPORTED_KEYS_MAX) {
                 let whose = key.map_or("others".into(), |key| key.to_string());
                 let name = format!("{} ({whose})", kind.phrase());
                 report.counters.push((name, counter.total));
@@ -255,10 +256,11 @@ mod tests {
         assert_eq!(counters.count(EventKind::Forged, key(1), later), None);
         drop(counters);
         let mut report = StatusReport::default();
-        event_log.add_to(&mut report);
+        event_log.add_to(&mut report, |it| *it == key(1));
         let of = |name: &str| report.counters.iter().find(|(n, _)| n == name).map(|c| c.1);
         assert_eq!(of("relayed a forged message"), Some(1003));
         assert_eq!(of("relayed a forged message (01010101)"), Some(1002));
+        assert_eq!(of("relayed a forged message (02020202)"), None);
         assert_eq!(of("was too slow"), Some(0));
     }
 

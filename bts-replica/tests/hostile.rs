@@ -255,13 +255,18 @@ async fn hostile_forgeries_are_counted_for_their_sender() {
     for number in 0..30 {
         ask(&mut forger, number, ping_with(FORGED)).await;
     }
-    let mut good = fixture.client("w2", 0, 1).await;
-    let ReplyBody::Report(report) = ask(&mut good, 1, ClientBody::Inspect).await.body else {
-        panic!("no report");
+    let counters = async |link: &mut _| match ask(link, 31, ClientBody::Inspect).await.body {
+        ReplyBody::Report(report) => report.counters,
+        other => panic!("{other:?}"),
     };
-    let key = PublicKey(fixture.local_identity("w1").identity().key);
+    let key = PublicKey(fixture.local_identity("w1").identity().key).to_string();
+    let own = counters(&mut forger).await;
     let name = format!("relayed a forged message ({key})");
-    assert!(report.counters.contains(&(name, 30)), "{report:?}");
+    assert!(own.contains(&(name, 30)), "{own:?}");
+    let others = counters(&mut fixture.client("w2", 0, 1).await).await;
+    assert!(others.contains(&("relayed a forged message".into(), 30)));
+    let names_forger = others.iter().any(|(name, _)| name.contains(&key));
+    assert!(!names_forger, "a client sees another one: {others:?}");
 }
 
 #[tokio::test]

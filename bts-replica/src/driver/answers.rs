@@ -39,7 +39,8 @@ where
             return;
         };
         if let ReplyBody::Report(report) = &mut reply.body {
-            self.shared.event_log.add_to(report);
+            let may_know = |key: &_| self.shared.configuration().may_know(&client.key, key);
+            self.shared.event_log.add_to(report, may_know);
             self.observed.add_to(report);
         }
         let mut length = 0;
