@@ -24,16 +24,14 @@ pub const CANDIDATES_MAX: usize = 16;
 pub const REPLY_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of matching versions that a replica examines for one read. Contested versions do not count.
 pub const SCAN_MAX: usize = 128;
-/// Maximum number of indexes of a space. Each index serves the templates of one shape (see `replica/derived/index/mod.rs`). A new
-/// index replaces the least recently used one.
-pub const SHAPES_MAX: usize = 64;
-/// Maximum number of indexes of a space that were built for one client key.
-pub const SHAPES_PER_CLIENT_MAX: usize = 8;
-/// Number of versions that a replica adds to a new index in one step. Long versions count as several. The replica does nothing else
-/// during a step.
+/// Maximum number of indexes for the tuples of a space that have the same number of fields. Each index serves the templates of one
+/// shape (see `replica/derived/index/mod.rs`). Client keys share this number equally.
+pub const SHAPES_MAX: usize = 16;
+/// Time after which a replica drops an index that no read uses, in milliseconds.
+pub const INDEX_UNUSED_MS: u64 = 3_600_000;
+/// Number of versions that a replica adds to a new index in one step. A version counts once for each [`CONTENT_OVERHEAD_BYTES`] of
+/// its charge. The replica does nothing else during a step.
 pub const INDEX_CHUNK: usize = 512;
-/// Maximum number of reads of one client key that wait until the index for their template is complete.
-pub const DEFERRED_READS_PER_CLIENT_MAX: usize = 256;
 /// Number of removed contents that the journal of a replica keeps. A watch that falls further behind has a gap. A proof that
 /// nothing matches starts again if more writes and removals than this happen in its space between its two rounds.
 pub const JOURNAL_REMOVALS_MAX: usize = 16 * 1024;
@@ -46,9 +44,11 @@ pub const WATCH_EVENTS_MAX: usize = 128 * 1024;
 /// Maximum number of versions in a page of a listing, and of events in a page of a journal.
 pub const PAGE_ENTRIES_MAX: usize = 256;
 
-/// Maximum number of first votes that a replica gives to one client key in instances that are still undecided. Also limits the
-/// instances that one peer's promises can open with the take requests of one client key.
+/// While a replica holds this many undecided take requests of one client key, it gives the client key no first votes. Also limits
+/// the instances that one peer's promises can open with the take requests of one client key.
 pub const OPEN_VOTES_PER_CLIENT_MAX: usize = 1024;
+/// An undecided take request counts once more for each time that it contains this many bytes.
+pub const OPEN_VOTE_BYTES: usize = 4096;
 /// Maximum number of undecided instances that a replica opens because of the votes of one peer.
 pub const VOTED_INSTANCES_PER_REPLICA_MAX: usize = 16 * 1024;
 /// Size of a session's window of take request numbers. A replica refuses a request if `number >= watermark + UNSETTLED_TAKES_MAX`
@@ -59,6 +59,8 @@ pub const UNSETTLED_TAKES_MAX: u64 = 4096;
 pub const WAITING_BYTES_PER_CLIENT: usize = 16 * 1024 * 1024;
 /// Bytes that a waiter or an absence check needs besides its template.
 pub const WAITER_OVERHEAD_BYTES: usize = 3072;
+/// While the replies to one client key that wait for the disk have this many bytes, a replica drops further ones.
+pub const UNSYNCED_BYTES_PER_CLIENT_MAX: usize = 16 * 1024 * 1024;
 /// Maximum number of spaces that a status report lists.
 pub const REPORTED_SPACES_MAX: usize = 1000;
 /// Maximum number of waiters that a status report lists.
@@ -67,22 +69,21 @@ pub const REPORTED_WAITERS_MAX: usize = 128;
 pub const WAITING_SHAPES_PER_CLIENT_MAX: usize = 32;
 /// Maximum number of versions that a replica reports to a waiter before its client repeats the request.
 pub const NOTIFICATIONS_PER_WAITER_MAX: u32 = 16;
-/// Maximum number of absence checks of a session. A new one replaces the oldest.
-pub const ABSENCE_CHECKS_PER_SESSION_MAX: usize = 4096;
 /// Maximum number of reservations of a session.
 pub const RESERVATIONS_PER_SESSION_MAX: usize = 256;
 /// Default size of each of a client key's three quotas at a replica, in bytes. A replica with a disk derives its default
 /// from its disk space instead.
 pub const STORED_BYTES_PER_CLIENT: u64 = 4 << 30;
+/// A replica allocates at most this many bytes for each byte that it charges to a client key.
+pub const MEMORY_PER_CHARGED_BYTE: u64 = 3;
 /// Bytes charged for a content in addition to its encoding. They cover its id, its signature, and its overhead in the write-ahead
 /// log and the indexes.
 pub const CONTENT_OVERHEAD_BYTES: u32 = 1024;
 /// Each further content of a version is charged this many bytes more than the one before. Only faulty creators sign several.
 pub const FURTHER_CONTENT_BYTES: u32 = 64 * 1024;
 /// Bytes charged for each client key in an access list, in addition to its encoding. They cover its overhead in the indexes.
-pub const ACCESS_KEY_OVERHEAD_BYTES: u32 = 256;
-/// Bytes charged to the client of a take request while the decision is kept. Every content costs at least as much, so a client
-/// can always take what it wrote.
+pub const ACCESS_KEY_OVERHEAD_BYTES: u32 = 448;
+/// Bytes charged to the client of a take request while the decision is kept, in addition to its Merkle paths and further votes.
 pub const DECISION_BYTES: u64 = CONTENT_OVERHEAD_BYTES as u64;
 /// Bytes charged to the creator for each tombstone range, until the range merges with another one. A session needs only
 /// one range if it writes into one space and all its entries are taken.

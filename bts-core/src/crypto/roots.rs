@@ -13,16 +13,31 @@ pub(crate) type SignedRoot = (Digest, PublicKey, [u8; 64]);
 
 /// A cache of verified signatures, which drops the oldest ones. Clones share it, so all clients and threads of a process can use
 /// one cache.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug)]
 pub struct VerifiedRoots(Arc<Mutex<RootCache>>);
 
 #[derive(Debug, Default)]
 struct RootCache {
     known: BTreeSet<SignedRoot>,
     order: VecDeque<SignedRoot>,
+    capacity: usize,
+}
+
+impl Default for VerifiedRoots {
+    fn default() -> Self {
+        Self::with_capacity(VERIFIED_ROOTS_MAX)
+    }
 }
 
 impl VerifiedRoots {
+    /// Creates a cache for at most this many signatures.
+    pub fn with_capacity(capacity: usize) -> Self {
+        Self(Arc::new(Mutex::new(RootCache {
+            capacity,
+            ..RootCache::default()
+        })))
+    }
+
     pub(crate) fn contains(&self, root: &SignedRoot) -> bool {
         self.cache().known.contains(root)
     }
@@ -34,7 +49,7 @@ impl VerifiedRoots {
             return;
         }
         cache.order.push_back(root);
-        if cache.order.len() > VERIFIED_ROOTS_MAX
+        if cache.order.len() > cache.capacity
             && let Some(oldest) = cache.order.pop_front()
         {
             cache.known.remove(&oldest);

@@ -172,11 +172,11 @@ impl Collector {
 
 /// Logs the watermarks of these winners, and drops those that no kept decision needs.
 fn log_watermarks(ctx: &mut Context, winners: BTreeSet<ClientId>) {
-    for winner in winners {
+    for &winner in &winners {
         ctx.kernel.log_watermark(winner);
         if !ctx.sessions.connected().contains(&winner) {
             ctx.kernel.drop_reported_watermark(&winner);
         }
     }
-    ctx.kernel.drop_unused_watermarks();
+    ctx.kernel.drop_unused_watermarks(winners);
 }

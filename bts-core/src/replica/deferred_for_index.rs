@@ -1,53 +1,64 @@
 //! Builds indexes for the [deferred](Deferred) reads that wait for them. If a read uses a new template shape in a large
 //! space, the replica first builds an index for this shape, in chunks, and handles other inputs in between. A late answer is still
 //! correct, because it describes the state at the time when it is given.
+//!
+//! Each client key has at most one build, and client keys take turns after each chunk. So a long build delays no other client
+//! key. A build continues if its reads are cancelled, so that a client with a short timeout succeeds at a later attempt.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
 
-use super::collections::round_robin;
+use super::collections::usage::Usage;
 use super::context::{Context, Deferred};
-use super::derived::index::Shape;
+use super::derived::index::{Build, Wanted};
+use super::quota::charge_of_template;
 use crate::ids::{ClientId, PublicKey, RequestId, Session, SpaceName};
-use crate::limits::DEFERRED_READS_PER_CLIENT_MAX;
 use crate::message::Refused;
 use crate::template::Template;
 use crate::time::{Span, Time};
 
 /// The pause between two chunks of an index, and between two batches of answers.
 const PAUSE: Span = Span::from_millis(1);
-/// How long a client key waits after its index has evicted another one, as a multiple of the build time.
+/// How long a client key waits after its index has evicted another one, in pauses for each chunk of the index.
 const COOLDOWN_FACTOR: u64 = 15;
 /// Maximum number of waiting reads that are answered at once. Answers are large, so the driver must send them before the replica
 /// produces more.
-pub(super) const ANSWERS_AT_ONCE: usize = 16;
+const ANSWERS_AT_ONCE: usize = 16;
 
-/// The space and the shape of an index that a read needs.
-type Wanted = (SpaceName, Shape);
 type WaitingRead = (ClientId, RequestId);
 
 /// The deferred reads that wait for an index.
 #[derive(Debug, Default)]
 pub(super) struct DeferredForIndex {
-    /// Each waiting read, with the index that it needs.
-    waiting: BTreeMap<WaitingRead, (Wanted, Deferred)>,
-    by_index: BTreeMap<Wanted, BTreeSet<WaitingRead>>,
-    /// The index that is being built.
-    current: Option<Wanted>,
-    /// Reads whose index is complete.
-    ready: VecDeque<WaitingRead>,
+    waiting: BTreeMap<WaitingRead, Waiting>,
+    /// The bytes that the waiting reads of each client key use.
+    memory: Usage<PublicKey>,
+    /// The client keys that have a waiting read, a build or a cooldown.
+    builders: BTreeMap<PublicKey, Builder>,
+    /// The client key that had the last turn.
+    turn: Option<PublicKey>,
     /// When to build the next chunk, or to answer the next reads.
     due: Time,
-    /// The client key whose index was begun last. Client keys take turns.
-    last_client: Option<PublicKey>,
-    /// When the build of the current index began.
-    began: Time,
-    /// For each client key whose last index evicted another: the earliest time for its next index.
-    cooldowns: BTreeMap<PublicKey, Time>,
+}
+
+#[derive(Debug)]
+struct Waiting {
+    wanted: Wanted,
+    message: Deferred,
+    bytes: usize,
+}
+
+#[derive(Debug, Default)]
+struct Builder {
+    /// The index that is being built or whose reads are being answered, and the number of chunks so far.
+    build: Option<(Wanted, u64)>,
+    /// The earliest time for the next build.
+    cooldown: Time,
 }
 
 impl DeferredForIndex {
-    /// Defers a read if the index for its template is not complete. Refuses the read instead if its client key has too many waiting
-    /// reads. Returns false if the caller can answer the read now.
+    /// Defers a read if the index for its template is not complete. Refuses the read instead if the waiting reads of its client key
+    /// use too much memory. Returns false if the caller can answer the read now.
     pub(super) fn defer(
         &mut self,
         ctx: &mut Context,
@@ -55,71 +66,85 @@ impl DeferredForIndex {
         (space, template): (&SpaceName, &Template),
         again: impl FnOnce() -> Deferred,
     ) -> bool {
-        let (from, request) = read;
-        let chunk = ctx.options.limits.index_chunk;
-        if ctx
-            .derived
-            .indexes
-            .ensure_index(space, template, from.key, chunk)
-        {
+        let ((from, request), wanted) = (read, Wanted::by(space, template));
+        if ctx.derived.indexes.ensure_index(&wanted, from.key, ctx.now) {
             return false;
         }
-        if !self.may_wait(&from, request) {
+        self.remove(&read);
+        let limit = ctx.options.limits.waiting_bytes_per_client;
+        if self.memory.of(&from.key) >= limit {
             let why = format!(
-                "at most {DEFERRED_READS_PER_CLIENT_MAX} reads can wait for the index of a new template shape"
+                "the reads of each client key that wait for the index of a new template shape may use at most {limit} bytes"
             );
             ctx.refuse(from, request, Refused::Limit(why));
             return true;
         }
-        let wanted = (space.clone(), Shape::of(template));
-        if !self.is_busy() {
-            self.due = ctx.now;
-        }
-        self.keep(read, wanted, again());
-        self.begin_next(ctx.now);
+        let (message, bytes) = (again(), charge_of_template(template));
+        self.memory.add(from.key, bytes);
+        let waiting = Waiting {
+            wanted,
+            message,
+            bytes,
+        };
+        self.waiting.insert(read, waiting);
+        self.builders.entry(from.key).or_default();
+        // Other client keys may have postponed the next step until the end of their cooldowns.
+        self.due = self.due.min(ctx.now + PAUSE);
         true
     }
 
-    /// Builds the next chunk of the current index, if there is one. Returns false if the pause has not ended, or no read waits.
-    pub(super) fn build_if_due(&mut self, ctx: &mut Context) -> bool {
-        if self.due().is_none_or(|(due, _)| due > ctx.now) {
-            return false;
+    /// Gives the next client key its turn, if the pause has ended. Returns the reads that the caller must answer now.
+    pub(super) fn step(&mut self, ctx: &mut Context) -> Vec<Deferred> {
+        let now = ctx.now;
+        if self.due().is_none_or(|(due, _)| due > now) {
+            return Vec::new();
         }
-        self.due = ctx.now + PAUSE;
-        let chunk = ctx.options.limits.index_chunk;
-        if let (Some((space, shape)), Some(client)) = (&self.current, self.last_client)
-            && ctx.derived.indexes.build_index(space, shape, client, chunk)
-        {
-            let has_evicted = ctx.derived.indexes.has_evicted(space, shape);
-            self.on_complete(ctx.now, has_evicted);
+        self.builders.retain(|key, builder| {
+            builder.build.is_some() || builder.cooldown > now || self.memory.of(key) > 0
+        });
+        let after = self.turn.map_or(Unbounded, Excluded);
+        let mut in_turn = self
+            .builders
+            .range((after, Unbounded))
+            .chain(&self.builders);
+        let next = in_turn.find(|(_, builder)| builder.build.is_some() || builder.cooldown <= now);
+        let Some((&key, _)) = next else {
+            let cooldowns = self.builders.values().map(|builder| builder.cooldown);
+            self.due = cooldowns.min().unwrap_or(now);
+            return Vec::new();
+        };
+        (self.turn, self.due) = (Some(key), now + PAUSE);
+        let ready = self.build_chunk(ctx, key);
+        ready.iter().filter_map(|read| self.remove(read)).collect()
+    }
+
+    /// Continues the build of a client key, or begins the index that its first waiting read needs. Returns some of its reads if the
+    /// index is complete. If the index has evicted another one, the client key must wait before its next build. Otherwise a client
+    /// with many template shapes could keep the replica busy.
+    fn build_chunk(&mut self, ctx: &mut Context, key: PublicKey) -> Vec<WaitingRead> {
+        let at = |number| {
+            let session = Session(number);
+            (ClientId { key, session }, RequestId(number))
+        };
+        let reads = self.waiting.range(at(0)..=at(u64::MAX));
+        let first = || Some((reads.clone().next()?.1.wanted.clone(), 0));
+        let builder = self.builders.entry(key).or_default();
+        let Some((wanted, chunks)) = builder.build.take().or_else(first) else {
+            return Vec::new();
+        };
+        let Build::Complete { has_evicted } =
+            ctx.derived.indexes.build_index(&wanted, key, ctx.now)
+        else {
+            builder.build = Some((wanted, chunks + 1));
+            return Vec::new();
+        };
+        if has_evicted {
+            builder.cooldown = ctx.now + PAUSE.times((chunks + 1) * COOLDOWN_FACTOR);
         }
-        true
-    }
-
-    /// Returns whether an index is being built, or its reads are not answered yet. The next index must then wait, because it could
-    /// evict this one.
-    fn is_busy(&self) -> bool {
-        self.current.is_some() || !self.ready.is_empty()
-    }
-
-    /// Returns whether one more read of this client key may wait.
-    fn may_wait(&self, from: &ClientId, request: RequestId) -> bool {
-        let (first, last) = (
-            client(from.key, Session(0)),
-            client(from.key, Session(u64::MAX)),
-        );
-        let range = (first, RequestId(0))..=(last, RequestId(u64::MAX));
-        let is_waiting = self.waiting.contains_key(&(*from, request));
-        is_waiting || self.waiting.range(range).count() < DEFERRED_READS_PER_CLIENT_MAX
-    }
-
-    fn keep(&mut self, read: WaitingRead, wanted: Wanted, message: Deferred) {
-        self.remove(&read);
-        self.by_index
-            .entry(wanted.clone())
-            .or_default()
-            .insert(read);
-        self.waiting.insert(read, (wanted, message));
+        let ready = reads.filter(|(_, waiting)| waiting.wanted == wanted);
+        let ready: Vec<_> = ready.map(|(read, _)| *read).take(ANSWERS_AT_ONCE).collect();
+        builder.build = (ready.len() == ANSWERS_AT_ONCE).then_some((wanted, chunks));
+        ready
     }
 
     /// Drops a read that its client has cancelled.
@@ -134,62 +159,19 @@ impl DeferredForIndex {
     }
 
     fn remove(&mut self, read: &WaitingRead) -> Option<Deferred> {
-        let (wanted, message) = self.waiting.remove(read)?;
-        if let Some(reads) = self.by_index.get_mut(&wanted) {
-            reads.remove(read);
-            if reads.is_empty() {
-                self.by_index.remove(&wanted);
-            }
-        }
-        Some(message)
+        let waiting = self.waiting.remove(read)?;
+        self.memory.release(&read.0.key, waiting.bytes);
+        Some(waiting.message)
     }
 
     /// Returns when the next step is due, and the reason.
     pub(super) fn due(&self) -> Option<(Time, &'static str)> {
-        let is_idle = !self.is_busy() && self.waiting.is_empty();
+        let is_idle = self.builders.is_empty();
         (!is_idle).then_some((self.due, "an index that is being built"))
     }
 
-    /// Notes that the current index is complete. If it has evicted another index, the client key must wait before its next one.
-    /// Otherwise a client with many template shapes could keep the replica busy building indexes.
-    fn on_complete(&mut self, now: Time, has_evicted: bool) {
-        if let Some(key) = self.last_client.filter(|_| has_evicted) {
-            let took = (now + PAUSE).since(self.began);
-            self.cooldowns
-                .insert(key, now + took.times(COOLDOWN_FACTOR));
-        }
-        let complete = self.current.take();
-        let reads = complete.and_then(|complete| self.by_index.remove(&complete));
-        self.ready.extend(reads.unwrap_or_default());
+    /// Returns the bytes that the waiting reads of a client key use.
+    pub(super) fn charged_to(&self, key: &PublicKey) -> usize {
+        self.memory.of(key)
     }
-
-    /// Returns a read that can be answered now.
-    pub(super) fn next_ready(&mut self) -> Option<Deferred> {
-        loop {
-            let read = self.ready.pop_front()?;
-            if let Some(message) = self.remove(&read) {
-                return Some(message);
-            }
-        }
-    }
-
-    /// Begins the index that the next client key needs, unless the replica is busy with another index.
-    pub(super) fn begin_next(&mut self, now: Time) {
-        if self.is_busy() {
-            return;
-        }
-        self.cooldowns.retain(|_, until| *until > now);
-        let in_turn = round_robin::in_turn(&self.waiting, self.last_client);
-        let mut in_turn = in_turn.filter(|((from, _), _)| !self.cooldowns.contains_key(&from.key));
-        if let Some(((from, _), (wanted, _))) = in_turn.next() {
-            (self.current, self.last_client) = (Some(wanted.clone()), Some(from.key));
-            self.began = now;
-        } else if let Some(until) = self.cooldowns.values().min() {
-            self.due = *until;
-        }
-    }
-}
-
-fn client(key: PublicKey, session: Session) -> ClientId {
-    ClientId { key, session }
 }

@@ -103,7 +103,7 @@ impl Expiries {
         instances: &mut Instances,
         author: PublicKey,
     ) {
-        let batch = BATCH_MAX.saturating_sub(ctx.state().open_votes_of(&author));
+        let batch = BATCH_MAX.saturating_sub(instances.open_votes_of(&author));
         for _ in 0..batch.max(1) {
             match self.next_of(&author) {
                 Some((due, id, hash)) if due <= ctx.now => self.announce(ctx, instances, &id, hash),

@@ -34,11 +34,12 @@ pub use context::DiskState;
 pub use kernel::{BadRecord, DecodedRecord, Outgoing, Record, Unreplayable, WalReader};
 pub use options::{Limits, Options};
 pub use outputs::{Event, Outputs, Principal};
+pub use report::Charges;
 
 use anti_entropy::AntiEntropy;
 use collector::Collector;
 use context::{Context, Deferred, PageRequest};
-use deferred_for_index::{ANSWERS_AT_ONCE, DeferredForIndex};
+use deferred_for_index::DeferredForIndex;
 use derived::Derived;
 use expiries::Expiries;
 use handlers::{fetch, read, session};
@@ -190,6 +191,7 @@ impl Replica {
         let timer = timer.filter(|_| self.ctx.can_log());
         let others = [
             self.deferred_for_index.due(),
+            self.ctx.derived.indexes.due(),
             self.readers.notifications().due(),
         ];
         let others = others.into_iter().flatten();
@@ -314,6 +316,19 @@ impl Replica {
             .drop_sender(Principal::Client(client));
         self.deferred_for_index.drop_session(client);
         self.ctx.kernel.drop_reported_watermark(&client);
+        self.drop_sessions_later();
+    }
+
+    fn drop_sessions_later(&mut self) {
+        let at = self.ctx.now + self.ctx.options.limits.session_lingers;
+        self.ctx.effects.arm(Timer::Sessions, at);
+    }
+
+    fn on_sessions_timer(&mut self) {
+        self.readers.drop_abandoned_reservations();
+        if self.ctx.sessions.drop_dead(self.ctx.now) {
+            self.drop_sessions_later();
+        }
     }
 
     fn on_disk_state(&mut self, disk: DiskState) {
@@ -325,18 +340,12 @@ impl Replica {
         }
     }
 
-    /// Builds the next chunk of an index, and answers some of the reads whose index is complete.
+    /// Drops an unused index, builds the next chunk of an index, and answers some of the reads whose index is complete.
     fn on_index_due(&mut self) {
-        if !self.deferred_for_index.build_if_due(&mut self.ctx) {
-            return;
+        self.ctx.derived.indexes.drop_unused(self.ctx.now);
+        for read in self.deferred_for_index.step(&mut self.ctx) {
+            self.on_deferred(read);
         }
-        for _ in 0..ANSWERS_AT_ONCE {
-            let Some(message) = self.deferred_for_index.next_ready() else {
-                break;
-            };
-            self.on_deferred(message);
-        }
-        self.deferred_for_index.begin_next(self.ctx.now);
     }
 
     /// Runs timers that are due, at most `TIMERS_AT_ONCE`. If one of their handlers arms a timer for the current instant, that
@@ -364,6 +373,7 @@ impl Replica {
                 Timer::Instance(id) => self.instances.advance(ctx, id.id()),
                 Timer::Offer(id) => self.readers.on_offer_timer(ctx, id.id()),
                 Timer::Position => self.streams.on_position_timer(ctx),
+                Timer::Sessions => self.on_sessions_timer(),
                 Timer::StaleInstances => self.close_stale_instances(),
                 Timer::Pass(peer) => self.anti_entropy.on_pass_timer(ctx, peer),
                 Timer::Announce => self.streams.on_announce_timer(ctx),

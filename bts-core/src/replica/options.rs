@@ -61,7 +61,7 @@ impl From<Options> for PublicOptions {
 /// Tests lower the others, so that a few entries are enough to reach them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Maximum number of undecided first votes for take requests of one client key. Also limits the instances that the promises of
+    /// Maximum number of undecided take requests of one client key. Also limits the instances that the promises of
     /// one peer may open for this client key.
     pub open_votes_per_client: usize,
     /// Maximum memory for the waiters and absence checks of one client key, in bytes.

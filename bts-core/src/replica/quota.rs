@@ -3,10 +3,19 @@
 use std::collections::BTreeMap;
 
 use crate::codec;
-use crate::content::{Attributes, TakeRequest};
+use crate::content::{Attributes, DecidedTake, EntryPayload, TakeRequest};
 use crate::ids::{ContentHash, PublicKey};
-use crate::limits::{ACCESS_KEY_OVERHEAD_BYTES, CONTENT_OVERHEAD_BYTES, FURTHER_CONTENT_BYTES};
+use crate::limits::{
+    ACCESS_KEY_OVERHEAD_BYTES, CONTENT_OVERHEAD_BYTES, DECISION_BYTES, FURTHER_CONTENT_BYTES,
+    OPEN_VOTE_BYTES, WAITER_OVERHEAD_BYTES,
+};
+use crate::message::ReplyBody;
+use crate::template::Template;
 use crate::tuple::Tuple;
+use crate::verified::Verified;
+
+/// The number of votes that `DECISION_BYTES` covers.
+const DECISION_VOTES: usize = 4;
 
 /// The quota to which stored bytes are charged. All quotas of a client key have the same limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -104,6 +113,53 @@ pub(super) fn charge_of(tuple: &Tuple, attributes: Option<&Attributes>) -> u32 {
     let encoded = codec::encoded_len(tuple) + codec::encoded_len(&attributes);
     let bounded = |count: usize| u32::try_from(count).expect("tuples and access lists are bounded");
     bounded(encoded) + CONTENT_OVERHEAD_BYTES + bounded(keys) * ACCESS_KEY_OVERHEAD_BYTES
+}
+
+/// Returns the bytes that are charged for a content of version 0.
+pub(super) fn charge_of_entry(entry: &Verified<EntryPayload>) -> u32 {
+    let padding = u32::try_from(padding_of(entry)).expect("a payload fits into a frame");
+    charge_of(&entry.tuple, entry.attributes.as_ref()) + padding
+}
+
+/// Returns the bytes that are charged for a kept decision, without its replacement.
+pub(super) fn charge_of_decision(decided: &DecidedTake) -> u64 {
+    let votes = &decided.certificate().certificate().votes;
+    let paths = votes.iter().map(|(_, it)| size_of_val(it.path.as_slice()));
+    let further_votes = votes.get(DECISION_VOTES..).map_or(0, size_of_val);
+    DECISION_BYTES + (padding_of(decided.take()) + paths.sum::<usize>() + further_votes) as u64
+}
+
+/// Returns the bytes that a signer has added to the shortest form of a message, by a Merkle path or by a longer encoding.
+fn padding_of<T: codec::Payload>(message: &Verified<T>) -> usize {
+    let signed = message.signed();
+    let path = size_of_val(signed.signature.path.as_slice());
+    let value: &T = message;
+    path + signed
+        .payload
+        .len()
+        .saturating_sub(codec::encoded_len(value))
+}
+
+/// Returns the bytes that are charged for a waiter, an absence check or a deferred read with this template.
+pub(super) fn charge_of_template(template: &Template) -> usize {
+    codec::encoded_len(template) + WAITER_OVERHEAD_BYTES
+}
+
+/// Returns the bytes that are charged for a reply while it waits for the disk.
+pub(super) fn charge_of_reply(reply: &ReplyBody) -> usize {
+    let items = match reply {
+        ReplyBody::Found { candidates, .. } | ReplyBody::Page { candidates, .. } => {
+            candidates.len()
+        }
+        ReplyBody::Journal(page) => page.events.len(),
+        _ => 0,
+    };
+    codec::encoded_len(reply) + (1 + items) * CONTENT_OVERHEAD_BYTES as usize
+}
+
+/// Returns how many undecided take requests a request counts as.
+pub(super) fn weight_of(take: &Verified<TakeRequest>) -> usize {
+    1 + take.signed().payload.len() / OPEN_VOTE_BYTES
 }
 
 /// Returns the bytes that are charged for the replacement of a take request, or 0 if there is none.

@@ -3,11 +3,44 @@
 use std::collections::BTreeMap;
 
 use super::Replica;
+use super::quota::Quota;
 use crate::ids::{ClientId, ContentHash, Lsn, PublicKey, VersionId};
 use crate::limits::REPORTED_SPACES_MAX;
 use crate::message::StatusReport;
 
+/// What one client key makes a replica hold. Each amount has its own limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Charges {
+    /// The used bytes of its three quotas.
+    pub stored_bytes: u64,
+    /// The bytes of its waiters, absence checks and deferred requests, and of the replies that wait for the disk.
+    pub waiting_bytes: usize,
+    /// Its undecided take requests. A long one counts as several.
+    pub open_votes: usize,
+    /// The open fetches that its requests have caused.
+    pub fetches: usize,
+    /// Its live sessions.
+    pub sessions: usize,
+}
+
 impl Replica {
+    /// Returns what is charged to a client key.
+    pub fn charges(&self, key: PublicKey) -> Charges {
+        let (ctx, quotas) = (&self.ctx, &self.ctx.derived.quotas);
+        Charges {
+            stored_bytes: quotas.used(Quota::Own(key))
+                + quotas.used(Quota::Copies(key))
+                + quotas.removed_replacements(&key),
+            waiting_bytes: self.readers.charged_to(&key)
+                + self.deferred_for_index.charged_to(&key)
+                + ctx.deferred_for_version.charged_to(key)
+                + ctx.kernel.unsynced_bytes_of(&key),
+            open_votes: self.instances.open_votes_of(&key),
+            fetches: ctx.fetches.charged_to(&key),
+            sessions: ctx.sessions.live(key, ctx.now).len(),
+        }
+    }
+
     /// Returns the id and the hash of each present content, in the order of their ids.
     pub fn present_contents(&self) -> impl Iterator<Item = (VersionId, ContentHash)> {
         let contents = self
@@ -64,11 +97,10 @@ impl Replica {
         let configuration = &self.ctx.options.configuration;
         let policy = configuration.policy();
         let is_operator = policy.operators.contains(&to.key);
-        let may_know = |accused: &PublicKey| {
-            is_operator || *accused == to.key || configuration.replica_of(accused).is_some()
-        };
         let accusations = |counts: &BTreeMap<PublicKey, u64>| {
-            let known = counts.iter().filter(|(accused, _)| may_know(accused));
+            let known = counts
+                .iter()
+                .filter(|(accused, _)| configuration.may_know(&to.key, accused));
             known
                 .map(|(key, count)| (*key, *count))
                 .take(1000)

@@ -25,6 +25,8 @@ pub(super) enum Timer {
     Offer(HashedId),
     /// Announces the last numbers of this replica's stream of decisions and of its write-ahead log.
     Position,
+    /// Drops what disconnected sessions have left in memory.
+    Sessions,
     /// Closes the instances of versions that the replica has removed without their decisions.
     StaleInstances,
     /// Continues the anti-entropy pass with a peer.
@@ -46,6 +48,7 @@ impl Timer {
             Self::Instance(_) => "ballot timeout",
             Self::Offer(_) => "offer to a blocked in",
             Self::Position => "position in the stream",
+            Self::Sessions => "disconnected sessions",
             Self::StaleInstances => "stale instances",
             Self::Pass(_) => "anti-entropy with a peer",
             Self::Announce => "applied decisions",

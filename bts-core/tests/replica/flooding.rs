@@ -7,7 +7,7 @@ use bts_core::limits::{
     CONTENTS_PER_ID_MAX, CONTENTS_PER_STATUS_MAX, NOTIFICATIONS_PER_WAITER_MAX,
     WAITING_SHAPES_PER_CLIENT_MAX,
 };
-use bts_core::message::{PeerMessage, ReadMode, Refused, ReplyBody, Since};
+use bts_core::message::{ClientBody, PeerMessage, ReadMode, Refused, ReplyBody, Since};
 use bts_core::replica::Input;
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{Field, FieldType, Tuple};
@@ -270,11 +270,36 @@ fn flooding_h5_answers_about_many_contents_of_one_id_are_limited() {
         last = Some(target);
     }
     let last = last.expect("some");
+    for template in [task(499).into(), any("task")] {
+        world.send(&reader, 0, read(template, ReadMode::Rdp));
+    }
+    // These contents are charged so much that their indexes need many steps.
+    world.pass_ms(1_000);
     let (candidates, _) = world.find(&reader, task(499).into(), ReadMode::Rdp);
     let contents = &candidates[0].status.contents;
     assert_eq!(contents.len(), CONTENTS_PER_STATUS_MAX);
     assert_eq!(contents.first(), Some(&last.hash));
     assert!(!world.find_tasks(&reader, ReadMode::Rdp).is_empty());
+}
+
+/// Reads log nothing, so they continue while a slow disk holds back their replies.
+#[test]
+fn flooding_r73_replies_that_wait_for_the_disk_are_limited() {
+    let mut world = World::with_real(&[0]);
+    let (greedy, modest) = (world.client(1), world.client(2));
+    let long = Tuple(vec![Field::Bytes(vec![0; 60_000])]);
+    world.out(&greedy, 1, long.clone(), &[0]);
+    world.slow.insert(0);
+    let entry = greedy.entry(2, task(2));
+    world.send(&greedy, 0, ClientBody::Out { entry });
+    for client in [[&greedy; 400].as_slice(), &[&modest]].concat() {
+        world.send(client, 0, read(long.clone().into(), ReadMode::Rdp));
+    }
+    world.replies.clear();
+    world.sync(0);
+    let replies = |to: ClientId| world.replies.iter().filter(|it| it.1 == to).count();
+    assert!((250..300).contains(&replies(greedy.at)));
+    assert_eq!(replies(modest.at), 1);
 }
 
 /// A writer signs many contents for one id. A waiting worker gets only two notifications, and the replica relays a limited number of

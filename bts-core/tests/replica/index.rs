@@ -1,12 +1,12 @@
 //! Tests of building indexes. Only reads that need a new index wait for it.
 
 use bts_core::ids::RequestId;
-use bts_core::limits::{DEFERRED_READS_PER_CLIENT_MAX, SHAPES_MAX, SHAPES_PER_CLIENT_MAX};
+use bts_core::limits::{SHAPES_MAX, WAITER_OVERHEAD_BYTES};
 use bts_core::message::{ClientBody, ReadMode, ReplyBody};
 use bts_core::replica::{DiskState, Input};
 use bts_core::template::{Pattern, Template};
 use bts_core::time::Span;
-use bts_core::tuple::FieldType;
+use bts_core::tuple::{FieldType, Tuple};
 
 use crate::queries::assert_refused;
 use crate::signed_messages::{Client, any, list, read, task};
@@ -30,13 +30,12 @@ fn any_pair() -> Template {
     [Pattern::Any, Pattern::Any].into_iter().collect()
 }
 
-/// Returns a template of this many fields. Each bit of `number` chooses the kind of one field.
-fn shaped(number: u64, fields: u64) -> Template {
-    let field = |bit: u64| match number >> bit & 1 {
-        1 => Pattern::Any,
-        _ => Pattern::Typed(FieldType::Uint),
-    };
-    (0..fields).map(field).collect()
+/// Returns a template for pairs that matches no task. Each number below 25 gives another shape.
+fn shaped(number: u64) -> Template {
+    use FieldType::*;
+    let types = [Float, Bool, Bytes, Int, Uint];
+    let field = |digit: u64| Pattern::Typed(types[digit as usize % 5]);
+    Template(vec![field(number), field(number / 5)])
 }
 
 /// Returns the number of candidates in the last answer, or None if there is no answer yet.
@@ -123,7 +122,7 @@ fn index_r42_keys_take_turns() {
         let (mut world, _) = with_20_tasks();
         let (greedy, modest) = (world.client(greedy), world.client(modest));
         for bits in 0..12 {
-            world.send(&greedy, 0, read(shaped(bits, 2 + bits / 4), ReadMode::Rdp));
+            world.send(&greedy, 0, read(shaped(bits), ReadMode::Rdp));
         }
         let request = world.send(&modest, 0, read(numbered(3), ReadMode::Rdp));
         let mut steps = 0;
@@ -135,19 +134,53 @@ fn index_r42_keys_take_turns() {
     }
 }
 
+/// The build in a large space of one client does not delay the build in a small space of another.
+#[test]
+fn index_r73_long_build_delays_no_other_client() {
+    let (mut world, modest) = with_20_tasks();
+    let greedy = world.client(2);
+    for number in 0..200 {
+        world.out(&greedy, number, Tuple(vec![number.into()]), &[0]);
+    }
+    let long = world.send(
+        &greedy,
+        0,
+        read(Template(vec![Pattern::Any]), ReadMode::Rdp),
+    );
+    let short = world.send(&modest, 0, read(numbered(3), ReadMode::Rdp));
+    (0..10).for_each(|_| assert!(build_chunk(&mut world)));
+    assert_eq!(
+        (answered(&world, long), answered(&world, short)),
+        (None, Some(1))
+    );
+}
+
+/// A client whose timeout is shorter than the build succeeds at a later attempt.
+#[test]
+fn index_r42_build_continues_after_its_read_is_cancelled() {
+    let (mut world, client) = with_20_tasks();
+    let waiter = world.send(&client, 0, read(numbered(3), ReadMode::Rdp));
+    world.send(&client, 0, ClientBody::Cancel { waiter });
+    build_index(&mut world);
+    let again = world.send(&client, 0, read(numbered(3), ReadMode::Rdp));
+    assert_eq!(answered(&world, again), Some(1), "at once");
+}
+
 /// A client with many different shapes of templates could keep a replica busy with building and dropping indexes. So it must wait
 /// if it uses too many shapes, while others need not.
 #[test]
 fn index_r42_client_with_too_many_shapes_is_delayed() {
     let (mut world, greedy) = with_20_tasks();
     let modest = world.client(2);
-    let limit = SHAPES_PER_CLIENT_MAX as u64;
+    let limit = SHAPES_MAX as u64;
     for number in 0..=limit {
-        world.send(&greedy, 0, read(shaped(number, 8), ReadMode::Rdp));
-        build_index(&mut world);
+        let request = world.send(&greedy, 0, read(shaped(number), ReadMode::Rdp));
+        while answered(&world, request).is_none() {
+            assert!(build_chunk(&mut world));
+        }
     }
     let began = world.now;
-    let next = world.send(&greedy, 0, read(shaped(limit + 1, 8), ReadMode::Rdp));
+    let next = world.send(&greedy, 0, read(shaped(limit + 1), ReadMode::Rdp));
     let other = world.send(&modest, 0, read(numbered(3), ReadMode::Rdp));
     while answered(&world, other).is_none() {
         assert!(build_chunk(&mut world));
@@ -184,18 +217,16 @@ fn index_r42_repeated_read_is_kept_once() {
 #[test]
 fn index_r42_is_kept_until_its_readers_are_answered() {
     let (mut world, _) = with_20_tasks();
-    let shape = |number| shaped(number, 8);
     let used = SHAPES_MAX as u64;
     let clients: Vec<_> = (1..=10).map(|seed| world.client(seed)).collect();
-    let user =
-        |number: u64| &clients[usize::try_from(number).expect("small") / SHAPES_PER_CLIENT_MAX];
+    let user = |number: u64| &clients[number as usize / 2];
     for number in 0..used {
-        world.send(user(number), 0, read(shape(number), ReadMode::Rdp));
+        world.send(user(number), 0, read(shaped(number), ReadMode::Rdp));
         build_index(&mut world);
     }
     let reads = [
-        world.send(user(0), 0, read(shape(used), ReadMode::Rdp)),
-        world.send(&clients[9], 0, read(shape(used + 1), ReadMode::Rdp)),
+        world.send(user(0), 0, read(shaped(used), ReadMode::Rdp)),
+        world.send(&clients[9], 0, read(shaped(used + 1), ReadMode::Rdp)),
     ];
     // The other indexes are in use all the time.
     for round in 0..200 {
@@ -203,7 +234,7 @@ fn index_r42_is_kept_until_its_readers_are_answered() {
             break;
         }
         let number = round % used;
-        world.send(user(number), 0, read(shape(number), ReadMode::Rdp));
+        world.send(user(number), 0, read(shaped(number), ReadMode::Rdp));
     }
     for request in reads {
         assert_eq!(answered(&world, request), Some(0));
@@ -231,9 +262,13 @@ fn index_r42_answers_are_spread_out() {
 
 #[test]
 fn index_r71_reads_that_wait_are_limited_per_client() {
-    let (mut world, client) = with_20_tasks();
-    let other = world.client(2);
-    let count = DEFERRED_READS_PER_CLIENT_MAX + 1;
+    let count = 5;
+    let mut world = World::with_limits(&[0], |limits| {
+        limits.index_chunk = 4;
+        limits.waiting_bytes_per_client = (count - 1) * WAITER_OVERHEAD_BYTES;
+    });
+    let (client, other) = (world.client(1), world.client(2));
+    world.out_tasks(&client, 0..20, &[0]);
     let requests: Vec<_> = (0..count)
         .map(|_| world.send(&client, 0, read(any_pair(), ReadMode::Rdp)))
         .collect();
@@ -262,8 +297,8 @@ fn index_r42_deferred_listing_waits_for_its_index() {
     world.ask_vote(&client, 0, &swap);
     let listing = world.send(&client, 0, page);
     assert_eq!(answered(&world, listing), None, "it waits for the swap");
-    for number in 0..SHAPES_PER_CLIENT_MAX as u64 {
-        world.send(&client, 0, read(shaped(number, 8), ReadMode::Rdp));
+    for number in 0..SHAPES_MAX as u64 {
+        world.send(&client, 0, read(shaped(number), ReadMode::Rdp));
         build_index(&mut world);
     }
     world.receive_decision(&swap);

@@ -1,7 +1,7 @@
 //! Tests of limits and rights: which requests are refused, and when they are accepted again.
 
 use bts_core::ids::Ballot;
-use bts_core::limits::{CONTENT_OVERHEAD_BYTES, WAITER_OVERHEAD_BYTES};
+use bts_core::limits::{CONTENT_OVERHEAD_BYTES, OPEN_VOTE_BYTES, WAITER_OVERHEAD_BYTES};
 use bts_core::message::{ReadMode, ReplyBody};
 use bts_core::tuple::{Field, Tuple};
 
@@ -40,6 +40,23 @@ fn limits_open_votes_count_until_their_entries_are_taken() {
     assert_refused!(vote(&mut world, 3), Limit(_));
     world.receive_decision(&client.take(&targets[1], 1));
     assert_eq!(vote(&mut world, 3), VOTED);
+}
+
+/// A take request that gets no vote needs memory too, and a long one needs more.
+#[test]
+fn limits_r73_long_and_competing_take_requests_count_as_open_votes() {
+    let (mut world, client) = limited();
+    let rival = world.client(2);
+    let targets = world.out_tasks(&client, 1..=2, &[0]);
+    let first = client.take(&targets[0], 1);
+    assert_eq!(world.ask_vote(&client, 0, &first), VOTED);
+    let long = Tuple(vec![Field::Bytes(vec![0; OPEN_VOTE_BYTES])]);
+    let competing = rival.take_and_replace(&targets[0], 1, long);
+    assert_eq!(world.ask_vote(&rival, 0, &competing), None);
+    let next = rival.take(&targets[1], 2);
+    assert_refused!(world.ask_vote(&rival, 0, &next), Limit(_));
+    world.receive_decision(&first);
+    assert_eq!(world.ask_vote(&rival, 0, &next), VOTED);
 }
 
 /// A client that has reached its limit of open votes cannot start recoveries through faulty replicas instead. The promises of

@@ -3,7 +3,7 @@
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{AbsenceCheckId, RequestId, VersionId};
-use bts_core::limits::ABSENCE_CHECKS_PER_SESSION_MAX;
+use bts_core::limits::WAITER_OVERHEAD_BYTES;
 use bts_core::message::{Candidate, ClientBody, PeerMessage, ReadMode, ReplyBody, Since};
 use bts_core::replica::Input;
 use bts_core::tuple::Tuple;
@@ -67,15 +67,24 @@ fn reads_b3_absence_check_belongs_to_one_connection() {
     assert_eq!(world.since(&client, check), Since::UnknownCheck);
 }
 
+/// Old absence checks of an idle session must not keep the other sessions of its client key from reading or waiting.
 #[test]
-fn reads_b3_oldest_absence_check_is_evicted() {
-    let (mut world, client) = World::with_client(&[0]);
-    let mut checks = Vec::new();
-    for _ in 0..=ABSENCE_CHECKS_PER_SESSION_MAX {
-        checks.push(world.absence_check(&client, "task"));
-    }
-    assert_eq!(world.since(&client, checks[0]), Since::UnknownCheck);
-    assert_eq!(world.since(&client, checks[1]), Since::Nothing);
+fn reads_b3_oldest_absence_check_of_the_client_key_is_evicted() {
+    let mut world = World::with_limits(&[0], |limits| {
+        limits.waiting_bytes_per_client = 3 * (WAITER_OVERHEAD_BYTES + 100);
+    });
+    let (idle, other) = (world.client(1), world.sibling(1, 99));
+    let checks = [(); 3].map(|()| world.absence_check(&idle, "task"));
+    let check = world.absence_check(&other, "task");
+    assert_eq!(world.since(&idle, checks[0]), Since::UnknownCheck);
+    assert_eq!(world.since(&idle, checks[1]), Since::Nothing);
+    let answer = world.ask(&other, 0, read(any("task"), ReadMode::In));
+    assert!(
+        matches!(answer, Some(ReplyBody::Found { .. })),
+        "{answer:?}"
+    );
+    assert_eq!(world.since(&idle, checks[1]), Since::UnknownCheck);
+    assert_eq!(world.since(&other, check), Since::Nothing);
 }
 
 /// an entry for which the replica has voted may be taken already, so it is not named. If nothing else matches, the

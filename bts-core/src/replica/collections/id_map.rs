@@ -145,6 +145,10 @@ impl<V> IdMap<V> {
         self.0.remove::<dyn Hashed>(&at)
     }
 
+    pub(in crate::replica) fn retain(&mut self, mut keeps: impl FnMut(&VersionId, &V) -> bool) {
+        self.0.retain(|key, value| keeps(&key.id, value));
+    }
+
     pub(in crate::replica) fn keys(&self) -> impl Iterator<Item = &VersionId> {
         self.0.keys().map(HashedId::id)
     }

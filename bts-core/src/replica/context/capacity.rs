@@ -5,12 +5,12 @@
 //! dropped messages. Meanwhile the cluster needs a quorum without this replica.
 
 use super::Context;
-use crate::content::{HeldContent, TakeRequest};
+use crate::content::{ContentProof, HeldContent, TakeRequest};
 use crate::counters;
 use crate::ids::{ClientId, RequestId};
 use crate::message::{ClientBody, PeerMessage, Refused};
 use crate::replica::kernel::PresentContent;
-use crate::replica::quota::{Quota, charge_of, charge_of_replacement, surcharge};
+use crate::replica::quota::{Quota, charge_of, charge_of_entry, charge_of_replacement, surcharge};
 
 /// How full a replica's disk is. Each string tells operators the reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -149,7 +149,10 @@ impl Context {
 
     /// Returns the bytes that will be charged for a content once it is inserted.
     pub(in crate::replica) fn charge_of_new(&self, content: &HeldContent) -> u64 {
-        let charge = charge_of(&content.tuple, content.attributes.as_ref());
+        let charge = match &content.proof {
+            ContentProof::Entry(entry) => charge_of_entry(entry),
+            ContentProof::Replacement(_) => charge_of(&content.tuple, content.attributes.as_ref()),
+        };
         let others = self.state().content_count(&content.id);
         u64::from(charge.saturating_add(surcharge(others)))
     }

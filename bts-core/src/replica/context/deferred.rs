@@ -21,8 +21,11 @@ use crate::hash::Digest;
 use crate::ids::{
     ClientId, ContentHash, Lsn, PublicKey, ReplicaId, RequestId, SpaceName, VersionId,
 };
-use crate::limits::{CLIENT_FRAME_BYTES_MAX, DEFERRED_PER_SENDER_MAX, PEER_FRAME_BYTES_MAX};
+use crate::limits::{
+    CLIENT_FRAME_BYTES_MAX, DEFERRED_PER_SENDER_MAX, PEER_FRAME_BYTES_MAX, WAITER_OVERHEAD_BYTES,
+};
 use crate::message::{ClientBody, FetchTarget, PeerMessage};
+use crate::replica::collections::BUFFER_MIN;
 use crate::replica::outputs::Principal;
 use crate::template::Template;
 
@@ -181,8 +184,19 @@ impl DeferredForVersion {
         }
     }
 
+    /// Returns the bytes that the messages of a client key use.
+    pub(in crate::replica) fn charged_to(&self, key: PublicKey) -> usize {
+        let queued = self
+            .order
+            .get(&SenderKey::Client(key))
+            .into_iter()
+            .flatten();
+        queued.map(|it| it.bytes + WAITER_OVERHEAD_BYTES).sum()
+    }
+
     /// Returns the next message that can be handled.
     pub(in crate::replica) fn next(&mut self) -> Option<Deferred> {
+        self.ready.shrink_to(BUFFER_MIN.max(4 * self.ready.len()));
         self.ready.pop_front()
     }
 

@@ -47,6 +47,11 @@ impl Fetches {
         self.open.contains_key(target)
     }
 
+    /// Returns the number of open fetches that a client key or peer has caused.
+    pub(in crate::replica) fn charged_to(&self, key: &PublicKey) -> usize {
+        self.open_of.of(key)
+    }
+
     /// Returns the open fetches for contents of a version.
     pub(in crate::replica) fn contents_of(
         &self,

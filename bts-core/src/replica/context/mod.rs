@@ -13,6 +13,7 @@ mod sessions;
 
 use std::sync::Arc;
 
+use super::collections::drain;
 use super::derived::Derived;
 use super::kernel::{DurableState, Kernel, Outgoing};
 use super::options::{Options, PublicOptions};
@@ -85,7 +86,7 @@ impl Context {
     pub(super) fn drain_into(&mut self, out: &mut Outputs) {
         self.kernel
             .drain_into(&mut out.records, &mut out.obsolete, &mut out.send);
-        out.events.append(&mut self.effects.events);
+        drain(&mut self.effects.events, &mut out.events);
     }
 
     pub(super) fn reply(&mut self, to: ClientId, request: RequestId, body: ReplyBody) {

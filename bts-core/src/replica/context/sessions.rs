@@ -40,13 +40,21 @@ impl Sessions {
     pub(in crate::replica) fn leave(&mut self, client: ClientId, now: Time) {
         self.connected.remove(&client);
         let left = self.left.entry(client.key).or_default();
-        left.retain(|_, at| now.since(*at) < self.lingers);
         left.insert(client.session, now);
         if left.len() > SESSIONS_PER_CLIENT_MAX
             && let Some((&oldest, _)) = left.iter().min_by_key(|(_, at)| **at)
         {
             left.remove(&oldest);
         }
+    }
+
+    /// Drops the sessions that are no longer live. Returns whether disconnected sessions remain.
+    pub(in crate::replica) fn drop_dead(&mut self, now: Time) -> bool {
+        self.left.retain(|_, left| {
+            left.retain(|_, at| now.since(*at) < self.lingers);
+            !left.is_empty()
+        });
+        !self.left.is_empty()
     }
 
     pub(in crate::replica) fn connected(&self) -> &BTreeSet<ClientId> {

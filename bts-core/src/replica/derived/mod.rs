@@ -9,10 +9,10 @@ use std::sync::Arc;
 use super::kernel::PresentContent;
 use super::kernel::{DurableState, Observer};
 use super::options::Limits;
-use super::quota::{Quota, Quotas, charge_of_replacement};
-use crate::content::TakeRequest;
+use super::quota::{Quota, Quotas, charge_of_decision, charge_of_replacement};
+use crate::content::DecidedTake;
 use crate::ids::{Lsn, PublicKey};
-use crate::limits::{DECISION_BYTES, TOMBSTONE_RANGE_BYTES};
+use crate::limits::TOMBSTONE_RANGE_BYTES;
 
 use index::Indexes;
 use journal::Journal;
@@ -29,7 +29,7 @@ pub(super) struct Derived {
 impl Derived {
     pub(super) fn new(limits: &Limits) -> Self {
         Self {
-            indexes: Indexes::default(),
+            indexes: Indexes::new(limits.index_chunk),
             journal: Journal::new(limits.journal_removals),
             quotas: Quotas::default(),
             is_replaying: false,
@@ -42,7 +42,7 @@ impl Derived {
 
     pub(super) fn end_replay(&mut self, state: &DurableState) {
         self.is_replaying = false;
-        self.indexes = Indexes::of(state);
+        self.indexes.fill(state);
         self.journal.end_replay();
     }
 }
@@ -69,12 +69,15 @@ impl Observer for Derived {
         self.journal.on_removed(lsn, held);
     }
 
-    fn on_decision_kept(&mut self, take: &TakeRequest) {
-        self.quotas.charge(Quota::Own(take.client), DECISION_BYTES);
+    fn on_decision_kept(&mut self, decided: &DecidedTake) {
+        let quota = Quota::Own(decided.take().client);
+        self.quotas.charge(quota, charge_of_decision(decided));
     }
 
-    fn on_decision_collected(&mut self, take: &TakeRequest) {
-        self.quotas.release(Quota::Own(take.client), DECISION_BYTES);
+    fn on_decision_collected(&mut self, decided: &DecidedTake) {
+        let take = decided.take();
+        self.quotas
+            .release(Quota::Own(take.client), charge_of_decision(decided));
         self.quotas
             .replacement_collected(take.client, charge_of_replacement(take));
     }

@@ -9,6 +9,7 @@ use crate::invalid::InvalidMessage;
 use crate::limits::UNSETTLED_TAKES_MAX;
 use crate::message::{ClientBody, Refused, ReplyBody, TakeMessage};
 use crate::replica::context::{Context, Deferred, Need};
+use crate::replica::instances::Instances;
 use crate::replica::kernel::{FirstVotableTake, FirstVoteOutcome};
 use crate::replica::{Principal, Replica};
 use crate::verified::Verified;
@@ -115,7 +116,7 @@ impl Replica {
             let why = "a client can only send takes that it signed".to_owned();
             return Err(Refused::Malformed(why).into());
         }
-        match check_limits(&self.ctx, &take) {
+        match check_limits(&self.ctx, &self.instances, &take) {
             Some(refused) => Err(refused.into()),
             None => Ok(allowed),
         }
@@ -166,7 +167,11 @@ fn answer_without_vote(ctx: &mut Context, from: ClientId, request: RequestId, wh
 
 /// Returns a refusal if the client has reached a limit, such as the one on unsettled requests. Limits apply only to first
 /// votes, because a later refusal could block a decided request (R-4.3a).
-fn check_limits(ctx: &Context, take: &Verified<TakeRequest>) -> Option<Refused> {
+fn check_limits(
+    ctx: &Context,
+    instances: &Instances,
+    take: &Verified<TakeRequest>,
+) -> Option<Refused> {
     if ctx.state().acceptor(&take.id).first() == Some(take.hash()) {
         return None;
     }
@@ -192,7 +197,7 @@ fn check_limits(ctx: &Context, take: &Verified<TakeRequest>) -> Option<Refused> 
         );
         return Some(Refused::Malformed(why));
     }
-    if ctx.state().open_votes_of(&take.client) >= limits.open_votes_per_client {
+    if instances.open_votes_of(&take.client) >= limits.open_votes_per_client {
         let why = format!(
             "at most {} undecided takes for each client key",
             limits.open_votes_per_client

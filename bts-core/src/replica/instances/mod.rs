@@ -14,12 +14,15 @@ use super::collections::id_map::IdMap;
 use super::collections::usage::Usage;
 use super::context::Context;
 use super::kernel::DurableState;
+use super::quota::weight_of;
 use super::timers::Timer;
 use crate::consensus::ballot::proposer;
 use crate::consensus::certificate::VoteKind;
 use crate::content::{DecidedTake, TakeRequest};
 use crate::counters;
-use crate::ids::{Ballot, ClientId, ReplicaId, ReplicaSet, RequestId, TakeHash, VersionId};
+use crate::ids::{
+    Ballot, ClientId, PublicKey, ReplicaId, ReplicaSet, RequestId, TakeHash, VersionId,
+};
 use crate::slow_replicas::SlowReplicas;
 use crate::time::{Estimate, Span};
 use crate::verified::Verified;
@@ -40,6 +43,8 @@ pub(super) struct Instances {
     pending: IdMap<Pending>,
     /// Number of open instances that count against each `Opener`.
     opened: Usage<Opener>,
+    /// The sums of the weights of `Pending::takes` over all instances, by client key.
+    open_votes: Usage<PublicKey>,
     /// The sums of `Pending::promised_bytes` over all instances.
     promised_bytes: Usage<ReplicaId>,
     /// Take requests that have won according to the votes received. The replica applies them before it handles the next input.
@@ -82,7 +87,6 @@ impl Instances {
         opener: Option<Opener>,
     ) -> bool {
         let id = take.id.clone();
-        let first = ctx.state().acceptor(&id).first();
         let times_out_at = ctx.now + self.timeout_of(ctx, Ballot::ZERO);
         let limit = ctx.options.limits.open_votes_per_client;
         let Some(pending) = self.open(ctx, &id, opener, limit) else {
@@ -96,9 +100,28 @@ impl Instances {
         if ctx.state().promised(&id) == Ballot::ZERO {
             pending.times_out_at.get_or_insert(times_out_at);
         }
-        pending.takes.insert(take.hash(), take);
-        pending.drop_worst_take(ctx, first);
+        self.keep_take(ctx, take);
         true
+    }
+
+    /// Keeps a take request in its open instance, and charges it to its client key. This includes requests that get no vote here,
+    /// because they need as much memory.
+    fn keep_take(&mut self, ctx: &Context, take: Verified<TakeRequest>) {
+        let Some(pending) = self.pending.get_mut(&take.id) else {
+            return;
+        };
+        let first = ctx.state().acceptor(&take.id).first();
+        self.open_votes.add(take.client, weight_of(&take));
+        let repeated = pending.takes.insert(take.hash(), take);
+        if let Some(dropped) = repeated.or_else(|| pending.drop_worst_take(ctx, first)) {
+            self.open_votes
+                .release(&dropped.client, weight_of(&dropped));
+        }
+    }
+
+    /// Returns the number of undecided take requests of this client key. A long request counts as several.
+    pub(super) fn open_votes_of(&self, client: &PublicKey) -> usize {
+        self.open_votes.of(client)
     }
 
     /// Returns the instance of a version, and opens it if necessary. Returns `None` if the opener already has `limit` other
@@ -143,6 +166,9 @@ impl Instances {
         };
         if let Some(opener) = &pending.opener {
             self.opened.release(opener, 1);
+        }
+        for take in pending.takes.values() {
+            self.open_votes.release(&take.client, weight_of(take));
         }
         for (peer, bytes) in &pending.promised_bytes {
             self.promised_bytes.release(peer, *bytes);

@@ -124,19 +124,19 @@ impl Pending {
         }
     }
 
-    /// If too many take requests are known, drops the one that a recovery would choose last. Keeps the one that got this replica's
-    /// first vote.
-    pub(super) fn drop_worst_take(&mut self, ctx: &Context, first: Option<TakeHash>) {
-        if self.takes.len() > TAKES_PER_INSTANCE_MAX {
-            let others = self
-                .takes
-                .values()
-                .filter(|take| Some(take.hash()) != first);
-            let worst = others.max_by_key(|take| total_rank(ctx, take));
-            if let Some(worst) = worst.map(|take| take.hash()) {
-                self.takes.remove(&worst);
-            }
+    /// If too many take requests are known, drops and returns the one that a recovery would choose last. Keeps the one that got this
+    /// replica's first vote.
+    pub(super) fn drop_worst_take(
+        &mut self,
+        ctx: &Context,
+        first: Option<TakeHash>,
+    ) -> Option<Verified<TakeRequest>> {
+        if self.takes.len() <= TAKES_PER_INSTANCE_MAX {
+            return None;
         }
+        let others = self.takes.values().filter(|it| Some(it.hash()) != first);
+        let worst = others.max_by_key(|take| total_rank(ctx, take))?.hash();
+        self.takes.remove(&worst)
     }
 
     /// Returns a take request in full, if it is known.

@@ -250,8 +250,8 @@ impl Instances {
         // The votes prove that a correct replica has allowed this request. Without the version, the replica runs no timer.
         if ctx.kernel.is_votable(&take) {
             self.add_take(ctx, take, None);
-        } else if let Some(pending) = self.pending.get_mut(&id) {
-            pending.takes.insert(take.hash(), take);
+        } else {
+            self.keep_take(ctx, take);
         }
         self.advance(ctx, &id);
     }

@@ -138,9 +138,11 @@ impl Kernel {
         }
     }
 
-    /// Drops the logged watermarks of sessions that have won no kept decision, and releases all obsolete records.
-    pub(crate) fn drop_unused_watermarks(&mut self) {
-        self.state.drop_unused_watermarks();
+    /// Drops the logged watermarks of those sessions that have won no kept decision, and releases all obsolete records.
+    pub(crate) fn drop_unused_watermarks(&mut self, sessions: impl IntoIterator<Item = ClientId>) {
+        for session in sessions {
+            self.state.drop_unused_watermark(&session);
+        }
         self.outbox.discard(self.state.take_obsolete());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use crate::content::TakeRequest;
+use crate::content::DecidedTake;
 use crate::ids::{Lsn, PublicKey};
 use crate::replica::kernel::present::PresentContent;
 
@@ -14,11 +14,11 @@ pub(crate) trait Observer {
     /// The record `lsn` removed a content.
     fn on_removed(&mut self, _lsn: Lsn, _held: Arc<PresentContent>) {}
 
-    /// This take request has won, and the replica keeps the decision.
-    fn on_decision_kept(&mut self, _take: &TakeRequest) {}
+    /// The replica keeps this decision.
+    fn on_decision_kept(&mut self, _decided: &DecidedTake) {}
 
-    /// The replica no longer keeps the decision for this take request.
-    fn on_decision_collected(&mut self, _take: &TakeRequest) {}
+    /// The replica no longer keeps this decision.
+    fn on_decision_collected(&mut self, _decided: &DecidedTake) {}
 
     /// A session of `creator` now has `after` tombstone ranges, instead of `before`.
     fn on_ranges_changed(&mut self, _creator: PublicKey, _before: u64, _after: u64) {}

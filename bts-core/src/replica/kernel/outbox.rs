@@ -7,8 +7,12 @@ use std::collections::VecDeque;
 use super::Kernel;
 use super::record::{Mutation, Record};
 use crate::consensus::certificate::{Statement, VoteKind};
-use crate::ids::{ClientId, Lsn, ReplicaId, ReplicaSet, RequestId, VersionId};
+use crate::ids::{ClientId, Lsn, PublicKey, ReplicaId, ReplicaSet, RequestId, VersionId};
+use crate::limits::UNSYNCED_BYTES_PER_CLIENT_MAX;
 use crate::message::{BuiltBy, Candidate, Leaves, PeerMessage, ReadMode, Reply, ReplyBody};
+use crate::replica::collections::usage::Usage;
+use crate::replica::collections::{BUFFER_MIN, drain};
+use crate::replica::quota::charge_of_reply;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outgoing {
@@ -68,6 +72,16 @@ enum Unsynced {
     Vote(VoteKind, Statement),
 }
 
+impl Unsynced {
+    /// Returns the client key that a reply is charged to, and its bytes.
+    fn charge(&self) -> Option<(PublicKey, usize)> {
+        let Self::Message(Outgoing::Client(to, reply)) = self else {
+            return None;
+        };
+        Some((to.key, charge_of_reply(&reply.body)))
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Outbox {
     /// Records for the driver to append.
@@ -80,6 +94,8 @@ pub(super) struct Outbox {
     synced: Lsn,
     /// Messages and votes that wait for the disk, each with the last record that it depends on.
     held: VecDeque<(Lsn, Unsynced)>,
+    /// The bytes of the replies in `held`, by client key.
+    held_bytes: Usage<PublicKey>,
     /// Durable votes. They are signed together with others when they leave.
     votes: Vec<DurableVote>,
 }
@@ -123,9 +139,21 @@ impl Outbox {
 
     fn hold(&mut self, held: Unsynced) {
         match self.last > self.synced {
-            true => self.held.push_back((self.last, held)),
+            true => self.keep(held),
             false => self.release(held),
         }
+    }
+
+    /// Keeps a message or vote until the last record is durable. Reads cause no records, so a slow disk does not slow them down.
+    /// Their replies could fill the memory. So replies are dropped above a limit, and clients repeat their requests.
+    fn keep(&mut self, held: Unsynced) {
+        if let Some((key, bytes)) = held.charge() {
+            if self.held_bytes.of(&key) >= UNSYNCED_BYTES_PER_CLIENT_MAX {
+                return;
+            }
+            self.held_bytes.add(key, bytes);
+        }
+        self.held.push_back((self.last, held));
     }
 
     fn release(&mut self, held: Unsynced) {
@@ -182,8 +210,17 @@ impl Kernel {
             .is_some_and(|(at, _)| *at <= outbox.synced)
             && let Some((_, held)) = outbox.held.pop_front()
         {
+            if let Some((key, bytes)) = held.charge() {
+                outbox.held_bytes.release(&key, bytes);
+            }
             outbox.release(held);
         }
+        outbox.held.shrink_to(BUFFER_MIN.max(4 * outbox.held.len()));
+    }
+
+    /// Returns the bytes of the replies to a client key that wait for the disk.
+    pub(crate) fn unsynced_bytes_of(&self, key: &PublicKey) -> usize {
+        self.outbox.held_bytes.of(key)
     }
 
     /// Takes the durable votes that were not sent yet.
@@ -198,9 +235,9 @@ impl Kernel {
         obsolete: &mut Vec<Lsn>,
         messages: &mut Vec<Outgoing>,
     ) {
-        records.append(&mut self.outbox.records);
-        obsolete.append(&mut self.outbox.obsolete);
-        messages.append(&mut self.outbox.ready);
+        drain(&mut self.outbox.records, records);
+        drain(&mut self.outbox.obsolete, obsolete);
+        drain(&mut self.outbox.ready, messages);
     }
 
     /// Returns the number of the last record.

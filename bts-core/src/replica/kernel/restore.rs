@@ -85,7 +85,7 @@ impl Kernel {
             replayed.map_err(|why| Unreplayable { lsn, why })?;
         }
         kernel.drop_stale_votes();
-        kernel.drop_unused_watermarks();
+        kernel.drop_unused_watermarks(kernel.state.settled_sessions());
         kernel.expiry_tallies = ExpiryTallies::logged_in(&kernel.state);
         Ok((kernel, decisions))
     }

@@ -1,30 +1,39 @@
 //! The replica's part in the proof that nothing matches (R-4.2c, R-4.2d). Round 1 begins an absence check. Round 2 asks whether
 //! a match has arrived since.
 
-use super::{Readers, SessionState};
-use crate::codec;
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+use super::Readers;
 use crate::content::{Attributes, NewTuple};
-use crate::ids::{AbsenceCheckId, ClientId, Lsn, RequestId, SpaceName, VersionId};
-use crate::limits::{ABSENCE_CHECKS_PER_SESSION_MAX, WAITER_OVERHEAD_BYTES};
+use crate::ids::{
+    AbsenceCheckId, ClientId, Lsn, PublicKey, RequestId, Session, SpaceName, VersionId,
+};
 use crate::message::{ReadRequest, ReplyBody, Since};
+use crate::replica::collections::usage::Usage;
 use crate::replica::context::Context;
+use crate::replica::quota::charge_of_template;
 use crate::template::Template;
 
+/// The absence checks of all clients. Clients never say that they are done with a check. So checks use only the memory that the
+/// waiters of their client key leave free, and the oldest check of the client key makes room for a new check or waiter.
+#[derive(Debug, Default)]
+pub(super) struct AbsenceChecks {
+    all: BTreeMap<(PublicKey, AbsenceCheckId), AbsenceCheck>,
+    memory: Usage<PublicKey>,
+    last: u64,
+}
+
 /// A template that matched nothing at a known instant. The client asks later whether anything has matched since.
-#[derive(Clone, Debug)]
-pub(super) struct AbsenceCheck {
+#[derive(Debug)]
+struct AbsenceCheck {
+    session: Session,
     space: SpaceName,
     template: Template,
     /// Whether the client looks for versions to take.
     is_take: bool,
     /// The last record that was logged at that instant, or `None` once a match may have arrived.
     since: Option<Lsn>,
-}
-
-impl AbsenceCheck {
-    pub(super) fn bytes(&self) -> usize {
-        codec::encoded_len(&self.template) + WAITER_OVERHEAD_BYTES
-    }
 }
 
 impl Readers {
@@ -37,14 +46,16 @@ impl Readers {
         read: ReadRequest,
     ) {
         let check = AbsenceCheck {
+            session: from.session,
             space: read.space,
             template: read.template,
             is_take: read.mode.is_take(),
             since: Some(ctx.kernel.last_lsn()),
         };
-        let limit = ctx.options.limits.waiting_bytes_per_client;
         // Without an absence check, the client has to ask again.
-        let check = self.begin_check(&from, check, limit);
+        let check = self
+            .checks
+            .begin(from.key, check, self.room_for_checks(ctx, &from.key));
         let candidates = Vec::new();
         ctx.reply(from, request, ReplyBody::Found { candidates, check });
     }
@@ -58,18 +69,10 @@ impl Readers {
         check: AbsenceCheckId,
         nonce: u64,
     ) {
-        let known = self.check_of(&from, check).cloned();
-        let since = match known {
+        let known = self.checks.all.get_mut(&(from.key, check));
+        let since = match known.filter(|known| known.session == from.session) {
             None => Since::UnknownCheck,
-            Some(known) if !self.was_empty_since(ctx, &from, &known) => {
-                self.advance_check(&from, check, None);
-                Since::MaybeMatched
-            }
-            Some(_) => {
-                let instant = Some(ctx.kernel.last_lsn());
-                self.advance_check(&from, check, instant);
-                Since::Nothing
-            }
+            Some(known) => known.advance(ctx, &from),
         };
         let body = ReplyBody::EmptySince {
             nonce,
@@ -79,79 +82,88 @@ impl Readers {
         ctx.reply(from, request, body);
     }
 
-    fn was_empty_since(&self, ctx: &Context, client: &ClientId, check: &AbsenceCheck) -> bool {
+    /// Returns the bytes that the waiters of a client key leave for its absence checks.
+    pub(super) fn room_for_checks(&self, ctx: &Context, key: &PublicKey) -> usize {
+        let limit = ctx.options.limits.waiting_bytes_per_client;
+        limit.saturating_sub(self.memory.of(key))
+    }
+}
+
+impl AbsenceCheck {
+    /// Returns whether a match may have arrived. If none has, the replica will not examine the arrivals up to now again.
+    fn advance(&mut self, ctx: &Context, client: &ClientId) -> Since {
         let policy = ctx.options.configuration.policy();
-        let (space, template) = (&check.space, &check.template);
-        let sees = |attributes: Option<&Attributes>| {
-            policy.may(&client.key, space, attributes, check.is_take)
-        };
-        let journal = &ctx.derived.journal;
-        let sought = (space, template, check.is_take);
-        check
+        let (space, template, is_take) = (&self.space, &self.template, self.is_take);
+        let sees =
+            |attributes: Option<&Attributes>| policy.may(&client.key, space, attributes, is_take);
+        let (journal, now) = (&ctx.derived.journal, ctx.kernel.last_lsn());
+        let was_empty = self
             .since
             .is_some_and(|since| journal.was_empty_since(since, space, template, sees))
-            && undecided_swap(ctx, client, sought, ctx.kernel.last_lsn()).is_none()
-    }
-
-    /// Begins an absence check, and evicts the oldest ones of the session if necessary. Returns `None` if the check still does not
-    /// fit, because waiters or other sessions use up the memory of the client key.
-    fn begin_check(
-        &mut self,
-        client: &ClientId,
-        check: AbsenceCheck,
-        memory_limit: usize,
-    ) -> Option<AbsenceCheckId> {
-        let mut used = self.memory.of(&client.key) + check.bytes();
-        let mut freed = 0;
-        loop {
-            let state = self.sessions.get_mut(client)?;
-            let is_full =
-                state.checks.len() >= ABSENCE_CHECKS_PER_SESSION_MAX || used > memory_limit;
-            let Some((_, oldest)) = is_full.then(|| state.checks.pop_front()).flatten() else {
-                break;
-            };
-            freed += oldest.bytes();
-            used -= oldest.bytes();
-        }
-        let state = self.sessions.get_mut(client)?;
-        let fits = used <= memory_limit;
-        if fits {
-            self.memory.add(client.key, check.bytes());
-            self.next_check = self.next_check.wrapping_add(1);
-            let id = AbsenceCheckId(self.next_check);
-            state.checks.push_back((id, check));
-        }
-        self.memory.release(&client.key, freed);
-        fits.then_some(AbsenceCheckId(self.next_check))
-    }
-
-    fn check_of(&self, client: &ClientId, id: AbsenceCheckId) -> Option<&AbsenceCheck> {
-        let state = self.sessions.get(client)?;
-        state
-            .checks
-            .get(state.index_of(id)?)
-            .map(|(_, check)| check)
-    }
-
-    fn check_mut(&mut self, client: &ClientId, id: AbsenceCheckId) -> Option<&mut AbsenceCheck> {
-        let state = self.sessions.get_mut(client)?;
-        let index = state.index_of(id)?;
-        state.checks.get_mut(index).map(|(_, check)| check)
-    }
-
-    /// Advances an absence check to the record `since`, so that the replica does not examine earlier arrivals again. `None` marks
-    /// the check as failed.
-    fn advance_check(&mut self, client: &ClientId, id: AbsenceCheckId, since: Option<Lsn>) {
-        if let Some(check) = self.check_mut(client, id) {
-            check.since = since;
+            && undecided_swap(ctx, client, (space, template, is_take), now).is_none();
+        self.since = was_empty.then_some(now);
+        match was_empty {
+            true => Since::Nothing,
+            false => Since::MaybeMatched,
         }
     }
 }
 
-impl SessionState {
-    fn index_of(&self, check: AbsenceCheckId) -> Option<usize> {
-        self.checks.binary_search_by_key(&check, |(id, _)| *id).ok()
+impl AbsenceChecks {
+    /// Creates the list without any check. The first check gets the number after `last`.
+    pub(super) fn after(last: u64) -> Self {
+        Self {
+            last,
+            ..Self::default()
+        }
     }
+
+    /// Returns the bytes that the checks of a client key use.
+    pub(super) fn charged_to(&self, key: &PublicKey) -> usize {
+        self.memory.of(key)
+    }
+
+    /// Adds a check, unless it needs more than `room`, the bytes for all checks of the client key.
+    fn begin(
+        &mut self,
+        key: PublicKey,
+        check: AbsenceCheck,
+        room: usize,
+    ) -> Option<AbsenceCheckId> {
+        let bytes = charge_of_template(&check.template);
+        self.shrink_to(key, room.checked_sub(bytes)?);
+        self.memory.add(key, bytes);
+        self.last = self.last.wrapping_add(1);
+        self.all.insert((key, AbsenceCheckId(self.last)), check);
+        Some(AbsenceCheckId(self.last))
+    }
+
+    /// Drops the oldest checks of a client key until the others use at most `room` bytes.
+    pub(super) fn shrink_to(&mut self, key: PublicKey, room: usize) {
+        while self.memory.of(&key) > room
+            && let Some((&oldest, _)) = self.all.range(all_of(key)).next()
+        {
+            self.remove(oldest);
+        }
+    }
+
+    pub(super) fn drop_session(&mut self, client: ClientId) {
+        let of_key = self.all.range(all_of(client.key));
+        let of_session = of_key.filter(|(_, check)| check.session == client.session);
+        let ids: Vec<_> = of_session.map(|(id, _)| *id).collect();
+        ids.into_iter().for_each(|id| self.remove(id));
+    }
+
+    fn remove(&mut self, id: (PublicKey, AbsenceCheckId)) {
+        if let Some(check) = self.all.remove(&id) {
+            self.memory
+                .release(&id.0, charge_of_template(&check.template));
+        }
+    }
+}
+
+fn all_of(key: PublicKey) -> RangeInclusive<(PublicKey, AbsenceCheckId)> {
+    (key, AbsenceCheckId(0))..=(key, AbsenceCheckId(u64::MAX))
 }
 
 /// Returns an undecided swap whose replacement matches. Ignores instances in which this replica first voted or promised after

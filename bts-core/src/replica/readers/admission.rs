@@ -7,6 +7,7 @@ use crate::limits::WAITING_SHAPES_PER_CLIENT_MAX;
 use crate::message::{ReadRequest, Refused};
 use crate::replica::context::Context;
 use crate::replica::derived::index::Viewer;
+use crate::replica::quota::charge_of_template;
 use crate::template::Template;
 use crate::tuple::TupleError;
 
@@ -58,7 +59,7 @@ impl Readers {
         let waiters = &self.waiters;
         let limit = ctx.options.limits.waiting_bytes_per_client;
         let before = waiters.get(&(from, request)).map_or(0, Waiter::bytes);
-        let after = Waiter::bytes_with(template);
+        let after = charge_of_template(template);
         let others = self.memory.of(&from.key) - before;
         if after > before && others + after > limit {
             let why =

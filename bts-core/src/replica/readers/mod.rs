@@ -11,35 +11,31 @@ mod reservations;
 mod waiters;
 mod watches;
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::collections::id_map::IdMap;
 use super::collections::usage::Usage;
-use crate::ids::{AbsenceCheckId, ClientId, PublicKey, SpaceName, VersionId};
+use super::context::Context;
+use crate::ids::{ClientId, PublicKey, SpaceName, VersionId};
 use crate::message::ReportedWaiter;
 use crate::time::{Estimate, Time};
 
-use absence::AbsenceCheck;
+use absence::AbsenceChecks;
 use notifications::Notifications;
 use offers::Offers;
 use reservations::Reservation;
 use waiters::{Waiter, WaiterKey, Waiters};
 
-#[derive(Debug, Default)]
-struct SessionState {
-    /// The latest absence checks, in the order of their ids.
-    checks: VecDeque<(AbsenceCheckId, AbsenceCheck)>,
-    reservations: BTreeSet<VersionId>,
-}
-
 /// The reads, waiters and watches of connected clients.
 #[derive(Debug, Default)]
 pub(super) struct Readers {
-    sessions: BTreeMap<ClientId, SessionState>,
+    /// The connected sessions, each with the versions that are reserved for it.
+    sessions: BTreeMap<ClientId, BTreeSet<VersionId>>,
     waiters: Waiters,
     notifications: Notifications,
-    /// Bytes that waiters and absence checks use, by client key.
+    /// Bytes that waiters use, by client key.
     memory: Usage<PublicKey>,
+    checks: AbsenceChecks,
     reservations: IdMap<Reservation>,
     /// Versions that are being offered to blocked `in`s.
     offers: IdMap<Offers>,
@@ -47,41 +43,43 @@ pub(super) struct Readers {
     answer_time: Estimate,
     /// Client keys that are penalized for ignoring a reservation or an offer.
     unresponsive: BTreeSet<PublicKey>,
-    next_check: u64,
 }
 
 impl Readers {
-    /// Creates the component without any session. The first absence check gets the number after `next_check`.
-    pub(super) fn new(next_check: u64) -> Self {
+    /// Creates the component without any session. The first absence check gets the number after `last_check`.
+    pub(super) fn new(last_check: u64) -> Self {
         Self {
-            next_check,
+            checks: AbsenceChecks::after(last_check),
             ..Self::default()
         }
     }
 
     pub(super) fn connect(&mut self, client: ClientId, now: Time) {
         self.disconnect(client, now);
-        self.sessions.insert(client, SessionState::default());
+        self.sessions.insert(client, BTreeSet::new());
     }
 
     pub(super) fn disconnect(&mut self, client: ClientId, now: Time) {
-        let Some(state) = self.sessions.remove(&client) else {
+        let Some(reserved) = self.sessions.remove(&client) else {
             return;
         };
-        let mut waiters = 0;
         for (key, waiter) in self.waiters.remove_session(client) {
             self.notifications.remove(&key);
-            waiters += waiter.bytes();
+            self.memory.release(&client.key, waiter.bytes());
         }
-        let checks: usize = state.checks.iter().map(|(_, check)| check.bytes()).sum();
-        self.memory.release(&client.key, waiters + checks);
-        for id in state.reservations {
+        self.checks.drop_session(client);
+        for id in reserved {
             // By reconnecting, a client must not get ahead of the others that wanted the version.
             match self.reservations.get_mut(&id) {
                 Some(held) if held.wanted => held.until = held.until.min(now),
                 _ => drop(self.reservations.remove(&id)),
             }
         }
+    }
+
+    /// Returns the bytes that the waiters and absence checks of a client key use.
+    pub(super) fn charged_to(&self, key: &PublicKey) -> usize {
+        self.memory.of(key) + self.checks.charged_to(key)
     }
 
     /// Returns the number of waiters, including watches.
@@ -104,11 +102,13 @@ impl Readers {
     }
 
     /// Registers a waiter, or renews it.
-    fn add_waiter(&mut self, key: WaiterKey, waiter: Waiter) {
+    fn add_waiter(&mut self, ctx: &Context, key: WaiterKey, waiter: Waiter) {
         if self.sessions.contains_key(&key.0) {
             self.cancel(key);
             self.memory.add(key.0.key, waiter.bytes());
             self.waiters.insert(key, waiter);
+            let room = self.room_for_checks(ctx, &key.0.key);
+            self.checks.shrink_to(key.0.key, room);
         }
     }
 

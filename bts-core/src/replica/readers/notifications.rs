@@ -2,16 +2,16 @@
 //! in between, and client keys take turns.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 use super::Readers;
 use super::waiters::{WaiterKey, WaiterKind};
 use crate::codec;
 use crate::counters;
-use crate::ids::{ContentHash, PublicKey, VersionId};
+use crate::ids::{ClientId, ContentHash, PublicKey, RequestId, Session, VersionId};
 use crate::limits::REPLY_BYTES_MAX;
 use crate::message::{ReadMode, ReplyBody};
-use crate::replica::collections::round_robin::in_turn;
 use crate::replica::context::Context;
 use crate::replica::kernel::MatchReply;
 use crate::time::{Span, Time};
@@ -50,8 +50,13 @@ impl Notifications {
     }
 
     fn next(&mut self) -> Option<(WaiterKey, Notification)> {
-        let (waiter, _) = in_turn(&self.pending, self.turn).next()?;
-        let waiter = *waiter;
+        let last_of = |key| {
+            let session = Session(u64::MAX);
+            Excluded((ClientId { key, session }, RequestId(u64::MAX)))
+        };
+        let after = self.turn.map_or(Unbounded, last_of);
+        let mut in_turn = self.pending.range((after, Unbounded)).chain(&self.pending);
+        let (&waiter, _) = in_turn.next()?;
         self.turn = Some(waiter.0.key);
         let contents = self.pending.get_mut(&waiter)?;
         let named = contents.pop_front();

@@ -70,7 +70,7 @@ impl Readers {
                 full,
                 credit: NOTIFICATIONS_PER_WAITER_MAX,
             };
-            self.add_waiter((from, request), waiter);
+            self.add_waiter(ctx, (from, request), waiter);
         }
         ctx.kernel
             .send_matches((from, request), mode, MatchReply::Found(candidates));

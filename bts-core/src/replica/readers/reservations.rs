@@ -34,7 +34,7 @@ impl Readers {
     /// too many reservations. A client key cannot renew a reservation at once if another client asked for the version meanwhile. It
     /// must first wait for the length of one reservation.
     pub(super) fn reserve(&mut self, id: &VersionId, client: ClientId, now: Time, until: Time) {
-        let Some(state) = self.sessions.get_mut(&client) else {
+        let Some(reserved) = self.sessions.get_mut(&client) else {
             return;
         };
         if self.unresponsive.contains(&client.key) {
@@ -46,23 +46,23 @@ impl Readers {
                 return;
             }
         }
-        if state.reservations.len() >= RESERVATIONS_PER_SESSION_MAX {
+        if reserved.len() >= RESERVATIONS_PER_SESSION_MAX {
             let is_over = |id: &&VersionId| {
                 let held = self.reservations.get(id);
                 held.is_none_or(|held| held.until <= now)
             };
-            let over: Vec<_> = state.reservations.iter().filter(is_over).cloned().collect();
+            let over: Vec<_> = reserved.iter().filter(is_over).cloned().collect();
             for id in over {
-                state.reservations.remove(&id);
+                reserved.remove(&id);
                 self.reservations.remove(&id);
             }
         }
-        if state.reservations.len() >= RESERVATIONS_PER_SESSION_MAX {
+        if reserved.len() >= RESERVATIONS_PER_SESSION_MAX {
             return;
         }
         self.unreserve(id);
-        if let Some(state) = self.sessions.get_mut(&client) {
-            state.reservations.insert(id.clone());
+        if let Some(reserved) = self.sessions.get_mut(&client) {
+            reserved.insert(id.clone());
         }
         let reservation = Reservation {
             client,
@@ -85,12 +85,20 @@ impl Readers {
         self.unreserve(id);
     }
 
+    /// Drops the reservations that outlived their sessions.
+    pub(in crate::replica) fn drop_abandoned_reservations(&mut self) {
+        self.reservations.retain(|id, held| {
+            let reserved = self.sessions.get(&held.client);
+            reserved.is_some_and(|reserved| reserved.contains(id))
+        });
+    }
+
     /// Ends the reservation of a version.
     pub(super) fn unreserve(&mut self, id: &VersionId) {
         if let Some(held) = self.reservations.remove(id)
-            && let Some(state) = self.sessions.get_mut(&held.client)
+            && let Some(reserved) = self.sessions.get_mut(&held.client)
         {
-            state.reservations.remove(id);
+            reserved.remove(id);
         }
     }
 }

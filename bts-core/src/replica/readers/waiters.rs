@@ -11,9 +11,10 @@ use std::ops::Bound::{Excluded, Included, Unbounded};
 use crate::codec;
 use crate::hash::{Domain, Hasher};
 use crate::ids::{ClientId, PublicKey, RequestId, Session, SpaceName};
-use crate::limits::{REPORTED_WAITERS_MAX, WAITER_OVERHEAD_BYTES, WAITING_SHAPES_PER_CLIENT_MAX};
+use crate::limits::{REPORTED_WAITERS_MAX, WAITING_SHAPES_PER_CLIENT_MAX};
 use crate::message::{ReadMode, ReportedWaiter};
 use crate::replica::derived::index::{Projections, TemplateIndex};
+use crate::replica::quota::charge_of_template;
 use crate::template::Template;
 
 /// A status report lists at most this many waiters of one client key, so that one client key cannot hide the others.
@@ -65,12 +66,7 @@ pub(super) struct Waiters {
 impl Waiter {
     /// Returns the memory that is charged to its client key.
     pub(super) fn bytes(&self) -> usize {
-        Self::bytes_with(&self.template)
-    }
-
-    /// Returns the memory that is charged for a waiter with this template.
-    pub(super) fn bytes_with(template: &Template) -> usize {
-        codec::encoded_len(template) + WAITER_OVERHEAD_BYTES
+        charge_of_template(&self.template)
     }
 }
 

@@ -41,7 +41,7 @@ impl Readers {
                 full: false,
                 credit: 1,
             };
-            self.add_waiter((from, request), waiter);
+            self.add_waiter(ctx, (from, request), waiter);
         }
         ctx.reply(from, request, ReplyBody::Journal(Box::new(page)));
     }

@@ -37,63 +37,61 @@ impl Viewer {
     }
 }
 
-/// A group of clients that may see a version. A version has one index key for each of its audiences.
+/// Some clients, and what they may do with a version. A version has one index key for each of its audiences. Each client finds the
+/// version under at most one of them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Audience {
-    /// Every client may read and take the version.
-    Unrestricted,
-    /// Every client may read the version, or take it if `is_take` is true.
-    AnyClient { is_take: bool },
-    /// This client may read the version, or take it if `is_take` is true.
-    OneClient { is_take: bool, key: PublicKey },
+pub(super) struct Audience {
+    /// The client key, or `None` for all clients.
+    key: Option<PublicKey>,
+    may_read: bool,
+    may_take: bool,
 }
 
 impl Audience {
-    /// Returns the audiences of a version with these attributes.
-    pub(super) fn of(attributes: Option<&Attributes>) -> Vec<Self> {
-        let lists = attributes.map_or((None, None), |a| (a.read.as_deref(), a.take.as_deref()));
-        let (readers, takers) = match lists {
-            (None, None) => return vec![Self::Unrestricted],
-            // To take a version, a client must also have the right to read it.
-            (Some(read), Some(take)) => {
-                let both = take.iter().filter(|key| read.contains(key));
-                (Some(read.to_vec()), Some(both.copied().collect()))
-            }
-            (Some(read), None) => (Some(read.to_vec()), Some(read.to_vec())),
-            (None, Some(take)) => (None, Some(take.to_vec())),
-        };
-        let audiences = |keys: Option<Vec<PublicKey>>, is_take| match keys {
-            None => vec![Self::AnyClient { is_take }],
-            Some(keys) => keys
-                .into_iter()
-                .map(|key| Self::OneClient { is_take, key })
-                .collect(),
-        };
-        let mut all = audiences(readers, false);
-        all.extend(audiences(takers, true));
-        all
+    const UNRESTRICTED: Self = Self::new(None, true, true);
+
+    const fn new(key: Option<PublicKey>, may_read: bool, may_take: bool) -> Self {
+        Self {
+            key,
+            may_read,
+            may_take,
+        }
     }
 
-    /// Returns the audiences to which a client belongs.
-    pub(super) fn including(viewer: &Viewer) -> [Self; 3] {
-        let Viewer { key, is_take } = *viewer;
-        [
-            Self::Unrestricted,
-            Self::AnyClient { is_take },
-            Self::OneClient { is_take, key },
-        ]
+    /// Returns the audiences of a version with these attributes: at most one for each key in its access lists, and one more.
+    pub(super) fn of(attributes: Option<&Attributes>) -> Vec<Self> {
+        match attributes.map_or((None, None), |a| (a.read.as_deref(), a.take.as_deref())) {
+            (None, None) => vec![Self::UNRESTRICTED],
+            (None, Some(takers)) => {
+                let takers = takers.iter().map(|key| Self::new(Some(*key), false, true));
+                takers.chain([Self::new(None, true, false)]).collect()
+            }
+            // To take a version, a client must also have the right to read it.
+            (Some(readers), takers) => {
+                let may_take = |key| takers.is_none_or(|takers| takers.contains(&key));
+                let of_reader = |key: &_| Self::new(Some(*key), true, may_take(*key));
+                readers.iter().map(of_reader).collect()
+            }
+        }
+    }
+
+    /// Returns the audiences under which a client finds versions.
+    pub(super) fn including(viewer: &Viewer) -> impl Iterator<Item = Self> + use<> {
+        let key = Some(viewer.key);
+        let both = [Self::UNRESTRICTED, Self::new(key, true, true)];
+        let only = |key| Self::new(key, !viewer.is_take, viewer.is_take);
+        let of_all = (!viewer.is_take).then(|| only(None));
+        both.into_iter().chain([only(key)]).chain(of_all)
     }
 
     /// Returns the index key for this audience and the projection of a tuple.
     pub(super) fn key(self, projection: Digest) -> Projection {
-        let hasher = || Hasher::new(Domain::Audience).part(&projection.0);
-        truncate(match self {
-            Self::Unrestricted => projection,
-            Self::AnyClient { is_take } => hasher().number(u64::from(is_take)).finish(),
-            Self::OneClient { is_take, key } => {
-                let hasher = hasher().number(u64::from(is_take));
-                hasher.part(&key.0).finish()
-            }
-        })
+        if self == Self::UNRESTRICTED {
+            return truncate(projection);
+        }
+        let rights = [self.may_read, self.may_take].map(u8::from);
+        let key = self.key.as_ref().map_or(&[][..], |key| &key.0);
+        let hasher = Hasher::new(Domain::Audience).part(&projection.0);
+        truncate(hasher.part(&rights).part(key).finish())
     }
 }

@@ -4,7 +4,8 @@
 //! only one lookup.
 
 mod audience;
-mod space;
+mod group;
+mod order;
 mod spaces;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,11 +16,13 @@ use crate::template::{Pattern, Template};
 use crate::tuple::{Field, FieldType, Tuple};
 
 pub(in crate::replica) use audience::Viewer;
-pub(in crate::replica) use spaces::Indexes;
+pub(in crate::replica) use group::Build;
+pub(in crate::replica) use spaces::{Indexes, Wanted};
 
 /// The shape of a template. Types are part of the shape and not of the projection, because an integer can match two types.
 ///
-/// Templates with only wildcards have the empty shape, whatever their length. So one index is enough to list a whole space.
+/// Templates with only wildcards have the empty shape, whatever their length. So they count as one shape among the waiters of a
+/// client key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::replica) struct Shape(Vec<PatternKind>);
 

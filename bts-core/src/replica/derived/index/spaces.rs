@@ -2,25 +2,47 @@
 //!
 
 use std::cmp::Ordering;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::space::{HashPosition, Positioned, SpaceIndex};
-use super::{Shape, Viewer};
+use super::group::Group;
+use super::order::{HashPosition, Positioned};
+use super::{Build, Shape, Viewer};
 use crate::codec;
 use crate::content::Attributes;
 use crate::hash::{Digest, id_hash};
 use crate::ids::{ContentHash, PublicKey, SpaceName, VersionId};
+use crate::limits::CONTENT_OVERHEAD_BYTES;
 use crate::replica::kernel::DurableState;
 use crate::replica::kernel::PresentContent;
 use crate::template::Template;
+use crate::time::Time;
 use crate::tuple::Tuple;
 
-/// The index of each space that has present contents.
-#[derive(Debug, Default)]
+/// Names a group: its space, and the number of fields of its tuples.
+type GroupId = (SpaceName, usize);
+
+/// The groups of all present contents.
+#[derive(Debug)]
 pub(in crate::replica) struct Indexes {
-    spaces: BTreeMap<SpaceName, SpaceIndex<PresentContent>>,
+    /// Each group, with its time in `reviews`.
+    groups: BTreeMap<GroupId, (Group<PresentContent>, Option<Time>)>,
+    /// When to look for an unused index in each group that has indexes.
+    reviews: BTreeSet<(Time, GroupId)>,
+    /// The weight of the contents that one step adds to an index.
+    chunk: usize,
+}
+
+/// Names the index that a read needs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::replica) struct Wanted(GroupId, Shape);
+
+impl Wanted {
+    pub(in crate::replica) fn by(space: &SpaceName, template: &Template) -> Self {
+        Self((space.clone(), template.arity()), Shape::of(template))
+    }
 }
 
 /// A present content that matches a template, and that its viewer may see.
@@ -32,59 +54,106 @@ pub(in crate::replica) struct Match<'a> {
 }
 
 impl Indexes {
-    /// Indexes all present contents at once, which is much faster than one by one.
-    pub(in crate::replica) fn of(state: &DurableState) -> Self {
-        let all: Vec<_> = state.all_contents().collect();
-        // Ids are ordered by their space first.
-        let spaces = all.chunk_by(|one, next| one.space() == next.space());
-        let spaces = spaces.filter_map(|of_space| {
-            Some((of_space.first()?.space().clone(), SpaceIndex::of(of_space)))
-        });
+    pub(in crate::replica) fn new(chunk: usize) -> Self {
         Self {
-            spaces: spaces.collect(),
+            groups: BTreeMap::new(),
+            reviews: BTreeSet::new(),
+            chunk,
+        }
+    }
+
+    /// Adds all present contents at once, which is much faster than one by one.
+    pub(in crate::replica) fn fill(&mut self, state: &DurableState) {
+        let mut all: Vec<_> = state.all_contents().collect();
+        // Ids are ordered by their space first.
+        for of_space in all.chunk_by_mut(|one, next| one.space() == next.space()) {
+            of_space.sort_by_key(|held| held.arity());
+            let groups = of_space.chunk_by(|one, next| one.arity() == next.arity());
+            let groups = groups.map(|held| (group_of(held[0]), (Group::of(held), None)));
+            self.groups.extend(groups);
         }
     }
 
     /// Returns the number of contents in each space.
     pub(in crate::replica) fn space_sizes(&self) -> impl Iterator<Item = (&SpaceName, usize)> {
-        self.spaces.iter().map(|(name, index)| (name, index.len()))
+        let groups = self.groups.iter();
+        let sizes = groups.map(|((space, _), (group, _))| (space, group.len()));
+        let mut sizes = sizes.peekable();
+        iter::from_fn(move || {
+            let (space, mut size) = sizes.next()?;
+            while let Some((_, more)) = sizes.next_if(|(next, _)| *next == space) {
+                size += more;
+            }
+            Some((space, size))
+        })
     }
 
-    /// Builds the index for a template, if that takes no more than one chunk. Returns whether a read can be answered now.
+    /// Notes that a client needs an index, and builds it if that takes one step. Returns whether a read can be answered now.
     pub(in crate::replica) fn ensure_index(
         &mut self,
-        space: &SpaceName,
-        template: &Template,
+        Wanted(id, shape): &Wanted,
         client: PublicKey,
-        chunk: usize,
+        now: Time,
     ) -> bool {
-        let index = self.spaces.get_mut(space);
-        index.is_none_or(|index| index.ensure_index(template, client, chunk))
+        let chunk = self.chunk;
+        self.update(id, |group| group.ensure_index(shape, client, now, chunk))
+            .unwrap_or(true)
     }
 
-    /// Adds the next `chunk` contents to an index that this client needs. Returns whether the index is complete.
+    /// Takes one step to build an index that this client needs. The caller must repeat this until the index is complete.
     pub(in crate::replica) fn build_index(
         &mut self,
-        space: &SpaceName,
-        shape: &Shape,
+        Wanted(id, shape): &Wanted,
         client: PublicKey,
-        chunk: usize,
-    ) -> bool {
-        let index = self.spaces.get_mut(space);
-        index.is_none_or(|index| index.build(shape, client, chunk))
+        now: Time,
+    ) -> Build {
+        let chunk = self.chunk;
+        self.update(id, |group| group.build(shape, client, now, chunk))
+            .unwrap_or(Build::Complete { has_evicted: false })
     }
 
-    /// Returns whether this index evicted another one.
-    pub(in crate::replica) fn has_evicted(&self, space: &SpaceName, shape: &Shape) -> bool {
-        let index = self.spaces.get(space);
-        index.is_some_and(|index| index.has_evicted(shape))
+    /// Returns when [`Self::drop_unused`] is due, and the reason.
+    pub(in crate::replica) fn due(&self) -> Option<(Time, &'static str)> {
+        let (at, _) = self.reviews.first()?;
+        Some((*at, "dropping what no read uses"))
+    }
+
+    /// Drops at most one index that no read has used for a long time.
+    pub(in crate::replica) fn drop_unused(&mut self, now: Time) {
+        if self.due().is_some_and(|(at, _)| at <= now)
+            && let Some((_, id)) = self.reviews.pop_first()
+            && let Some((_, review)) = self.groups.get_mut(&id)
+        {
+            *review = None;
+            self.update(&id, |group| group.drop_unused(now));
+        }
+    }
+
+    /// Changes the indexes of a group, if the group exists. Schedules its review if it has indexes afterwards.
+    fn update<R>(
+        &mut self,
+        id: &GroupId,
+        change: impl FnOnce(&mut Group<PresentContent>) -> R,
+    ) -> Option<R> {
+        let (group, review) = self.groups.get_mut(id)?;
+        let result = change(group);
+        if review.is_none() {
+            *review = group.next_unused().map(|(at, _)| at);
+            self.reviews.extend(review.map(|at| (at, id.clone())));
+        }
+        Some(result)
+    }
+
+    fn group_for(&self, space: &SpaceName, template: &Template) -> Option<&Group<PresentContent>> {
+        let (group, _) = self.groups.get(&(space.clone(), template.arity()))?;
+        Some(group)
     }
 
     /// Visits the contents that match and that the viewer may see, in hash order from `start`. Stops when the visitor has enough,
     /// or after `limit` uncontested contents. Contested versions do not count, because they must not hide the others from a waiter.
     /// The limits on undecided take requests keep the number of contested versions small.
     pub(in crate::replica) fn visit_matches(
-        &mut self,
+        &self,
         state: &DurableState,
         (space, template): (&SpaceName, &Template),
         viewer: &Viewer,
@@ -92,11 +161,11 @@ impl Indexes {
         limit: usize,
         mut visit: impl FnMut(Match<'_>) -> ControlFlow<()>,
     ) {
-        let Some(index) = self.spaces.get_mut(space) else {
+        let Some(group) = self.group_for(space, template) else {
             return;
         };
         let mut left = limit;
-        for held in index.matches(template, viewer, start) {
+        for held in group.matches(template, viewer, start) {
             let id = held.id();
             let is_contested = state.is_contested(&id);
             let found = Match {
@@ -114,18 +183,18 @@ impl Indexes {
     /// Returns one page of the contents that match and that the viewer may see, in hash order, after the position where the last
     /// page ended.
     pub(in crate::replica) fn page(
-        &mut self,
+        &self,
         space: &SpaceName,
         template: &Template,
         viewer: &Viewer,
         after: Option<Digest>,
         limit: usize,
     ) -> Vec<(Digest, VersionId, ContentHash)> {
-        let Some(index) = self.spaces.get_mut(space) else {
+        let Some(group) = self.group_for(space, template) else {
             return Vec::new();
         };
         let start = after.unwrap_or(Digest([0; 32]));
-        index
+        group
             .matches(template, viewer, start)
             .map(|held| (held.position(), held))
             .take_while(|((id_hash, _), _)| *id_hash >= start)
@@ -136,18 +205,25 @@ impl Indexes {
     }
 
     pub(in crate::replica) fn insert(&mut self, held: &Arc<PresentContent>) {
-        let index = self.spaces.entry(held.space().clone()).or_default();
-        index.insert(held);
+        let (group, _) = self.groups.entry(group_of(held)).or_default();
+        group.insert(held);
     }
 
     pub(in crate::replica) fn remove(&mut self, held: &Arc<PresentContent>) {
-        let index = self.spaces.get_mut(held.space());
-        let index = index.expect("each present content is indexed");
-        index.remove(held);
-        if index.len() == 0 {
-            self.spaces.remove(held.space());
+        let id = group_of(held);
+        let group = self.groups.get_mut(&id);
+        let (group, _) = group.expect("each present content is indexed");
+        group.remove(held, self.chunk);
+        if group.len() == 0
+            && let Some((_, Some(review))) = self.groups.remove(&id)
+        {
+            self.reviews.remove(&(review, id));
         }
     }
+}
+
+fn group_of(held: &PresentContent) -> GroupId {
+    (held.space().clone(), held.arity())
 }
 
 impl Positioned for PresentContent {
@@ -169,5 +245,9 @@ impl Positioned for PresentContent {
 
     fn body(&self) -> (Tuple, Option<Attributes>) {
         Self::body(self)
+    }
+
+    fn weight(&self) -> usize {
+        (self.charge() / u64::from(CONTENT_OVERHEAD_BYTES)) as usize
     }
 }

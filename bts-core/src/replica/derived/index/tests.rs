@@ -3,12 +3,14 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use super::space::{HashPosition, Positioned, ShapeIndex, SpaceIndex};
+use super::group::Group;
+use super::order::{HashPosition, Positioned};
 use super::*;
 use crate::configuration::Policy;
 use crate::content::Attributes;
 use crate::ids::{ContentHash, PublicKey, SpaceName};
-use crate::limits::{SHAPES_MAX, SHAPES_PER_CLIENT_MAX};
+use crate::limits::{INDEX_CHUNK, INDEX_UNUSED_MS, SHAPES_MAX};
+use crate::time::{Span, Time};
 
 struct Random(u64);
 
@@ -90,6 +92,27 @@ impl Positioned for Item {
     fn body(&self) -> (Tuple, Option<Attributes>) {
         (self.1.clone(), self.2.clone())
     }
+
+    fn weight(&self) -> usize {
+        1 + codec::encoded_len(&self.1) / 1024
+    }
+}
+
+/// Returns the positions that a read finds, after it has built its index if the group needs one.
+fn find(
+    group: &mut Group<Item>,
+    template: &Template,
+    viewer: &Viewer,
+    start: Digest,
+) -> Vec<HashPosition> {
+    assert!(group.ensure_index(&Shape::of(template), viewer.key, Time::ZERO, INDEX_CHUNK));
+    let found = group.matches(template, viewer, start);
+    found.map(|item| item.position()).collect()
+}
+
+/// Takes a step of a build. Returns whether the index is complete.
+fn build(group: &mut Group<Item>, shape: &Shape, client: PublicKey, chunk: usize) -> bool {
+    group.build(shape, client, Time::ZERO, chunk) != Build::Incomplete
 }
 
 /// The index holds exactly what a client may see.
@@ -98,7 +121,7 @@ fn index_h1_agrees_with_a_scan() {
     let policy = Policy::default();
     let space = SpaceName::new("s").expect("a good name");
     let mut random = Random(3);
-    let mut index = SpaceIndex::default();
+    let mut index = Group::default();
     let mut scan: BTreeMap<HashPosition, Arc<Item>> = BTreeMap::new();
     for step in 0..3000 {
         let item = Arc::new(Item(random.below(60), random.tuple(), random.attributes()));
@@ -106,7 +129,7 @@ fn index_h1_agrees_with_a_scan() {
         match random.below(3) {
             0 => {
                 let there = scan.remove(&position);
-                index.remove(there.as_ref().unwrap_or(&item));
+                index.remove(there.as_ref().unwrap_or(&item), INDEX_CHUNK);
             }
             _ if !scan.contains_key(&position) => {
                 index.insert(&item);
@@ -118,10 +141,7 @@ fn index_h1_agrees_with_a_scan() {
         let (template, viewer) = (random.template(), random.viewer());
         let mut start = Hasher::new(Domain::ReadStart).number(step).finish();
         start.0[..8].copy_from_slice(&random.below(20).to_be_bytes());
-        let found: Vec<_> = index
-            .matches(&template, &viewer, start)
-            .map(|item| item.position())
-            .collect();
+        let found = find(&mut index, &template, &viewer, start);
         let matching = || {
             scan.iter()
                 .filter(|(_, item)| template.matches(&item.1))
@@ -144,12 +164,12 @@ fn index_h1_agrees_with_a_scan() {
 fn index_built_in_chunks_equals_one_built_at_once() {
     let mut random = Random(5);
     for round in 0..200 {
-        let (mut chunked, mut whole) = (SpaceIndex::default(), SpaceIndex::default());
+        let (mut chunked, mut whole) = (Group::default(), Group::default());
         let mut there: BTreeMap<HashPosition, Arc<Item>> = BTreeMap::new();
-        let mut change = |random: &mut Random, all: [&mut SpaceIndex<Item>; 2]| {
+        let mut change = |random: &mut Random, all: [&mut Group<Item>; 2]| {
             let item = Arc::new(Item(random.below(40), random.tuple(), random.attributes()));
             match there.remove(&item.position()) {
-                Some(item) => all.into_iter().for_each(|index| index.remove(&item)),
+                Some(item) => all.into_iter().for_each(|index| index.remove(&item, 1)),
                 None => {
                     all.into_iter().for_each(|index| index.insert(&item));
                     there.insert(item.position(), item);
@@ -160,15 +180,12 @@ fn index_built_in_chunks_equals_one_built_at_once() {
         let (template, chunk) = (random.template(), 1 + random.below(4) as usize);
         let shape = Shape::of(&template);
         let viewer = random.viewer();
-        while !chunked.build(&shape, viewer.key, chunk) {
-            let is_complete = chunked.ensure_index(&template, viewer.key, chunk);
+        while !build(&mut chunked, &shape, viewer.key, chunk) {
+            let is_complete = chunked.ensure_index(&shape, viewer.key, Time::ZERO, chunk);
             assert!(!is_complete, "it was not continued");
             change(&mut random, [&mut chunked, &mut whole]);
         }
-        let positions = |index: &mut SpaceIndex<Item>| -> Vec<_> {
-            let found = index.matches(&template, &viewer, Digest([0; 32]));
-            found.map(|item| item.position()).collect()
-        };
+        let positions = |index| find(index, &template, &viewer, Digest([0; 32]));
         assert_eq!(
             positions(&mut chunked),
             positions(&mut whole),
@@ -179,8 +196,8 @@ fn index_built_in_chunks_equals_one_built_at_once() {
 
 #[test]
 fn index_of_a_large_space_is_built_in_chunks() {
-    let mut index = SpaceIndex::default();
-    let add = |index: &mut SpaceIndex<Item>, i: u64, bytes: usize| {
+    let mut index = Group::default();
+    let add = |index: &mut Group<Item>, i: u64, bytes: usize| {
         let fields = [i.into(), Field::Bytes(vec![0; bytes])];
         let item = Arc::new(Item(i, fields.into_iter().collect(), None));
         index.insert(&item);
@@ -196,48 +213,97 @@ fn index_of_a_large_space_is_built_in_chunks() {
             .collect(),
     ];
     let key = ANYBODY.key;
-    assert!(!index.ensure_index(&all, key, 9) && index.shapes.is_empty());
-    assert!(index.ensure_index(&all, key, 10));
-    let made = |index: &mut SpaceIndex<Item>, of: &Template| {
+    let ensure = |index: &mut Group<Item>, of: &Template, chunk| {
+        index.ensure_index(&Shape::of(of), key, Time::ZERO, chunk)
+    };
+    assert!(!ensure(&mut index, &all, 9) && index.shapes.is_empty());
+    assert!(ensure(&mut index, &all, 10));
+    let made = |index: &mut Group<Item>, of: &Template| {
         let shape = Shape::of(of);
         1 + (0..1000)
-            .take_while(|_| !index.build(&shape, key, 4))
+            .take_while(|_| !build(index, &shape, key, 4))
             .count()
     };
     assert_eq!(made(&mut index, &typed), 3);
-    assert!(index.ensure_index(&typed, key, 4));
+    assert!(ensure(&mut index, &typed, 4));
     assert_eq!(index.matches(&typed, &ANYBODY, Digest([0; 32])).count(), 10);
     (10..20).for_each(|i| add(&mut index, i, 8 << 10));
+    assert!(!ensure(&mut index, &other, 20), "few contents, but long");
+    assert_eq!(index.shapes.len(), 2, "no incomplete index is left");
     let chunks = made(&mut index, &other);
     assert!(chunks >= 10, "a long one is a chunk of its own: {chunks}");
 }
 
-/// The number of indexes stays within the limits for a client key and for a space, however many shapes clients use.
-#[test]
-fn index_h3_keeps_a_bounded_number_of_shapes() {
-    let mut index = SpaceIndex::<Item>::default();
-    add_items(&mut index, 0..10);
-    let (mut counts, start) = (Vec::new(), Digest([0; 32]));
-    for bits in 0..200u32 {
-        let pattern = |bit: u32| match bits >> bit & 1 {
-            1 => Pattern::Any,
-            _ => Pattern::Typed(FieldType::Int),
-        };
-        let template: Template = (0..8).map(pattern).collect();
-        let key = PublicKey([bits as u8 / 20; 32]);
-        let viewer = Viewer {
-            key,
-            is_take: false,
-        };
-        assert_eq!(index.matches(&template, &viewer, start).count(), 0);
-        let is_own = |index: &&ShapeIndex<Item>| index.client() == key;
-        counts.push(index.shapes.values().filter(is_own).count());
-    }
-    assert_eq!(counts.iter().max(), Some(&SHAPES_PER_CLIENT_MAX));
-    assert_eq!(index.shapes.len(), SHAPES_MAX);
+/// Returns a shape of 8 fields. Each bit of `number` chooses the kind of one field.
+fn shape(number: usize) -> Shape {
+    let pattern = |bit: u32| match number >> bit & 1 {
+        1 => Pattern::Any,
+        _ => Pattern::Typed(FieldType::Int),
+    };
+    Shape::of(&(0..8).map(pattern).collect())
 }
 
-fn add_items(index: &mut SpaceIndex<Item>, numbers: Range<u64>) {
+/// A client with many shapes evicts its own indexes, and those of others only until the shares are equal.
+#[test]
+fn index_h3_clients_share_a_bounded_number_of_shapes() {
+    let mut group = Group::<Item>::default();
+    add_items(&mut group, 0..10);
+    let (modest, greedy, late) = (PublicKey([1; 32]), PublicKey([2; 32]), PublicKey([3; 32]));
+    let mut now = Time::ZERO;
+    let mut read = |group: &mut Group<Item>, client, numbers: Range<usize>| {
+        for number in numbers {
+            now = now + Span::from_millis(1);
+            assert!(group.ensure_index(&shape(number), client, now, INDEX_CHUNK));
+        }
+    };
+    read(&mut group, greedy, 0..SHAPES_MAX);
+    read(&mut group, modest, 0..2);
+    read(&mut group, greedy, 20..100);
+    read(&mut group, late, 100..200);
+    let share = |client| {
+        group
+            .shapes
+            .values()
+            .filter(|it| it.owner == client)
+            .count()
+    };
+    assert_eq!([modest, greedy, late].map(share), [2, 7, 7]);
+    assert!((0..2).all(|number| group.shapes.contains_key(&shape(number))));
+}
+
+/// Incomplete indexes count towards the limit, and are not evicted.
+#[test]
+fn index_h10_builds_wait_for_a_free_place() {
+    let mut group = Group::<Item>::default();
+    add_items(&mut group, 0..10);
+    let client = |number| PublicKey([number as u8; 32]);
+    for number in 0..2 * SHAPES_MAX {
+        assert!(!build(&mut group, &shape(number), client(number), 5));
+    }
+    assert_eq!(group.shapes.len(), SHAPES_MAX);
+    assert!(build(&mut group, &shape(0), client(0), 5));
+    assert!(build(
+        &mut group,
+        &shape(SHAPES_MAX),
+        client(SHAPES_MAX),
+        10
+    ));
+    assert!(!group.shapes.contains_key(&shape(0)));
+}
+
+#[test]
+fn index_that_no_read_uses_is_dropped() {
+    let mut group = Group::<Item>::default();
+    add_items(&mut group, 0..10);
+    let at = |ms| Time::ZERO + Span::from_millis(ms);
+    for (number, ms) in [(0, 0), (1, 0), (0, 1)] {
+        group.ensure_index(&shape(number), ANYBODY.key, at(ms), INDEX_CHUNK);
+    }
+    (0..2).for_each(|_| group.drop_unused(at(INDEX_UNUSED_MS)));
+    assert!(group.shapes.keys().eq([&shape(0)]));
+}
+
+fn add_items(index: &mut Group<Item>, numbers: Range<u64>) {
     for number in numbers {
         let tuple = [number.into()].into_iter().collect();
         index.insert(&Arc::new(Item(number, tuple, None)));
@@ -247,19 +313,19 @@ fn add_items(index: &mut SpaceIndex<Item>, numbers: Range<u64>) {
 /// Indexes of many small spaces would need far more memory than the versions.
 #[test]
 fn index_of_a_small_space_does_not_exist() {
-    let mut index = SpaceIndex::<Item>::default();
+    let mut index = Group::<Item>::default();
     let (template, start) = (Template(vec![Pattern::Any]), Digest([0; 32]));
     add_items(&mut index, 0..3);
-    assert_eq!(index.matches(&template, &ANYBODY, start).count(), 3);
+    assert_eq!(find(&mut index, &template, &ANYBODY, start).len(), 3);
     assert!(index.shapes.is_empty());
     add_items(&mut index, 3..9);
-    assert_eq!(index.matches(&template, &ANYBODY, start).count(), 9);
+    assert_eq!(find(&mut index, &template, &ANYBODY, start).len(), 9);
     assert_eq!(index.shapes.len(), 1);
     for number in 0..8 {
         let tuple = [number.into()].into_iter().collect();
-        index.remove(&Arc::new(Item(number, tuple, None)));
+        index.remove(&Arc::new(Item(number, tuple, None)), INDEX_CHUNK);
     }
-    assert_eq!(index.matches(&template, &ANYBODY, start).count(), 1);
+    assert_eq!(find(&mut index, &template, &ANYBODY, start).len(), 1);
     assert!(index.shapes.is_empty());
 }
 

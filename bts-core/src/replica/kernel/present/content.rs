@@ -10,7 +10,7 @@ use crate::codec;
 use crate::content::{Attributes, DecidedTake, EntryPayload, HeldContent};
 use crate::hash::{Digest, id_hash};
 use crate::ids::{ContentHash, IdParts, Lsn, PublicKey, Seq, SpaceName, VersionId};
-use crate::replica::quota::charge_of;
+use crate::replica::quota::charge_of_entry;
 use crate::tombstones::CreatorSession;
 use crate::tuple::Tuple;
 use crate::verified::Verified;
@@ -23,6 +23,8 @@ pub(crate) struct PresentContent {
     pub(super) is_first: bool,
     /// How many bytes of a quota it uses.
     pub(super) charge: u32,
+    /// The number of fields of its tuple.
+    pub(super) arity: u8,
     pub(in crate::replica) expires: bool,
     /// The record that wrote the content. For a replacement, this is the record of its decision.
     pub(in crate::replica) written_at: Lsn,
@@ -42,6 +44,7 @@ pub(in crate::replica) struct EntryToInsert {
     pub(super) entry: PackedEntry,
     pub(super) id_hash_head: u64,
     pub(super) charge: u32,
+    pub(super) arity: u8,
     pub(super) expires: bool,
 }
 
@@ -55,7 +58,8 @@ impl EntryToInsert {
         Self {
             id_hash_head: id_hash(&encoded).head(),
             entry: PackedEntry::pack(entry, session, &encoded),
-            charge: charge_of(&entry.tuple, entry.attributes.as_ref()),
+            charge: charge_of_entry(entry),
+            arity: arity_of(&entry.tuple),
             expires: Attributes::expires(entry.attributes.as_ref()),
         }
     }
@@ -63,6 +67,10 @@ impl EntryToInsert {
     pub(in crate::replica) fn id(&self) -> VersionId {
         self.entry.id()
     }
+}
+
+pub(super) fn arity_of(tuple: &Tuple) -> u8 {
+    u8::try_from(tuple.arity()).expect("a verified tuple has few fields")
 }
 
 impl PresentContent {
@@ -117,6 +125,11 @@ impl PresentContent {
 
     pub(crate) fn charge(&self) -> u64 {
         u64::from(self.charge)
+    }
+
+    /// Returns the number of fields of its tuple.
+    pub(crate) fn arity(&self) -> usize {
+        usize::from(self.arity)
     }
 
     /// Returns its tuple and its attributes, without unpacking the rest.

@@ -18,7 +18,7 @@ use crate::tombstones::CreatorSession;
 
 pub(super) use content::EntryToInsert;
 pub(crate) use content::PresentContent;
-use content::{At, ById, HASHES, IdKey, Packed};
+use content::{At, ById, HASHES, IdKey, Packed, arity_of};
 
 #[derive(Debug, Default)]
 pub(super) struct Present {
@@ -113,6 +113,7 @@ impl Present {
             id_hash_head,
             is_first: others == 0,
             charge: charge.saturating_add(surcharge(others)),
+            arity: arity_of(&content.tuple),
             expires: Attributes::expires(content.attributes.as_ref()),
             written_at,
             packed,
@@ -131,6 +132,7 @@ impl Present {
             mut entry,
             id_hash_head,
             charge,
+            arity,
             expires,
         } = written;
         let place = (&**entry.session(), entry.seq());
@@ -150,6 +152,7 @@ impl Present {
             id_hash_head,
             is_first: others == 0,
             charge: charge.saturating_add(surcharge(others)),
+            arity,
             expires,
             written_at,
             packed: Packed::Entry(entry),

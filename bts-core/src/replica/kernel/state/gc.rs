@@ -49,16 +49,17 @@ impl DurableState {
             .map_or(TakeNumber(0), |(number, _)| *number)
     }
 
-    /// Drops the settled watermarks of sessions that have won no kept decision.
-    pub(in crate::replica::kernel) fn drop_unused_watermarks(&mut self) {
-        let (removed, obsolete) = (&self.removed, &mut self.obsolete);
-        self.settled.retain(|session, (_, lsn)| {
-            let is_idle = !removed.has_won(session);
-            if is_idle {
-                obsolete.push(*lsn);
-            }
-            !is_idle
-        });
+    /// Returns the sessions that have a logged watermark.
+    pub(in crate::replica::kernel) fn settled_sessions(&self) -> Vec<ClientId> {
+        self.settled.keys().copied().collect()
+    }
+
+    /// Drops the settled watermark of a session, unless the session has won a kept decision.
+    pub(in crate::replica::kernel) fn drop_unused_watermark(&mut self, session: &ClientId) {
+        if !self.removed.has_won(session) {
+            let dropped = self.settled.remove(session);
+            self.obsolete.extend(dropped.map(|(_, lsn)| lsn));
+        }
     }
 
     /// Returns whether the replica keeps a decision that this session has won.
@@ -104,7 +105,7 @@ impl DurableState {
         };
         self.discard(vec![record]);
         let winner = decided.take().taker();
-        observer.on_decision_collected(decided.take());
+        observer.on_decision_collected(&decided);
         if !self.removed.has_won(&winner) {
             let idle = self.session_ends.on_last_collected(winner);
             self.discard(idle.into_iter().collect());

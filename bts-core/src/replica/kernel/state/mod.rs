@@ -22,7 +22,6 @@ use crate::ids::{
 };
 use crate::key;
 use crate::replica::collections::id_map::IdMap;
-use crate::replica::collections::usage::Usage;
 use crate::replica::kernel::present::{Present, PresentContent};
 use crate::verified::Verified;
 
@@ -59,8 +58,6 @@ pub(crate) struct DurableState {
     /// For each session, the number below which its take requests are settled, and the record that says so.
     settled: BTreeMap<ClientId, (TakeNumber, Lsn)>,
     session_ends: SessionEnds,
-    /// Undecided first votes per client key.
-    open_votes: Usage<PublicKey>,
     obsolete: Vec<Lsn>,
 }
 
@@ -272,11 +269,6 @@ impl DurableState {
         self.present.count(id)
     }
 
-    /// Returns the number of undecided first votes for take requests of this client key.
-    pub(crate) fn open_votes_of(&self, client: &PublicKey) -> usize {
-        self.open_votes.of(client)
-    }
-
     pub(crate) fn entry_count(&self) -> u64 {
         self.present.entries()
     }
@@ -314,7 +306,6 @@ impl DurableState {
         state.acceptor.first_vote(take.hash());
         state.first = Some(take.clone());
         self.note_swap(take);
-        self.open_votes.add(take.client, 1);
     }
 
     fn decide(&mut self, lsn: Lsn, decided: &Arc<DecidedTake>, observer: &mut dyn Observer) {
@@ -328,7 +319,7 @@ impl DurableState {
         }
         self.remove_present(lsn, id, observer);
         self.keep(decided, lsn);
-        observer.on_decision_kept(decided.take());
+        observer.on_decision_kept(decided);
         if let Some(replacement) = decided.replacement() {
             self.insert(&replacement, lsn, None, observer);
         }
@@ -369,13 +360,9 @@ impl DurableState {
     /// Drops the votes and promises in an instance that is over.
     fn drop_acceptor(&mut self, id: &VersionId) {
         self.swaps.remove(id);
-        let Some(state) = self.acceptors.remove(id) else {
-            return;
-        };
-        if let Some(first) = &state.first {
-            self.open_votes.release(&first.client, 1);
+        if let Some(state) = self.acceptors.remove(id) {
+            self.discard(state.logged);
         }
-        self.discard(state.logged);
     }
 
     fn note_swap(&mut self, take: &TakeRequest) {

@@ -1,0 +1,344 @@
+//! A *group*: the contents of one space that have the same number of fields. The group keeps them in *hash order*, and has an index
+//! for each template shape in use. Versions are ordered by the hash of their ids. Each read names the hash at which it begins, so
+//! that clients find different versions.
+//!
+//! A group never has more than [`SHAPES_MAX`] indexes, complete or not. So the charge of a content covers its place in all of them.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter;
+use std::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::sync::Arc;
+
+use super::audience::{Audience, Projection, Viewer};
+use super::order::{At, HashPosition, IndexKey, Indexed, Positioned};
+use super::{Projections, Shape};
+use crate::hash::Digest;
+use crate::ids::{ContentHash, PublicKey};
+use crate::limits::{INDEX_UNUSED_MS, SHAPES_MAX};
+use crate::template::Template;
+use crate::time::{Span, Time};
+
+/// A read scans a group with at most this many contents, because an index would need more memory than the contents pay for.
+const SCANNED_MAX: usize = 8;
+
+#[derive(Debug)]
+pub(super) struct Group<T: Positioned> {
+    all: BTreeSet<Indexed<(), T>>,
+    /// The sum of the weights of all contents.
+    weight: usize,
+    pub(super) shapes: BTreeMap<Shape, ShapeIndex<T>>,
+}
+
+/// An index for the templates of one shape.
+#[derive(Debug)]
+pub(super) struct ShapeIndex<T: Positioned> {
+    positions: BTreeSet<Indexed<Projection, T>>,
+    /// The position from which contents still have to be added, while the index is being built. Contents that arrived
+    /// since the build began are in the index already.
+    missing: Option<Bound<HashPosition>>,
+    /// The client key to whose share of the group the index counts.
+    pub(super) owner: PublicKey,
+    /// Whether it evicted another index.
+    has_evicted: bool,
+    last_use: Time,
+}
+
+/// The state of an index after a step of its build.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::replica) enum Build {
+    Incomplete,
+    /// Reads can be answered.
+    Complete {
+        /// Whether this step completed an index that took the place of another one.
+        has_evicted: bool,
+    },
+}
+
+impl<T: Positioned> Default for Group<T> {
+    fn default() -> Self {
+        Self::of(&[])
+    }
+}
+
+impl<T: Positioned> Group<T> {
+    pub(super) fn of(items: &[&Arc<T>]) -> Self {
+        Self {
+            all: items.iter().map(|item| Indexed::new((), item)).collect(),
+            weight: items.iter().map(|item| item.weight()).sum(),
+            shapes: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.all.len()
+    }
+
+    pub(super) fn insert(&mut self, item: &Arc<T>) {
+        self.all.insert(Indexed::new((), item));
+        self.weight += item.weight();
+        if self.shapes.is_empty() {
+            return;
+        }
+        let (tuple, attributes) = item.body();
+        let (mut tuple, audiences) = (Projections::of(&tuple), Audience::of(attributes.as_ref()));
+        for (shape, index) in &mut self.shapes {
+            let keys = keys(shape, &mut tuple, &audiences);
+            index
+                .positions
+                .extend(keys.map(|key| Indexed::new(key, item)));
+        }
+    }
+
+    /// Removes a content. `chunk` is the weight that one step may examine.
+    pub(super) fn remove(&mut self, item: &Arc<T>, chunk: usize) {
+        if !self.all.remove(&Indexed::new((), item)) {
+            return;
+        }
+        self.weight -= item.weight();
+        if self.shapes.is_empty() || self.is_scanned(chunk) {
+            return self.shapes.clear();
+        }
+        let (tuple, attributes) = item.body();
+        let (mut tuple, audiences) = (Projections::of(&tuple), Audience::of(attributes.as_ref()));
+        for (shape, index) in &mut self.shapes {
+            for key in keys(shape, &mut tuple, &audiences) {
+                index.positions.remove(&Indexed::new(key, item));
+            }
+        }
+    }
+
+    /// Returns whether the group is too small for indexes.
+    fn is_scanned(&self, chunk: usize) -> bool {
+        self.len() <= SCANNED_MAX.min(chunk)
+    }
+
+    /// Notes that a client reads with this shape, and returns whether the read can be answered now. Builds the index only if one
+    /// step completes it. So a read that its client cancels leaves no incomplete index.
+    pub(super) fn ensure_index(
+        &mut self,
+        shape: &Shape,
+        client: PublicKey,
+        now: Time,
+        chunk: usize,
+    ) -> bool {
+        let is_complete = self.shapes.get(shape).is_some_and(ShapeIndex::is_complete);
+        (is_complete || self.is_scanned(chunk) || self.weight <= chunk)
+            && self.build(shape, client, now, chunk) != Build::Incomplete
+    }
+
+    /// Returns the contents that match the template and that the viewer may see, in hash order from `start`, wrapping around at
+    /// the end. Without a complete index, examines all contents.
+    pub(super) fn matches(
+        &self,
+        template: &Template,
+        viewer: &Viewer,
+        start: Digest,
+    ) -> impl Iterator<Item = &Arc<T>> {
+        let shape = Shape::of(template);
+        let projection = shape.project_template(template);
+        let index = self.shapes.get(&shape).filter(|it| it.is_complete());
+        let scanned = match index {
+            Some(_) => Vec::new(),
+            None => self.scan(template, viewer, start),
+        };
+        let positions = index.into_iter().flat_map(move |index| {
+            Audience::including(viewer).map(move |audience| {
+                wrapping_from(&index.positions, audience.key(projection), start)
+            })
+        });
+        scanned.into_iter().chain(merge(positions))
+    }
+
+    /// Does the same as [`Self::matches`], without an index.
+    fn scan(&self, template: &Template, viewer: &Viewer, start: Digest) -> Vec<&Arc<T>> {
+        let matches = |item: &&Arc<T>| {
+            let (tuple, attributes) = item.body();
+            let includes_viewer = |audience| Audience::including(viewer).any(|it| it == audience);
+            let mut audiences = Audience::of(attributes.as_ref()).into_iter();
+            template.matches(&tuple) && audiences.any(includes_viewer)
+        };
+        let all = self.all.iter().map(|indexed| &indexed.item);
+        let mut found: Vec<_> = all.filter(matches).collect();
+        found.sort_by_key(|item| item.position().0 < start);
+        found
+    }
+
+    /// Adds contents that weigh about `chunk` to an index that this client needs. The caller must repeat this until the index is
+    /// complete, because only a complete index can be evicted.
+    pub(super) fn build(
+        &mut self,
+        shape: &Shape,
+        client: PublicKey,
+        now: Time,
+        chunk: usize,
+    ) -> Build {
+        if self.is_scanned(chunk) {
+            return Build::Complete { has_evicted: false };
+        }
+        let owner = self.next_owner(shape, client);
+        if !self.shapes.contains_key(shape) {
+            self.begin(shape, client);
+        }
+        let Some(index) = self.shapes.get_mut(shape) else {
+            return Build::Incomplete;
+        };
+        (index.owner, index.last_use) = (owner, now);
+        // Only the step that completes an index reports the eviction.
+        let has_evicted = index.has_evicted && !index.is_complete();
+        index.extend(&self.all, shape, chunk);
+        match index.is_complete() {
+            true => Build::Complete { has_evicted },
+            false => Build::Incomplete,
+        }
+    }
+
+    /// Returns the owner of an index after this client has used it. The index passes to a user with a smaller share. Otherwise a
+    /// client could build the indexes that others need, and then evict them as its own.
+    fn next_owner(&self, shape: &Shape, user: PublicKey) -> PublicKey {
+        let owner = self.shapes.get(shape).map(|index| index.owner);
+        let keeps = |owner: &_| *owner == user || self.share_of(owner) <= self.share_of(&user) + 1;
+        owner.filter(keeps).unwrap_or(user)
+    }
+
+    /// Returns the number of indexes that a client key owns.
+    fn share_of(&self, client: &PublicKey) -> usize {
+        let indexes = self.shapes.values();
+        indexes.filter(|index| index.owner == *client).count()
+    }
+
+    /// Adds an empty index. If the group is full, the client key with the largest share first loses its least recently used
+    /// index. Does nothing if all indexes are still being built.
+    fn begin(&mut self, shape: &Shape, client: PublicKey) {
+        let has_evicted = self.shapes.len() >= SHAPES_MAX;
+        if has_evicted {
+            let complete = self.shapes.iter().filter(|(_, index)| index.is_complete());
+            let evicted = complete.max_by_key(|(_, index)| {
+                let share = self.share_of(&index.owner) + usize::from(index.owner == client);
+                (share, Reverse(index.last_use))
+            });
+            let Some(evicted) = evicted.map(|(shape, _)| shape.clone()) else {
+                return;
+            };
+            self.shapes.remove(&evicted);
+        }
+        let index = ShapeIndex {
+            positions: BTreeSet::new(),
+            missing: Some(Unbounded),
+            owner: client,
+            has_evicted,
+            last_use: Time::ZERO,
+        };
+        self.shapes.insert(shape.clone(), index);
+    }
+
+    /// Returns the index that was not used for the longest time, and when it is to be dropped.
+    pub(super) fn next_unused(&self) -> Option<(Time, &Shape)> {
+        let unused_at = |index: &ShapeIndex<T>| index.last_use + Span::from_millis(INDEX_UNUSED_MS);
+        let all = self.shapes.iter();
+        all.map(|(shape, index)| (unused_at(index), shape)).min()
+    }
+
+    /// Drops one index that has not been used for `INDEX_UNUSED_MS`.
+    pub(super) fn drop_unused(&mut self, now: Time) {
+        if let Some((_, shape)) = self.next_unused().filter(|(at, _)| *at <= now) {
+            self.shapes.remove(&shape.clone());
+        }
+        if self.shapes.is_empty() {
+            // An empty map still has a node.
+            self.shapes.clear();
+        }
+    }
+}
+
+impl<T: Positioned> ShapeIndex<T> {
+    fn is_complete(&self) -> bool {
+        self.missing.is_none()
+    }
+
+    /// Adds the next missing contents, until they weigh `chunk`.
+    fn extend(&mut self, all: &BTreeSet<Indexed<(), T>>, shape: &Shape, chunk: usize) {
+        let Some(from) = &self.missing else {
+            return;
+        };
+        let from = from.map(|position| At(Projection::default(), position));
+        let from = from.as_ref().map(|at| {
+            let at: &dyn IndexKey = at;
+            at
+        });
+        let mut rest = all.range::<dyn IndexKey, _>((from, Unbounded));
+        let (mut last, mut spent, mut positions) = (None, 0, Vec::new());
+        while spent < chunk.max(1)
+            && let Some(Indexed { item, .. }) = rest.next()
+        {
+            let (tuple, attributes) = item.body();
+            spent += item.weight();
+            let audiences = Audience::of(attributes.as_ref());
+            let keys = keys(shape, &mut Projections::of(&tuple), &audiences);
+            positions.extend(keys.map(|key| Indexed::new(key, item)));
+            last = Some(item);
+        }
+        // Building a new set is faster than extending one, because `collect` sorts all elements first.
+        match self.positions.is_empty() {
+            true => self.positions = positions.into_iter().collect(),
+            false => self.positions.extend(positions),
+        }
+        let is_complete = rest.next().is_none();
+        self.missing = last
+            .filter(|_| !is_complete)
+            .map(|item| Excluded(item.position()));
+    }
+}
+
+/// Returns the keys of a content in the index of a shape. There are none if the tuple does not fit.
+fn keys<'a>(
+    shape: &Shape,
+    tuple: &mut Projections<'_>,
+    audiences: &'a [Audience],
+) -> impl Iterator<Item = Projection> + use<'a> {
+    let projection = tuple.on(shape).into_iter();
+    projection.flat_map(|projection| audiences.iter().map(move |it| it.key(projection)))
+}
+
+/// Returns the contents under one key, in hash order from `start`. Wraps around after the greatest hash, and marks the contents
+/// after the wrap with `true`.
+fn wrapping_from<T: Positioned>(
+    positions: &BTreeSet<Indexed<Projection, T>>,
+    key: Projection,
+    start: Digest,
+) -> impl Iterator<Item = (bool, &Arc<T>)> {
+    let at = |id_hash: Digest, hash: [u8; 32]| At(key, (id_hash, ContentHash(Digest(hash))));
+    let from = at(start, [0; 32]);
+    let low = at(Digest([0; 32]), [0; 32]);
+    let high = at(Digest([255; 32]), [255; 32]);
+    let (from, low, high): (&dyn IndexKey, &dyn IndexKey, &dyn IndexKey) = (&from, &low, &high);
+    let after = positions.range::<dyn IndexKey, _>((Included(from), Included(high)));
+    let before = positions.range::<dyn IndexKey, _>((Included(low), Excluded(from)));
+    let after = after.map(|indexed| (false, &indexed.item));
+    after.chain(before.map(|indexed| (true, &indexed.item)))
+}
+
+/// Merges sequences in hash order that begin at the same hash.
+fn merge<'a, T: Positioned>(
+    parts: impl Iterator<Item = impl Iterator<Item = (bool, &'a Arc<T>)>>,
+) -> impl Iterator<Item = &'a Arc<T>> {
+    let mut parts: Vec<_> = parts.map(Iterator::peekable).collect();
+    parts.retain_mut(|part| part.peek().is_some());
+    iter::from_fn(move || {
+        let next = match parts.len() {
+            0 => return None,
+            1 => 0,
+            _ => {
+                let heads = parts.iter_mut().enumerate();
+                let heads = heads.filter_map(|(i, part)| Some((part.peek().copied()?, i)));
+                let least = heads.min_by(|((one_wraps, one), _), ((other_wraps, other), _)| {
+                    let by_round = one_wraps.cmp(other_wraps);
+                    let by_head = by_round.then_with(|| one.head().cmp(&other.head()));
+                    by_head.then_with(|| one.position().cmp(&other.position()))
+                });
+                least?.1
+            }
+        };
+        parts.get_mut(next)?.next().map(|(_, item)| item)
+    })
+}
