@@ -1,5 +1,9 @@
-//! Checks how much memory a replica allocates for each entry. This is the same on every machine. The command `live`
-//! measures the memory of a whole process.
+//! Checks how much memory a replica allocates for each entry, and under attack (`charges.rs`). This is the same on every machine.
+//! The command `live` measures the memory of a whole process.
+
+mod charges;
+mod hostile;
+mod metered;
 
 use bts_core::crypto::sign::Signer;
 use bts_core::ids::{Lsn, Session, SpaceName};
