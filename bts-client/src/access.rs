@@ -22,12 +22,16 @@ pub(crate) struct WriteOptions {
     pub(crate) ttl: Option<Duration>,
     /// The version of an entry whose removal starts the TTL.
     pub(crate) parent: Option<VersionId>,
+    /// Whether the handle passes on data that other clients have chosen.
+    pub(crate) is_anonymous: bool,
 }
 
 impl WriteOptions {
     /// Returns the content for a tuple that is written now.
     pub(crate) fn apply(&self, tuple: Tuple) -> NewTuple {
-        let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+        // Rounds up, so that nothing expires early. The maximum is 584 million years.
+        let millis =
+            |time: Duration| u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
         let expiry = self.ttl.map(|ttl| Expiry {
             ttl_ms: millis(ttl),
             written_at_ms: millis(
@@ -38,8 +42,35 @@ impl WriteOptions {
             parent: self.parent.clone().map(Box::new),
         });
         let Access { read, take } = self.access.clone();
-        let attributes = content::Attributes { read, take, expiry };
+        let attributes = content::Attributes {
+            read,
+            take,
+            expiry,
+            is_anonymous: self.is_anonymous,
+        };
         let attributes = (attributes != content::Attributes::default()).then_some(attributes);
         NewTuple { tuple, attributes }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ttl_is_never_shortened() {
+        let ttl_ms = |ttl| {
+            let options = WriteOptions {
+                ttl: Some(ttl),
+                ..WriteOptions::default()
+            };
+            Some(options.apply(Tuple::default()).attributes?.expiry?.ttl_ms)
+        };
+        let ttls = [
+            Duration::from_micros(1),
+            Duration::from_millis(7),
+            Duration::MAX,
+        ];
+        assert_eq!(ttls.map(ttl_ms), [1, 7, u64::MAX].map(Some));
     }
 }

@@ -86,8 +86,10 @@ pub enum Error {
     /// A matching tuple lacks pieces of a large value, exceeds the size limit, or was not sealed by a member of the sealed space.
     /// The tuple stays in the space. [`Space::purge`](crate::Space::purge) removes such tuples, except those that exceed the size
     /// limit.
-    #[error("cannot read a tuple of the client {author}: {reason}; the tuple stays in the space")]
-    Unreadable { author: PublicKey, reason: String },
+    #[error(
+        "cannot read a tuple that the client {signer} has stored: {reason}; the tuple stays in the space"
+    )]
+    Unreadable { signer: PublicKey, reason: String },
     /// The upload of a large value was interrupted for so long that the replicas removed its pieces. The operation had no effect.
     #[error("the upload of a large value stalled, so the replicas removed its pieces: try again")]
     UploadStalled,

@@ -43,7 +43,7 @@ pub trait Query {
     fn template(&self) -> Template;
 
     /// Converts a matching tuple to this type.
-    fn read(tuple: Tuple, author: PublicKey) -> Result<Self::Found, FromTupleError>;
+    fn read(tuple: Tuple, author: Option<PublicKey>) -> Result<Self::Found, FromTupleError>;
 
     /// Returns the same query, with the author of each match.
     ///
@@ -54,7 +54,9 @@ pub trait Query {
     /// # let (_cluster, space) = bts_examples::playground().await?;
     /// space.out(("vote", "yes")).await?;
     /// let Authored { author, value } = space.rd(template!["vote", ?String].with_author()).await?;
-    /// println!("{author} votes {}", value.1);
+    /// if let Some(author) = author {
+    ///     println!("{author} votes {}", value.1);
+    /// }
     /// # Ok(()) }
     /// ```
     ///
@@ -67,7 +69,7 @@ pub trait Query {
     /// space.out_all([("approve", 7), ("approve", 7)]).await?;
     /// // Counts clients instead of tuples, so that nobody approves twice.
     /// let approvals = space.rd_all(template!["approve", 7].with_author()).await?;
-    /// let voters: HashSet<_> = approvals.iter().map(|it| it.author).collect();
+    /// let voters: HashSet<_> = approvals.iter().filter_map(|it| it.author).collect();
     /// assert_eq!(voters.len(), 1);
     /// # Ok(()) }
     /// ```
@@ -83,7 +85,10 @@ pub trait Query {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Authored<T> {
     /// The public key of the client that wrote the value. For the new tuple of a swap, this is the client that swapped.
-    pub author: PublicKey,
+    ///
+    /// `None` if the client only passed the value on: it put back a taken tuple, or restored a backup. Any client can write such a
+    /// value, so do not trust it.
+    pub author: Option<PublicKey>,
     /// The tuple, or the value of a key or log.
     pub value: T,
 }
@@ -99,7 +104,7 @@ impl<Q: Query> Query for WithAuthor<Q> {
         self.0.template()
     }
 
-    fn read(tuple: Tuple, author: PublicKey) -> Result<Self::Found, FromTupleError> {
+    fn read(tuple: Tuple, author: Option<PublicKey>) -> Result<Self::Found, FromTupleError> {
         Q::read(tuple, author).map(|value| Authored { author, value })
     }
 }
@@ -111,7 +116,7 @@ impl Query for Template {
         self.clone()
     }
 
-    fn read(tuple: Tuple, _: PublicKey) -> Result<Tuple, FromTupleError> {
+    fn read(tuple: Tuple, _: Option<PublicKey>) -> Result<Tuple, FromTupleError> {
         Ok(tuple)
     }
 }
@@ -123,7 +128,7 @@ impl<Q: Query> Query for &Q {
         (**self).template()
     }
 
-    fn read(tuple: Tuple, author: PublicKey) -> Result<Q::Found, FromTupleError> {
+    fn read(tuple: Tuple, author: Option<PublicKey>) -> Result<Q::Found, FromTupleError> {
         Q::read(tuple, author)
     }
 }
@@ -175,7 +180,7 @@ impl<T: DeserializeOwned> Query for TypedTemplate<T> {
         self.template.clone()
     }
 
-    fn read(tuple: Tuple, _: PublicKey) -> Result<T, FromTupleError> {
+    fn read(tuple: Tuple, _: Option<PublicKey>) -> Result<T, FromTupleError> {
         from_tuple(tuple)
     }
 }
@@ -436,7 +441,7 @@ mod tests {
     #[test]
     fn template_found_type_follows_from_the_fields() {
         fn read<Q: Query>(_: &Q, tuple: Tuple) -> Q::Found {
-            Q::read(tuple, PublicKey([0; 32])).expect("matches have the type")
+            Q::read(tuple, None).expect("matches have the type")
         }
         let query = template!["task", ?u64, 5u8, _, ?Vec<u8>];
         let tuple = to_tuple(&("task", 17u64, 5u8, true, [1u8, 2])).expect("a tuple");
@@ -449,7 +454,7 @@ mod tests {
     #[test]
     fn template_of_another_type_says_what_does_not_fit() {
         let tuple = to_tuple(&("task", 17u64)).expect("a tuple");
-        let wrong = <TypedTemplate<(String, bool)> as Query>::read(tuple, PublicKey([0; 32]));
+        let wrong = <TypedTemplate<(String, bool)> as Query>::read(tuple, None);
         let message = wrong.expect_err("17 is an int").to_string();
         assert_eq!(message, "field 1 is int, bool was expected");
     }

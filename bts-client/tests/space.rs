@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use bts_client::{
-    Access, Client, Config, Effect, Error, PublicKey, ReplicaId, Space, Template, Tuple, template,
-    text,
+    Access, Client, Config, Effect, Error, PublicKey, Query, ReplicaId, Space, Template, Tuple,
+    template, text,
 };
 use cluster::Cluster;
 use tokio::task::JoinSet;
@@ -308,9 +308,8 @@ async fn space_take_dropped_after_its_tuple_arrived_writes_it_again() {
     while seen_by_bob.rdp(any()).await.expect("a quorum").is_some() {}
     assert_eq!(jobs.rdp(any()).await.expect("a quorum"), None);
     drop(take);
-    within(seen_by_bob.rd(any()))
-        .await
-        .expect("it was put back");
+    let back = within(seen_by_bob.rd(any().with_author())).await;
+    assert_eq!(back.expect("it was put back").author, None);
     assert_eq!(
         seen_by_bob.inp(any()).await.expect("a quorum"),
         None,

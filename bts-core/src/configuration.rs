@@ -22,6 +22,8 @@ pub struct Attributes {
     pub take: Option<Vec<PublicKey>>,
     /// When the replicas remove the content, regardless of `take`.
     pub expiry: Option<Expiry>,
+    /// Whether the signer only passes on a tuple that another client may have chosen. Readers then get no author (R-4.3b).
+    pub is_anonymous: bool,
 }
 
 impl Attributes {
@@ -30,14 +32,19 @@ impl Attributes {
         read: None,
         take: Some(Vec::new()),
         expiry: None,
+        is_anonymous: false,
     };
 
     pub(crate) fn expires(attributes: Option<&Self>) -> bool {
         attributes.is_some_and(|attributes| attributes.expiry.is_some())
     }
 
+    pub(crate) fn are_anonymous(attributes: Option<&Self>) -> bool {
+        attributes.is_some_and(|attributes| attributes.is_anonymous)
+    }
+
     pub fn is_permanent(&self) -> bool {
-        *self == Self::PERMANENT
+        self.read.is_none() && self.take == Self::PERMANENT.take && self.expiry.is_none()
     }
 }
 

@@ -23,6 +23,11 @@ fn shell_closed_pipe_is_an_error_for_taken_tuples() {
             "1\n",
         ),
         (
+            "bts rd --author '(_)'; bts rd --author --json '(_)'",
+            0,
+            "(1) without author\n{\"tuple\":[1],\"author\":null}\n",
+        ),
+        (
             "{ yes; bts in '(_)' 2> errors; } | true; grep -c 'was: (1)' errors",
             0,
             "1\n",
@@ -97,9 +102,9 @@ fn shell_large_values_batches_and_authors() {
             "{\"tuple\":[1.5],\"author\":{\"name\":\"bob\",\n",
         ),
         (
-            "echo 90000 | bts tasks push q > a; bts tasks close q; bts tasks work q -- xargs seq; bts tasks results q | tail -c 8",
+            "echo 90000 | bts tasks push q > a; bts tasks close q; bts tasks work q -- xargs seq; bts tasks results q | tail -c 10",
             0,
-            "q: 1 tasks finished, 0 attempts failed\n90000\"}\n",
+            "q: 1 tasks finished, 0 attempts failed\n90000\\n\"}\n",
         ),
     ]);
 }

@@ -99,7 +99,7 @@ fn shell_task_does_not_wait_for_daemons() {
     let mut worker = start(&cluster, "bob", &work);
     let results = ["tasks", "results", "daemons", "--count", "1"];
     let results = end(start(&cluster, "alice", &results));
-    assert!(results.contains(r#""result":"done""#), "{results}");
+    assert!(results.contains(r#""result":"done\n""#), "{results}");
     assert!(
         began.elapsed() < Duration::from_secs(50),
         "{:?}",
@@ -117,7 +117,7 @@ fn shell_task_program_gets_the_id_that_push_printed() {
     let work = ["tasks", "work", "ids", "--", "printenv", "BTS_TASK_ID"];
     end(start(&cluster, "bob", &work));
     let results = end(start(&cluster, "alice", &["tasks", "results", "ids"]));
-    let expected = format!(r#""result":"{}""#, id.trim());
+    let expected = format!(r#""result":"{}\n""#, id.trim());
     assert!(results.contains(&expected), "{results}");
 }
 
@@ -265,21 +265,59 @@ fn head_of_results(cluster: &Cluster, queue: &str, lines: &str) -> String {
     printed
 }
 
-/// Unknown ids count as finished, so a task would start too early after a typing error.
+/// Tasks that have left the queue count as finished, so a task would start too early after any other unknown id.
 #[test]
-fn shell_task_push_refuses_ids_that_cannot_exist() {
-    let cluster = Cluster::start();
-    let push_after = |id: &str| {
-        let mut push = start(&cluster, "alice", &["tasks", "push", "q", "--after", id]);
-        drop(push.stdin.take().map(|mut input| input.write_all(b"x\n")));
-        push.wait_with_output().expect("it is ours").status.code()
+fn shell_task_push_refuses_ids_of_other_queues_and_mistyped_ids() {
+    let after = |id: &str| format!("echo x | bts tasks push q --after {id} > /dev/null");
+    script::expect_script(&[
+        (
+            "echo x | bts tasks push q > own; echo x | bts tasks push other > other",
+            0,
+            "",
+        ),
+        ("echo x | bts --space far tasks push q > far", 0, ""),
+        (&after("$(cat other)"), 2, ""),
+        (&after("$(cat far)"), 2, ""),
+        (&after("019b52f0-7c00-7abc-8def-0123456789ab"), 2, ""),
+        (&after("first"), 2, ""),
+        (&after("$(cat own)"), 0, ""),
+        ("bts tasks ls q | cut -c 1-20", 0, "1 blocked, 1 waiting\n"),
+        ("bts tasks clear q", 0, "2 tasks removed\n"),
+        (&after("$(cat own)"), 0, ""),
+    ]);
+}
+
+/// Any client can write the tuple of a task.
+#[test]
+fn shell_task_that_is_forged_reaches_no_program_and_forges_no_line() {
+    let (id, max) = ("019b52f0-7c00-7abc-8def-0123456789ab", u64::MAX);
+    let out = |state: &str, id: &str, holder: &str, notes: &str| {
+        format!(
+            r#"bts out '("task", "q", "{state}", 1, "{id}", 0, "{holder}", "in", "", {notes:?})'"#
+        )
     };
-    let id = "019b52f0-7c00-7abc-8def-0123456789ab";
-    let (upper, version_4) = (id.to_uppercase(), id.replace("-7abc", "-4abc"));
-    for wrong in ["", "first", &id[1..], &upper, &version_4] {
-        assert_eq!(push_after(wrong), Some(2), "{wrong:?}");
-    }
-    assert_eq!(push_after(id), Some(0));
-    let cleared = end(start(&cluster, "alice", &["tasks", "clear", "q"]));
-    assert_eq!(cleared, "1 tasks removed\n");
+    let times = format!(r#"{{"since_ms":{max},"lease_ms":{max},"progress":"\u001b[2J\r"}}"#);
+    let listed =
+        format!("running  {id}  \"in\"  a b, 0 s, last heartbeat 0 s ago: \\u{{1b}}[2J\\u{{d}}\n");
+    script::expect_script(&[
+        (
+            &out("running", r"a\n0 blocked: all is well", "w", "{}"),
+            0,
+            "",
+        ),
+        (&out("running", id, r"a\nb", &times), 0, ""),
+        ("bts tasks ls q | tail -n +2", 0, &listed),
+        ("bts tasks clear q", 0, "2 tasks removed\n"),
+        (&out("waiting", "../../etc/x", "", "{}"), 0, ""),
+        (
+            "bts tasks close q; bts tasks work q -- touch ran; test -e ran",
+            1,
+            "q: 0 tasks finished, 0 attempts failed\n",
+        ),
+        (
+            "bts tasks results q | grep -c 'malformed task.*etc/x'",
+            0,
+            "1\n",
+        ),
+    ]);
 }

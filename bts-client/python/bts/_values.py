@@ -15,11 +15,11 @@ Pattern = Field | type[int] | type[float] | type[bool] | type[str] | type[bytes]
 
 
 class Tuple(tuple[Any, ...]):
-    """A tuple from a space, with the client that signed it. It is always true, so ``if found := space.rdp(...)`` works."""
+    """A tuple from a space, with its author. It is always true, so ``if found := space.rdp(...)`` works."""
 
-    author: str
-    """The name of the client in the cluster file, or else its public key."""
-    author_key: str
+    author: str | None
+    """The name of the client in the cluster file, or else its public key. None if the tuple was put back or restored."""
+    author_key: str | None
     """The public key of the client, in hexadecimal."""
     is_taken: bool = False
     """Whether `Space.watch` reports the removal of this tuple."""
@@ -28,7 +28,7 @@ class Tuple(tuple[Any, ...]):
         return True
 
 
-def found(native: tuple[Sequence[Field], str, str]) -> Tuple:
+def found(native: tuple[Sequence[Field], str | None, str | None]) -> Tuple:
     result = Tuple(native[0])
     _, result.author, result.author_key = native
     return result

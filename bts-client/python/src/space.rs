@@ -14,8 +14,8 @@ use crate::convert::{Condition, Seconds, Value, template, tuple};
 use crate::keys::Keys;
 use crate::tasks::Queue;
 
-/// The fields of a tuple, the name of its author, and the author's public key.
-type Found = (Vec<Value>, String, String);
+/// The fields of a tuple, the name of its author, and the author's public key. An anonymous tuple has neither.
+type Found = (Vec<Value>, Option<String>, Option<String>);
 
 #[pyclass(frozen, module = "bts._native")]
 #[derive(Clone)]
@@ -107,8 +107,8 @@ impl Client {
     fn found(&self, Authored { author, value }: Authored<Tuple>) -> Found {
         (
             value.0.into_iter().map(Value).collect(),
-            self.name_of(author),
-            hex(&author.0),
+            author.map(|key| self.name_of(key)),
+            author.map(|key| hex(&key.0)),
         )
     }
 

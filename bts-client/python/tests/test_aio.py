@@ -48,7 +48,7 @@ def test_cancelled_take_puts_its_tuple_back(config, space, name):
         await client.close()
 
     asyncio.run(main())
-    assert space.rd("x") and space.count("x") == 1
+    assert space.rd("x").author is None and space.count("x") == 1
 
 
 def test_stream_survives_the_cancellation_of_its_first_read(config, space, name):

@@ -24,7 +24,8 @@ pub(super) struct Entry {
     /// The space in which replicas store the entry. Keys and logs are in `NAME#keys`.
     pub(super) space: SpaceName,
     pub(super) kind: EntryKind,
-    pub(super) author: PublicKey,
+    /// The client key that stored the entry. A sealed tuple is bound to it.
+    pub(super) signer: PublicKey,
     /// The tuple, with its large values instead of references.
     pub(super) tuple: Tuple,
     /// The positions of the large values: the fields that the cluster stored in pieces.
@@ -57,10 +58,16 @@ impl EntryKind {
 }
 
 impl Entry {
-    pub(super) fn new(id: &VersionId, author: PublicKey, content: NewTuple) -> Self {
-        let Attributes { read, take, expiry } = content.attributes.unwrap_or_default();
+    pub(super) fn new(id: &VersionId, signer: PublicKey, content: NewTuple) -> Self {
+        let Attributes {
+            read,
+            take,
+            expiry,
+            is_anonymous,
+        } = content.attributes.unwrap_or_default();
         let is_short = |it: &Expiry| u128::from(it.ttl_ms) <= Lease::TTL_MAX.as_millis();
-        let is_lease = expiry.as_ref().is_some_and(is_short) && take == Some(vec![author]);
+        let is_lease =
+            !is_anonymous && expiry.as_ref().is_some_and(is_short) && take == Some(vec![signer]);
         let deadline_ms = expiry.map(|expiry| {
             let began = match expiry.parent {
                 Some(_) => now_ms(),
@@ -71,7 +78,7 @@ impl Entry {
         let mut entry = Self {
             space: id.space().clone(),
             kind: EntryKind::of(id),
-            author,
+            signer,
             tuple: content.tuple,
             large: Vec::new(),
             read,
@@ -104,7 +111,8 @@ impl Entry {
         self.deadline_ms.is_some_and(|it| it <= now_ms())
     }
 
-    /// Returns the content to write now. It expires at the same time as the original.
+    /// Returns the content to write now. It expires at the same time as the original. It is anonymous, because the restoring
+    /// client has not chosen it.
     pub(super) fn into_content(self) -> NewTuple {
         let now = now_ms();
         let attributes = Attributes {
@@ -115,10 +123,11 @@ impl Entry {
                 written_at_ms: now.min(deadline),
                 parent: None,
             }),
+            is_anonymous: true,
         };
         NewTuple {
             tuple: self.tuple,
-            attributes: (attributes != Attributes::default()).then_some(attributes),
+            attributes: Some(attributes),
         }
     }
 

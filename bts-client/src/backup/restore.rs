@@ -48,7 +48,7 @@ pub struct RestoreOptions {
     pub sealed: SealedTuples,
 }
 
-/// Writes the data of a backup into the cluster, with this client as the author. Writes nothing if the file is damaged, or if a
+/// Writes the data of a backup into the cluster, as anonymous entries. Writes nothing if the file is damaged, or if a
 /// space has other data and `options.merge` is not set. Run only one restore at a time, and run it again if it was interrupted.
 ///
 /// Data that cannot be written does not stop the restore, so check [`Summary::problems`].
@@ -227,7 +227,7 @@ impl Restore<'_> {
         let count = |scanned: Scanned| {
             let opened = scanned.and_then(|mut entry| {
                 if let Some(key) = &self.new_key {
-                    entry.tuple = key.keyring.open(&raw.name, entry.tuple, entry.author)?;
+                    entry.tuple = key.keyring.open(&raw.name, entry.tuple, entry.signer)?;
                 }
                 Ok(entry)
             });
@@ -273,8 +273,9 @@ impl Restore<'_> {
         let mut markers = pin!(space.list(marker.into()));
         while let Some(found) = markers.try_next().await? {
             // An operator's `begun` marker does not count: only the client that began a restore can cancel its writes.
-            let is_trusted = state == DONE && operators.contains(&found.author);
-            if is_trusted || found.author == self.client.public_key() {
+            let is_trusted =
+                state == DONE && found.author().is_some_and(|it| operators.contains(&it));
+            if is_trusted || found.author() == Some(self.client.public_key()) {
                 return Ok(true);
             }
         }

@@ -86,7 +86,7 @@ pub(super) async fn scan(
 pub(super) fn entry_of(version: &KeyVersion) -> Option<Entry> {
     version.value()?;
     let content = version.content.clone()?;
-    Some(Entry::new(&version.id, version.author?, content))
+    Some(Entry::new(&version.id, version.signer?, content))
 }
 
 /// Reads the keys in the order of their ids, which puts the values of each log in order.
@@ -164,8 +164,8 @@ struct Visitor<'a> {
     size_limit: u64,
     /// The entries that were visited. A listing may return two versions of one entry.
     seen: HashSet<[u8; 16]>,
-    /// The large values that were read. Each is identified by the creator and the author of its tuple, and by the author and the
-    /// name of its pieces. Without the creator and the author of the tuple, a malicious client could copy a reference, and the
+    /// The large values that were read. Each is identified by the creator and the signer of its tuple, and by the author and the
+    /// name of its pieces. Without the creator and the signer of the tuple, a malicious client could copy a reference, and the
     /// original would then count as a repetition.
     uploads: HashSet<([PublicKey; 3], [u8; 16])>,
 }
@@ -176,17 +176,17 @@ impl Visitor<'_> {
         if !self.seen.insert(short_hash(&found.id.at(0))) {
             return Ok(None);
         }
-        let (stored, author) = (found.tuple, found.author);
+        let (stored, signer) = (found.tuple, found.signer);
         let content = NewTuple {
             tuple: tasks::released(&stored).unwrap_or_else(|| stored.clone()),
             attributes: found.attributes,
         };
-        let mut entry = Entry::new(&found.id, author, content);
+        let mut entry = Entry::new(&found.id, signer, content);
         let Err(reason) = self.download(*found.id.origin(), &mut entry).await? else {
             return Ok(Some(Ok(entry)));
         };
         let is_present = self.space.find(stored.into(), false).await?.is_some();
-        let problem = format!("cannot read a tuple of the client {author}: {reason}");
+        let problem = format!("cannot read a tuple of the client {signer}: {reason}");
         Ok(is_present.then_some(Err(problem)))
     }
 
@@ -204,7 +204,7 @@ impl Visitor<'_> {
         for it in fields.iter().filter_map(Reference::parse) {
             if !self
                 .uploads
-                .insert(([creator, entry.author, it.author], it.upload))
+                .insert(([creator, entry.signer, it.author], it.upload))
             {
                 return Ok(Err("it repeats a reference to a large value".into()));
             }

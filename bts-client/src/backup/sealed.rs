@@ -1,6 +1,6 @@
 //! Sealed spaces in a backup. The file has the sealed tuples and the records of their sealing keys, as the replicas stored them.
 //!
-//! A sealed tuple is bound to its author, and a record to its cluster. So a restore can copy neither. Instead, a member opens each
+//! A sealed tuple is bound to its signer, and a record to its cluster. So a restore can copy neither. Instead, a member opens each
 //! tuple in memory, and seals it again.
 
 use std::path::PathBuf;
@@ -101,9 +101,9 @@ impl OldKey {
 
     /// Opens the tuple of an entry. This fails for tuples that no member has sealed, so a restore cannot make them valid.
     pub(super) fn open(&self, mut entry: Entry) -> Result<Entry, String> {
-        let (space, author) = (&self.keyring.space, entry.author);
-        let opened = self.keyring.open(space, entry.tuple, author);
-        entry.tuple = opened.map_err(|it| format!("a tuple of the client {author}: {it}"))?;
+        let (space, signer) = (&self.keyring.space, entry.signer);
+        let opened = self.keyring.open(space, entry.tuple, signer);
+        entry.tuple = opened.map_err(|it| format!("a tuple of the client {signer}: {it}"))?;
         Ok(entry)
     }
 

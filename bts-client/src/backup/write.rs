@@ -102,7 +102,7 @@ impl<'a> Writes<'a> {
 pub(super) async fn cancel_earlier_writes(space: &Entries) -> Result<(), Error> {
     let mut placeholders = pin!(space.list_with_placeholders(placeholder().into()));
     while let Some(found) = placeholders.try_next().await? {
-        if found.author == space.shared.public_key() {
+        if found.author() == Some(space.shared.public_key()) {
             space.compare_and_swap(&found.id, found.hash, None).await?;
         }
     }

@@ -230,7 +230,7 @@ mod tests {
         Ended::Outcome(Outcome::Taken(FoundVersion {
             id,
             hash: bts_core::key::UNWRITTEN,
-            author: PublicKey([1; 32]),
+            signer: PublicKey([1; 32]),
             tuple,
             attributes: Some(attributes()),
         }))
@@ -241,6 +241,7 @@ mod tests {
             read: None,
             take: Some(vec![PublicKey([1; 32])]),
             expiry: None,
+            is_anonymous: false,
         }
     }
 

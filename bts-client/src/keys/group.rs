@@ -153,10 +153,10 @@ impl KeyGroup {
         &self,
         version: &KeyVersion,
     ) -> Result<Option<Authored<T>>, Error> {
-        let Some((value, author)) = version.value().zip(version.author) else {
+        let Some(value) = version.value() else {
             return Ok(None);
         };
-        let value = self.decode(value)?;
+        let (author, value) = (version.author(), self.decode(value)?);
         Ok(Some(Authored { author, value }))
     }
 

@@ -72,6 +72,7 @@ pub(crate) async fn upload(
         },
         ttl: Some(Duration::ZERO),
         parent: Some(anchor_id.at(u64::MAX)),
+        is_anonymous: false,
     };
     let write = |index: usize| {
         let rest = &value[index * PIECE_BYTES..];
@@ -156,6 +157,7 @@ pub(crate) async fn write_by_swap(
         },
         ttl: pieces_of(entries).lease_ttl,
         parent: None,
+        is_anonymous: false,
     };
     let (id, hash) = entries.write(options.apply(placeholder())).await?;
     match Box::pin(swap(entries, (&id, hash), new, uploads, id.at(u64::MAX))).await? {
@@ -222,12 +224,13 @@ async fn piece(
     let mut found = pieces.find(template.clone(), false).await?;
     if found
         .as_ref()
-        .is_some_and(|it| it.author != reference.author)
+        .is_some_and(|it| it.author() != Some(reference.author))
     {
         // Another client has written a piece with the same name.
         let all = pieces.list(template);
-        let mut genuine =
-            std::pin::pin!(all.try_filter(|it| std::future::ready(it.author == reference.author)));
+        let mut genuine = std::pin::pin!(
+            all.try_filter(|it| std::future::ready(it.author() == Some(reference.author)))
+        );
         found = genuine.try_next().await?;
     }
     Ok(match found.and_then(|mut it| it.tuple.0.pop()) {
@@ -251,6 +254,7 @@ impl Upload {
             },
             ttl: space.lease_ttl,
             parent: Some(parent),
+            is_anonymous: false,
         };
         lease
             .replace_by(options.apply(anchor.clone()))

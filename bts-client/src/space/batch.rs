@@ -99,7 +99,7 @@ impl<M: Mode> Space<M> {
                 let reason =
                     "the large tuples together exceed the size limit: read them as a stream".into();
                 return Err(Error::Unreadable {
-                    author: next.author,
+                    signer: next.signer,
                     reason,
                 });
             }

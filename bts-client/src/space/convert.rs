@@ -13,10 +13,13 @@ use crate::tuple::Tuple;
 
 /// Converts a tuple to the caller's type.
 pub(super) fn read<Q: Query>(found: FoundVersion) -> Result<Q::Found, Error> {
-    read_tuple::<Q>(&found.tuple, found.author)
+    read_tuple::<Q>(&found.tuple, found.author())
 }
 
-pub(super) fn read_tuple<Q: Query>(tuple: &Tuple, author: PublicKey) -> Result<Q::Found, Error> {
+pub(super) fn read_tuple<Q: Query>(
+    tuple: &Tuple,
+    author: Option<PublicKey>,
+) -> Result<Q::Found, Error> {
     Q::read(tuple.clone(), author).map_err(|source| Error::WrongType {
         tuple: tuple.clone(),
         source,

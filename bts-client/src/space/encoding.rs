@@ -128,7 +128,7 @@ impl<M: Mode> Space<M> {
         template: &Template,
     ) -> Result<Option<FoundVersion>, Error> {
         let Some(tuple) = self
-            .decode_tuple(found.tuple, found.author, template)
+            .decode_tuple(found.tuple, found.signer, template)
             .await?
         else {
             return Ok(None);
@@ -140,13 +140,13 @@ impl<M: Mode> Space<M> {
     pub(super) async fn decode_tuple(
         &self,
         stored: Tuple,
-        author: PublicKey,
+        signer: PublicKey,
         template: &Template,
     ) -> Result<Option<Tuple>, Error> {
         if self.encoding.leaves_unchanged(&stored) {
             return Ok(Some(stored));
         }
-        let unreadable = |reason| Error::Unreadable { author, reason };
+        let unreadable = |reason| Error::Unreadable { signer, reason };
         let mut tuple = stored.clone();
         if let Err(reason) = Box::pin(self.download(&mut tuple.0)).await? {
             return match self.entries.find(stored.into(), false).await? {
@@ -159,7 +159,7 @@ impl<M: Mode> Space<M> {
                 Box::pin(update_keyring(&self.entries, keyring)).await?;
             }
             tuple = keyring
-                .open(&self.entries.name, tuple, author)
+                .open(&self.entries.name, tuple, signer)
                 .map_err(unreadable)?;
         }
         // Replicas cannot match hidden fields or large values, so the client does.

@@ -59,7 +59,7 @@ pub const SIZE_LIMIT: u64 = 1 << 30;
 /// timeout applies to each piece.
 ///
 /// **Dropping a future** cancels its operation. An `out` or a swap may still take effect. If a cancelled take still removes a
-/// tuple, the client puts the tuple back, which needs the right to insert.
+/// tuple, the client puts the tuple back, which needs the right to insert. The tuple then has no [author](crate::Authored).
 ///
 /// [`with_timeout`]: Self::with_timeout
 /// [`without_timeout`]: Self::without_timeout

@@ -55,7 +55,8 @@ struct Attempts<'a, M: Mode> {
 
 impl<M: Mode> Space<M> {
     /// Takes a matching tuple, and passes it to `consume`. If `consume` fails, the client puts the tuple back, with its access
-    /// lists and TTL. Waits for a match if `wait` is set. Returns the result of `consume`, or `None` if nothing matches.
+    /// lists and TTL, but without an author. Waits for a match if `wait` is set. Returns the result of `consume`, or `None` if
+    /// nothing matches.
     ///
     /// Putting the tuple back needs the right to insert. Without this right, the call returns [`Error::Refused`], and the tuple
     /// is lost.
@@ -69,7 +70,7 @@ impl<M: Mode> Space<M> {
             return Ok(None);
         };
         let found = taken.found();
-        let consumed = consume(read_tuple::<Q>(&found.tuple, found.author)?);
+        let consumed = consume(read_tuple::<Q>(&found.tuple, found.author())?);
         match consumed {
             Ok(_) => drop(taken.keep()),
             Err(_) => self.finish_in_background(taken.put_back()).await?,
@@ -89,12 +90,12 @@ impl<M: Mode> Space<M> {
         let mut attempts = self.attempts(query.template(), wait);
         let decline = |_| TakeCallback::Check(Box::new(|_| false));
         while let TakeOutcome::Declined(old) = attempts.next(decline).await? {
-            let new = match with(read_tuple::<Q>(&old.tuple, old.author)?) {
+            let new = match with(read_tuple::<Q>(&old.tuple, old.author())?) {
                 Ok(new) => self.entries.options.apply(to_tuple(&new)?),
                 Err(error) => return Ok(Some(Err(error))),
             };
             if Box::pin(self.swap_version(&old, new)).await? {
-                return Ok(Some(Ok(read_tuple::<Q>(&old.tuple, old.author)?)));
+                return Ok(Some(Ok(read_tuple::<Q>(&old.tuple, old.author())?)));
             }
         }
         Ok(None)
@@ -110,7 +111,7 @@ impl<M: Mode> Space<M> {
             let encoding = self.encoding.clone();
             TakeCallback::Check(Box::new(move |found| {
                 let check = || match encoding.leaves_unchanged(&found.tuple) {
-                    true => read_tuple::<Q>(&found.tuple, found.author).map(|_| Some(())),
+                    true => read_tuple::<Q>(&found.tuple, found.author()).map(|_| Some(())),
                     false => Ok(None),
                 };
                 failure.catch(check).is_some()
@@ -122,7 +123,7 @@ impl<M: Mode> Space<M> {
                 TakeOutcome::Absent => return Ok(None),
                 TakeOutcome::Won(found) => Some(Taken::new(self.clone(), found)),
                 TakeOutcome::Declined(found) => {
-                    read_tuple::<Q>(&found.tuple, found.author)?;
+                    read_tuple::<Q>(&found.tuple, found.author())?;
                     Box::pin(self.take_version(found)).await?
                 }
             };
@@ -146,7 +147,7 @@ impl<M: Mode> Space<M> {
     {
         let (with, options) = (Arc::new(Mutex::new(with)), self.entries.options.clone());
         let replace = move |found: &FoundVersion| -> Result<NewTuple, Error> {
-            let old = read_tuple::<Q>(&found.tuple, found.author)?;
+            let old = read_tuple::<Q>(&found.tuple, found.author())?;
             let mut with = with.lock().unwrap_or_else(PoisonError::into_inner);
             Ok(options.apply(to_tuple(&with(old))?))
         };
@@ -305,12 +306,10 @@ impl<M: Mode> Taken<M> {
 
     /// Returns a future that puts the tuple back, without a timeout.
     fn put_back(&mut self) -> impl Future<Output = Result<(), Error>> + Send + use<M> {
-        let FoundVersion {
-            tuple, attributes, ..
-        } = self.found.take().expect(PRESENT);
+        let new = self.found.take().expect(PRESENT).into_put_back();
         let (space, undelivered) = (self.space.without_timeout(), self.undelivered.clone());
         async move {
-            let written = space.encode_and_write(NewTuple { tuple, attributes }).await;
+            let written = space.encode_and_write(new).await;
             drop(undelivered);
             written.map(drop)
         }

@@ -61,9 +61,10 @@ impl<M: Mode> Space<M> {
         let Observed::Event(event) = watch.next().await? else {
             return Ok(Event::Missed);
         };
+        let author = event.author();
         // If a large tuple was taken long before the program reads the event, the replicas have removed its pieces.
         let Some(tuple) = self
-            .decode_tuple(event.tuple, event.author, template)
+            .decode_tuple(event.tuple, event.signer, template)
             .await?
         else {
             return Ok(Event::Missed);
@@ -73,6 +74,6 @@ impl<M: Mode> Space<M> {
         } else {
             Event::Written
         };
-        read_tuple::<Q>(&tuple, event.author).map(kind)
+        read_tuple::<Q>(&tuple, author).map(kind)
     }
 }

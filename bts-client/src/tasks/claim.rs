@@ -222,12 +222,12 @@ impl Claimer {
         match self.order {
             Order::Any => {
                 let template = find::in_state(self.state, queue);
-                self.queue.claim(template, &self.holder).await
+                self.queue.claim(self.state, template, &self.holder).await
             }
             Order::Priority => {
                 for priority in Priority::FROM_HIGHEST {
                     let template = find::of_priority(priority as i64, self.state, queue);
-                    let claimed = self.queue.claim(template, &self.holder).await?;
+                    let claimed = self.queue.claim(self.state, template, &self.holder).await?;
                     if claimed.is_some() {
                         return Ok(claimed);
                     }
@@ -241,7 +241,7 @@ impl Claimer {
                         break;
                     };
                     let template = find::revision(tuple.revision, &tuple.id, queue);
-                    let claimed = self.queue.claim(template, &self.holder).await?;
+                    let claimed = self.queue.claim(self.state, template, &self.holder).await?;
                     if claimed.is_some() {
                         return Ok(claimed);
                     }

@@ -17,9 +17,11 @@ pub enum TaskError {
     /// Nothing was delivered: the worker or reader sent no heartbeat in time, or a client cancelled the task.
     #[error("the claim on task {id} is lost: the task was cancelled, or given to another worker")]
     ClaimLost { id: String },
-    /// A dependency is not a valid task id. No task was added.
-    #[error("{id:?} is not a task id: use an id exactly as `push` returned it")]
-    InvalidId { id: String },
+    /// A dependency is not a task of this queue. No task was added.
+    #[error(
+        "{id:?} is not the id of a task of queue {queue:?}: a task can only wait for tasks of its own queue"
+    )]
+    InvalidId { id: String, queue: String },
     /// The value cannot be stored in a tuple.
     #[error("the {what} cannot be stored: {reason}")]
     Unstorable {

@@ -33,7 +33,7 @@ impl Queue {
         let upload = self.upload(result).await?;
         let template = find::with_id(&task.id, &self.name).template();
         match self.space.entries.find(template, false).await? {
-            Some(entry) if entry.author == self.space.entries.shared.public_key() => {
+            Some(entry) if entry.author() == Some(self.space.entries.shared.public_key()) => {
                 upload.attach(entry.id.at(u64::MAX)).await.map(Some)
             }
             Some(_) => Err(Error::BadValue {

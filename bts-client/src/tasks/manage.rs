@@ -7,7 +7,7 @@ use super::Tasks;
 use super::error::TaskError;
 use super::find;
 use super::queue::Queue;
-use super::task_tuple::{FAILED, KINDS, RESULT, Row, State, TaskTuple};
+use super::task_tuple::{FAILED, KINDS, RESULT, State, TaskTuple};
 use super::work::until_done;
 use crate::error::Error;
 use crate::template::{Query, Template};
@@ -60,9 +60,7 @@ pub enum TaskState {
 impl TaskInfo {
     /// Returns the task that a tuple stores, or `None` for other tuples.
     pub fn from_tuple(tuple: &Tuple) -> Option<Self> {
-        let row: Row = from_tuple(tuple.clone()).ok()?;
-        let row = KINDS.contains(&row.0.as_str()).then_some(row)?;
-        TaskTuple::from_row(row).map(Self::new)
+        TaskTuple::from_row(from_tuple(tuple.clone()).ok()?).map(Self::new)
     }
 
     /// Returns the template that matches the tuples of all tasks in a queue, or only that of the task with this `id`.

@@ -59,6 +59,12 @@
 //! | not finished | `"task"` | `"blocked"`, `"waiting"` or `"running"` |
 //! | finished or failed, not yet confirmed | `"result"` | `"finished"` or `"reading"` |
 //! | failure confirmed, or unreadable for a reader | `"failed task"` | `"failed"` |
+//!
+//! The [author](crate::Authored) of a new task is its producer, and that of a running task or a new result is the worker. After
+//! any other step, the tuple has no author.
+//!
+//! Listings skip malformed tuples, such as those whose id is not a UUID. A worker or reader that would claim one replaces it by a
+//! failed task with a new id.
 
 pub(crate) mod backup;
 mod claim;
@@ -66,6 +72,7 @@ mod depend;
 mod error;
 mod find;
 mod heartbeat;
+mod id;
 mod large;
 mod manage;
 mod push;
@@ -99,8 +106,9 @@ const ATTEMPTS: u32 = 3;
 
 /// A queue of tasks of type `T` with results of type `R`. Cheap to clone. See the [module](self).
 ///
-/// Text, numbers, booleans and bytes are stored as such, everything else as JSON. Tasks and results may have any size up to the
-/// [size limit](Space::with_size_limit) of the workers and readers.
+/// Text, numbers, booleans and bytes are stored as such, everything else as JSON. A value that JSON would change, such as a NaN in
+/// a struct, is an error. Wrap a `serde_json::Value` in a struct, because a reader could not tell its objects from its strings.
+/// Tasks and results may have any size up to the [size limit](Space::with_size_limit) of the workers and readers.
 #[derive(Debug)]
 pub struct Tasks<T, R> {
     /// The handle for workers and readers. It has no timeout, because a claim that timed out could still take effect.

@@ -2,10 +2,10 @@
 
 use serde::Serialize;
 use tokio::task::{JoinError, JoinSet};
-use uuid::Uuid;
 
 use super::Tasks;
 use super::error::TaskError;
+use super::id;
 use super::queue::Queue;
 use super::task_tuple::{State, TaskTuple};
 use crate::error::Error;
@@ -47,8 +47,8 @@ impl Push {
     }
 
     /// Lets the task wait until these tasks of the same queue have finished. If one of these dependencies fails permanently, the
-    /// new task fails too. The ids are those that `push` returned. An id that is not in the queue counts as finished, because
-    /// finished tasks leave the queue. A text that cannot be an id causes [`TaskError::InvalidId`].
+    /// new task fails too. The ids are those that `push` returned. A task that has left the queue counts as finished. An id of
+    /// another queue, or a mistyped one, causes [`TaskError::InvalidId`].
     #[must_use]
     pub fn after<I: Into<String>>(mut self, ids: impl IntoIterator<Item = I>) -> Self {
         self.after.extend(ids.into_iter().map(Into::into));
@@ -85,8 +85,10 @@ impl<T: Serialize, R> Tasks<T, R> {
         tasks: impl IntoIterator<Item = T>,
         options: Push,
     ) -> Result<Vec<String>, TaskError> {
-        if let Some(id) = options.after.iter().find(|id| !is_task_id(id)) {
-            return Err(TaskError::InvalidId { id: id.clone() });
+        let is_foreign = |it: &&String| !id::belongs_to(it, self.space.name(), self.name());
+        if let Some(id) = options.after.iter().find(is_foreign) {
+            let (id, queue) = (id.clone(), self.name().into());
+            return Err(TaskError::InvalidId { id, queue });
         }
         if self.queue_with_timeout().is_closed().await? {
             return Err(self.queue.closed_error());
@@ -128,7 +130,10 @@ impl<T: Serialize, R> Tasks<T, R> {
             reason,
         };
         let input = to_field(task).map_err(refused)?;
-        let (id, priority) = (Uuid::now_v7().to_string(), options.priority as i64);
+        let (id, priority) = (
+            id::new(self.space.name(), self.name()),
+            options.priority as i64,
+        );
         // Checks the size with 256 bytes in place of the input. That is enough for the reference that replaces a large input.
         let mut tuple = TaskTuple::new(&self.queue.name, id, priority, Field::Bytes(vec![0; 256]));
         tuple.notes.after = options.after;
@@ -140,11 +145,6 @@ impl<T: Serialize, R> Tasks<T, R> {
         tuple.input = input;
         Ok(tuple)
     }
-}
-
-/// Returns whether `push` can return this text. Ids are compared as text, so other spellings of a UUID do not count.
-fn is_task_id(text: &str) -> bool {
-    Uuid::try_parse(text).is_ok_and(|id| id.get_version_num() == 7 && id.to_string() == text)
 }
 
 /// Writes a task. Returns the task if a dependency blocks it.

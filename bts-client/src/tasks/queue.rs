@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use super::error::TaskError;
-use super::find;
 use super::task_tuple::{Holder, KINDS, RESULT, Row, State, TASK, TaskTuple};
+use super::{find, id};
 use crate::error::Error;
 use crate::space::Space;
 use crate::template;
@@ -37,21 +37,26 @@ impl Queue {
         new: Option<&TaskTuple>,
     ) -> Result<bool, Error> {
         let template = find::revision(old.revision, &old.id, &self.name);
+        let space = self.writer(new.is_some_and(|new| new.is_report_after(old)));
         let replaced = match new.map(TaskTuple::to_row) {
-            Some(row) => self.space.swapp(template, move |_| row.clone()).await?,
+            Some(row) => space.swapp(template, move |_| row.clone()).await?,
             None => self.space.inp(template).await?,
         };
         Ok(replaced.is_some())
     }
 
-    /// Claims any task that matches, if there is one.
+    /// Claims any task that matches, if there is one. The template must find tasks in this state.
     pub(crate) async fn claim(
         &self,
+        state: State,
         template: TypedTemplate<Row>,
         holder: &Holder,
     ) -> Result<Option<TaskTuple>, Error> {
-        let taken = self.space.swapp(template, claiming(holder)).await?;
-        Ok(taken.map(claiming(holder)).and_then(TaskTuple::from_row))
+        let space = self.writer(state == State::Waiting);
+        let taken = space.swapp(template, self.claiming(holder)).await?;
+        Ok(taken
+            .map(self.claiming(holder))
+            .and_then(TaskTuple::from_row))
     }
 
     /// Claims a task in this state, waiting for one.
@@ -61,8 +66,9 @@ impl Queue {
         holder: &Holder,
     ) -> Result<Option<TaskTuple>, Error> {
         let template = find::in_state(state, &self.name);
-        let taken = self.space.swap(template, claiming(holder)).await?;
-        Ok(TaskTuple::from_row(claiming(holder)(taken)))
+        let space = self.writer(state == State::Waiting);
+        let taken = space.swap(template, self.claiming(holder)).await?;
+        Ok(TaskTuple::from_row(self.claiming(holder)(taken)))
     }
 
     /// Returns the tasks that match. A task that changes during the call may be missing, or appear in several revisions.
@@ -122,8 +128,8 @@ impl Queue {
     pub(crate) async fn return_all(&self, holder: &str, state: State) -> Result<(), Error> {
         let template = find::held_by(holder, state, &self.name);
         while self
-            .space
-            .swapp(&template, |row| changed(row, TaskTuple::returned))
+            .writer(false)
+            .swapp(&template, self.changing(TaskTuple::returned))
             .await?
             .is_some()
         {}
@@ -181,20 +187,33 @@ impl Queue {
         let queue = self.name.to_string();
         TaskError::Closed { queue }
     }
-}
 
-/// Returns the function that claims a task. The timestamp of the claim is only for display, so it may differ between two calls
-/// with the same tuple.
-fn claiming(holder: &Holder) -> impl Fn(Row) -> Row + Send + use<> {
-    let holder = holder.clone();
-    move |row| changed(row, |task| task.claimed(&holder, now_ms()))
-}
+    /// Returns the handle for a swap. Only the claims and reports of a worker are its own statements. Other steps pass on an input
+    /// or a result that another client has chosen.
+    fn writer(&self, is_own_statement: bool) -> Space {
+        let mut space = self.space.clone();
+        space.entries.options.is_anonymous = !is_own_statement;
+        space
+    }
 
-/// Changes the task in a tuple. A tuple that contains no task stays as it is.
-fn changed(row: Row, step: impl FnOnce(TaskTuple) -> TaskTuple) -> Row {
-    match TaskTuple::from_row(row.clone()) {
-        Some(task) => step(task).to_row(),
-        None => row,
+    /// Returns the function that claims a task. The timestamp of the claim is only for display, so it may differ between two calls
+    /// with the same tuple.
+    fn claiming(&self, holder: &Holder) -> impl Fn(Row) -> Row + Send + use<> {
+        let holder = holder.clone();
+        self.changing(move |task| task.claimed(&holder, now_ms()))
+    }
+
+    /// Returns the function that applies a step to the task in a tuple. A malformed tuple becomes a failed task. If it stayed, the
+    /// caller would find it again and again.
+    fn changing<S>(&self, step: S) -> impl Fn(Row) -> Row + Send + use<S>
+    where
+        S: Fn(TaskTuple) -> TaskTuple + Send,
+    {
+        let (space, queue) = (self.space.entries.name.clone(), Arc::clone(&self.name));
+        move |row| match TaskTuple::from_row(row.clone()) {
+            Some(task) => step(task).to_row(),
+            None => TaskTuple::rejected(row, id::new(space.as_str(), &queue)).to_row(),
+        }
     }
 }
 

@@ -1,25 +1,26 @@
 //! Escapes for output that people read on a terminal. Tuples and messages from other processes may contain characters that erase,
 //! hide or reorder the text beside them.
 
-/// Escapes control and format characters as `\u{202e}`. Format characters include those that change the direction of text. Line
-/// feeds stay.
+/// Escapes control and format characters as `\u{202e}`. Format characters include those that change the direction of text. The
+/// result is one line.
 pub fn escape(text: &str) -> String {
     escape_with(text, |c| c.escape_unicode().collect())
 }
 
-/// Escapes the same characters in JSON as `\u202e`. In JSON they occur only in strings.
+/// Escapes the same characters in JSON as `\u202e`. In JSON they occur only in strings, except for line feeds, which stay.
 pub fn escape_json(json: &str) -> String {
     let escaped = |c: char| {
         let units = c.encode_utf16(&mut [0; 2]).to_vec();
         units.iter().map(|unit| format!("\\u{unit:04x}")).collect()
     };
-    escape_with(json, escaped)
+    let lines = json.split('\n').map(|line| escape_with(line, escaped));
+    lines.collect::<Vec<_>>().join("\n")
 }
 
 fn escape_with(text: &str, escaped: impl Fn(char) -> String) -> String {
     let mut shown = String::with_capacity(text.len());
     for c in text.chars() {
-        match c != '\n' && (c.is_control() || is_format(c)) {
+        match c.is_control() || is_format(c) {
             true => shown.push_str(&escaped(c)),
             false => shown.push(c),
         }
@@ -61,7 +62,7 @@ mod tests {
     #[test]
     fn escape_reveals_misleading_characters() {
         let text = "a\u{9b}2J\u{202e}\u{e0041}\r\u{7f}\né";
-        let shown = "a\\u{9b}2J\\u{202e}\\u{e0041}\\u{d}\\u{7f}\né";
+        let shown = "a\\u{9b}2J\\u{202e}\\u{e0041}\\u{d}\\u{7f}\\u{a}é";
         assert_eq!(escape(text), shown);
         let json = "[\n\"\u{9b}\u{202e}\u{e0041}\u{7f}é\"]";
         let escaped = escape_json(json);

@@ -1,23 +1,26 @@
 //! Tuples and templates as JSON lists. Bytes and some floats, which JSON lacks, are written as objects.
 
-use serde_json::{Map, Number, Value, json};
+use std::collections::BTreeSet;
+
+use serde::de::DeserializeOwned;
+use serde_json::{Deserializer, Map, Number, Value, json};
 
 use super::ParseError;
 use super::escape::escape_json;
 use super::field::{self, Role, SwapTuple, TextField, type_named};
-use super::parse::{from_hex, special_float};
+use super::parse::{from_hex, number, special_float};
 use super::show::show_special_float;
 use crate::template::{Pattern, Template};
 use crate::tuple::{Field, Int, Tuple, type_name};
 
 pub(super) fn fields(text: &str, role: Role) -> Result<Vec<TextField>, ParseError> {
-    let list: Vec<Value> = serde_json::from_str(text).map_err(not_json)?;
+    let list: Vec<Value> = parse(text)?;
     parse_list(list, role)
 }
 
 /// Parses several tuples, written as a JSON list of lists.
 pub fn parse_tuples(text: &str) -> Result<Vec<Tuple>, ParseError> {
-    let lists: Vec<Vec<Value>> = serde_json::from_str(text).map_err(not_json)?;
+    let lists: Vec<Vec<Value>> = parse(text)?;
     let tuple = |(index, list)| {
         tuple_of(list).map_err(|source| ParseError::Tuple {
             index,
@@ -60,6 +63,47 @@ pub fn template_of(list: Vec<Value>) -> Result<Template, ParseError> {
 /// Parses the replacement of a swap from the elements of a JSON list.
 pub fn replacement_of(list: Vec<Value>) -> Result<SwapTuple, ParseError> {
     parse_list(list, Role::SwapTuple).map(SwapTuple::new)
+}
+
+/// Parses JSON, and refuses what serde_json would change silently: numbers that no field can hold, and repeated keys.
+fn parse<T: DeserializeOwned>(text: &str) -> Result<T, ParseError> {
+    let value = serde_json::from_str(text).map_err(not_json)?;
+    check_tokens(text).map_err(ParseError::Json)?;
+    Ok(value)
+}
+
+/// Checks the numbers and keys of valid JSON. A parsed value no longer shows how they were written.
+fn check_tokens(mut rest: &str) -> Result<(), String> {
+    let mut open_objects = Vec::new();
+    while let Some(first) = rest.chars().next() {
+        let mut length = first.len_utf8();
+        match first {
+            '{' => open_objects.push(BTreeSet::new()),
+            '}' => drop(open_objects.pop()),
+            '"' => {
+                let mut strings = Deserializer::from_str(rest).into_iter::<String>();
+                let text = strings
+                    .next()
+                    .transpose()
+                    .map_err(|error| error.to_string())?;
+                length = strings.byte_offset();
+                if rest[length..].trim_start().starts_with(':')
+                    && let Some((keys, key)) = open_objects.last_mut().zip(text)
+                    && let Some(key) = keys.replace(key)
+                {
+                    return Err(format!("an object has the key {key:?} twice"));
+                }
+            }
+            '-' | '0'..='9' => {
+                let is_end = |c| !matches!(c, '0'..='9' | '-' | '+' | '.' | 'e' | 'E');
+                length = rest.find(is_end).unwrap_or(rest.len());
+                number(&rest[..length])?;
+            }
+            _ => {}
+        }
+        rest = &rest[length..];
+    }
+    Ok(())
 }
 
 fn not_json(error: serde_json::Error) -> ParseError {
@@ -181,6 +225,23 @@ mod tests {
         assert!(message("[1]").starts_with("not usable as JSON: invalid type: integer `1`"));
         assert!(message("[[1]").starts_with("not usable as JSON: EOF"));
         assert!(message(&"[".repeat(100_000)).starts_with("not usable as JSON: recursion limit"));
+    }
+
+    #[test]
+    fn json_that_would_change_is_refused() {
+        for (field, reason) in [
+            ("18446744073709551616", "is too large"),
+            ("-9223372036854775809", "is too large"),
+            ("1e-999", "is not a number"),
+            (r#"{"bytes": "00", "byt\u0065s" : "ff"}"#, "twice"),
+        ] {
+            let error = parse_tuple(&format!("[{field}]")).expect_err(field);
+            assert!(error.to_string().contains(reason), "{error}");
+            assert!(parse_tuples(&format!("[[{field}]]")).is_err());
+        }
+        let harmless =
+            r#"[1e19, -0.0e-999, "\"18446744073709551616", {"bytes": ""}, {"bytes": ""}]"#;
+        assert!(parse_tuple(harmless).is_ok());
     }
 
     #[test]

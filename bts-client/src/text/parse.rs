@@ -185,7 +185,7 @@ fn classify(word: &str) -> Result<TextField, String> {
     Ok(field)
 }
 
-fn number(word: &str) -> Result<Field, String> {
+pub(super) fn number(word: &str) -> Result<Field, String> {
     if let Some(float) = special_float(word) {
         return Ok(Field::Float(float.into()));
     }
@@ -197,7 +197,7 @@ fn number(word: &str) -> Result<Field, String> {
         ));
     }
     if !unsigned.bytes().all(|b| b.is_ascii_digit()) {
-        return float(word).ok_or_else(|| format!("{shown} is not a number"));
+        return float(word).ok_or_else(|| format!("{shown} is not a number that a float can hold"));
     }
     let value = word.parse::<i128>().ok();
     let value = value.and_then(|value| Int::try_from(value).ok());
@@ -208,7 +208,9 @@ fn number(word: &str) -> Result<Field, String> {
 fn float(word: &str) -> Option<Field> {
     let is_decimal = |b| matches!(b, b'0'..=b'9' | b'.' | b'e' | b'E' | b'+' | b'-');
     let value = word.parse::<f64>().ok()?;
-    (value.is_finite() && word.bytes().all(is_decimal)).then(|| value.into())
+    let mut digits = word.bytes().take_while(|b| !b.eq_ignore_ascii_case(&b'e'));
+    let has_underflow = value == 0.0 && digits.any(|b| matches!(b, b'1'..=b'9'));
+    (value.is_finite() && !has_underflow && word.bytes().all(is_decimal)).then(|| value.into())
 }
 
 /// Parses an infinity or a NaN. The bits of a NaN may follow in hexadecimal.

@@ -12,7 +12,8 @@
 //!
 //! A newtype is treated like the value in it. A [`Field`] can hold a field of any type. Integers are stored by value, from
 //! `i64::MIN` to `u64::MAX`: `17`, `17u8` and `17u64` are the same field, and can be read as any integer type that can hold 17.
-//! Other types are never converted into each other. `Option`, `()` and nested values are refused.
+//! Likewise, an `f32` reads only the floats that it can hold exactly. Other types are never converted into each other. `Option`,
+//! `()` and nested values are refused.
 //!
 //! ```
 //! use bts_client::{from_tuple, to_tuple};

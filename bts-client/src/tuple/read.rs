@@ -192,7 +192,7 @@ macro_rules! sequences {
     ($($method:ident($($ignored:ty),*) => $expected:literal);* $(;)?) => {$(
         fn $method<V: Visitor<'de>>(self, $(_: $ignored,)* visitor: V) -> Result<V::Value, FromTupleError> {
             match self.field {
-                Field::Bytes(bytes) => visitor.visit_seq(value::SeqDeserializer::new(bytes.into_iter())),
+                Field::Bytes(bytes) => value::SeqDeserializer::new(bytes.into_iter().map(Byte)).deserialize_any(visitor),
                 _ => self.refuse($expected),
             }
         }
@@ -236,13 +236,25 @@ impl<'de> Deserializer<'de> for FieldReader {
         deserialize_u64 => Int, "int (u64)";
         deserialize_i128 => Int, "int (i128)";
         deserialize_u128 => Int, "int (u128)";
-        deserialize_f32 => Float, "float (f32)";
         deserialize_f64 => Float, "float (f64)";
         deserialize_char => Text, "string (char)";
         deserialize_str => Text, "string";
         deserialize_string => Text, "string";
         deserialize_bytes => Bytes, "bytes";
         deserialize_byte_buf => Bytes, "bytes";
+    }
+
+    fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FromTupleError> {
+        let Field::Float(float) = self.field else {
+            return self.refuse("float (f32)");
+        };
+        let wide = f64::from(float);
+        match wide.is_nan() || f64::from(wide as f32) == wide {
+            true => visitor.visit_f32(wide as f32),
+            false => Err(de::Error::custom(format!(
+                "an f32 cannot hold {wide:?} exactly: use f64"
+            ))),
+        }
     }
 
     sequences! {
@@ -283,6 +295,45 @@ impl<'de> Deserializer<'de> for FieldReader {
     }
 
     forward_to_deserialize_any! { identifier ignored_any }
+}
+
+/// One byte of a field. Only a `u8` can read it, because bytes are not a list of numbers.
+struct Byte(u8);
+
+impl<'de> Deserializer<'de> for Byte {
+    type Error = FromTupleError;
+
+    fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FromTupleError> {
+        Err(de::Error::invalid_type(
+            de::Unexpected::Other("a byte"),
+            &visitor,
+        ))
+    }
+
+    fn deserialize_u8<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, FromTupleError> {
+        visitor.visit_u8(self.0)
+    }
+
+    fn deserialize_newtype_struct<V: Visitor<'de>>(
+        self,
+        _: &'static str,
+        visitor: V,
+    ) -> Result<V::Value, FromTupleError> {
+        visitor.visit_newtype_struct(self)
+    }
+
+    forward_to_deserialize_any! {
+        bool i8 i16 i32 i64 i128 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf option unit
+        unit_struct seq tuple tuple_struct map struct enum identifier ignored_any
+    }
+}
+
+impl IntoDeserializer<'_, FromTupleError> for Byte {
+    type Deserializer = Self;
+
+    fn into_deserializer(self) -> Self {
+        self
+    }
 }
 
 /// A field that is read as a [`Field`], which is an enum for serde.
@@ -381,6 +432,14 @@ mod tests {
         let mixed: (Field, u64, [u8; 2]) = from_tuple(tuple()).expect("these types");
         assert_eq!(mixed, ("task".into(), 300, [1, 2]));
         assert_eq!(from_tuple::<()>(to_tuple(&()).expect("empty")), Ok(()));
+    }
+
+    #[test]
+    fn tuple_read_neither_rounds_nor_cuts() {
+        assert!(reason::<(String, u64, [u8; 1])>().contains("invalid length 2"));
+        assert!(reason::<(String, u64, Vec<f64>)>().contains("invalid type: a byte"));
+        let narrow = |wide: f64| from_tuple::<(f32,)>(Tuple(vec![wide.into()])).ok();
+        assert_eq!([0.5, 0.1, 1e300].map(narrow), [Some((0.5,)), None, None]);
     }
 
     #[test]

@@ -97,8 +97,7 @@ pub enum Op {
 impl Op {
     /// Returns the `out` that puts a tuple back after a cancelled take has won it.
     pub fn put_back(taken: FoundVersion) -> Self {
-        let (space, tuple, attributes) = (taken.id.space().clone(), taken.tuple, taken.attributes);
-        let new = NewTuple { tuple, attributes };
+        let (space, new) = (taken.id.space().clone(), taken.into_put_back());
         Self::Out { space, new }
     }
 
@@ -192,8 +191,8 @@ pub enum Outcome {
 pub struct KeyVersion {
     pub id: VersionId,
     pub hash: ContentHash,
-    /// The author of this version, or `None` for version 0.
-    pub author: Option<PublicKey>,
+    /// The client key that wrote this version, or `None` for version 0.
+    pub signer: Option<PublicKey>,
     /// The content, or `None` for version 0.
     pub content: Option<NewTuple>,
 }
@@ -204,9 +203,16 @@ impl KeyVersion {
         Self {
             id: id.at(0),
             hash: key::UNWRITTEN,
-            author: None,
+            signer: None,
             content: None,
         }
+    }
+
+    /// Returns the signer, unless the version is anonymous.
+    pub fn author(&self) -> Option<PublicKey> {
+        let attributes = self.content.as_ref()?.attributes.as_ref();
+        self.signer
+            .filter(|_| !Attributes::are_anonymous(attributes))
     }
 
     /// Returns the value, unless the key is unwritten, was deleted, or has expired.

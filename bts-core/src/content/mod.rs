@@ -95,6 +95,15 @@ pub struct NewTuple {
     pub attributes: Option<Attributes>,
 }
 
+impl NewTuple {
+    /// Marks the tuple as one that its signer only passes on, so that readers get no author.
+    #[must_use]
+    pub fn anonymous(mut self) -> Self {
+        self.attributes.get_or_insert_default().is_anonymous = true;
+        self
+    }
+}
+
 impl From<Tuple> for NewTuple {
     fn from(tuple: Tuple) -> Self {
         let attributes = None;

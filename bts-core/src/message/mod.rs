@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use crate::consensus::certificate::VoteBatch;
-use crate::content::{Attributes, Content, Decision};
+use crate::content::{Attributes, Content, Decision, NewTuple};
 use crate::crypto::sign::SignedBytes;
 use crate::hash::Digest;
 use crate::ids::{
@@ -382,8 +382,23 @@ pub struct Proposal {
 pub struct FoundVersion {
     pub id: VersionId,
     pub hash: ContentHash,
-    /// The client key that wrote this version, by `out` or by a swap.
-    pub author: PublicKey,
+    /// The client key that wrote this version, by `out` or by a swap. Use [`author`](Self::author) to decide whether to trust the
+    /// tuple.
+    pub signer: PublicKey,
     pub tuple: Tuple,
     pub attributes: Option<Attributes>,
+}
+
+impl FoundVersion {
+    /// Returns the signer, unless the tuple is anonymous.
+    pub fn author(&self) -> Option<PublicKey> {
+        (!Attributes::are_anonymous(self.attributes.as_ref())).then_some(self.signer)
+    }
+
+    /// Returns the content that puts this tuple back after a take. It is anonymous, because the taker has not chosen the tuple
+    /// (R-4.3b).
+    pub fn into_put_back(self) -> NewTuple {
+        let (tuple, attributes) = (self.tuple, self.attributes);
+        NewTuple { tuple, attributes }.anonymous()
+    }
 }

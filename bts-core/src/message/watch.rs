@@ -85,8 +85,16 @@ pub struct JournalPage {
 pub struct JournalEvent {
     pub id: VersionId,
     /// The client key that wrote the tuple.
-    pub author: PublicKey,
+    pub signer: PublicKey,
+    pub is_anonymous: bool,
     pub tuple: Tuple,
     /// Whether the tuple was taken, replaced or has expired. Otherwise it was written.
     pub is_taken: bool,
+}
+
+impl JournalEvent {
+    /// Returns the signer, unless the tuple is anonymous.
+    pub fn author(&self) -> Option<PublicKey> {
+        (!self.is_anonymous).then_some(self.signer)
+    }
 }

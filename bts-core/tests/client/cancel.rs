@@ -67,6 +67,8 @@ fn cancel_in_that_wins_puts_the_tuple_back() {
     assert_eq!(back.len(), 4);
     assert_eq!(back[0].1.tuple, entry.tuple);
     assert_ne!(back[0].1.id, entry.id);
+    let attributes = back[0].1.attributes.as_ref();
+    assert!(attributes.is_some_and(|it| it.is_anonymous), "R-4.3b");
     assert!(!harness.client.is_idle());
     harness.replies(0..3, back[0].0, &ReplyBody::Ack);
     assert!(harness.client.is_idle());

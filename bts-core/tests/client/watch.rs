@@ -86,7 +86,8 @@ impl Fixture {
 
 fn written(number: u64) -> JournalEvent {
     JournalEvent {
-        author: PublicKey([5; 32]),
+        signer: PublicKey([5; 32]),
+        is_anonymous: false,
         id: VersionId::written(space(), PublicKey([1; 32]), Session(1), Seq(number)),
         tuple: tuple(number),
         is_taken: false,
@@ -115,6 +116,18 @@ fn watch_r87_delivers_a_change_once_after_f_plus_1_equal_reports() {
     fixture.harness.reply(2, fixture.request, page);
     assert_eq!(fixture.report(3, &[written(1)]), []);
     assert_eq!(fixture.idle(), []);
+}
+
+#[test]
+fn watch_r43b_faulty_replica_cannot_give_an_anonymous_tuple_an_author() {
+    let mut fixture = Fixture::started(4);
+    let anonymous = || JournalEvent {
+        is_anonymous: true,
+        ..written(1)
+    };
+    assert_eq!(fixture.report(0, &[anonymous()]), []);
+    assert_eq!(fixture.report(3, &[written(1)]), []);
+    assert_eq!(fixture.report(1, &[anonymous()]), [Journal(anonymous())]);
 }
 
 #[test]

@@ -177,6 +177,7 @@ fn take_ill_formed_is_refused() {
             read,
             take: None,
             expiry: None,
+            is_anonymous: false,
         })
     };
     let most = swap(1, attributes(ACCESS_KEYS_MAX));

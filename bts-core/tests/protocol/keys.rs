@@ -19,6 +19,7 @@ use crate::samples::{Named, Samples};
 use crate::support::{entry_payload, id_in, signed, take_payload};
 
 const EXPIRING: Attributes = Attributes {
+    is_anonymous: false,
     read: None,
     take: None,
     expiry: Some(Expiry {
@@ -70,7 +71,8 @@ impl Samples {
         let content = self.key_content();
         let current = ReplyBody::Current(Some((1, Disclosed(content.to_wire()))));
         let change = JournalEvent {
-            author: PublicKey([5; 32]),
+            signer: PublicKey([5; 32]),
+            is_anonymous: false,
             id: content.id.clone(),
             tuple: content.tuple.clone(),
             is_taken: true,

@@ -49,6 +49,7 @@ impl Samples {
             read: None,
             take: Some(vec![client.public()]),
             expiry: None,
+            is_anonymous: false,
         });
         let entry = cluster
             .verifier

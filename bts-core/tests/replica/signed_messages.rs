@@ -160,6 +160,7 @@ pub(crate) fn access(read: Option<&[PublicKey]>, take: Option<&[PublicKey]>) -> 
         read: read.map(Vec::from),
         take: take.map(Vec::from),
         expiry: None,
+        is_anonymous: false,
     })
 }
 

@@ -20,6 +20,7 @@ pub(super) async fn contents(attacker: &Attacker) {
         read: None,
         take: Some(vec![attacker.key()]),
         expiry: None,
+        is_anonymous: false,
     });
     loop {
         let id = scripted.new_id(&space_name(correct_client::SPACE));

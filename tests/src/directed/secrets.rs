@@ -31,6 +31,7 @@ fn secret_swap(c: &Cluster, alice: usize) -> Op {
             read: Some(vec![public(&c.world.setup.client_key(alice))]),
             take: None,
             expiry: None,
+            is_anonymous: false,
         }),
     };
     Op::Take {

@@ -30,6 +30,15 @@ pub(super) struct Stored {
     pub(super) at_us: u64,
 }
 
+impl Stored {
+    pub(super) fn is_anonymous(&self) -> bool {
+        self.new
+            .attributes
+            .as_ref()
+            .is_some_and(|it| it.is_anonymous)
+    }
+}
+
 impl Contents {
     pub(super) fn new(context: SigningContext, skew_per_mille: u64) -> Self {
         Self {

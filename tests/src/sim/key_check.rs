@@ -125,7 +125,7 @@ impl World {
         Some(KeyVersion {
             id: id.clone(),
             hash: ContentHash(self.observer.decided_on(&previous)?.0),
-            author: Some(self.writer_of(id)?.payload.client),
+            signer: Some(self.writer_of(id)?.payload.client),
             content: self.writer_of(id)?.payload.replacement.clone(),
         })
     }

@@ -165,6 +165,7 @@ impl KeyPlan {
             read: None,
             take: Some(vec![me]),
             expiry: Some(keys::draw_expiry(&mut self.rng)),
+            is_anonymous: false,
         };
         let value = Some(self.rng.below(1 << 40).into());
         let (value, attributes) = match (self.name, self.rng.below(12)) {

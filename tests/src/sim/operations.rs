@@ -158,7 +158,7 @@ impl World {
         for found in found {
             // A client may learn of a replacement before any correct replica has stored it.
             let stored = self.contents.stored.get(&found.hash);
-            if stored.is_some_and(|it| (&it.id, it.author) != (&found.id, found.author)) {
+            if stored.is_some_and(|it| (&it.id, it.author) != (&found.id, found.signer)) {
                 self.violation(format!("c{client} gets a wrong author: {found:?}"));
             }
         }

@@ -40,6 +40,7 @@ impl AccessLists {
             read: list(),
             take: list(),
             expiry: None,
+            is_anonymous: false,
         })
     }
 
@@ -49,6 +50,7 @@ impl AccessLists {
             read: Some(self.final_clients.clone()),
             take: None,
             expiry: None,
+            is_anonymous: false,
         }
     }
 

@@ -160,7 +160,8 @@ impl WatchCheck {
             let removed_us = removed.map(|(_, at_us)| *at_us);
             let change = |is_taken| JournalEvent {
                 id: stored.id.clone(),
-                author: stored.author,
+                signer: stored.author,
+                is_anonymous: stored.is_anonymous(),
                 tuple: stored.new.tuple.clone(),
                 is_taken,
             };
@@ -189,7 +190,8 @@ impl WatchCheck {
     ) -> Result<u64, &'static str> {
         // A malicious creator can sign several contents with the same tuple.
         let is_equal = |it: &&Stored| {
-            (&it.id, it.author) == (&change.id, change.author)
+            (&it.id, it.author) == (&change.id, change.signer)
+                && it.is_anonymous() == change.is_anonymous
                 && it.new.tuple == change.tuple
                 && self.sees(it)
         };

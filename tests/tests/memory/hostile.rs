@@ -375,7 +375,12 @@ impl Attack {
         let (read, take) = (list(), list());
         NewTuple {
             tuple: Tuple(fields),
-            attributes: Some(Attributes { read, take, expiry }),
+            attributes: Some(Attributes {
+                read,
+                take,
+                expiry,
+                is_anonymous: false,
+            }),
         }
     }
 

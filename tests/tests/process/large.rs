@@ -249,7 +249,7 @@ async fn many_tuples_are_listed_counted_and_taken_once_with_their_authors() -> O
     );
     while let Some(job) = all.next().await.transpose()? {
         let author = if job.value.1 == 7 { &one } else { &writer };
-        assert_eq!(job.author, author.public_key());
+        assert_eq!(job.author, Some(author.public_key()));
         listed.push(job.value.1);
     }
     listed.sort_unstable();

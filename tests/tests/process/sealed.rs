@@ -39,7 +39,7 @@ async fn sealed_tuples_are_readable_only_for_members() -> Outcome {
             ("salary", "dave", old.value.2 + "!")
         })
         .await?;
-    assert_eq!((old.author, old.value.2.as_str()), (founder, "classified"));
+    assert!(old.author == Some(founder) && old.value.2 == "classified");
     assert_eq!(of_bob.rdp(template!["salary", "eve", _]).await?, None);
 
     of_alice.out(("balance", "dave", -1)).await?;
@@ -102,7 +102,7 @@ async fn sealed_concurrent_replacements_of_the_key_both_count() -> Outcome {
     Ok(())
 }
 
-/// A tuple that is put back has a new author, so the client must seal it again.
+/// A tuple that is put back has a new signer, so the client must seal it again.
 #[tokio::test]
 async fn sealed_cancelled_takes_lose_no_tuple() -> Outcome {
     let (_cluster, [writer, taker, _]) = with_faulty_replica(Behavior::Liar).await;

@@ -67,7 +67,7 @@ pub(crate) async fn run(
 ) -> Result<Exit, Failure> {
     let mut operator = Operator::connect(config).await?;
     let Admin::Change(options) = command else {
-        output.line(operator.cluster().to_toml().trim_end())?;
+        output.lines(operator.cluster().to_toml().trim_end().lines())?;
         return Ok(Exit::Done);
     };
     let change = options.of(operator.cluster());

@@ -442,16 +442,12 @@ fn replacement(text: &str) -> Result<SwapTuple, String> {
 /// Formats an error in `text`. If possible, shows the text with a mark below the mistake.
 fn point_out(text: &str, error: &ParseError) -> String {
     match error {
-        ParseError::Syntax { column, .. } if *column <= 70 && is_one_plain_line(text) => {
+        ParseError::Syntax { column, .. } if *column <= 70 && escape(text) == text => {
             let (shown, indent) = (text.chars().take(78).collect::<String>(), column - 1);
             format!("{error}\n\n  {shown}\n  {:indent$}^", "")
         }
         other => other.to_string(),
     }
-}
-
-fn is_one_plain_line(text: &str) -> bool {
-    !text.contains('\n') && escape(text) == text
 }
 
 #[cfg(test)]

@@ -10,7 +10,8 @@ use crate::output::Output;
 
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct ShowAuthors {
-    /// Also print the client that wrote the tuple or value: its name in the cluster file, or else its public key
+    /// Also print the client that wrote the tuple or value: its name in the cluster file, or else its public key. Data that
+    /// was put back or restored has no author
     #[arg(long)]
     author: bool,
 }
@@ -22,17 +23,21 @@ impl ShowAuthors {
         client: &Client,
         output: &Output,
         line: String,
-        author: PublicKey,
+        author: Option<PublicKey>,
     ) -> String {
         match (self.author, output.json) {
             (false, _) => line,
-            (true, false) => format!(
-                "{line} by {}",
-                client.name_of(author).unwrap_or_else(|| hex(&author.0))
-            ),
+            (true, false) => match author {
+                Some(key) => format!(
+                    "{line} by {}",
+                    client.name_of(key).unwrap_or_else(|| hex(&key.0))
+                ),
+                None => format!("{line} without author"),
+            },
             (true, true) => {
                 let fields = line.strip_suffix('}').expect("a JSON object");
-                format!(r#"{fields},"author":{}}}"#, json(client, author))
+                let author = serde_json::json!(author.map(|key| json(client, key)));
+                format!(r#"{fields},"author":{author}}}"#)
             }
         }
     }

@@ -65,7 +65,7 @@ impl List<'_> {
         match (self.last, self.output.json) {
             (None, true) => self.output.line("[]"),
             (None, false) => Ok(()),
-            (Some(line), true) => self.output.line(&(line + "\n]")),
+            (Some(line), true) => self.output.lines([&line, "]"]),
             (Some(line), false) => self.output.line(&line),
         }
     }

@@ -13,7 +13,8 @@ const VALUES: &str = r#"Values are written like the fields of tuples: 17, 0.5, t
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum KeyCommand {
-    /// Print the value. With --json, also print the version
+    /// Print the value and a line feed. Text and bytes are written unchanged unless you use a terminal, --author or --json. With
+    /// --json, also print the version
     Get {
         name: String,
         #[command(flatten)]

@@ -101,7 +101,7 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         .map_err(|error| Failure::new(Exit::Failed, error))?;
     if let Command::Bench(options) = &args.command {
         let print = |line: &str| {
-            let printed = output.line(line);
+            let printed = output.lines(line.split('\n'));
             printed.map_err(|failure| BenchError::Failed(failure.message))
         };
         let context = args.bench_context()?;

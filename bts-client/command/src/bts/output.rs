@@ -1,6 +1,7 @@
 //! Output to stdout and stderr. Control characters, and others that could mislead readers of a terminal, are escaped.
+//! On stdout this includes line feeds, so data cannot forge a line. Only a single value goes to a file or pipe unchanged.
 
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, IsTerminal, Write};
 
 use bts_client::text::{escape, escape_json, show_tuple, show_tuple_as_json};
 use bts_client::{Error, Field, ResultStream, Tuple};
@@ -33,12 +34,25 @@ impl Output {
 
     /// Prints a single value, and returns the exit code for it. Text has no quotes, so that scripts can use it.
     pub(crate) fn value(&self, value: Option<Field>) -> Result<Exit, Failure> {
-        match &value {
-            None => {}
-            Some(Field::Text(text)) if !self.json => self.line(text)?,
-            Some(other) => self.line(&self.show_value(Some(other)))?,
+        let Some(value) = value else {
+            return Ok(Exit::NotFound);
+        };
+        match (self.unchanged(&value), &value) {
+            (Some(bytes), _) => drop(self.write(&[bytes, b"\n"].concat())?),
+            (None, Field::Text(text)) if !self.json && escape(text) == *text => self.line(text)?,
+            (None, other) => self.line(&self.show_value(Some(other)))?,
         }
-        Ok(Exit::found(value.is_some()))
+        Ok(Exit::Done)
+    }
+
+    /// Returns the bytes of a text or bytes field, unless the output is JSON or goes to a terminal.
+    pub(crate) fn unchanged<'a>(&self, field: &'a Field) -> Option<&'a [u8]> {
+        match field {
+            _ if self.json || io::stdout().is_terminal() => None,
+            Field::Text(text) => Some(text.as_bytes()),
+            Field::Bytes(bytes) => Some(bytes),
+            Field::Int(_) | Field::Float(_) | Field::Bool(_) => None,
+        }
     }
 
     /// Prints a line for each item, until the stream ends or the reader closes the pipe.
@@ -81,19 +95,32 @@ impl Output {
     }
 
     pub(crate) fn line(&self, line: &str) -> Result<(), Failure> {
-        self.try_line(line).map(drop)
+        self.lines([line])
+    }
+
+    pub(crate) fn lines(&self, lines: impl IntoIterator<Item: AsRef<str>>) -> Result<(), Failure> {
+        let lines = lines.into_iter().map(|line| self.escaped(line.as_ref()));
+        self.write(lines.collect::<String>().as_bytes()).map(drop)
     }
 
     /// Prints a line. Returns false if the reader has closed the pipe.
     pub(crate) fn try_line(&self, line: &str) -> Result<bool, Failure> {
-        let line = match self.json {
-            true => escape_json(line),
-            false => escape(line),
-        };
+        self.write(self.escaped(line).as_bytes())
+    }
+
+    fn escaped(&self, line: &str) -> String {
+        match self.json {
+            true => escape_json(line) + "\n",
+            false => escape(line) + "\n",
+        }
+    }
+
+    fn write(&self, bytes: &[u8]) -> Result<bool, Failure> {
         let mut stdout = io::stdout().lock();
-        match writeln!(stdout, "{line}").and_then(|()| stdout.flush()) {
+        match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
             Err(error) if self.needs_reader || error.kind() != ErrorKind::BrokenPipe => {
-                let lost = format!("cannot print: {error}\nthe output was: {line}");
+                let text = String::from_utf8_lossy(bytes);
+                let lost = format!("cannot print: {error}\nthe output was: {}", text.trim_end());
                 Err(Failure::new(Exit::Failed, lost))
             }
             written => Ok(written.is_ok()),
@@ -106,13 +133,14 @@ impl Output {
     }
 }
 
-/// Standard error, with the same escapes as stdout.
+/// Standard error, with the same escapes as stdout, except for line feeds.
 pub(crate) struct Stderr;
 
 impl Write for Stderr {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let text = escape(&String::from_utf8_lossy(bytes));
-        io::stderr().write_all(text.as_bytes())?;
+        let text = String::from_utf8_lossy(bytes);
+        let lines: Vec<_> = text.split('\n').map(escape).collect();
+        io::stderr().write_all(lines.join("\n").as_bytes())?;
         Ok(bytes.len())
     }
 

@@ -120,11 +120,8 @@ async fn print(client: &Client, key: &SealingKey, output: &Output) -> Result<Exi
     };
     let mut lines: Vec<_> = members.map(member).collect();
     lines.sort();
-    output.line(&format!(
-        "fields {}\n{}",
-        fields.join(","),
-        lines.join("\n")
-    ))?;
+    output.line(&format!("fields {}", fields.join(",")))?;
+    output.lines(lines)?;
     Ok(Exit::Done)
 }
 

@@ -25,7 +25,7 @@ pub(crate) async fn run(
     if output.json {
         output.line(&as_json(&replicas, health, size.quorum()).to_string())?;
     } else {
-        output.line(&as_text(
+        output.lines(as_text(
             &replicas,
             &accusations,
             size.quorum(),
@@ -115,7 +115,7 @@ fn as_text(
     accusations: &[Accusation],
     quorum: usize,
     weak_quorum: usize,
-) -> String {
+) -> Vec<String> {
     let progress = |replica: &ReplicaStatus| progress(replica, replicas, quorum);
     let mut rows = vec![TITLES.map(String::from)];
     rows.extend(replicas.iter().map(|one| {
@@ -149,7 +149,7 @@ fn as_text(
             .iter()
             .map(|accusation| describe(accusation, replicas)),
     );
-    lines.join("\n")
+    lines
 }
 
 /// Returns the progress of a replica that answered.
@@ -364,7 +364,7 @@ mod tests {
             Exit::NotFound
         );
         let accused = four([accuser(), accuser(), ok(), ok()]);
-        let text = as_text(&accused, &accusations(&accused), 3, 2);
+        let text = as_text(&accused, &accusations(&accused), 3, 2).join("\n");
         assert!(text.contains("10.0.0.2:7400  faulty"), "{text}");
         let of_client = || report(&[(9, 7)]);
         assert_eq!(
@@ -379,7 +379,7 @@ mod tests {
     #[test]
     fn status_table_names_silent_and_accused_replicas() {
         let replicas = [replica(0, report(&[(1, 7)])), replica(1, None)];
-        let text = as_text(&replicas, &accusations(&replicas), 3, 2);
+        let text = as_text(&replicas, &accusations(&replicas), 3, 2).join("\n");
         let expected = "\
 REPLICA  NAME       ADDRESS        STATE        DATA     VERSION  UP    ENTRIES  BLOCKED  SESSIONS  PEERS  REFUSED
 s0       replica-0  10.0.0.0:7400  ok           cut off  0.1.0    1m1s  12       0        0         0      0
@@ -395,7 +395,7 @@ s1 relayed forged messages: seen by s0 (7)";
         let full = replicas[1].report.as_mut().expect("it has one");
         full.disk_warning = Some("disk full\nok".into());
         assert_eq!(health_of(&replicas), Exit::NotFound);
-        let text = as_text(&replicas, &[], 3, 2);
+        let text = as_text(&replicas, &[], 3, 2).join("\n");
         assert!(text.contains("  full  "), "{text}");
         assert!(text.ends_with("\ns1: disk full ok"), "{text}");
         let json = as_json(&replicas, Exit::NotFound, 3);
@@ -447,7 +447,7 @@ s1 relayed forged messages: seen by s0 (7)";
         let all: Vec<_> = (0..4).map(shown).collect();
         let expected = ["up to date", "up to date", "cut off", "catching up, 42%"];
         assert_eq!(all, expected);
-        let text = as_text(&replicas, &[], 3, 2);
+        let text = as_text(&replicas, &[], 3, 2).join("\n");
         let line = "s3: catching up with s1: compared 20 of its own 90 entries, fetched 64 missing ones, is fetching 7; 0 may have been taken meanwhile";
         assert!(text.ends_with(line), "{text}");
         let json = as_json(&replicas, Exit::Done, 3);

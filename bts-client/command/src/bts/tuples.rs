@@ -1,6 +1,6 @@
 //! The commands that write, read and take tuples.
 
-use std::io::{IsTerminal, Write, stdout};
+use std::io::{Write, stdout};
 
 use bts_client::{Authored, Client, Field, Mode, Query, Space, Tuple};
 
@@ -109,13 +109,7 @@ impl Printer<'_> {
             return self.lines(read.authors, found);
         };
         let field = &found.value.0[position];
-        let bytes = match field {
-            _ if self.output.json || stdout().is_terminal() => None,
-            Field::Text(text) => Some(text.as_bytes()),
-            Field::Bytes(bytes) => Some(&bytes[..]),
-            Field::Int(_) | Field::Float(_) | Field::Bool(_) => None,
-        };
-        let Some(bytes) = bytes else {
+        let Some(bytes) = self.output.unchanged(field) else {
             return self.output.value(Some(field.clone()));
         };
         let written = stdout().write_all(bytes).and_then(|()| stdout().flush());
@@ -125,11 +119,9 @@ impl Printer<'_> {
     }
 
     fn lines(&self, authors: ShowAuthors, found: &[Authored<Tuple>]) -> Result<Exit, Failure> {
-        let lines: Vec<_> = found.iter().map(|it| self.line(authors, it)).collect();
-        if !lines.is_empty() {
-            self.output.line(&lines.join("\n"))?;
-        }
-        Ok(Exit::found(!lines.is_empty()))
+        self.output
+            .lines(found.iter().map(|it| self.line(authors, it)))?;
+        Ok(Exit::found(!found.is_empty()))
     }
 
     fn line(&self, authors: ShowAuthors, found: &Authored<Tuple>) -> String {

@@ -24,8 +24,9 @@ impl Ttl {
 /// 1.10.
 pub(crate) fn parse(text: &str) -> Result<Field, String> {
     let parsed = parse_tuple(&format!("({text})")).map_or_else(|_| Vec::new(), |tuple| tuple.0);
+    let is_quoted = text.starts_with(['"', 'x']) && text.ends_with('"');
     Ok(match parsed.as_slice() {
-        [field] if text.ends_with('"') || show(field) == text => field.clone(),
+        [field] if is_quoted || show(field) == text => field.clone(),
         _ => text.into(),
     })
 }
@@ -48,9 +49,9 @@ pub(crate) fn json_object(fields: &[(&str, String)]) -> String {
 }
 
 pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
-    let seconds = text.parse().ok().filter(|seconds| *seconds >= 0.1);
-    let time = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    time.ok_or_else(|| "expected seconds, at least 0.1".into())
+    let seconds = text.parse().ok().filter(|it| (0.1..=1e9).contains(it));
+    let time = seconds.map(Duration::from_secs_f64);
+    time.ok_or_else(|| "expected seconds from 0.1 to 1e9".into())
 }
 
 fn without_brackets(list: &str) -> String {
@@ -62,11 +63,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn value_of_seconds_has_limits() {
+        assert_eq!(seconds("1e9"), Ok(Duration::from_secs(1_000_000_000)));
+        for extreme in ["1e15", "18446744073709551", "0.000001", "nan", "inf", "-1"] {
+            assert!(seconds(extreme).is_err(), "{extreme}");
+        }
+    }
+
+    #[test]
     fn value_is_a_field_or_else_text() {
         assert_eq!(parse("17"), Ok(17.into()));
         assert_eq!(parse(r#""17""#), Ok("17".into()));
         assert_eq!(parse(r#"x"BEEF""#), Ok(vec![0xbe, 0xef].into()));
-        for text in ["alice", "0xbeef", "1.10", "007", "1, 2", "", "{\"a\": 1}"] {
+        for text in [
+            "alice",
+            "0xbeef",
+            "1.10",
+            "007",
+            "1, 2",
+            "",
+            " \"a\"",
+            "{\"a\": 1}",
+        ] {
             assert_eq!(parse(text), Ok(text.into()));
         }
     }

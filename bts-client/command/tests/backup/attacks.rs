@@ -31,8 +31,9 @@ async fn backup_reports_poison_and_saves_everything_else() -> Outcome {
     eve.space("jobs")?.out(("huge", large(2, 300_000))).await?;
     eve.space("vault")?.out(("unreadable", 1)).await?;
     // This task is too large for the fields that are added when a task is released.
-    let input = Field::Bytes(vec![0; 65_480]);
-    jobs.out(("task", "q", "running", 1, "id", 0, "", input, "", ""))
+    let input = Field::Bytes(vec![0; 65_444]);
+    let id = "019b52f0-7c00-7abc-8def-0123456789ab";
+    jobs.out(("task", "q", "running", 1, id, 0, "", input, "", "{}"))
         .await?;
     // The space now looks sealed, and so does a tuple of Bob.
     jobs.create_sealing_key(&[], &[]).await?;

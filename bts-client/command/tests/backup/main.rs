@@ -177,7 +177,7 @@ async fn compare(new: &Site) -> Outcome {
     assert_eq!(space.count(template!["twin", 0.5, true]).await?, 3);
     let file = template!["file", ?Vec<u8>, ?String];
     let file = space.rd(file.with_author()).await?;
-    assert!(file.author == ann.public_key() && file.value.1 == large(0, 200_000));
+    assert!(file.author.is_none() && file.value.1 == large(0, 200_000));
     assert_eq!(file.value.2, "bts-large-value: only looks like one");
     let private = template!["private", _];
     assert_eq!(eve.space("shop")?.count(&private).await?, 0);

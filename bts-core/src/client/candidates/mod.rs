@@ -292,7 +292,7 @@ impl Candidates {
             let choice = FoundVersion {
                 id: view.id.clone(),
                 hash,
-                author: content.author,
+                signer: content.author,
                 tuple: content.tuple.clone(),
                 attributes: content.attributes.clone(),
             };

@@ -13,7 +13,7 @@ use crate::message::Reply;
 #[derive(Debug)]
 pub(super) enum CompareAndSwap {
     /// No take request exists yet. The operation stays here while another operation of this client tries to take the same version.
-    Waiting(VersionId, ContentHash, Option<NewTuple>),
+    Waiting(VersionId, ContentHash, Option<Box<NewTuple>>),
     /// The take request waits to be signed.
     Signing(Box<TakeRequest>),
     /// The take request was sent, so it may win.
@@ -49,7 +49,7 @@ impl Operation for CompareAndSwap {
                 if step.shared.taken_versions.leave_to_other(id, step.op_id) {
                     return None;
                 }
-                match step.begin_take(id.clone(), *hash, replacement.take()) {
+                match step.begin_take(id.clone(), *hash, replacement.take().map(|new| *new)) {
                     Ok(take) => *self = Self::Signing(Box::new(take)),
                     Err(malformed) => return Some(Outcome::Malformed(malformed.to_string())),
                 }

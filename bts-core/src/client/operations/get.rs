@@ -43,7 +43,7 @@ impl Get {
                 verified.is_some_and(|verified| step.checked(from, verified).is_some())
             };
             if is_valid {
-                let author = Some(content.author);
+                let signer = Some(content.author);
                 let content = Some(NewTuple {
                     tuple: content.tuple,
                     attributes: content.attributes,
@@ -51,7 +51,7 @@ impl Get {
                 return KeyVersion {
                     id,
                     hash,
-                    author,
+                    signer,
                     content,
                 };
             }

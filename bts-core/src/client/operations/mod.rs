@@ -101,7 +101,7 @@ pub(super) fn begin(step: &mut Step<'_>, op: Op) -> Result<Box<dyn Operation>, M
             id,
             hash,
             replacement,
-        } => Box::new(CompareAndSwap::Waiting(id, hash, replacement)),
+        } => Box::new(CompareAndSwap::Waiting(id, hash, replacement.map(Box::new))),
         Op::Watch {
             space,
             template,

@@ -16,7 +16,7 @@ const REPORTS_WITHIN: Span = Span::from_millis(2_000);
 /// Maximum number of removals that wait until the write of their tuple is delivered.
 const DELAYED_REMOVALS_MAX: usize = 1024;
 
-/// Identifies an event: the hash of its id, author and tuple, and whether the tuple was taken.
+/// Identifies an event: the hash of its id, signer, anonymity and tuple, and whether the tuple was taken.
 type EventId = (Digest, bool);
 
 /// Counts the reports of events, and delivers each event once `f+1` replicas have reported it.
@@ -56,7 +56,7 @@ impl WatchTally {
 
     /// Counts the report of an event.
     pub(super) fn on_event(&mut self, from: ReplicaId, event: JournalEvent, now: Time) {
-        let written = (&event.id, event.author, &event.tuple);
+        let written = (&event.id, event.signer, event.is_anonymous, &event.tuple);
         let hasher = Hasher::new(Domain::Watched).part(&codec::encode(&written));
         let id = (hasher.finish(), event.is_taken);
         if let Some(&(delivered_at, mut reporters)) = self.delivered.values.get(&id) {
@@ -205,7 +205,8 @@ mod tests {
         let mut tally = WatchTally::new(ClusterSize::new(4, 1).expect("legal"));
         let id = key::id(&SpaceName::new("s").expect("legal"), "k", 0);
         let event = JournalEvent {
-            author: crate::ids::PublicKey([1; 32]),
+            signer: crate::ids::PublicKey([1; 32]),
+            is_anonymous: false,
             id,
             tuple: key::tuple("k", None),
             is_taken: false,

@@ -100,7 +100,8 @@ fn read_journal(
         {
             page.events.push(JournalEvent {
                 id: item.held.id(),
-                author: item.held.author(),
+                signer: item.held.author(),
+                is_anonymous: attributes.is_some_and(|it| it.is_anonymous),
                 tuple,
                 is_taken,
             });

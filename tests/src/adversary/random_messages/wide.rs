@@ -292,7 +292,8 @@ impl RandomMessages<'_> {
         let events = self.one_or_several(|random| {
             let id = random.id()?;
             Some(JournalEvent {
-                author: *id.origin(),
+                signer: *id.origin(),
+                is_anonymous: false,
                 id,
                 tuple: random.tuple(),
                 is_taken: random.rng.once_in(2),

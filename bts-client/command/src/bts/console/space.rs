@@ -119,7 +119,7 @@ fn show(client: &Client, mut listed: Vec<Authored<Tuple>>, is_complete: bool) ->
         .sort_unstable_by(|one, other| (&one.value, one.author).cmp(&(&other.value, other.author)));
     let (mut tuples, mut tasks) = (Vec::new(), Vec::new());
     for Authored { author, value } in listed {
-        let author = short_name(client, author);
+        let author = author.map(|key| short_name(client, key));
         let Some(task) = TaskInfo::from_tuple(&value) else {
             tuples.push(json!({ "text": shorten(&show_tuple(&value)), "author": author }));
             continue;

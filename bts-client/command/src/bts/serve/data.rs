@@ -180,7 +180,7 @@ async fn get_key(State(server): Shared, Path((space, key)): Path<(String, String
     let show = |it: Authored<Field>| {
         (
             field_value(&it.value),
-            authors::json(&server.client, it.author),
+            it.author.map(|key| authors::json(&server.client, key)),
         )
     };
     let (value, author) = current.value.map(show).unzip();
@@ -222,7 +222,7 @@ fn found(server: &Server, found: Option<Authored<Tuple>>) -> Value {
     let show = |it: Authored<Tuple>| {
         (
             tuple_values(&it.value),
-            authors::json(&server.client, it.author),
+            it.author.map(|key| authors::json(&server.client, key)),
         )
     };
     let (tuple, author) = found.map(show).unzip();

@@ -271,7 +271,7 @@ components:
             required: [task]
             properties:
               task: { $ref: '#/components/schemas/Field' }
-              after: { type: array, items: { type: string }, description: Ids of tasks that must finish first. }
+              after: { type: array, items: { type: string }, description: Ids of tasks of the same queue that must finish first. }
               timeout: { $ref: '#/components/schemas/Timeout' }
     Work:
       content:
@@ -320,7 +320,7 @@ components:
           schema:
             type: object
     Found:
-      description: The tuple and its author. Both are null if nothing matched at one instant during the request.
+      description: The tuple and its author. Both are null if nothing matched at one instant during the request. A tuple that was put back or restored has no author.
       content:
         application/json:
           schema: { $ref: '#/components/schemas/Found' }
@@ -354,7 +354,7 @@ components:
             properties:
               event: { enum: [started, written, taken, missed, error] }
               tuple: { $ref: '#/components/schemas/Tuple' }
-              author: { $ref: '#/components/schemas/Author' }
+              author: { anyOf: [{ $ref: '#/components/schemas/Author' }, { type: 'null' }] }
     Key:
       description: The value and its author, or nulls. A key that was never set has version 0.
       content:

@@ -20,16 +20,17 @@ pub(super) async fn run(queue: &Queue, output: &Output) -> Result<Exit, Failure>
                 output.line(&as_json(task))?;
             }
         }
-        false => output.line(&as_text(&tasks, SystemTime::now()))?,
+        false => output.lines(as_text(&tasks, SystemTime::now()))?,
     }
     Ok(Exit::Done)
 }
 
 /// Formats the number of tasks in each state, and a line for each task that runs or has failed.
-fn as_text(tasks: &[TaskInfo], now: SystemTime) -> String {
+fn as_text(tasks: &[TaskInfo], now: SystemTime) -> Vec<String> {
     let count = |name: &str| tasks.iter().filter(|task| state(task) == name).count();
     let counts = STATES.map(|name| format!("{} {name}", count(name)));
-    let mut text = counts.join(", ") + "; tasks whose results were read are no longer in the queue";
+    let mut lines =
+        vec![counts.join(", ") + "; tasks whose results were read are no longer in the queue"];
     for task in tasks {
         let details = match &task.state {
             TaskState::Running {
@@ -57,9 +58,9 @@ fn as_text(tasks: &[TaskInfo], now: SystemTime) -> String {
             _ => continue,
         };
         let shown = shortened(&value::show(&task.task));
-        text += &format!("\n{:8} {}  {shown}  {details}", state(task), task.id);
+        lines.push(format!("{:8} {}  {shown}  {details}", state(task), task.id));
     }
-    text
+    lines
 }
 
 const STATES: [&str; 5] = ["blocked", "waiting", "running", "finished", "failed"];

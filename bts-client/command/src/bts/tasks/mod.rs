@@ -24,6 +24,8 @@ type Queue = Tasks<Field, Field>;
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
     /// Add a task for each non-empty line of the standard input, and print the ids of the tasks
+    ///
+    /// A task has all bytes of its line, except for the line feed.
     Push {
         queue: String,
         #[command(flatten)]
@@ -31,8 +33,9 @@ pub(crate) enum Command {
     },
     /// Run a program for each task, until the queue is closed and all tasks have ended, or until Ctrl-C
     ///
-    /// The program reads the task from its standard input, and writes the result to its standard output. If the program fails,
-    /// the task is tried again, until it has used its --attempts. Run the same command on any number of hosts.
+    /// The program reads the task from its standard input, and writes the result to its standard output. Both arrive byte for
+    /// byte: no line feed is added or removed. If the program fails, the task is tried again, until it has used its --attempts.
+    /// Run the same command on any number of hosts.
     ///
     /// If the program fails, the end of its standard error becomes the error of the task. Otherwise its standard error is
     /// discarded, so let the program write logs to a file.
@@ -47,6 +50,8 @@ pub(crate) enum Command {
         options: WorkOptions,
     },
     /// Print a JSON object for each finished task: {"id", "task", "result"} or {"id", "task", "error"}
+    ///
+    /// A task or result that is not UTF-8 is printed as {"bytes": "00ff"}.
     ///
     /// Several readers share the results. After a crash, a result may be printed again, with the same id. The command ends when the
     /// queue is closed and all results are read. Failed tasks do not change the exit code.
@@ -86,8 +91,8 @@ pub(crate) struct PushOptions {
     /// Priority of the tasks. Only `work --order priority` respects it
     #[arg(long, value_enum, default_value_t)]
     priority: PriorityArg,
-    /// Let the new tasks wait until the task with this id has finished. Repeat the option to wait for several tasks. Tasks that
-    /// are no longer in the queue count as finished. If a dependency fails or is cancelled, the new tasks fail too
+    /// Let the new tasks wait until this task of the same queue has finished. Repeat the option to wait for several tasks. Tasks
+    /// that are no longer in the queue count as finished. If a dependency fails or is cancelled, the new tasks fail too
     #[arg(long, value_name = "ID")]
     after: Vec<String>,
 }

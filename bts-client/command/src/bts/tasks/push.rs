@@ -43,7 +43,7 @@ pub(super) async fn run(
             true => format!(r#"{{"id":"{id}"}}"#),
             false => id,
         });
-        output.line(&lines.collect::<Vec<_>>().join("\n"))?;
+        output.lines(lines)?;
     }
     Ok(Exit::Done)
 }
@@ -69,13 +69,8 @@ fn lines() -> mpsc::Receiver<Result<Field, Failure>> {
     receiver
 }
 
-/// Converts a line or the output of a program to a field. Removes one trailing line break.
-pub(super) fn field(mut bytes: Vec<u8>) -> Field {
-    for end in [b'\n', b'\r'] {
-        if bytes.last() == Some(&end) {
-            bytes.pop();
-        }
-    }
+/// Converts a line or the output of a program to a field. All bytes stay.
+pub(super) fn field(bytes: Vec<u8>) -> Field {
     match String::from_utf8(bytes) {
         Ok(text) => Field::Text(text),
         Err(error) => Field::Bytes(error.into_bytes()),

@@ -159,9 +159,9 @@ async fn write(input: Option<ChildStdin>, task: Field) -> io::Result<()> {
         return Ok(());
     };
     let bytes = match task {
-        Field::Text(text) => format!("{text}\n").into_bytes(),
+        Field::Text(text) => text.into_bytes(),
         Field::Bytes(bytes) => bytes,
-        other => format!("{}\n", crate::value::json(&other)).into_bytes(),
+        other => crate::value::json(&other).into_bytes(),
     };
     match input.write_all(&bytes).await {
         // The program need not read its task.
@@ -191,6 +191,8 @@ async fn read(
         tokio::time::sleep(DRAIN_TIMEOUT).await;
     };
     let read = tokio::select! {
+        // Output that has arrived counts, even if this process was stalled until the timeout.
+        biased;
         read = reading => read,
         () = late => Ok(()),
     };

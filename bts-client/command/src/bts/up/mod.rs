@@ -51,7 +51,7 @@ pub(crate) async fn run(
         if options.demo {
             playground.start_demo()?;
         }
-        output.line(&welcome(&directory, &console.address, output.json))?;
+        output.lines(welcome(&directory, &console.address, output.json).split('\n'))?;
         tokio::select! {
             failure = console.serve(client.clone(), Some(controls)) => Err(failure),
             never = playground.run() => match never {},

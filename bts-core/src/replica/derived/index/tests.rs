@@ -64,6 +64,7 @@ impl Random {
             read,
             take,
             expiry: None,
+            is_anonymous: false,
         })
     }
 }

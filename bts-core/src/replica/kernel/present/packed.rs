@@ -272,6 +272,7 @@ mod tests {
             read: keys,
             take: Some(Vec::new()),
             expiry: None,
+            is_anonymous: false,
         };
         for attributes in [None, Some(attributes)] {
             let value = entry(signer.public(), attributes);

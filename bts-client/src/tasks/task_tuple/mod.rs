@@ -12,6 +12,7 @@ use bts_core::codec;
 use bts_core::limits::TUPLE_BYTES_MAX;
 use serde::{Deserialize, Serialize};
 
+use super::id;
 use crate::tuple::{Field, to_tuple};
 use crate::value::shortened;
 
@@ -178,12 +179,17 @@ impl TaskTuple {
         self.bytes() + codec::encoded_len(result) + NOTES_BYTES / 2 <= TUPLE_BYTES_MAX
     }
 
-    /// Reads a task from its tuple. Returns `None` if the tuple contains no task. Notes that cannot be read are ignored, so that
-    /// a malicious tuple cannot stop a worker.
+    /// Reads a task from its tuple. Returns `None` if the tuple is malformed. Any client can write such a tuple, so all tasks that
+    /// come from the space pass through this function.
     pub(crate) fn from_row(row: Row) -> Option<Self> {
-        let (_, queue, state, priority, id, revision, holder, input, output, notes) = row;
-        let state = State::ALL.into_iter().find(|one| one.name() == state)?;
-        Some(Self {
+        let (kind, queue, state, priority, id, revision, holder, input, output, notes) = row;
+        let is_named = |one: &State| one.name() == state && one.kind() == kind;
+        let state = State::ALL.into_iter().find(is_named)?;
+        let notes: Notes = serde_json::from_str(&notes).ok()?;
+        let blocker = (state == State::Blocked).then_some(&holder);
+        let mut ids = notes.after.iter().chain(blocker);
+        let is_valid = id::is_well_formed(&id) && ids.all(|it| id::is_well_formed(it));
+        is_valid.then_some(Self {
             queue,
             state,
             priority,
@@ -192,8 +198,15 @@ impl TaskTuple {
             holder,
             input,
             output,
-            notes: serde_json::from_str(&notes).unwrap_or_default(),
+            notes,
         })
+    }
+
+    /// Returns the failed task that replaces a malformed tuple. It has the same input, and the id `new_id`.
+    pub(crate) fn rejected(row: Row, new_id: String) -> Self {
+        let (_, queue, _, _, id, _, _, input, _, _) = row;
+        let error = format!("a client has written a malformed task with the id {id:?}");
+        Self::new(&queue, new_id, 0, input).failed_permanently(&error)
     }
 
     pub(crate) fn to_row(&self) -> Row {
@@ -339,6 +352,12 @@ impl TaskTuple {
         self.state.kind() == TASK
     }
 
+    /// Returns whether only a worker's own step leads from `old` to this revision: a heartbeat or a result.
+    pub(crate) fn is_report_after(&self, old: &Self) -> bool {
+        let has_result = self.state == State::Finished && !self.notes.has_failed;
+        old.state == State::Running && (self.state == State::Running || has_result)
+    }
+
     /// Returns how long the holder may send no heartbeat.
     pub(crate) fn heartbeat_timeout(&self) -> Duration {
         let (min, max) = HEARTBEAT_TIMEOUTS.into_inner();
@@ -366,7 +385,7 @@ impl TaskTuple {
         if self.bytes() <= TUPLE_BYTES_MAX {
             return self;
         }
-        let mut next = Self::new(&self.queue, shortened(&self.id), 0, nothing());
+        let mut next = Self::new(&self.queue, self.id, 0, nothing());
         next.revision = self.revision;
         next.state = State::Finished;
         next.notes.has_failed = true;
@@ -381,119 +400,4 @@ fn nothing() -> Field {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::tasks::find::{of_kind, revision};
-    use crate::template::Query;
-    use crate::tuple::to_tuple;
-
-    fn task() -> TaskTuple {
-        TaskTuple::new("frames", "id-1".into(), 1, "scene".into())
-    }
-
-    fn worker() -> Holder {
-        Holder {
-            name: "bob".into(),
-            heartbeat_timeout: Duration::from_secs(30),
-        }
-    }
-
-    #[test]
-    fn task_tuple_is_the_same_after_it_was_stored() {
-        let running = task()
-            .claimed(&worker(), 1_700_000_000_000)
-            .renewed("half", 1_700_000_007_500);
-        let again = TaskTuple::from_row(running.to_row()).expect("it is a task");
-        assert_eq!(again, running);
-        assert_eq!(again.revision, 2);
-        assert_eq!(again.heartbeat_timeout(), Duration::from_secs(30));
-    }
-
-    /// A worker that lost its claim names a revision that no longer exists.
-    #[test]
-    fn task_tuple_each_step_makes_a_new_revision() {
-        let running = task().claimed(&worker(), 0);
-        let old = revision(running.revision, &running.id, "frames");
-        let steps = [
-            running.clone().renewed("", 0),
-            running.clone().expired(),
-            running.clone().failed("boom", 2),
-            running.clone().delivered(1.into()).expect("it fits"),
-        ];
-        let matches = |task: &TaskTuple| {
-            let tuple = to_tuple(&task.to_row()).expect("a tuple");
-            old.template().matches(&tuple)
-        };
-        assert!(matches(&running));
-        assert!(!steps.iter().any(matches));
-    }
-
-    #[test]
-    fn task_tuple_unfinished_tasks_share_a_template() {
-        let matches = |task: &TaskTuple| {
-            let tuple = to_tuple(&task.to_row()).expect("a tuple");
-            of_kind(TASK, "frames").template().matches(&tuple)
-        };
-        let running = task().claimed(&worker(), 0);
-        let finished = running.clone().delivered(1.into()).expect("it fits");
-        assert!(
-            [task(), task().blocked_by("id-0"), running]
-                .iter()
-                .all(matches)
-        );
-        assert!(!matches(&finished));
-    }
-
-    #[test]
-    fn task_tuple_counts_failures_as_attempts_but_not_lost_claims() {
-        let again = |tuple: TaskTuple| tuple.claimed(&worker(), 0);
-        let once = again(task()).failed("first", 2);
-        assert_eq!((once.state, once.notes.failures), (State::Waiting, 1));
-        let lost = (1..LOST_CLAIMS_MAX).fold(once, |task, _| again(task).expired());
-        assert_eq!((lost.state, lost.notes.failures), (State::Waiting, 1));
-        let failed = again(lost.clone()).failed("second", 2);
-        assert!(failed.state == State::Finished && failed.notes.has_failed);
-        assert_eq!(failed.notes.errors, ["first", "second"]);
-        assert!(again(lost).expired().notes.has_failed);
-
-        let reading = again(failed);
-        assert_eq!(reading.state, State::Reading);
-        let kept = reading.clone().confirmed().expect("it can be tried again");
-        assert_eq!(kept.state, State::Failed);
-        assert_eq!(kept.retried().notes, Notes::default());
-        assert_eq!(reading.expired().state, State::Finished);
-    }
-
-    /// A task whose notes do not fit into its tuple fails, and does not stop the worker that claims it.
-    #[test]
-    fn task_tuple_too_large_for_notes_fails() {
-        let large =
-            |bytes| TaskTuple::new("frames", "id-1".into(), 1, Field::Bytes(vec![0; bytes]));
-        assert!(large(56_000).fits_with_notes() && !large(60_000).fits_with_notes());
-        let mut full = large(TUPLE_BYTES_MAX - 70);
-        full.notes.errors = vec!["x".into(); 3];
-        let mut with_long_id = task();
-        with_long_id.id = "x".repeat(TUPLE_BYTES_MAX - 70);
-        for task in [full, with_long_id] {
-            let claimed = task.claimed(&worker(), 0);
-            assert!(claimed.notes.has_failed && claimed.bytes() < 2000);
-        }
-    }
-
-    /// Errors do not displace the task, even if they are longer as JSON than as text.
-    #[test]
-    fn task_tuple_of_the_largest_task_fits_with_all_its_errors() {
-        let mut task = TaskTuple::new("frames", "id-1".into(), 1, Field::Bytes(vec![0; 57_000]));
-        while !task.fits_with_notes() {
-            task.input = Field::Bytes(vec![0; task.bytes() - NOTES_BYTES - 1_000]);
-        }
-        let input = task.input.clone();
-        for _ in 0..20 {
-            task = task
-                .claimed(&worker(), u64::MAX)
-                .renewed(&"\u{1}".repeat(900), u64::MAX);
-            task = task.failed(&"\u{1}".repeat(900), u32::MAX);
-        }
-        assert_eq!((task.notes.errors.len(), &task.input), (ERRORS_MAX, &input));
-    }
-}
+mod tests;

@@ -1,0 +1,178 @@
+//! Stores tasks, results and the values of keys as fields of a tuple.
+//!
+//! A value that can be a field is stored as that field: text, numbers, booleans, bytes. Any other value is stored as JSON text. So
+//! programs in other languages and the command `bts` can read and write tasks of all types. A value that would not arrive
+//! unchanged is an error.
+
+mod lossless;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::tuple::{Field, ToTupleError, Tuple, from_tuple, to_tuple};
+
+/// The length, encoded as JSON, at which [`shortened`] cuts a text, such as an error or a progress report. Ten such errors fit into
+/// the notes of a task.
+const TEXT_BYTES_MAX: usize = 500;
+
+const AMBIGUOUS: &str = "the value may be text or JSON, and its type accepts both: use a struct, a map, a list or a string";
+
+pub(crate) fn to_field<T: Serialize + ?Sized>(value: &T) -> Result<Field, String> {
+    match to_tuple(&(value,)) {
+        Ok(Tuple(mut fields)) => fields.pop().ok_or_else(|| "it has no value".into()),
+        Err(ToTupleError::Field { .. }) => lossless::check(value)
+            .and_then(|()| serde_json::to_string(value))
+            .map(Field::Text)
+            .map_err(|error| error.to_string()),
+        Err(error) => Err(error.to_string()),
+    }
+}
+
+pub(crate) fn from_field<T: DeserializeOwned>(field: &Field) -> Result<T, String> {
+    let read = |field: Field| {
+        let read = from_tuple::<(T,)>(Tuple(vec![field]));
+        read.map(|(value,)| value)
+            .map_err(|error| error.to_string())
+    };
+    match (read(field.clone()), field) {
+        (Ok(_), Field::Text(text)) if is_ambiguous::<T>(text) => Err(AMBIGUOUS.into()),
+        // The command stores bytes as text if they happen to be UTF-8.
+        (Err(_), Field::Text(text)) => read(Field::Bytes(text.as_str().into()))
+            .or_else(|_| serde_json::from_str(text).map_err(|error| error.to_string())),
+        (read, _) => read,
+    }
+}
+
+/// Returns whether `to_field` stores two values of `T` as this text: the text itself, and the value that the text describes.
+fn is_ambiguous<T: DeserializeOwned>(text: &str) -> bool {
+    (text.starts_with(['{', '[']) || text == "null")
+        && serde_json::from_str::<T>(text).is_ok()
+        && serde_json::from_value::<T>(text.into()).is_ok()
+}
+
+/// Shortens a text that would be too long as JSON, in which a control character takes six bytes.
+pub(crate) fn shortened(text: &str) -> String {
+    let mut bytes = 0;
+    for (at, character) in text.char_indices() {
+        bytes += serde_json::to_string(&character).map_or(0, |quoted| quoted.len() - 2);
+        if bytes > TEXT_BYTES_MAX {
+            return format!("{}...", &text[..at]);
+        }
+    }
+    text.into()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+    use std::fmt::Debug;
+
+    use proptest::prelude::*;
+    use serde::Deserialize;
+
+    use super::*;
+    use crate::tuple::tests::any_field;
+
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    enum Shape {
+        Point,
+        Circle { radius: f64 },
+    }
+
+    fn is_stored_as<T: Serialize + DeserializeOwned + PartialEq + Debug>(
+        value: T,
+        field: impl Into<Field>,
+    ) {
+        let field = field.into();
+        assert_eq!(to_field(&value).as_ref(), Ok(&field));
+        assert_eq!(from_field::<T>(&field), Ok(value));
+    }
+
+    #[test]
+    fn value_that_is_a_field_stays_one_and_others_become_json() {
+        is_stored_as(String::from("17"), "17");
+        is_stored_as(17u64, 17);
+        is_stored_as(vec![0u8, 255], Field::Bytes(vec![0, 255]));
+        is_stored_as((), "null");
+        is_stored_as(None::<String>, "null");
+        is_stored_as(Some(String::from("null")), r#""null""#);
+        is_stored_as(vec![1.5f64, 2.0], "[1.5,2.0]");
+        is_stored_as((1u8, String::from("a")), r#"[1,"a"]"#);
+        is_stored_as(Shape::Point, "Point");
+        is_stored_as(
+            Shape::Circle { radius: 2.0 },
+            r#"{"Circle":{"radius":2.0}}"#,
+        );
+        is_stored_as(BTreeMap::from([("a".to_string(), 1)]), r#"{"a":1}"#);
+        is_stored_as(Vec::<u32>::new(), Field::Bytes(Vec::new()));
+    }
+
+    #[test]
+    fn value_that_json_would_change_is_refused() {
+        assert!(to_field(&vec![Some(f64::NAN)]).is_err());
+        assert!(
+            to_field(&Shape::Circle {
+                radius: f64::INFINITY
+            })
+            .is_err()
+        );
+        assert!(to_field(&BTreeMap::from([("a", f32::NEG_INFINITY)])).is_err());
+        assert!(to_field(&Some(None::<u8>)).is_err() && to_field(&Some(())).is_err());
+        is_stored_as(Some(vec![None, Some(-0.5)]), "[null,-0.5]");
+    }
+
+    #[test]
+    fn value_that_could_be_text_or_json_is_refused() {
+        let object = to_field(&serde_json::json!({ "Int": 1 })).expect("it is JSON");
+        assert!(from_field::<serde_json::Value>(&object).is_err());
+        assert!(from_field::<serde_json::Map<_, _>>(&object).is_ok());
+        assert_eq!(from_field(&object), Ok(object));
+        is_stored_as(serde_json::json!("17"), "17");
+    }
+
+    /// The command stores the output of a program as text if it happens to be UTF-8.
+    #[test]
+    fn value_read_as_bytes_is_the_same_for_text() {
+        for text in ["", "abc\n", "[1,2]"] {
+            assert_eq!(from_field::<Vec<u8>>(&text.into()), Ok(text.into()));
+        }
+        assert_eq!(from_field::<Vec<u32>>(&"[1,2]".into()), Ok(vec![1, 2]));
+    }
+
+    type Nested = (
+        Option<Option<f64>>,
+        Vec<u128>,
+        BTreeMap<i64, String>,
+        Vec<u8>,
+        f32,
+    );
+
+    proptest! {
+        #[test]
+        fn value_arrives_unchanged_or_is_refused(mut value in any::<Nested>(), float in prop::num::f64::ANY) {
+            value.0 = value.0.map(|inner| inner.map(|_| float));
+            let is_storable = value.4.is_finite() && value.0.is_none_or(|it| it.is_some_and(f64::is_finite));
+            let back = to_field(&value).and_then(|field| from_field::<Nested>(&field));
+            // The text tells 0.0 from -0.0.
+            prop_assert_eq!(format!("{:?}", back.ok()), format!("{:?}", is_storable.then_some(value)));
+        }
+
+        #[test]
+        fn value_of_any_field_arrives_unchanged(field in any_field()) {
+            prop_assert_eq!(to_field(&field).and_then(|it| from_field(&it)), Ok(field));
+        }
+    }
+
+    #[test]
+    fn value_of_another_type_says_what_does_not_fit() {
+        assert!(from_field::<u64>(&"seventeen".into()).is_err());
+        assert!(from_field::<Shape>(&17.into()).is_err());
+    }
+
+    #[test]
+    fn value_long_texts_are_shortened_between_characters() {
+        let shown = shortened(&"\u{e9}".repeat(TEXT_BYTES_MAX));
+        assert!(shown.ends_with("\u{e9}...") && shown.len() <= TEXT_BYTES_MAX + 3);
+        assert_eq!(shortened("short"), "short");
+    }
+}
