@@ -8,7 +8,7 @@ from typing import Any, Literal, TypeVar, cast
 
 from . import _calls, _native
 from ._calls import wait
-from ._values import Field, Finished, Pattern, TaskInfo, Tuple, Versioned, found
+from ._values import Field, Finished, Pattern, TaskInfo, Tuple, Versioned, found, items
 from .errors import ClosedError, Error, MissedEventsError
 
 __all__ = ["Claim", "Client", "Key", "Lease", "Log", "Queue", "Results", "Space", "SealingKey", "Stream", "connect"]
@@ -84,7 +84,7 @@ class Client:
 class Space:
     """A separate set of tuples, keys and queues. Get it from `Client.space`.
 
-    A field of a tuple is a 64-bit int, a float, bool, str or bytes. Readers accept up to 1 GiB per tuple.
+    A field of a tuple is a 64-bit int, a float, bool, str or bytes, and not of a subclass. Readers accept up to 1 GiB per tuple.
 
     A template matches tuples of the same length. In a template, a value matches itself, a type matches all values of
     this type, and ``...`` matches anything. As an exception, ``int`` matches only the integers below 2**63.
@@ -99,7 +99,7 @@ class Space:
 
     def out_all(self, tuples: Iterable[Sequence[Field]]) -> None:
         """Write many tuples, several at a time. After an error, some of them may be in the space."""
-        batch = list(tuples)
+        batch = [items(it) for it in tuples]
         _write_all(self._native.out_all(batch), len(batch))
 
     def rd(self, *template: Pattern) -> Tuple:
@@ -123,11 +123,11 @@ class Space:
 
         If another client is faster, `replace` is called again with another match. If it raises, the tuple stays.
         """
-        return found(wait(self._native.swap(template, lambda old: replace(found(old)), True)))
+        return found(wait(self._native.swap(items(template), lambda old: items(replace(found(old))), True)))
 
     def swapp(self, template: Sequence[Pattern], replace: Callable[[Tuple], Sequence[Field]]) -> Tuple | None:
         """Replace a matching tuple like `swap`, or return None like `rdp`."""
-        return _maybe(wait(self._native.swap(template, lambda old: replace(found(old)), False)))
+        return _maybe(wait(self._native.swap(items(template), lambda old: items(replace(found(old))), False)))
 
     def take_up_to(self, limit: int, *template: Pattern) -> list[Tuple]:
         """Remove and return up to `limit` matching tuples, without waiting for matches."""
@@ -169,6 +169,10 @@ class Space:
         retries: the maximum number of retries of a failed task.
         order: which task this handle claims next.
         """
+        if not 0.05 <= heartbeat_timeout <= 86400:
+            raise ValueError(f"heartbeat_timeout must be between 0.05 and 86400 seconds, not {heartbeat_timeout}")
+        if retries < 0:
+            raise ValueError(f"retries must be at least 0, not {retries}")
         return Queue(self._native.queue(name, heartbeat_timeout, retries + 1, order))
 
     def key(self, name: str) -> Key:
@@ -201,6 +205,8 @@ class Space:
 
     def barrier(self, name: str, parties: int) -> int:
         """Wait until this many processes have arrived, and return the number of the round."""
+        if parties < 1:
+            raise ValueError(f"parties must be at least 1, not {parties}")
         return cast(int, wait(self._native.keys().barrier(name, parties)))
 
     def create_sealing_key(self, layout: Sequence[Literal["open", "matchable", "secret"]], members: Sequence[str] = ()) -> SealingKey:
@@ -289,7 +295,7 @@ class Queue:
         self, tasks: Iterable[Field], *, priority: Literal["low", "normal", "high"] = "normal", after: Sequence[str] = ()
     ) -> list[str]:
         """Add many tasks like `push`, and return their ids."""
-        batch = list(tasks)
+        batch = items(tasks, is_ordered=False)
         return cast("list[str]", _write_all(self._native.push_all(batch, priority, after), len(batch)))
 
     def claim(self) -> Claim | None:
@@ -400,7 +406,7 @@ class Log:
 class Lease:
     """A lock, permit, leadership, key or tuple that this process holds during ``with``. Use it in one block at a time.
 
-    A background thread renews the lease. If the process dies, the lease expires after `lease` seconds, clamped to between 1 and 600.
+    A background thread renews the lease. If the process dies, the lease expires after `lease` seconds, which must be between 1 and 600.
     Leaving the block raises `LeaseLostError` if the lease may have expired meanwhile.
     """
 

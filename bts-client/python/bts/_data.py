@@ -1,47 +1,97 @@
-"""Stores the arguments and results of functions as JSON. Reading such a text never runs code, unlike reading a pickle."""
+"""Stores the arguments and results of functions as JSON. Reading such a text never runs code, unlike reading a pickle.
+
+A value comes back with its exact type, or `dumps` refuses it. `loads` refuses texts that it could read only with a loss.
+"""
 
 import base64
 import json
-import numbers
+import math
+import re
+import struct
+from collections.abc import Callable
 from typing import Any
 
-# JSON lacks these types. Each is stored as an object with one member, whose name begins with "$".
-_READERS: dict[str, Any] = {"$bytes": base64.b64decode, "$tuple": tuple, "$set": set, "$dict": dict, "$float": float}
+# JSON writes these two code points like the one character that they stand for in UTF-16.
+_SURROGATE_PAIR = re.compile("[\ud800-\udbff][\udc00-\udfff]")
+_NAMED_FLOATS = {struct.pack(">d", float(name)): name for name in ("inf", "-inf", "nan")}
 
 
 def dumps(value: Any) -> str:
     return json.dumps(_to_json(value), separators=(",", ":"))
 
 
-def loads(text: str) -> Any:
-    return json.loads(text, object_hook=_from_json)
+def loads(text: Any) -> Any:
+    """Return the value in a JSON text, or raise `ValueError`. Other clients can write any field instead of the text."""
+    try:
+        return json.loads(_expect(str, text), object_pairs_hook=_from_json, parse_float=_read_finite)
+    except (TypeError, RecursionError) as error:
+        raise ValueError(str(error)) from error
 
 
 def _to_json(value: Any) -> Any:
-    if value is None or isinstance(value, (bool, str)):
+    # `isinstance` would let subclasses pass, which would arrive as their base type.
+    kind = type(value)
+    if value is None or kind is bool or kind is int:
         return value
-    if isinstance(value, numbers.Integral):
-        return int(value)
-    if isinstance(value, float):
-        return float(value) if value - value == 0 else {"$float": repr(float(value))}
-    if isinstance(value, (bytes, bytearray)):
+    if kind is str:
+        if _SURROGATE_PAIR.search(value):
+            raise ValueError("cannot send a str with a surrogate pair: replace the pair by its character, or send bytes")
+        return value
+    if kind is float:
+        bits = struct.pack(">d", value)
+        return value if math.isfinite(value) else {"$float": _NAMED_FLOATS.get(bits, f"nan:{bits.hex()}")}
+    if kind is bytes:
         return {"$bytes": base64.b64encode(value).decode()}
-    if isinstance(value, list):
+    if kind is list:
         return [_to_json(it) for it in value]
-    if isinstance(value, (tuple, set)):
-        return {"$tuple" if isinstance(value, tuple) else "$set": [_to_json(it) for it in value]}
-    if isinstance(value, dict):
-        if all(isinstance(key, str) and key not in _READERS for key in value):
-            return {key: _to_json(it) for key, it in value.items()}
+    if kind is tuple or kind is set:
+        return {f"${kind.__name__}": [_to_json(it) for it in value]}
+    if kind is dict:
+        if all(type(key) is str and key not in _READERS for key in value):
+            return {_to_json(key): _to_json(it) for key, it in value.items()}
         return {"$dict": [[_to_json(key), _to_json(it)] for key, it in value.items()]}
     raise TypeError(
-        f"cannot send a value of type {type(value).__name__}, because BTS sends no pickles: "
-        "convert it to None, bool, int, float, str, bytes, list, tuple, set or dict"
+        f"cannot send a value of type {kind.__module__}.{kind.__qualname__}, because BTS sends no pickles: "
+        "convert it to exactly None, bool, int, float, str, bytes, list, tuple, set or dict"
     )
 
 
-def _from_json(members: dict[str, Any]) -> Any:
-    for name, value in members.items() if len(members) == 1 else ():
-        if name in _READERS:
-            return _READERS[name](value)
-    return members
+def _from_json(members: list[tuple[str, Any]]) -> Any:
+    if len(members) == 1 and (read := _READERS.get(members[0][0])):
+        return read(members[0][1])
+    return _without_duplicates(dict, members)
+
+
+def _read_finite(text: str) -> float:
+    value = float(text)
+    if math.isinf(value) or (value == 0 and re.match("[-0.]*[1-9]", text)):
+        raise ValueError(f"a float cannot hold {text}")
+    return value
+
+
+def _read_not_finite(text: Any) -> float:
+    if not re.fullmatch("-?inf|nan|nan:[7f]ff[0-9a-f]{13}", text):
+        raise ValueError(f"expected inf, -inf or nan, not {text!r}")
+    return float(struct.unpack(">d", bytes.fromhex(text[4:]))[0] if ":" in text else text)
+
+
+def _without_duplicates(kind: type, items: list[Any]) -> Any:
+    if len(collection := kind(items)) != len(items):
+        raise ValueError(f"a {kind.__name__} contains the same key twice")
+    return collection
+
+
+def _expect(kind: type, value: Any) -> Any:
+    if type(value) is not kind:
+        raise ValueError(f"expected {kind.__name__}, not {type(value).__name__}")
+    return value
+
+
+# JSON lacks these types. Each is stored as an object with one member, whose name begins with "$".
+_READERS: dict[str, Callable[[Any], Any]] = {
+    "$bytes": lambda it: base64.b64decode(_expect(str, it), validate=True),
+    "$tuple": lambda it: tuple(_expect(list, it)),
+    "$set": lambda it: _without_duplicates(set, _expect(list, it)),
+    "$dict": lambda it: _without_duplicates(dict, [_expect(list, pair) for pair in _expect(list, it)]),
+    "$float": _read_not_finite,
+}

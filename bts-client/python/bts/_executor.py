@@ -1,7 +1,6 @@
 """An executor that runs its calls as tasks."""
 
 import asyncio
-import builtins
 import concurrent.futures
 import contextlib
 import functools
@@ -14,12 +13,12 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, ParamSpec, TypeVar
 
-from . import aio
+from . import _exceptions, aio
 from ._blocking import connect
-from ._tasks import Tasks, _decode
+from ._tasks import Tasks
 from ._values import Finished
-from ._workers import Config, Pool, Worker, authenticate, task_of
-from .errors import TaskError, UnreadableError
+from ._workers import Config, Pool, Worker, authenticate, decode, task_of
+from .errors import UnreadableError
 
 _P = ParamSpec("_P")
 _T = TypeVar("_T")
@@ -41,7 +40,8 @@ class Executor(concurrent.futures.Executor):
     executor at a time may use the queue of a `Tasks`, because the executor reads all its results.
 
     A function must be defined at the top level of a module, and may run more than once. Its arguments and result must
-    be plain data, as for `Tasks`. Most built-in exceptions keep their type, and others become `TaskError`.
+    be plain data, as for `Tasks`. A built-in exception with plain data arrives as it was raised, except that a message
+    is shortened to 500 bytes. Other exceptions become `TaskError`.
     """
 
     def __init__(
@@ -62,11 +62,14 @@ class Executor(concurrent.futures.Executor):
             self._tasks.queue(client)
         # Without a `Tasks`, a task can name any function. Other clients can push tasks too, so workers demand an HMAC.
         self._secret = secrets.token_bytes(32) if self._is_private else None
-        find = _import if self._is_private else self._tasks._find
+        find = _import if self._is_private else self._tasks._registry.find
         start = functools.partial(initializer, *initargs) if initializer else None
         tasks = self._tasks
         worker = Worker(config, tasks.space, tasks.name, tasks.heartbeat_timeout, tasks.retries, find, self._secret, start)
         self._start_pool = functools.partial(Pool, worker, max_workers, mp_context)
+        self._has_workers = max_workers != 0
+        # The functions that the workers have under these names. Workers do not see later definitions.
+        self._known: dict[str, object] = {}
         self._lock = threading.Lock()
         self._tickets = (f"{prefix}-{number}" for prefix in [secrets.token_hex(8)] for number in itertools.count())
         self._unsent: dict[str, tuple[str, Future[Any]]] = {}
@@ -77,9 +80,9 @@ class Executor(concurrent.futures.Executor):
 
     def submit(self, fn: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> Future[_T]:
         """Schedule ``fn(*args, **kwargs)``, and return its future."""
-        if isinstance(fn, functools.partial):
+        if type(fn) is functools.partial and fn not in self._tasks._registry.functions.values():
             return self.submit(fn.func, *fn.args, *args, **{**fn.keywords, **kwargs})
-        name = _name_of(fn) if self._is_private else self._tasks._find(fn.__name__).__name__
+        name = _name_of(fn) if self._is_private else self._tasks._registry.name_of(fn)
         future: Future[_T] = Future()
         with self._lock:
             if self._failure:
@@ -91,8 +94,12 @@ class Executor(concurrent.futures.Executor):
             if self._secret:
                 task = authenticate(task, self._secret)
             if not self._thread:
+                self._known = _functions_of_main() if self._is_private else dict(self._tasks._registry.functions)
                 self._thread = threading.Thread(target=self._run, args=(self._start_pool(),), name="bts-executor")
                 self._thread.start()
+            function = fn if self._is_private else self._tasks._registry.find(name)
+            if self._has_workers and self._known.setdefault(name, function) is not function:
+                raise RuntimeError(f"{name} was defined again after the workers had started: create a new executor")
             self._unsent[ticket] = task, future
         return future
 
@@ -172,8 +179,9 @@ class Executor(concurrent.futures.Executor):
     async def _read(self, results: aio.Stream[Finished]) -> None:
         while True:
             with contextlib.suppress(UnreadableError):
-                async for finished in results:
-                    task = _decode(finished.task)
+                async for encoded in results:
+                    finished = decode(encoded)
+                    task = finished.task
                     # Ignore duplicate results and those of earlier executors.
                     if future := self._sent.pop(str(task.get("ticket")) if isinstance(task, dict) else "", None):
                         _complete(future, finished)
@@ -181,16 +189,14 @@ class Executor(concurrent.futures.Executor):
 
 
 def _complete(future: Future[Any], finished: Finished) -> None:
-    if not finished.errors:
-        return future.set_result(_decode(finished.value))
-    name, _, message = finished.errors[-1].partition(": ")
-    error: Exception = TaskError(finished.errors[-1])
-    kind = getattr(builtins, name, None)
-    if isinstance(kind, type) and issubclass(kind, Exception):
-        # Some exceptions need further arguments.
-        with contextlib.suppress(TypeError):
-            error = kind(message)
-    future.set_exception(error)
+    if finished.errors:
+        future.set_exception(_exceptions.loads(finished.errors[-1]))
+    else:
+        future.set_result(finished.value)
+
+
+def _functions_of_main() -> dict[str, object]:
+    return {f"__main__:{name}": it for name, it in vars(sys.modules["__main__"]).copy().items() if callable(it)}
 
 
 def _name_of(function: Callable[..., Any]) -> str:

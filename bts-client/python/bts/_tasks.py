@@ -1,14 +1,13 @@
 """Functions that run as tasks."""
 
-import dataclasses
-import socket
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any, ParamSpec, TypeVar
+import functools
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Any, ParamSpec, TypeVar, overload
 
-from . import _data
 from ._blocking import Client, Queue, connect
+from ._registry import Registry
 from ._values import Finished
-from ._workers import Config, Pool, Worker, task_of
+from ._workers import Config, Pool, Worker, decode, task_of
 
 _P = ParamSpec("_P")
 _F = TypeVar("_F", bound=Callable[..., Any])
@@ -26,6 +25,7 @@ class Tasks:
         tasks.push(client, rebuild, "curl", "8.11")    # anywhere
 
     Arguments and results are plain data: None, bool, int, float, str, bytes, and lists, tuples, sets and dicts of them.
+    Their subclasses are refused, because they would arrive as the base type.
     A task is the JSON text ``{"function": NAME, "args": [...], "kwargs": {...}}``, and its result is JSON too.
 
     heartbeat_timeout: the seconds without a heartbeat after which a task goes to another worker. Tasks may take longer.
@@ -34,27 +34,37 @@ class Tasks:
 
     def __init__(self, name: str, *, heartbeat_timeout: float = 30, retries: int = 2, space: str = "default") -> None:
         self.name, self.heartbeat_timeout, self.retries, self.space = name, heartbeat_timeout, retries, space
-        self._functions: dict[str, Callable[..., Any]] = {}
+        self._registry = Registry()
 
-    def register(self, function: _F) -> _F:
-        """Let tasks call this function, under its name. Workers run no other functions."""
-        self._functions[function.__name__] = function
+    @overload
+    def register(self, function: _F, *, name: str | None = None) -> _F: ...
+    @overload
+    def register(self, *, name: str) -> Callable[[_F], _F]: ...
+    def register(self, function: Any = None, *, name: str | None = None) -> Any:
+        """Let tasks call this function, under `name` or its own name. Workers run no other functions.
+
+        Raise `ValueError` if another function has this name. Running a notebook's cell again, or reloading a module,
+        replaces the earlier definition.
+        """
+        if function is None:
+            return functools.partial(self.register, name=name)
+        self._registry.add(function, name)
         return function
 
     def push(self, client: Client, function: Callable[_P, Any], /, *args: _P.args, **kwargs: _P.kwargs) -> str:
         """Add the task ``function(*args, **kwargs)``, and return its id."""
-        return self.queue(client).push(task_of(self._find(function.__name__).__name__, args, kwargs))
+        return self.queue(client).push(task_of(self._registry.name_of(function), args, kwargs))
 
-    def push_all(self, client: Client, function: Callable[..., Any], arguments: Iterable[Iterable[Any]]) -> list[str]:
-        """Add the task ``function(*args)`` for each element of `arguments`, and return their ids."""
-        name = self._find(function.__name__).__name__
+    def push_all(self, client: Client, function: Callable[..., Any], arguments: Iterable[Sequence[Any]]) -> list[str]:
+        """Add the task ``function(*args)`` for each list or tuple in `arguments`, and return their ids."""
+        name = self._registry.name_of(function)
         return self.queue(client).push_all(task_of(name, args, {}) for args in arguments)
 
     def results(self, client: Client) -> Iterator[Finished]:
         """Iterate over the results like `Queue.results`. If you stop early, the last result is delivered again."""
         with self.queue(client).results() as results:
             for finished in results:
-                yield dataclasses.replace(finished, task=_decode(finished.task), value=_decode(finished.value))
+                yield decode(finished)
 
     def queue(self, client: Client) -> Queue:
         """Return the underlying queue, for example to close it or to list its tasks."""
@@ -67,7 +77,7 @@ class Tasks:
         ``processes=0``, the tasks run in this process. As with `multiprocessing`, a script must call this below
         ``if __name__ == "__main__":``.
         """
-        worker = Worker(config, self.space, self.name, self.heartbeat_timeout, self.retries, self._find)
+        worker = Worker(config, self.space, self.name, self.heartbeat_timeout, self.retries, self._registry.find)
         if processes == 0:
             return worker.run()
         # Wrong settings raise once here, instead of in each restarted worker.
@@ -78,16 +88,3 @@ class Tasks:
             pool.wait()
         finally:
             pool.stop()
-
-    def _find(self, name: str) -> Callable[..., Any]:
-        if name not in self._functions:
-            raise LookupError(f"the function {name!r} is not registered on {socket.gethostname()}: decorate it with @tasks.register")
-        return self._functions[name]
-
-
-def _decode(field: Any) -> Any:
-    """Return the data in a JSON text. Other programs may write any field, which is then returned as it is."""
-    try:
-        return _data.loads(field) if isinstance(field, str) else field
-    except Exception:
-        return field

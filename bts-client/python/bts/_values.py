@@ -1,14 +1,16 @@
 """The plain values that blocking and asyncio code share."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
 from types import EllipsisType
-from typing import Any, Literal, NamedTuple
+from typing import Any, Literal, NamedTuple, TypeVar
 
 from .errors import TaskError
 
+_T = TypeVar("_T")
+
 Field = int | float | bool | str | bytes
-"""A field of a tuple. Integers range from -2**63 to 2**64-1."""
+"""A field of a tuple. Integers range from -2**63 to 2**64-1. Subclasses are refused, because they would arrive as the base type."""
 
 Pattern = Field | type[int] | type[float] | type[bool] | type[str] | type[bytes] | EllipsisType
 """A field of a template: a value, a type, or ``...`` for anything. ``int`` matches the integers below 2**63."""
@@ -32,6 +34,13 @@ def found(native: tuple[Sequence[Field], str | None, str | None]) -> Tuple:
     result = Tuple(native[0])
     _, result.author, result.author_key = native
     return result
+
+
+def items(values: Iterable[_T], *, is_ordered: bool = True) -> list[_T]:
+    """Return the elements of a collection. Refuse a value that iteration would split, reorder or reduce to its keys."""
+    if isinstance(values, (str, bytes, bytearray, memoryview, Mapping)) or (is_ordered and isinstance(values, Set)):
+        raise TypeError(f"expected a list or tuple, not {type(values).__name__}: to pass one value, write [value]")
+    return list(values)
 
 
 class Versioned(NamedTuple):

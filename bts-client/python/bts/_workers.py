@@ -1,5 +1,6 @@
 """Worker processes, which run a function for each task of a queue."""
 
+import contextlib
 import hmac
 import logging
 import multiprocessing
@@ -10,12 +11,13 @@ import sys
 import threading
 import time
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from multiprocessing.process import BaseProcess
 from typing import Any
 
-from . import _data
+from . import _data, _exceptions
 from ._blocking import Claim, connect
+from ._values import Finished, items
 from .errors import Error, LeaseLostError, MalformedError
 
 Config = str | os.PathLike[str] | None
@@ -27,6 +29,8 @@ _RESTART_PAUSE = 1.0
 _FAILED_STARTS_MAX = 3
 # A worker stores this in `Pool._starts` when the queue is done. The exit code cannot show that, because a task may call exit.
 _DONE = -1
+# The members of a task, with their types. Only an executor adds a ticket and an HMAC.
+_MEMBERS = {"function": str, "args": list, "kwargs": dict, "ticket": str, "hmac": str}
 
 
 @dataclass
@@ -59,17 +63,17 @@ class Worker:
                     claim.abandon()
 
     def _execute(self, claim: Claim) -> None:
+        task: dict[str, Any] = {}
         try:
             if self.secret and not _is_authentic(claim.task, self.secret):
                 raise PermissionError("the executor has not submitted this task")
-            task = _data.loads(claim.task)
+            task = _read_task(claim.task)
             result = _data.dumps(self.find(task["function"])(*task.get("args", ()), **task.get("kwargs", {})))
         except KeyboardInterrupt:
             raise
         except BaseException as error:
             _log.warning("task %s has failed", claim.id, exc_info=True)
-            text = f"{type(error).__name__}: {error.args[0] if isinstance(error, KeyError) and error.args else error}"
-            claim.fail(text.encode(errors="replace").decode())
+            claim.fail(_exceptions.dumps(error) if "ticket" in task else _exceptions.describe(error))
         else:
             claim.deliver(result)
 
@@ -139,7 +143,24 @@ def _end_with_parent() -> None:
 
 def task_of(function: str, args: Any, kwargs: Any, **more: Any) -> str:
     """Return the task that calls a function."""
-    return _data.dumps({"function": function, "args": list(args), "kwargs": kwargs, **more})
+    return _data.dumps({"function": function, "args": items(args), "kwargs": kwargs, **more})
+
+
+def decode(finished: Finished) -> Finished:
+    """Decode a task and its result. An invalid task stays as it is, and an invalid result becomes a failure."""
+    with contextlib.suppress(ValueError):
+        finished = replace(finished, task=_read_task(finished.task))
+    try:
+        return finished if finished.errors else replace(finished, value=_data.loads(finished.value))
+    except ValueError as error:
+        return replace(finished, value=None, errors=[f"its result is not plain data as JSON text ({error}): {finished.value!r}"])
+
+
+def _read_task(field: Any) -> dict[str, Any]:
+    task = _data.loads(field)
+    if type(task) is not dict or "function" not in task or any(type(it) is not _MEMBERS.get(name) for name, it in task.items()):
+        raise ValueError('a task must be the JSON text {"function": NAME, "args": [...], "kwargs": {...}}')
+    return task
 
 
 def authenticate(task: str, secret: bytes) -> str:

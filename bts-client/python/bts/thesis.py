@@ -15,8 +15,9 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from . import _data
 from ._blocking import connect
-from ._values import Field, Pattern
+from ._values import Field, Pattern, items
 
 # The maximum number of fields of a tuple.
 _FIELDS_MAX = 64
@@ -31,7 +32,7 @@ class Client:
 
     def out(self, values: Sequence[Field]) -> None:
         """Write a tuple."""
-        self._space.out(*values)
+        self._space.out(*items(values))
 
     def rd(self, template: Sequence[Field | None]) -> list[Any] | None:
         """Return a matching tuple, or None."""
@@ -45,7 +46,7 @@ class Client:
 
     def load(self, path: str | os.PathLike[str]) -> None:
         """Write the tuples of a tuple-space file, which is a JSON list of lists."""
-        self._space.out_all(json.loads(Path(path).read_text()))
+        self._space.out_all(_data.loads(Path(path).read_text("utf-8")))
 
     def save(self, path: str | os.PathLike[str]) -> None:
         """Save all tuples in a tuple-space file. JSON has no bytes, so a tuple with bytes raises `TypeError`."""
@@ -67,4 +68,4 @@ setattr(Client, "in", Client.in_)
 
 
 def _patterns(template: Sequence[Field | None]) -> list[Pattern]:
-    return [... if it is None else it for it in template]
+    return [... if it is None else it for it in items(template)]

@@ -1,14 +1,15 @@
 //! Converts Python values to fields, templates and durations, and fields back.
 
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use bts_client::template::Pattern;
 use bts_client::tuple::{FieldType, Int};
-use bts_client::{Field, Template, Tuple};
+use bts_client::{Field, Lease, Template, Tuple};
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::{PyOverflowError, PyTypeError, PyValueError};
 use pyo3::prelude::*;
-use pyo3::types::{PyBool, PyByteArray, PyBytes, PyEllipsis, PyFloat, PyInt, PyString, PyType};
+use pyo3::types::{PyBool, PyBytes, PyEllipsis, PyFloat, PyInt, PyString, PyType};
 
 /// A field, which Python sees as an int, float, bool, str or bytes.
 pub(crate) struct Value(pub(crate) Field);
@@ -18,6 +19,15 @@ pub(crate) struct Condition(Pattern);
 
 /// A duration, which Python gives in seconds.
 pub(crate) struct Seconds(pub(crate) Duration);
+
+/// The TTL of a tuple or key, in seconds.
+pub(crate) struct Ttl(pub(crate) Duration);
+
+/// The TTL of a lease, in seconds.
+pub(crate) struct LeaseTtl(pub(crate) Duration);
+
+/// Keeps deadlines from overflowing.
+const SECONDS_MAX: f64 = 1e9;
 
 pub(crate) fn tuple(values: Vec<Value>) -> Tuple {
     Tuple(values.into_iter().map(|it| it.0).collect())
@@ -31,30 +41,25 @@ impl FromPyObject<'_, '_> for Value {
     type Error = PyErr;
 
     fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
-        // A bool is also an int, so it comes first.
-        Ok(Self(if let Ok(flag) = object.cast::<PyBool>() {
+        // A value of a subclass would arrive as its base type.
+        Ok(Self(if let Ok(flag) = object.cast_exact::<PyBool>() {
             Field::Bool(flag.is_true())
-        } else if let Ok(text) = object.cast::<PyString>() {
+        } else if let Ok(text) = object.cast_exact::<PyString>() {
             Field::Text(text.to_cow()?.into())
-        } else if let Ok(bytes) = object.cast::<PyBytes>() {
+        } else if let Ok(bytes) = object.cast_exact::<PyBytes>() {
             Field::Bytes(bytes.as_bytes().into())
-        } else if let Ok(bytes) = object.cast::<PyByteArray>() {
-            Field::Bytes(bytes.to_vec())
-        } else if let Ok(number) = object.cast::<PyFloat>() {
+        } else if let Ok(number) = object.cast_exact::<PyFloat>() {
             number.value().into()
-        } else if object.hasattr("__index__")? && !object.is_instance_of::<PyType>() {
-            let number = object
-                .call_method0("__index__")?
-                .extract()
-                .unwrap_or(i128::MAX);
+        } else if object.is_exact_instance_of::<PyInt>() {
+            let number = object.extract().unwrap_or(i128::MAX);
             Field::Int(
                 Int::try_from(number)
                     .map_err(|error| PyOverflowError::new_err(error.to_string()))?,
             )
         } else {
-            let name = object.get_type().name()?;
+            let name = object.get_type().fully_qualified_name()?;
             return Err(PyTypeError::new_err(format!(
-                "a field must be an int, float, bool, str or bytes, not {name}: store other data as text, for example with json.dumps"
+                "a field must be exactly an int, float, bool, str or bytes, not {name}: convert it to one of them, for example with json.dumps"
             )));
         }))
     }
@@ -107,13 +112,40 @@ impl FromPyObject<'_, '_> for Seconds {
     type Error = PyErr;
 
     fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
-        let seconds: f64 = object.extract()?;
-        // The upper limit keeps deadlines from overflowing.
-        match (0.0..=1e9).contains(&seconds) {
-            true => Ok(Self(Duration::from_secs_f64(seconds))),
-            false => Err(PyValueError::new_err(format!(
-                "a time must be between 0 and 1e9 seconds, not {seconds}"
-            ))),
-        }
+        seconds(object, "a time", 0.0..=SECONDS_MAX).map(Self)
+    }
+}
+
+impl FromPyObject<'_, '_> for Ttl {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        // Replicas count whole milliseconds.
+        seconds(object, "ttl", 0.001..=SECONDS_MAX).map(Self)
+    }
+}
+
+impl FromPyObject<'_, '_> for LeaseTtl {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        let range = Lease::TTL_MIN.as_secs_f64()..=Lease::TTL_MAX.as_secs_f64();
+        seconds(object, "lease", range).map(Self)
+    }
+}
+
+fn seconds(
+    object: Borrowed<'_, '_, PyAny>,
+    name: &str,
+    range: RangeInclusive<f64>,
+) -> PyResult<Duration> {
+    let seconds: f64 = object.extract()?;
+    match range.contains(&seconds) {
+        true => Ok(Duration::from_secs_f64(seconds)),
+        false => Err(PyValueError::new_err(format!(
+            "{name} must be between {} and {} seconds, not {seconds}",
+            range.start(),
+            range.end()
+        ))),
     }
 }

@@ -7,7 +7,7 @@ use futures_util::TryStreamExt;
 use pyo3::prelude::*;
 
 use crate::call::{Call, Runtime, lock};
-use crate::convert::{Seconds, Value, tuple};
+use crate::convert::{LeaseTtl, Value, tuple};
 
 /// The keys of one space. The first argument of most methods is the name of a key.
 #[pyclass(frozen, module = "bts._native")]
@@ -98,7 +98,7 @@ impl Keys {
             .call(async move { Ok(election.leader().await?.map(Value)) })
     }
 
-    fn lock(&self, name: &str, shared: bool, ttl: Seconds) -> Call {
+    fn lock(&self, name: &str, shared: bool, ttl: LeaseTtl) -> Call {
         let lock = self.space.with_lease_ttl(ttl.0).rw_lock(name);
         self.lease(async move {
             if shared {
@@ -109,22 +109,22 @@ impl Keys {
         })
     }
 
-    fn semaphore(&self, name: &str, permits: u32, ttl: Seconds) -> Call {
+    fn semaphore(&self, name: &str, permits: u32, ttl: LeaseTtl) -> Call {
         let semaphore = self.space.with_lease_ttl(ttl.0).semaphore(name, permits);
         self.lease(async move { semaphore.acquire().await })
     }
 
-    fn campaign(&self, name: &str, value: Value, ttl: Seconds) -> Call {
+    fn campaign(&self, name: &str, value: Value, ttl: LeaseTtl) -> Call {
         let election = self.space.with_lease_ttl(ttl.0).election(name);
         self.lease(async move { election.campaign(value.0).await })
     }
 
-    fn hold_key(&self, name: &str, value: Value, ttl: Seconds) -> Call {
+    fn hold_key(&self, name: &str, value: Value, ttl: LeaseTtl) -> Call {
         let key = self.space.with_lease_ttl(ttl.0).key(name);
         self.lease(async move { key.hold(value.0).await })
     }
 
-    fn hold_tuple(&self, values: Vec<Value>, ttl: Seconds) -> Call {
+    fn hold_tuple(&self, values: Vec<Value>, ttl: LeaseTtl) -> Call {
         let space = self.space.with_lease_ttl(ttl.0);
         self.lease(async move { space.hold(tuple(values)).await })
     }

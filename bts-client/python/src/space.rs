@@ -10,7 +10,7 @@ use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
 
 use crate::call::{Call, Runtime};
-use crate::convert::{Condition, Seconds, Value, template, tuple};
+use crate::convert::{Condition, Seconds, Ttl, Value, template, tuple};
 use crate::keys::Keys;
 use crate::tasks::Queue;
 
@@ -63,7 +63,7 @@ impl Client {
         &self,
         name: &str,
         timeout: Option<Seconds>,
-        ttl: Option<Seconds>,
+        ttl: Option<Ttl>,
         readers: Option<Vec<String>>,
         takers: Option<Vec<String>>,
     ) -> PyResult<Space> {

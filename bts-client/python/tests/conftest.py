@@ -4,19 +4,34 @@ import contextlib
 import json
 import os
 import signal
+import struct
 import subprocess
 import sys
 import textwrap
 import time
 from pathlib import Path
 
+import hypothesis
 import pytest
+from hypothesis import strategies as st
 
 import bts
 
 ROOT = Path(__file__).parents[3]
 # The Rust programs, which `cargo test --workspace` has built.
 PROGRAMS = Path(os.environ.get("BTS_PROGRAMS", ROOT / "target/debug"))
+
+# Fields that an encoding may confuse with others.
+DIFFICULT = [2**64 - 1, 2**53 + 1, 1.0, -0.0, 2.0**64, -float("nan"), "17", "null", '{"bytes":"00"}', "a\r\n", b"17", b"\xff\r\n"]
+FIELDS = st.integers(-(2**63), 2**64 - 1) | st.floats() | st.booleans() | st.text() | st.binary() | st.sampled_from(DIFFICULT)
+# Each example makes many requests, so shrinking would be slow.
+few_examples = hypothesis.settings(
+    max_examples=10,
+    derandomize=True,
+    deadline=None,
+    phases=[hypothesis.Phase.explicit, hypothesis.Phase.generate],
+    suppress_health_check=list(hypothesis.HealthCheck),
+)
 
 
 @pytest.fixture(scope="session")
@@ -76,6 +91,16 @@ def eventually(condition):
     while not (result := condition()):
         time.sleep(0.02)
     return result
+
+
+def exact(value):
+    """Return a form in which only values with the same types and bits are equal."""
+    if isinstance(value, float):
+        return type(value), struct.pack(">d", value)
+    if isinstance(value, (list, tuple, set, dict)):
+        parts = [exact(it) for it in (value.items() if isinstance(value, dict) else value)]
+        return type(value), sorted(parts, key=repr) if isinstance(value, set) else parts
+    return type(value), value
 
 
 def _allow_ctrl_c():

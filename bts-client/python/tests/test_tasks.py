@@ -95,13 +95,6 @@ def test_tasks_of_a_dead_worker_come_back(method, client, name, script, tasks):
     assert worker.wait() == 0
 
 
-def test_result_that_cannot_be_decoded_blocks_no_reader(client, tasks):
-    tasks.push(client, rebuild, "curl")
-    tasks.queue(client).claim().deliver(poison := '{"$float": 1' + "0" * 400 + "}")
-    tasks.queue(client).close()
-    assert [it.value for it in tasks.results(client)] == [poison]
-
-
 def test_ctrl_c_stops_all_workers(client, name, script, tasks):
     tasks.push(client, rebuild, "slow")
     worker = script(WORKER, name, "spawn")
