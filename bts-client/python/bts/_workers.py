@@ -130,6 +130,10 @@ def _run_in_child(worker: Worker, starts: Any, index: int) -> None:
     # The parent handles Ctrl-C, and then terminates its workers.
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     signal.signal(signal.SIGTERM, signal.SIG_DFL)
+    # A forked process has joblib's pool of processes without its threads, so a call that used the pool would hang.
+    # The variable keeps the pool alive, because its finalizer uses locks and pipes of the parent.
+    if loky := sys.modules.get("joblib.externals.loky.reusable_executor"):
+        _inherited, vars(loky)["_executor"] = vars(loky).get("_executor"), None
     threading.Thread(target=_end_with_parent, daemon=True).start()
     worker.run(on_ready=lambda: starts.__setitem__(index, 0))
     starts[index] = _DONE

@@ -174,6 +174,33 @@ def test_joblib(config):
             joblib.Parallel()(joblib.delayed(math.sqrt)(n) for n in [1, -1])
 
 
+def test_nested_joblib_calls_run_as_under_loky(script):
+    process = script("""
+        import bts.joblib, os, warnings
+        from joblib import Parallel, delayed, parallel_config
+        from joblib.parallel import get_active_backend
+
+        def backends(depth):
+            name = type(get_active_backend()[0]).__name__
+            return [name] + (Parallel(n_jobs=2)(delayed(backends)(depth - 1) for _ in range(2))[0] if depth else [])
+
+        def is_in_this_process(backend):
+            warnings.simplefilter("ignore")
+            return Parallel(n_jobs=2, backend=backend)([delayed(os.getpid)()]) == [os.getpid()]
+
+        def below_threads(backend):
+            return Parallel(n_jobs=2)([delayed(is_in_this_process)(backend)])[0]
+
+        if __name__ == "__main__":
+            # loky comes first, so that forked workers inherit its pool.
+            for backend in "loky", "bts":
+                with parallel_config(backend=backend, n_jobs=2):
+                    print(Parallel()([delayed(backends)(2), delayed(is_in_this_process)("loky"), delayed(below_threads)(backend)]))
+    """)
+    expected = [["ThreadingBackend", "SequentialBackend", "SequentialBackend"], False, True]
+    assert process.communicate()[0] == f"{expected}\n" * 2
+
+
 def test_rust_and_python_share_tuples(space, name):
     def rust(*arguments):
         return subprocess.check_output([PROGRAMS / "bts", "--space", name, *arguments], text=True)
