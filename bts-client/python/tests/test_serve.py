@@ -1,8 +1,10 @@
 """Tests `bts serve` with curl, and against its OpenAPI file with schemathesis."""
 
 import json
+import math
 import os
 import re
+import struct
 import subprocess
 import time
 from pathlib import Path
@@ -10,6 +12,7 @@ from pathlib import Path
 import hypothesis
 import pytest
 import schemathesis
+from conftest import DIFFICULT, FIELDS, exact, few_examples
 from schemathesis.specs.openapi import checks
 
 GUIDE = Path(__file__).parents[3] / "docs/guide/http.md"
@@ -35,11 +38,11 @@ class Server:
         self.process.terminate()
         self.process.communicate(timeout=TIMEOUT)
 
-    def start(self, path, method="POST", token=None, **body):
-        """Starts curl, which prints the answer and then the status."""
+    def start(self, path, method="POST", token=None, raw=None, **body):
+        """Starts curl, which prints the answer and then the status. `raw` is the text of the body."""
         command = ["curl", "-sSN", "--noproxy", "*", "-m", str(TIMEOUT), "-w", "%{http_code}", "-X", method]
         command += ["-H", f"Authorization: Bearer {self.token if token is None else token}"]
-        command += ["-d", json.dumps(body)] if body else []
+        command += ["-d", raw or json.dumps(body)] if raw or body else []
         return subprocess.Popen([*command, f"{self.url}/{path}"], stdout=subprocess.PIPE, text=True)
 
     def call(self, *arguments, **body):
@@ -100,6 +103,68 @@ def test_tuples(server):
     assert sorted(it["tuple"] for it in found) == [["b", 0], ["b", 1]]
     assert server.ok(f"{space}/in", template=["b", 0])["tuple"] == ["b", 0]
     assert server.ok(f"{space}/count", template=["b", None]) == {"count": 1}
+
+
+def as_json(field):
+    if isinstance(field, bytes):
+        return {"bytes": field.hex()}
+    if isinstance(field, float) and not math.isfinite(field):
+        bits = struct.pack(">d", field).hex()
+        return {"float": str(field) if math.isinf(field) or bits == "7ff8000000000000" else f"nan:{bits}"}
+    return field
+
+
+@few_examples
+@hypothesis.given(hypothesis.strategies.lists(FIELDS, min_size=1, max_size=8))
+@hypothesis.example(DIFFICULT)
+def test_fields_arrive_unchanged_between_http_and_python(server, space, name, fields):
+    path, sent = f"spaces/{name}", [as_json(it) for it in fields]
+    server.ok(f"{path}/out", tuple=sent)
+    assert exact(tuple(space.swapp(fields, lambda old: old))) == exact(tuple(fields))
+    assert exact(server.ok(f"{path}/inp", template=sent)["tuple"]) == exact(sent)
+
+    server.ok(f"{path}/keys/k", "PUT", value=sent[0])
+    assert exact(space.key("k").get().value) == exact(fields[0])
+    assert exact(server.ok(f"{path}/keys/k", "GET")["value"]) == exact(sent[0])
+
+    server.ok(f"{path}/queues/q/push", task=sent[0])
+    claim = server.ok(f"{path}/queues/q/claim")
+    server.ok(f"claims/{claim['claim']}/deliver", result=sent[-1])
+    assert exact([it.task for it in space.queue("q").tasks()]) == exact(fields[:1])
+    finished = server.ok(f"{path}/queues/q/result")
+    server.ok(f"claims/{finished['claim']}/confirm")
+    assert exact([claim["task"], finished["task"], finished["result"]]) == exact([sent[0], sent[0], sent[-1]])
+
+
+@pytest.mark.parametrize("field", [str(2**64), str(-(2**63) - 1), "1e999", '{"bytes": "00", "bytes": "01"}', r'"\ud800"', '"\udcff"'])
+def test_fields_that_would_change_are_refused(server, field):
+    for path, method, body in [
+        ("out", "POST", '{"tuple": [%s]}'),
+        ("rdp", "POST", '{"template": [%s]}'),
+        ("swapp", "POST", '{"template": [], "tuple": [%s]}'),
+        ("keys/k", "PUT", '{"value": %s}'),
+        ("queues/q/push", "POST", '{"task": %s}'),
+    ]:
+        assert server.error(f"spaces/serve-changed/{path}", method, raw=body % field) == (400, "invalid")
+
+
+def test_no_part_of_a_request_is_ignored(server):
+    space = "spaces/serve-ignored"
+    server.ok(f"{space}/keys/k", "PUT", value=1)
+    for path, method, body in [
+        (f"{space}/out", "POST", '{"tuple": [1], "tuple": [2]}'),
+        (f"{space}/out", "POST", "[[1], null, null]"),
+        (f"{space}/out", "POST", '{"tuple": "(1)"}'),
+        (f"{space}/out?ttl=1", "POST", '{"tuple": [1]}'),
+        (f"{space}/keys/k?if_version=0", "PUT", '{"value": 2}'),
+        (f"{space}/keys/k", "DELETE", '{"if_version": 0}'),
+        (f"{space}/keys/k", "GET", '{"value": 2}'),
+        (f"{space}/queues/q/close", "POST", '{"timeout": 1}'),
+        ("claims/c/renew", "POST", '{"lease": 600}'),
+        ("claims/c/confirm", "POST", '{"result": 1}'),
+    ]:
+        assert server.error(path, method, raw=body) == (400, "invalid"), (path, body)
+    assert server.ok(f"{space}/keys/k", "GET", raw="{}")["value"] == 1
 
 
 def test_errors(server):

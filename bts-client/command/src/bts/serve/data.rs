@@ -9,13 +9,15 @@ use axum::extract::{Path, State};
 use axum::http::header;
 use axum::response::IntoResponse;
 use axum::routing::{get, post};
-use bts_client::text::json::{field_value, replacement_of, template_of, tuple_of, tuple_values};
+use bts_client::text::json::{field_value, tuple_values};
+use bts_client::text::{parse_replacement, parse_template, parse_tuple};
 use bts_client::{Authored, Event, Field, Query, Tuple, WatchOptions};
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use super::json::{Answer, Kind, Problem, Seconds, answer, field_of, parse};
+use super::json::{Answer, Empty, Kind, List, Problem, Seconds, answer, field_of, parse};
 use super::{Server, Shared};
 use crate::authors;
 use crate::seal::check_not_sealed;
@@ -33,7 +35,7 @@ enum Search {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Out {
-    tuple: Vec<Value>,
+    tuple: List,
     ttl: Option<Seconds>,
     timeout: Option<Seconds>,
 }
@@ -41,15 +43,15 @@ struct Out {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Find {
-    template: Vec<Value>,
+    template: List,
     timeout: Option<Seconds>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Swap {
-    template: Vec<Value>,
-    tuple: Vec<Value>,
+    template: List,
+    tuple: List,
     ttl: Option<Seconds>,
     timeout: Option<Seconds>,
 }
@@ -57,7 +59,7 @@ struct Swap {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Watch {
-    template: Vec<Value>,
+    template: List,
     #[serde(default)]
     existing: bool,
     #[serde(default)]
@@ -67,7 +69,7 @@ struct Watch {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Set {
-    value: Value,
+    value: Box<RawValue>,
     if_version: Option<u64>,
     ttl: Option<Seconds>,
     timeout: Option<Seconds>,
@@ -99,7 +101,7 @@ async fn out(State(server): Shared, Path(space): Path<String>, body: Bytes) -> A
         ttl,
         timeout,
     } = parse(&body)?;
-    let (space, tuple) = (server.space(&space, timeout, ttl)?, tuple_of(tuple)?);
+    let (space, tuple) = (server.space(&space, timeout, ttl)?, parse_tuple(&tuple.0)?);
     check_not_sealed(&space, sealed()).await?;
     space.out(tuple).await?;
     answer(json!({}))
@@ -113,7 +115,7 @@ async fn find(
 ) -> Answer {
     let Find { template, timeout } = parse(&body)?;
     let space = server.space(&space, timeout, None)?;
-    let query = template_of(template)?.with_author();
+    let query = parse_template(&template.0)?.with_author();
     // Nothing may be awaited after a take. A caller that disconnects there would lose the tuple.
     answer(match how {
         Search::Rd => found(&server, Some(space.rd(query).await?)),
@@ -136,7 +138,7 @@ async fn swap(State(server): Shared, Path(space): Path<String>, body: Bytes, wai
         timeout,
     } = parse(&body)?;
     let space = server.space(&space, timeout, ttl)?;
-    let (template, new) = (template_of(template)?, replacement_of(tuple)?);
+    let (template, new) = (parse_template(&template.0)?, parse_replacement(&tuple.0)?);
     new.check(template.arity())
         .map_err(|error| Kind::Invalid.because(error))?;
     check_not_sealed(&space, sealed()).await?;
@@ -155,7 +157,7 @@ async fn watch(State(server): Shared, Path(space): Path<String>, body: Bytes) ->
         taken,
     } = parse(&body)?;
     let space = server.space(&space, None, None)?;
-    let query = template_of(template)?.with_author();
+    let query = parse_template(&template.0)?.with_author();
     let events = space
         .watch_with(query, WatchOptions { existing, taken })
         .await?;
@@ -174,7 +176,12 @@ async fn watch(State(server): Shared, Path(space): Path<String>, body: Bytes) ->
     Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], body).into_response())
 }
 
-async fn get_key(State(server): Shared, Path((space, key)): Path<(String, String)>) -> Answer {
+async fn get_key(
+    State(server): Shared,
+    Path((space, key)): Path<(String, String)>,
+    body: Bytes,
+) -> Answer {
+    let Empty {} = parse(&body)?;
     let key = server.space(&space, None, None)?.key(&key);
     let current = key.get_with_author::<Field>().await?;
     let show = |it: Authored<Field>| {
@@ -200,7 +207,7 @@ async fn set_key(
     } = parse(&body)?;
     let (key, value) = (
         server.space(&space, timeout, ttl)?.key(&key),
-        field_of(value)?,
+        field_of(&value)?,
     );
     let Some(version) = if_version else {
         return answer(json!({ "version": key.set(value).await? }));
@@ -213,7 +220,12 @@ async fn set_key(
     }
 }
 
-async fn delete_key(State(server): Shared, Path((space, key)): Path<(String, String)>) -> Answer {
+async fn delete_key(
+    State(server): Shared,
+    Path((space, key)): Path<(String, String)>,
+    body: Bytes,
+) -> Answer {
+    let Empty {} = parse(&body)?;
     let key = server.space(&space, None, None)?.key(&key);
     answer(json!({ "deleted": key.delete().await? }))
 }

@@ -7,12 +7,12 @@ use axum::body::Bytes;
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bts_client::tasks::TaskError;
-use bts_client::text::ParseError;
-use bts_client::text::json::tuple_of;
+use bts_client::text::{ParseError, parse_tuple};
 use bts_client::{Effect, Error, Field};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-use serde_json::{Map, Value, json};
+use serde_json::value::RawValue;
+use serde_json::{Value, json};
 
 pub(super) const JSON: &str = "application/json";
 
@@ -24,16 +24,38 @@ pub(super) fn answer(body: Value) -> Answer {
 
 /// Parses a JSON object, whatever the content type is. An empty body means `{}`.
 pub(super) fn parse<T: DeserializeOwned>(body: &Bytes) -> Result<T, Problem> {
-    let object = match body.is_empty() {
-        true => Ok(Map::new()),
-        false => serde_json::from_slice(body),
+    // Parsing into a `Value` first would drop duplicate members, and turn large integers into floats.
+    let parsed = match body.trim_ascii_start() {
+        [] => serde_json::from_str("{}"),
+        [b'{', ..] => serde_json::from_slice(body),
+        _ => return Err(Kind::Invalid.because("the body must be a JSON object")),
     };
-    let parsed = object.and_then(|it| serde_json::from_value(Value::Object(it)));
     parsed.map_err(|error| Kind::Invalid.because(format!("the body is invalid: {error}")))
 }
 
-pub(super) fn field_of(value: Value) -> Result<Field, Problem> {
-    Ok(tuple_of(vec![value])?.0.swap_remove(0))
+pub(super) fn field_of(value: &RawValue) -> Result<Field, Problem> {
+    Ok(parse_tuple(&format!("[{value}]"))?.0.swap_remove(0))
+}
+
+/// The body of a request that has no parameters.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Empty {}
+
+/// The text of a JSON list, for the parsers of tuples and templates.
+#[derive(Deserialize)]
+#[serde(try_from = "Box<RawValue>")]
+pub(super) struct List(pub(super) Box<str>);
+
+impl TryFrom<Box<RawValue>> for List {
+    type Error = &'static str;
+
+    fn try_from(value: Box<RawValue>) -> Result<Self, Self::Error> {
+        match value.get().starts_with('[') {
+            true => Ok(Self(value.into())),
+            false => Err("expected a list of fields"),
+        }
+    }
 }
 
 #[derive(Clone, Copy, Deserialize)]

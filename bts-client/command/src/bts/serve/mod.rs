@@ -73,6 +73,7 @@ impl Serve {
             .layer(DefaultBodyLimit::max(
                 size_limit.try_into().unwrap_or(usize::MAX),
             ))
+            .layer(middleware::from_fn(refuse_query))
             .layer(middleware::from_fn_with_state(server.clone(), guard))
             .route(
                 "/openapi.yaml",
@@ -141,6 +142,15 @@ async fn guard(State(server): Shared, request: Request, next: Next) -> Response 
                 .into_response()
         }
     }
+}
+
+/// Refuses query parameters, because no request has any. Ignoring `?ttl=1` or `?if_version=1` would change what the caller asked for.
+async fn refuse_query(request: Request, next: Next) -> Response {
+    if request.uri().query().is_none() {
+        return next.run(request).await;
+    }
+    let why = "no request has query parameters: put them into the JSON body, and write `?` in a name as %3F";
+    Kind::Invalid.because(why).into_response()
 }
 
 /// Gives the errors of axum, such as unknown paths, the same form as all others.

@@ -17,9 +17,10 @@ use bts_client::Field;
 use bts_client::tasks::{Claim, ResultClaim, TaskError, Tasks};
 use bts_client::text::json::field_value;
 use serde::Deserialize;
+use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use super::json::{Answer, Kind, Problem, Seconds, answer, field_of, parse};
+use super::json::{Answer, Empty, Kind, Problem, Seconds, answer, field_of, parse};
 use super::{Server, Shared};
 use crate::loopback::random_text;
 
@@ -56,7 +57,7 @@ enum Held {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Push {
-    task: Value,
+    task: Box<RawValue>,
     #[serde(default)]
     after: Vec<String>,
     timeout: Option<Seconds>,
@@ -82,7 +83,7 @@ struct Work {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Deliver {
-    result: Value,
+    result: Box<RawValue>,
 }
 
 #[derive(Deserialize)]
@@ -111,10 +112,11 @@ async fn push(State(server): Shared, Path((space, queue)): Path<Names>, body: By
     } = parse(&body)?;
     let queue: Queue = server.space(&space, timeout, None)?.tasks(&queue);
     let options = bts_client::tasks::Push::default().after(after);
-    answer(json!({ "id": queue.push_with(field_of(task)?, options).await? }))
+    answer(json!({ "id": queue.push_with(field_of(&task)?, options).await? }))
 }
 
-async fn close(State(server): Shared, Path((space, queue)): Path<Names>) -> Answer {
+async fn close(State(server): Shared, Path((space, queue)): Path<Names>, body: Bytes) -> Answer {
+    let Empty {} = parse(&body)?;
     let queue: Queue = server.space(&space, None, None)?.tasks(&queue);
     queue.close().await?;
     answer(json!({}))
@@ -164,14 +166,15 @@ async fn result(State(server): Shared, Path(names): Path<Names>, body: Bytes) ->
         .register(Held::Result(claim), claim_timeout, shown)
 }
 
-async fn renew(State(server): Shared, Path(claim): Path<String>) -> Answer {
+async fn renew(State(server): Shared, Path(claim): Path<String>, body: Bytes) -> Answer {
+    let Empty {} = parse(&body)?;
     let mut by_name = lock(&server.claims.by_name);
     by_name.get_mut(&claim).ok_or_else(lost)?.renewed = Instant::now();
     answer(json!({}))
 }
 
 async fn deliver(State(server): Shared, Path(claim): Path<String>, body: Bytes) -> Answer {
-    let result = field_of(parse::<Deliver>(&body)?.result)?;
+    let result = field_of(&parse::<Deliver>(&body)?.result)?;
     let claim = server.claims.remove(claim, Held::task)?;
     complete(async move { claim.deliver(&result).await }).await
 }
@@ -182,7 +185,8 @@ async fn fail(State(server): Shared, Path(claim): Path<String>, body: Bytes) -> 
     complete(async move { claim.fail(&error).await }).await
 }
 
-async fn confirm(State(server): Shared, Path(claim): Path<String>) -> Answer {
+async fn confirm(State(server): Shared, Path(claim): Path<String>, body: Bytes) -> Answer {
+    let Empty {} = parse(&body)?;
     let claim = server.claims.remove(claim, Held::result)?;
     complete(claim.confirm()).await
 }
