@@ -7,7 +7,7 @@ use serde_json::{Deserializer, Map, Number, Value, json};
 
 use super::ParseError;
 use super::escape::escape_json;
-use super::field::{self, Role, SwapTuple, TextField, type_named};
+use super::field::{self, Role, TextField, type_named};
 use super::parse::{from_hex, number, special_float};
 use super::show::show_special_float;
 use crate::template::{Pattern, Template};
@@ -58,11 +58,6 @@ pub fn tuple_of(list: Vec<Value>) -> Result<Tuple, ParseError> {
 /// Parses a template from the elements of a JSON list.
 pub fn template_of(list: Vec<Value>) -> Result<Template, ParseError> {
     parse_list(list, Role::Template).and_then(field::template)
-}
-
-/// Parses the replacement of a swap from the elements of a JSON list.
-pub fn replacement_of(list: Vec<Value>) -> Result<SwapTuple, ParseError> {
-    parse_list(list, Role::SwapTuple).map(SwapTuple::new)
 }
 
 /// Parses JSON, and refuses what serde_json would change silently: numbers that no field can hold, and repeated keys.
