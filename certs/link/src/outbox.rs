@@ -60,6 +60,8 @@ struct State {
     waiting: Vec<u8>,
     /// Bytes that were taken from the queue, but not written yet.
     taken: usize,
+    /// Bytes that were written, but whose buffer is still in use.
+    written: usize,
     has_no_sender: bool,
     has_no_receiver: bool,
 }
@@ -108,9 +110,11 @@ impl FrameWriter {
         }
     }
 
-    /// Returns the number of bytes in the queue, including the headers of frames.
+    /// Returns the number of bytes in the queue, including the headers of frames. A buffer counts in full until all of it is
+    /// written, because only then is its memory freed.
     pub fn queued_bytes(&self) -> usize {
-        self.sender.outbox.lock().bytes()
+        let state = self.sender.outbox.lock();
+        state.bytes() + state.written
     }
 }
 
@@ -129,6 +133,7 @@ impl Receiver {
     pub(crate) fn wrote(&self, bytes: usize) {
         let mut state = self.outbox.lock();
         state.taken = state.taken.saturating_sub(bytes);
+        state.written += bytes;
         drop(state);
         self.outbox.drained.notify_waiters();
     }
@@ -168,12 +173,13 @@ impl Outbox {
 
     /// Like [`Receiver::take`], but returns `None` instead of waiting.
     fn take(&self, buffer: &mut Vec<u8>) -> Option<bool> {
+        buffer.clear();
+        buffer.shrink_to(KEEP_BYTES);
         let mut state = self.lock();
+        state.written = 0;
         if state.waiting.is_empty() {
             return state.has_no_sender.then_some(false);
         }
-        buffer.clear();
-        buffer.shrink_to(KEEP_BYTES);
         std::mem::swap(&mut state.waiting, buffer);
         state.taken = buffer.len();
         Some(true)
@@ -202,7 +208,7 @@ impl Drop for Receiver {
     fn drop(&mut self) {
         let mut state = self.outbox.lock();
         state.has_no_receiver = true;
-        (state.waiting, state.taken) = (Vec::new(), 0);
+        (state.waiting, state.taken, state.written) = (Vec::new(), 0, 0);
         drop(state);
         self.outbox.drained.notify_waiters();
     }
@@ -213,5 +219,24 @@ impl fmt::Debug for FrameWriter {
         f.debug_struct("FrameWriter")
             .field("queued_bytes", &self.queued_bytes())
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outbox_counts_a_buffer_until_it_is_freed() {
+        let (writer, receiver) = outbox(1 << 20, 1 << 20);
+        writer.try_send(vec![0; 1 << 20]).expect("it fits");
+        let mut buffer = Vec::new();
+        assert_eq!(receiver.outbox.take(&mut buffer), Some(true));
+        receiver.wrote(buffer.len() - 1);
+        assert_eq!(writer.queued_bytes(), buffer.len());
+        receiver.wrote(1);
+        assert_eq!(receiver.outbox.take(&mut buffer), None);
+        assert_eq!(writer.queued_bytes(), 0);
+        assert!(buffer.capacity() <= KEEP_BYTES);
     }
 }

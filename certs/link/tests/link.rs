@@ -463,7 +463,8 @@ async fn fill(writer: &FrameWriter) -> u32 {
             }
             Err(other) => panic!("{other}"),
         }
-        assert!(writer.queued_bytes() <= LIMITS.queue_bytes_max);
+        // The waiting frames, and a buffer that is partly written.
+        assert!(writer.queued_bytes() <= 2 * LIMITS.queue_bytes_max);
     }
     queued
 }
