@@ -30,7 +30,7 @@ pub const SHAPES_MAX: usize = 16;
 /// Time after which a replica drops an index that no read uses, in milliseconds.
 pub const INDEX_UNUSED_MS: u64 = 3_600_000;
 /// Number of versions that a replica adds to a new index in one step. A version counts once for each [`CONTENT_OVERHEAD_BYTES`] of
-/// its charge. The replica does nothing else during a step.
+/// its charge, and for each 16 fields. The replica does nothing else during a step.
 pub const INDEX_CHUNK: usize = 512;
 /// Number of removed contents that the journal of a replica keeps. A watch that falls further behind has a gap. A proof that
 /// nothing matches starts again if more writes and removals than this happen in its space between its two rounds.
@@ -85,6 +85,9 @@ pub const FURTHER_CONTENT_BYTES: u32 = 64 * 1024;
 pub const ACCESS_KEY_OVERHEAD_BYTES: u32 = 448;
 /// Bytes charged to the client of a take request while the decision is kept, in addition to its Merkle paths and further votes.
 pub const DECISION_BYTES: u64 = CONTENT_OVERHEAD_BYTES as u64;
+/// The decisions of one client key's takes may use as many bytes as a quota, but at least this many. Otherwise a small quota would
+/// limit the rate of takes.
+pub const TAKES_BYTES_MIN: u64 = 16 << 20;
 /// Bytes charged to the creator for each tombstone range, until the range merges with another one. A session needs only
 /// one range if it writes into one space and all its entries are taken.
 pub const TOMBSTONE_RANGE_BYTES: u64 = 512;

@@ -75,6 +75,11 @@ impl ClientBody {
         self.properties().0
     }
 
+    /// Returns whether the replica may pass the request on to all peers, which then have the same work.
+    pub fn is_relayed(&self) -> bool {
+        matches!(self, Self::WriteBack { .. } | Self::EndSession(_))
+    }
+
     pub(crate) fn stays_registered(&self) -> bool {
         self.properties().1 == RequestEffect::Registers
     }

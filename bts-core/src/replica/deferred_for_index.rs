@@ -89,7 +89,7 @@ impl DeferredForIndex {
         self.waiting.insert(read, waiting);
         self.builders.entry(from.key).or_default();
         // Other client keys may have postponed the next step until the end of their cooldowns.
-        self.due = self.due.min(ctx.now + PAUSE);
+        self.due = self.due.clamp(ctx.now, ctx.now + PAUSE);
         true
     }
 

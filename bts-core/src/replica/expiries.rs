@@ -144,17 +144,23 @@ impl Expiries {
         self.on_expired(ctx, instances, ctx.options.id, id, hash);
     }
 
-    /// Starts the timers of the contents whose parents are removed versions of this entry.
-    fn start_timers_of_orphans(&mut self, ctx: &mut Context, of: &VersionId) {
-        // The versions of an entry are removed in ascending order.
-        while let Some((parent, _)) = self.children.range(of.at(0)..=of.at(u64::MAX)).next()
-            && ctx.state().is_removed(parent)
-        {
-            let parent = parent.clone();
-            for (id, hash) in self.children.remove(&parent).unwrap_or_default() {
-                self.start_timer(ctx, &id, hash);
-            }
+    /// Starts the timers of the contents whose parents are removed versions of this entry. Any client can name any parent,
+    /// so the removal starts only one batch.
+    pub(super) fn start_timers_of_orphans(&mut self, ctx: &mut Context, of: &VersionId) {
+        for _ in 0..BATCH_MAX {
+            // The versions of an entry are removed in ascending order.
+            let first = self.children.range(of.at(0)..=of.at(u64::MAX)).next();
+            let first = first.filter(|(parent, _)| ctx.state().is_removed(parent));
+            let Some((parent, Some(child))) =
+                first.map(|(id, of)| (id.clone(), of.first().cloned()))
+            else {
+                return;
+            };
+            remove_from(&mut self.children, &parent, &child);
+            self.start_timer(ctx, &child.0, child.1);
         }
+        let at = ctx.now + BATCH_PAUSE;
+        ctx.effects.arm(Timer::Orphans(of.at(0).into()), at);
     }
 
     /// Starts the timer of a content, unless the timer is running.

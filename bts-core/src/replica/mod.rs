@@ -49,7 +49,7 @@ use readers::Readers;
 use streams::Streams;
 use timers::Timer;
 
-/// Maximum number of timers that run after one input.
+/// Maximum number of timers that run in one tick.
 const TIMERS_AT_ONCE: usize = 256;
 
 #[derive(Clone, Debug)]
@@ -69,7 +69,7 @@ pub enum Input {
     Peer(ReplicaId, PeerMessage),
     /// All records up to this one are on disk.
     Synced(Lsn),
-    /// Only time has passed: [`Replica::deadline`] is reached.
+    /// [`Replica::deadline`] is reached. Timers run only with this input.
     Tick,
     /// The state of the disk has changed.
     Disk(DiskState),
@@ -124,6 +124,7 @@ impl Replica {
     }
 
     fn handle_input(&mut self, input: Input) {
+        let is_tick = matches!(input, Input::Tick);
         match input {
             Input::ClientConnected(client) => {
                 self.deferred_for_index.drop_session(client);
@@ -141,17 +142,30 @@ impl Replica {
             }
             Input::Peer(from, message) => self.on_peer(from, message),
             Input::Synced(lsn) => self.ctx.kernel.on_synced(lsn),
-            Input::Tick => {}
+            Input::Tick => self.on_tick(),
             Input::Disk(disk) => self.on_disk_state(disk),
         }
-        // Runs even if the disk is full, because the replica still answers reads.
-        self.on_index_due();
         if self.ctx.can_log() {
-            self.on_timers();
             self.run_until_idle();
             self.anti_entropy.on_answered(&mut self.ctx);
         }
-        self.readers.send_notifications(&mut self.ctx);
+        if is_tick || !self.readers.notifications().has_backlog() {
+            self.readers.send_notifications(&mut self.ctx);
+        }
+    }
+
+    /// Does a bounded part of the work that earlier inputs have left. No other input does such work. So no request waits for it
+    /// twice, no sender is charged for it, and the driver can limit its share of the time.
+    fn on_tick(&mut self) {
+        // Runs even if the disk is full, because the replica still answers reads.
+        self.ctx.derived.indexes.drop_unused(self.ctx.now);
+        for read in self.deferred_for_index.step(&mut self.ctx) {
+            self.on_deferred(read);
+        }
+        if self.ctx.can_log() {
+            self.on_timers();
+            self.readers.repeat_offers(&mut self.ctx);
+        }
     }
 
     /// Applies new decisions, handles deferred messages, and sends votes, until none is left.
@@ -188,14 +202,15 @@ impl Replica {
     /// Returns the time of the next [`Input::Tick`] that the replica needs, and the reason.
     pub fn deadline(&self) -> Option<(Time, &'static str)> {
         let timer = self.ctx.effects.timers.next();
-        let timer = timer.filter(|_| self.ctx.can_log());
+        let timer = timer.map(|(at, timer)| (at, timer.reason()));
+        let timers = [timer, self.readers.offers_due()];
+        let timers = timers.into_iter().filter(|_| self.ctx.can_log());
         let others = [
             self.deferred_for_index.due(),
             self.ctx.derived.indexes.due(),
             self.readers.notifications().due(),
         ];
-        let others = others.into_iter().flatten();
-        timer.into_iter().chain(others).min()
+        timers.chain(others).flatten().min()
     }
 
     /// Returns where this peer should continue its stream of decisions. The driver sends it in the answer to the peer's Hello.
@@ -340,16 +355,8 @@ impl Replica {
         }
     }
 
-    /// Drops an unused index, builds the next chunk of an index, and answers some of the reads whose index is complete.
-    fn on_index_due(&mut self) {
-        self.ctx.derived.indexes.drop_unused(self.ctx.now);
-        for read in self.deferred_for_index.step(&mut self.ctx) {
-            self.on_deferred(read);
-        }
-    }
-
     /// Runs timers that are due, at most `TIMERS_AT_ONCE`. If one of their handlers arms a timer for the current instant, that
-    /// timer runs after the next input.
+    /// timer runs in the next tick.
     fn on_timers(&mut self) {
         let mut due = Vec::new();
         while due.len() < TIMERS_AT_ONCE
@@ -371,7 +378,7 @@ impl Replica {
                     self.end_instance(id.id());
                 }
                 Timer::Instance(id) => self.instances.advance(ctx, id.id()),
-                Timer::Offer(id) => self.readers.on_offer_timer(ctx, id.id()),
+                Timer::Orphans(id) => self.expiries.start_timers_of_orphans(ctx, id.id()),
                 Timer::Position => self.streams.on_position_timer(ctx),
                 Timer::Sessions => self.on_sessions_timer(),
                 Timer::StaleInstances => self.close_stale_instances(),

@@ -17,7 +17,7 @@ use crate::verified::Verified;
 /// The number of votes that `DECISION_BYTES` covers.
 const DECISION_VOTES: usize = 4;
 
-/// The quota to which stored bytes are charged. All quotas of a client key have the same limit.
+/// The quota to which stored bytes are charged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Quota {
     /// The client key's own contents, the kept decisions that it has won, and the tombstone ranges of its entries.
@@ -25,6 +25,8 @@ pub(super) enum Quota {
     /// The copy quota: entries that did not fit into their creator's `Own` quota. A client pays for an entry that it sends in a
     /// write-back or with a take request. The creator pays for one that comes from a peer.
     Copies(PublicKey),
+    /// The part of `Own` that the decisions of the client key's takes use. Swaps and expiries do not count.
+    Takes(PublicKey),
 }
 
 #[derive(Debug, Default)]
@@ -119,6 +121,13 @@ pub(super) fn charge_of(tuple: &Tuple, attributes: Option<&Attributes>) -> u32 {
 pub(super) fn charge_of_entry(entry: &Verified<EntryPayload>) -> u32 {
     let padding = u32::try_from(padding_of(entry)).expect("a payload fits into a frame");
     charge_of(&entry.tuple, entry.attributes.as_ref()) + padding
+}
+
+/// Returns the quotas to which a kept decision is charged.
+pub(super) fn quotas_of_decision(take: &TakeRequest) -> impl Iterator<Item = Quota> {
+    let is_take = take.replacement.is_none() && !take.is_expiry();
+    let takes = is_take.then_some(Quota::Takes(take.client));
+    takes.into_iter().chain([Quota::Own(take.client)])
 }
 
 /// Returns the bytes that are charged for a kept decision, without its replacement.

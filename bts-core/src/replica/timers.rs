@@ -21,8 +21,8 @@ pub(super) enum Timer {
     Collect,
     /// Advances a pending instance: its ballot times out, first votes are late, or messages must be repeated.
     Instance(HashedId),
-    /// Offers a version to further blocked `in`s.
-    Offer(HashedId),
+    /// Starts the timers of further contents whose parents are removed versions of this entry.
+    Orphans(HashedId),
     /// Announces the last numbers of this replica's stream of decisions and of its write-ahead log.
     Position,
     /// Drops what disconnected sessions have left in memory.
@@ -38,7 +38,7 @@ pub(super) enum Timer {
 }
 
 impl Timer {
-    fn reason(&self) -> &'static str {
+    pub(super) fn reason(&self) -> &'static str {
         match self {
             Self::AntiEntropy => "anti-entropy in the background",
             Self::MaybeRemoved(_) => "asking whether entries were removed",
@@ -46,7 +46,7 @@ impl Timer {
             Self::Fetch(_) => "repetition of a fetch",
             Self::Collect => "garbage collection",
             Self::Instance(_) => "ballot timeout",
-            Self::Offer(_) => "offer to a blocked in",
+            Self::Orphans(_) => "contents whose parent is removed",
             Self::Position => "position in the stream",
             Self::Sessions => "disconnected sessions",
             Self::StaleInstances => "stale instances",
@@ -58,15 +58,24 @@ impl Timer {
 }
 
 /// All timers, each armed at most once.
-#[derive(Debug, Default)]
-pub(super) struct Timers {
-    at: BTreeMap<Timer, Time>,
-    order: BTreeSet<(Time, Timer)>,
+#[derive(Debug)]
+pub(super) struct Timers<T = Timer> {
+    at: BTreeMap<T, Time>,
+    order: BTreeSet<(Time, T)>,
 }
 
-impl Timers {
+impl<T> Default for Timers<T> {
+    fn default() -> Self {
+        Self {
+            at: BTreeMap::new(),
+            order: BTreeSet::new(),
+        }
+    }
+}
+
+impl<T: Clone + Ord> Timers<T> {
     /// Arms a timer, or makes it earlier.
-    pub(super) fn arm(&mut self, timer: Timer, at: Time) {
+    pub(super) fn arm(&mut self, timer: T, at: Time) {
         match self.at.get(&timer).copied() {
             Some(armed) if armed <= at => return,
             Some(armed) => {
@@ -78,12 +87,12 @@ impl Timers {
         self.at.insert(timer, at);
     }
 
-    pub(super) fn next(&self) -> Option<(Time, &'static str)> {
-        self.order.first().map(|(at, timer)| (*at, timer.reason()))
+    pub(super) fn next(&self) -> Option<(Time, &T)> {
+        self.order.first().map(|(at, timer)| (*at, timer))
     }
 
     /// Removes and returns a timer that is due.
-    pub(super) fn pop_due(&mut self, now: Time) -> Option<Timer> {
+    pub(super) fn pop_due(&mut self, now: Time) -> Option<T> {
         if self.order.first().is_none_or(|(at, _)| *at > now) {
             return None;
         }

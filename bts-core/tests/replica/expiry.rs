@@ -126,6 +126,33 @@ fn expiry_r88_ttl_begins_when_the_version_of_the_parent_is_removed() {
     }
 }
 
+/// Any client can name the entry of another one as a parent. The removal of this entry must not start all timers at once.
+#[test]
+fn expiry_r73_many_children_start_in_batches() {
+    let (mut world, client, parent) = World::with_entry(&[0]);
+    let mut attributes = ttl(0);
+    let expiry = attributes.iter_mut().flat_map(|it| &mut it.expiry);
+    expiry.for_each(|it| it.parent = Some(Box::new(parent.id.clone())));
+    let authors = [2, 3].map(|seed| world.client(seed));
+    for (seq, author) in (0..256).zip(authors.iter().cycle()) {
+        let entry = author
+            .key
+            .entry_with(author.id_in("jobs", seq), task(seq), attributes.clone());
+        world.ask_out(author, entry);
+    }
+    world.decide_take(&[0], &client.take(&parent, 1));
+    let announced = |world: &World| {
+        let records = world.records(0).into_iter();
+        records
+            .filter(|it| matches!(it, Record::Expired(..)))
+            .count()
+    };
+    world.pass_ms(1);
+    assert_eq!(announced(&world), 128);
+    world.pass_ms(100);
+    assert_eq!(announced(&world), 256);
+}
+
 #[test]
 fn expiry_r88_child_of_a_removed_parent_expires_also_after_a_restart() {
     for restarts in [false, true] {

@@ -10,6 +10,7 @@ use bts_core::limits::{
 use bts_core::message::{ClientBody, PeerMessage, ReadMode, Refused, ReplyBody, Since};
 use bts_core::replica::Input;
 use bts_core::template::{Pattern, Template};
+use bts_core::time::Span;
 use bts_core::tuple::{Field, FieldType, Tuple};
 
 use crate::queries::{ACK, assert_refused, is_limit};
@@ -280,6 +281,22 @@ fn flooding_h5_answers_about_many_contents_of_one_id_are_limited() {
     assert_eq!(contents.len(), CONTENTS_PER_STATUS_MAX);
     assert_eq!(contents.first(), Some(&last.hash));
     assert!(!world.find_tasks(&reader, ReadMode::Rdp).is_empty());
+}
+
+/// A client that ignores offers makes the replica repeat them. One tick repeats only a few.
+#[test]
+fn flooding_r73_offers_are_repeated_in_small_steps() {
+    let mut world = World::with_real(&[0]);
+    let client = world.client(1);
+    for _ in 0..100 {
+        world.send(&client, 0, read(any("task"), ReadMode::In));
+    }
+    world.out_tasks(&client, 0..50, &[0]);
+    world.pass(RESERVATION.less(Span::from_millis(1)));
+    let before = world.pushes(&client);
+    world.now = world.now + Span::from_millis(1);
+    world.step(0, Input::Tick);
+    assert_eq!(world.pushes(&client), before + 16);
 }
 
 /// Reads log nothing, so they continue while a slow disk holds back their replies.

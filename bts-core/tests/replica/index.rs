@@ -1,9 +1,9 @@
 //! Tests of building indexes. Only reads that need a new index wait for it.
 
-use bts_core::ids::RequestId;
+use bts_core::ids::{ReplicaId, RequestId};
 use bts_core::limits::{SHAPES_MAX, WAITER_OVERHEAD_BYTES};
 use bts_core::message::{ClientBody, ReadMode, ReplyBody};
-use bts_core::replica::{DiskState, Input};
+use bts_core::replica::{DiskState, Input, Outputs};
 use bts_core::template::{Pattern, Template};
 use bts_core::time::Span;
 use bts_core::tuple::{FieldType, Tuple};
@@ -155,11 +155,26 @@ fn index_r73_long_build_delays_no_other_client() {
     );
 }
 
+/// The driver charges the time of a request to its sender, and limits the time of ticks.
+#[test]
+fn index_r73_is_built_only_in_ticks() {
+    let (mut world, client) = with_20_tasks();
+    let request = world.send(&client, 0, read(numbered(3), ReadMode::Rdp));
+    for _ in 0..20 {
+        world.now = world.now + Span::from_millis(1);
+        let (now, input) = (world.now, Input::PeerDisconnected(ReplicaId(3)));
+        world.replica(0).handle(now, input, &mut Outputs::default());
+    }
+    assert!(build_index(&mut world) >= 5);
+    assert_eq!(answered(&world, request), Some(1));
+}
+
 /// A client whose timeout is shorter than the build succeeds at a later attempt.
 #[test]
 fn index_r42_build_continues_after_its_read_is_cancelled() {
     let (mut world, client) = with_20_tasks();
     let waiter = world.send(&client, 0, read(numbered(3), ReadMode::Rdp));
+    build_chunk(&mut world);
     world.send(&client, 0, ClientBody::Cancel { waiter });
     build_index(&mut world);
     let again = world.send(&client, 0, read(numbered(3), ReadMode::Rdp));

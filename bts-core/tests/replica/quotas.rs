@@ -1,9 +1,9 @@
 //! Tests of quotas: how much each client key may store, and for whom an entry counts that another client or a replica
 //! sends.
 
-use bts_core::crypto::sign::SignedBytes;
+use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::ids::{PublicKey, Session};
-use bts_core::limits::TOMBSTONE_RANGE_BYTES;
+use bts_core::limits::{DECISION_BYTES, TOMBSTONE_RANGE_BYTES};
 use bts_core::message::PeerMessage;
 use bts_core::tuple::{Field, Tuple};
 
@@ -122,6 +122,56 @@ fn quota_h6_remaining_replacements_of_others_do_not_block_swaps() {
         world.settled.insert(client.at, number + 1);
         world.pass(SECOND);
     }
+}
+
+/// A take frees the copy quota, and leaves a tombstone range in the creator's quota, which is full already.
+#[test]
+fn quota_r73_copies_that_are_taken_cannot_overdraw_without_limit() {
+    let mut world = limited(3);
+    let (creator, accomplice) = (world.client(1), world.client(2));
+    let stored = (0..100).take_while(|number| {
+        let entry = creator.entry(2 * number, task(*number));
+        let is_stored = world.write_back(&accomplice, entry.clone()) == ACK;
+        world.receive_collected(&world.target(entry).id);
+        is_stored
+    });
+    let bytes = stored.count() as u64 * TOMBSTONE_RANGE_BYTES;
+    assert!(
+        (6 * ENTRY_BYTES..8 * ENTRY_BYTES).contains(&bytes),
+        "{bytes}"
+    );
+}
+
+/// Each take frees the writer's quota, so only the taker's decisions can bound this.
+#[test]
+fn quota_r73_unsettled_takes_are_limited_by_their_bytes() {
+    let mut world = World::with_limits(&[0], |limits| {
+        limits.stored_bytes_per_client = 3 * ENTRY_BYTES;
+        limits.takes_bytes_min = 10 * DECISION_BYTES;
+    });
+    let (writer, mut taker) = (world.client(1), world.client(2));
+    let taken = (0..100).take_while(|number| {
+        world.switch_session(&mut taker, 1000 + number);
+        let target = world.out(&writer, *number, task(0), &[0]);
+        let take = taker.take(&target, 0);
+        let is_voted = world.ask_vote(&taker, 0, &take) == VOTED;
+        world.receive_decision(&take);
+        is_voted
+    });
+    assert_eq!(taken.count() as u64, 10 + 1);
+}
+
+/// A signer can lengthen an entry by its Merkle path.
+#[test]
+fn quota_r73_merkle_path_counts() {
+    let mut world = limited(3);
+    let client = world.client(1);
+    let mut entry = client.entry(1, task(1));
+    let batch = [(Kind::Entry, &entry.payload[..]); 1024];
+    entry.signature = client.key.signer().sign_batch(&batch).remove(0);
+    assert_eq!(world.ask_out(&client, entry), ACK);
+    let charged = world.replica(0).charges(client.at.key).stored_bytes;
+    assert!(charged > ENTRY_BYTES + 9 * 32, "{charged}");
 }
 
 /// A replica must remember each gap that a client leaves when it numbers its entries. So gaps count for the client.

@@ -37,6 +37,8 @@ pub(crate) use storing::{MachineFactory, Opened};
 
 /// After handling inputs for this long, the driver sends their outputs before it handles more.
 const HANDLING_TIME_MAX: Duration = Duration::from_millis(2);
+/// Maximum pause after a tick. A tick seems longer only if the host has stalled.
+const TICK_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// Capacity, in messages, that the buffer of outgoing messages keeps after they are sent.
 const SEND_BUFFER_CAPACITY: usize = 1024;
 /// Maximum time to sleep, so that adding times cannot overflow.
@@ -50,6 +52,8 @@ pub(crate) struct Driver<M, F> {
     supervisor: Supervisor<PositionsRequest>,
     writer: Writer,
     started: Instant,
+    /// The earliest time for the next tick.
+    next_tick: Instant,
     /// Measures how long inputs take. Tests replace it.
     clock: Box<dyn Fn() -> Duration + Send>,
     out: Outputs,
@@ -82,6 +86,7 @@ where
             machine,
             supervisor: Supervisor::new(size, opened.peers, opened.is_accepted, position),
             started,
+            next_tick: started,
             clock: Box::new(move || started.elapsed()),
             out,
             clients: BTreeMap::new(),
@@ -107,7 +112,7 @@ where
                 }
                 done = self.writer.done() => self.on_done(done),
                 () = sleep_until(wake_at) => {
-                    self.handle(Input::Tick);
+                    self.on_tick();
                     Ok(())
                 }
             };
@@ -120,6 +125,16 @@ where
         }
     }
 
+    /// Runs the timers and the background work of the machine. The next tick waits for as long as this one took, so ticks leave at
+    /// least half of the time to the inbox.
+    fn on_tick(&mut self) {
+        let began = (self.clock)();
+        self.handle(Input::Tick);
+        let took = (self.clock)().saturating_sub(began);
+        self.observed.busy += took;
+        self.next_tick = Instant::now() + took.min(TICK_PAUSE_MAX);
+    }
+
     /// Handles items from the inbox until `HANDLING_TIME_MAX` has passed, and charges the time of each input to its sender.
     fn on_arrivals(&mut self) {
         let began = (self.clock)();
@@ -127,11 +142,24 @@ where
         while now.saturating_sub(began) < HANDLING_TIME_MAX
             && let Some((sender, arrival)) = self.shared.inbox.pop()
         {
+            let factor = self.charge_factor(&arrival);
             self.on_arrival(arrival);
             let before = std::mem::replace(&mut now, (self.clock)());
-            self.shared.inbox.charge(sender, now.saturating_sub(before));
+            let took = now.saturating_sub(before);
+            self.shared.inbox.charge(sender, took * factor);
         }
         self.observed.busy += now.saturating_sub(began);
+    }
+
+    /// Returns how many times the time of an item is charged. A relayed request causes the same work at all peers, in the lane that
+    /// also carries this replica's votes. Its client pays twice for all replicas, so that it cannot fill these lanes.
+    fn charge_factor(&self, arrival: &Arrival) -> u32 {
+        match arrival {
+            Arrival::Client(_, _, request) if request.body.is_relayed() => {
+                2 * self.shared.configuration().size().replicas() as u32
+            }
+            _ => 1,
+        }
     }
 
     fn on_arrival(&mut self, arrival: Arrival) {
@@ -391,7 +419,8 @@ where
                 .checked_add(Duration::from_micros(at.as_micros()))
         };
         let instants = deadlines.into_iter().flatten().filter_map(instant);
-        instants.fold(Instant::now() + SLEEP_MAX, Instant::min)
+        let due = instants.fold(Instant::now() + SLEEP_MAX, Instant::min);
+        due.max(self.next_tick)
     }
 }
 

@@ -89,6 +89,7 @@ impl Run {
             stored_bytes_per_client: rng.one_of([1 << 20, 4 << 20]),
             waiting_bytes_per_client: rng.one_of([256 << 10, 4 << 20]),
             open_votes_per_client: rng.one_of([32, 1024]),
+            takes_bytes_min: 0,
             index_chunk: rng.one_of([16, 64, 512]),
             // The journal and the cache of signatures have limits for the whole replica. Here they would hide other memory.
             journal_removals: 0,
@@ -274,7 +275,7 @@ impl Bounds {
         let deferred = 2 * CLIENT_FRAME_BYTES_MAX + UNSYNCED_BYTES_PER_CLIENT_MAX;
         assert!(
             charges.open_votes <= open_votes
-                && charges.stored_bytes <= 3 * limits.stored_bytes_per_client + undecided
+                && charges.stored_bytes <= 5 * limits.stored_bytes_per_client + undecided
                 && charges.waiting_bytes <= 2 * limits.waiting_bytes_per_client + deferred,
             "{charges:?} exceed the limits"
         );

@@ -39,6 +39,8 @@ pub(crate) enum Action {
     List,
     Watch,
     Take,
+    /// The take of a new entry, which comes with the request.
+    TakeNew,
     Swap,
     WriteKey,
     /// A request about a version that changes nothing.
@@ -75,10 +77,10 @@ impl Style {
         use Action::*;
         let modes = [ReadMode::Rdp, ReadMode::Inp, ReadMode::Rd, ReadMode::In];
         let mut actions = vec![Equivocate, WriteBack, List, Watch, Take, Swap, WriteKey];
-        actions.extend([Ask, Cancel, Forge, Reconnect, NewSession]);
+        actions.extend([TakeNew, Ask, Cancel, Forge, Reconnect, NewSession]);
         actions.extend(modes.map(Read));
         rng.shuffle(&mut actions);
-        actions.truncate(rng.one_of([1, 2, 3, 4, 6, 16]));
+        actions.truncate(rng.one_of([1, 2, 3, 4, 6, usize::MAX]));
         actions.extend(rng.chance(750).then_some(Out));
         Self {
             actions,
@@ -252,6 +254,7 @@ impl Attack {
                 cursor: Some(Cursor::at(Lsn(self.rng.one_of([0, 1 << 40, 1 << 40])))),
             }),
             Action::Take | Action::Swap | Action::WriteKey => self.take(who, action)?,
+            Action::TakeNew => self.take_new(who),
             Action::Ask => self.question()?,
             Action::Cancel => ClientBody::Cancel {
                 waiter: RequestId(self.rng.below(self.clients[who].counter)),
@@ -320,6 +323,14 @@ impl Attack {
         let Client { forge, counter } = &self.clients[who];
         let take = forge.take(*counter, id, hash, (action != Action::Take).then_some(new));
         Some(take_message(self.sign(who, Kind::Take, take.payload), None))
+    }
+
+    fn take_new(&mut self, who: usize) -> ClientBody {
+        let entry = self.entry(0, false);
+        let id = self.last_id.clone().expect("it was just signed");
+        let Client { forge, counter } = &self.clients[who];
+        let take = forge.take(*counter, id, forge.content_hash(&entry), None);
+        take_message(take, Some(Content::Signed(entry)))
     }
 
     fn entry(&mut self, who: usize, repeats_id: bool) -> SignedBytes {

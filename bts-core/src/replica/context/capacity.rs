@@ -7,7 +7,7 @@
 use super::Context;
 use crate::content::{ContentProof, HeldContent, TakeRequest};
 use crate::counters;
-use crate::ids::{ClientId, RequestId};
+use crate::ids::{ClientId, PublicKey, RequestId};
 use crate::message::{ClientBody, PeerMessage, Refused};
 use crate::replica::kernel::PresentContent;
 use crate::replica::quota::{Quota, charge_of, charge_of_entry, charge_of_replacement, surcharge};
@@ -98,6 +98,10 @@ impl Context {
 
     fn check_quota(&self, quota: Quota, bytes: u64) -> Option<Refused> {
         let limit = self.options.limits.stored_bytes_per_client;
+        let limit = match quota {
+            Quota::Own(_) | Quota::Copies(_) => limit,
+            Quota::Takes(_) => limit.max(self.options.limits.takes_bytes_min),
+        };
         let used = self.derived.quotas.used(quota);
         (used.saturating_add(bytes) > limit).then(|| {
             Refused::Limit(match quota {
@@ -105,16 +109,29 @@ impl Context {
                 Quota::Copies(key) => format!(
                     "client {key} may write back at most {limit} bytes for clients that have reached their own limit"
                 ),
+                Quota::Takes(key) => format!(
+                    "replicas keep at most {limit} bytes of decisions for client {key}; wait until they delete old ones"
+                ),
             })
         })
     }
 
-    /// Returns a refusal if the replacement of a take request does not fit. Also refuses a swap if kept decisions contain too many
-    /// earlier replacements of its client. Requests without a replacement are never refused, because they free disk space.
-    pub(in crate::replica) fn check_replacement_fits(&self, take: &TakeRequest) -> Option<Refused> {
+    /// Returns a refusal if a client key uses more than twice its quota. Decisions and tombstone ranges are charged without a
+    /// check, because they cannot be refused. So the replica refuses the copies and swaps that would lead to more of them.
+    pub(in crate::replica) fn check_overdraft(&self, key: PublicKey) -> Option<Refused> {
+        let (own, limit) = (Quota::Own(key), self.options.limits.stored_bytes_per_client);
+        // The decisions of takes have their own limit.
+        let used = self.derived.quotas.used(own) - self.derived.quotas.used(Quota::Takes(key));
+        let is_overdrawn = used / 2 > limit;
+        self.check_quota(own, 0).filter(|_| is_overdrawn)
+    }
+
+    /// Returns a refusal if the replacement of a take request does not fit, or if its client leaves the replica with too many
+    /// decisions or earlier replacements. A full quota or disk never stops a request without a replacement, because it frees space.
+    pub(in crate::replica) fn check_take_fits(&self, take: &TakeRequest) -> Option<Refused> {
         let stored = charge_of_replacement(take);
         if stored == 0 {
-            return None;
+            return self.check_quota(Quota::Takes(take.client), 0);
         }
         let limit = self.options.limits.stored_bytes_per_client;
         let left = self.derived.quotas.removed_replacements(&take.client);
@@ -133,7 +150,10 @@ impl Context {
         let taken = self.state().find(&take.id, &take.content);
         let quotas = &self.derived.quotas;
         let frees_own = taken.is_some_and(|it| quotas.quota_of(it.author(), &take.content) == own);
-        self.check_quota(own, stored).filter(|_| !frees_own)
+        match frees_own {
+            true => self.check_overdraft(take.client),
+            false => self.check_quota(own, stored),
+        }
     }
 
     /// Returns whether a take request stores more than it removes while only the headroom is left. If a recovery is free to choose,

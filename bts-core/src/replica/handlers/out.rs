@@ -181,7 +181,8 @@ impl Replica {
                 Principal::Client(reader) => reader.key,
                 Principal::Replica(_) => creator,
             };
-            if let Some(refused) = self.ctx.check_fits(Quota::Copies(key), bytes) {
+            let refused = self.ctx.check_fits(Quota::Copies(key), bytes);
+            if let Some(refused) = refused.or_else(|| self.ctx.check_overdraft(creator)) {
                 self.ctx.count(counters::COPY_DOES_NOT_FIT);
                 return Err(refused);
             }

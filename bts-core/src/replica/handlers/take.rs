@@ -204,5 +204,5 @@ fn check_limits(
         );
         return Some(Refused::Limit(why));
     }
-    ctx.check_replacement_fits(take)
+    ctx.check_take_fits(take)
 }

@@ -13,9 +13,10 @@ mod watches;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::collections::id_map::IdMap;
+use super::collections::id_map::{HashedId, IdMap};
 use super::collections::usage::Usage;
 use super::context::Context;
+use super::timers::Timers;
 use crate::ids::{ClientId, PublicKey, SpaceName, VersionId};
 use crate::message::ReportedWaiter;
 use crate::time::{Estimate, Time};
@@ -39,6 +40,8 @@ pub(super) struct Readers {
     reservations: IdMap<Reservation>,
     /// Versions that are being offered to blocked `in`s.
     offers: IdMap<Offers>,
+    /// When to repeat these offers. Clients can make offers expensive, so they do not share the queue of the protocol's timers.
+    offer_timers: Timers<HashedId>,
     /// How long clients need to answer the offer of a version.
     answer_time: Estimate,
     /// Client keys that are penalized for ignoring a reservation or an offer.

@@ -31,6 +31,8 @@ pub(in crate::replica) struct Notifications {
     /// The client key served last.
     turn: Option<PublicKey>,
     due: Time,
+    /// Whether the last round was full.
+    was_full: bool,
 }
 
 impl Notifications {
@@ -47,6 +49,11 @@ impl Notifications {
     pub(in crate::replica) fn due(&self) -> Option<(Time, &'static str)> {
         let is_empty = self.pending.is_empty();
         (!is_empty).then_some((self.due, "notifying waiters"))
+    }
+
+    /// Returns whether the last round left notifications. The next one is then background work.
+    pub(in crate::replica) fn has_backlog(&self) -> bool {
+        self.was_full && !self.pending.is_empty()
     }
 
     fn next(&mut self) -> Option<(WaiterKey, Notification)> {
@@ -78,13 +85,14 @@ impl Readers {
         let mut bytes = 0;
         for _ in 0..NOTIFICATIONS_AT_ONCE {
             if bytes > REPLY_BYTES_MAX {
-                return;
+                break;
             }
             let Some((waiter, named)) = self.notifications.next() else {
-                return;
+                break;
             };
             bytes += self.notify(ctx, waiter, &named);
         }
+        self.notifications.was_full = !self.notifications.pending.is_empty();
     }
 
     /// Tells a waiter of a content, if both still exist, and returns the size of the candidate. A watch gets only `NewEvents`,

@@ -15,11 +15,12 @@ use crate::ids::{ClientId, PublicKey, VersionId};
 use crate::limits::CONTENTS_PER_STATUS_MAX;
 use crate::replica::context::Context;
 use crate::replica::derived::index::Projections;
-use crate::replica::timers::Timer;
 use crate::time::{Span, Time};
 
 /// Maximum number of `in`s that are offered a version at once.
 const OFFERS_AT_ONCE: usize = 16;
+/// Maximum number of contents that one tick examines to repeat offers. The last version may exceed the limit.
+const CONTENTS_AT_ONCE: usize = 16;
 /// If clients answer slowly, the time between two offers of a version grows to at most this many times the reservation time.
 const OFFER_STRETCH_MAX: u64 = 10;
 
@@ -65,29 +66,38 @@ impl Readers {
     }
 
     /// Schedules an offer of the version to further `in`s for this time, unless one is already scheduled.
-    pub(in crate::replica) fn offer_at(&mut self, ctx: &mut Context, id: &VersionId, at: Time) {
+    pub(in crate::replica) fn offer_at(&mut self, id: &VersionId, at: Time) {
         let new = || Offers {
             next_at: at,
             ..Offers::default()
         };
         let offers = self.offers.get_or_insert_with(id, new);
-        ctx.effects
-            .arm(Timer::Offer(id.clone().into()), offers.next_at);
+        self.offer_timers.arm(id.clone().into(), offers.next_at);
     }
 
-    /// Offers the version to the next `in`s if it is time.
-    pub(in crate::replica) fn on_offer_timer(&mut self, ctx: &mut Context, id: &VersionId) {
-        let Some(offers) = self.offers.get(id) else {
-            return;
-        };
-        match offers.next_at <= ctx.now {
-            true => {
-                let contents = self.first_contents_of(ctx, id);
-                self.offer_next(ctx, id, &contents);
+    /// Returns when [`Self::repeat_offers`] is due, and the reason.
+    pub(in crate::replica) fn offers_due(&self) -> Option<(Time, &'static str)> {
+        let (at, _) = self.offer_timers.next()?;
+        Some((at, "offer to a blocked in"))
+    }
+
+    /// Offers some versions whose time has come to the next `in`s.
+    pub(in crate::replica) fn repeat_offers(&mut self, ctx: &mut Context) {
+        let mut examined = 0;
+        while examined < CONTENTS_AT_ONCE
+            && let Some(due) = self.offer_timers.pop_due(ctx.now)
+        {
+            match self.offers.get(due.id()) {
+                Some(offers) if offers.next_at > ctx.now => {
+                    self.offer_timers.arm(due, offers.next_at);
+                }
+                Some(_) => {
+                    let contents = self.first_contents_of(ctx, due.id());
+                    examined += contents.len();
+                    self.offer_next(ctx, due.id(), &contents);
+                }
+                None => {}
             }
-            false => ctx
-                .effects
-                .arm(Timer::Offer(id.clone().into()), offers.next_at),
         }
     }
 
@@ -153,7 +163,7 @@ impl Readers {
         if has_offered {
             offers.rounds += 1;
             offers.next_at = until;
-            ctx.effects.arm(Timer::Offer(id.clone().into()), until);
+            self.offer_timers.arm(id.clone().into(), until);
             self.offers.insert(id.clone(), offers);
         }
     }

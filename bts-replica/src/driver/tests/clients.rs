@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use bts_core::ids::{ClientId, PublicKey, Session};
+use bts_core::ids::{ClientId, PublicKey, RequestId, Session, TakeNumber};
+use bts_core::message::{ClientBody, ClientRequest};
 use bts_link::{Authenticated, Dialer, LinkLimits, Listener};
 
-use super::{StoreFault, driver};
+use super::{StoreFault, driver, empty_entry};
 use crate::inbox::Sender;
 use crate::shared::{Arrival, Connection, Shared};
 
@@ -43,6 +44,33 @@ async fn driver_ignores_the_late_end_of_a_replaced_connection() {
     assert_eq!(inputs(), before);
     driver.on_arrival(Arrival::ClientClosed(CLIENT, new_id));
     assert_eq!(inputs(), before + 1);
+}
+
+/// Peers repeat the work of a relayed request, so a flood of these would delay this replica's votes at its peers.
+#[tokio::test]
+async fn driver_r73_charges_a_relayed_request_for_all_replicas() {
+    let (mut driver, trace) = driver(StoreFault::Never);
+    for (seed, body) in [
+        (1, ClientBody::EndSession(empty_entry())),
+        (2, ClientBody::Inspect),
+    ] {
+        let key = PublicKey([seed; 32]);
+        let (client, (connection, ..)) =
+            (ClientId { key, ..CLIENT }, connect(&driver.shared).await);
+        let id = connection.id;
+        driver.on_arrival(Arrival::ClientOpened(client, connection));
+        let request = ClientRequest {
+            request: RequestId(1),
+            settled_below: TakeNumber(0),
+            body,
+        };
+        let lane = driver.shared.inbox.lane(Sender::Client(key));
+        (0..12).for_each(|_| lane.send_now(Arrival::Client(client, id, request.clone())));
+    }
+    (0..6).for_each(|_| driver.on_arrivals());
+    let trace = trace.lock().expect("not poisoned");
+    let count = |name| trace.iter().filter(|it| *it == name).count();
+    assert_eq!((count("end_session"), count("inspect")), (4, 8));
 }
 
 /// Returns the replica's end of a new connection, the client's end, and what keeps them open.

@@ -71,6 +71,16 @@ async fn driver_charges_the_time_of_an_input_to_its_sender() {
     assert_eq!(traced("write")[0], "write 2", "the batch ends after it");
 }
 
+/// Background work that is always due must leave time for the inbox.
+#[tokio::test]
+async fn driver_r73_pauses_after_a_tick_for_as_long_as_it_took() {
+    let (mut driver, _) = driver(StoreFault::Never);
+    driver.machine.deadline = Some(Time::ZERO);
+    let before = Instant::now();
+    driver.on_tick();
+    assert!(driver.wake_at() >= before + Duration::from_millis(10));
+}
+
 #[tokio::test]
 async fn driver_stops_without_acknowledging_if_the_store_fails() {
     let (mut driver, trace) = driver(StoreFault::Write);
@@ -170,17 +180,25 @@ enum StoreFault {
 struct Logger {
     trace: Trace,
     last: u64,
+    deadline: Option<Time>,
     clock: Arc<AtomicU64>,
 }
 
 impl StateMachine for Logger {
     fn handle(&mut self, _now: Time, input: Input, out: &mut Outputs) {
         match input {
-            Input::Tick => return,
+            Input::Tick => {
+                self.clock.fetch_add(10, Ordering::Relaxed);
+                return;
+            }
             Input::Synced(lsn) => return push(&self.trace, format!("synced {}", lsn.0)),
             Input::Disk(DiskState::Full(_)) => return push(&self.trace, "full".into()),
             Input::Disk(DiskState::Low(_)) => return push(&self.trace, "low".into()),
             Input::Disk(DiskState::Normal) => return push(&self.trace, "normal".into()),
+            Input::Client(_, request) => {
+                self.clock.fetch_add(1, Ordering::Relaxed);
+                push(&self.trace, request.body.name().into());
+            }
             Input::Peer(EXPENSIVE, _) => {
                 self.clock.fetch_add(10, Ordering::Relaxed);
                 push(&self.trace, "expensive input".into());
@@ -193,7 +211,7 @@ impl StateMachine for Logger {
     }
 
     fn deadline(&self) -> Option<(Time, &'static str)> {
-        None
+        self.deadline.map(|at| (at, "a test"))
     }
 
     fn stream_next(&self, _peer: ReplicaId) -> u64 {
@@ -301,6 +319,7 @@ fn driver_knowing(
         Ok(Logger {
             trace: machine_trace.clone(),
             last: 0,
+            deadline: None,
             clock: clock.clone(),
         })
     });

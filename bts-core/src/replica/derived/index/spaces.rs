@@ -248,6 +248,6 @@ impl Positioned for PresentContent {
     }
 
     fn weight(&self) -> usize {
-        (self.charge() / u64::from(CONTENT_OVERHEAD_BYTES)) as usize
+        (self.charge() / u64::from(CONTENT_OVERHEAD_BYTES)) as usize + self.arity() / 16
     }
 }
