@@ -164,7 +164,6 @@ impl Replica {
         }
         if self.ctx.can_log() {
             self.on_timers();
-            self.readers.repeat_offers(&mut self.ctx);
         }
     }
 
@@ -203,14 +202,14 @@ impl Replica {
     pub fn deadline(&self) -> Option<(Time, &'static str)> {
         let timer = self.ctx.effects.timers.next();
         let timer = timer.map(|(at, timer)| (at, timer.reason()));
-        let timers = [timer, self.readers.offers_due()];
-        let timers = timers.into_iter().filter(|_| self.ctx.can_log());
+        let timer = timer.filter(|_| self.ctx.can_log());
         let others = [
             self.deferred_for_index.due(),
             self.ctx.derived.indexes.due(),
             self.readers.notifications().due(),
         ];
-        timers.chain(others).flatten().min()
+        let others = others.into_iter().flatten();
+        timer.into_iter().chain(others).min()
     }
 
     /// Returns where this peer should continue its stream of decisions. The driver sends it in the answer to the peer's Hello.
@@ -378,6 +377,7 @@ impl Replica {
                     self.end_instance(id.id());
                 }
                 Timer::Instance(id) => self.instances.advance(ctx, id.id()),
+                Timer::Offers(author) => self.readers.on_offer_timer(ctx, author),
                 Timer::Orphans(id) => self.expiries.start_timers_of_orphans(ctx, id.id()),
                 Timer::Position => self.streams.on_position_timer(ctx),
                 Timer::Sessions => self.on_sessions_timer(),

@@ -27,6 +27,8 @@ pub(super) enum Quota {
     Copies(PublicKey),
     /// The part of `Own` that the decisions of the client key's takes use. Swaps and expiries do not count.
     Takes(PublicKey),
+    /// The part of `Own` that tombstone ranges use.
+    Ranges(PublicKey),
 }
 
 #[derive(Debug, Default)]
@@ -139,7 +141,7 @@ pub(super) fn charge_of_decision(decided: &DecidedTake) -> u64 {
 }
 
 /// Returns the bytes that a signer has added to the shortest form of a message, by a Merkle path or by a longer encoding.
-fn padding_of<T: codec::Payload>(message: &Verified<T>) -> usize {
+pub(super) fn padding_of<T: codec::Payload>(message: &Verified<T>) -> usize {
     let signed = message.signed();
     let path = size_of_val(signed.signature.path.as_slice());
     let value: &T = message;

@@ -21,6 +21,8 @@ pub(super) enum Timer {
     Collect,
     /// Advances a pending instance: its ballot times out, first votes are late, or messages must be repeated.
     Instance(HashedId),
+    /// Offers versions of this author to further blocked `in`s.
+    Offers(PublicKey),
     /// Starts the timers of further contents whose parents are removed versions of this entry.
     Orphans(HashedId),
     /// Announces the last numbers of this replica's stream of decisions and of its write-ahead log.
@@ -46,6 +48,7 @@ impl Timer {
             Self::Fetch(_) => "repetition of a fetch",
             Self::Collect => "garbage collection",
             Self::Instance(_) => "ballot timeout",
+            Self::Offers(_) => "offer to a blocked in",
             Self::Orphans(_) => "contents whose parent is removed",
             Self::Position => "position in the stream",
             Self::Sessions => "disconnected sessions",

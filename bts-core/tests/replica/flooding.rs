@@ -283,7 +283,7 @@ fn flooding_h5_answers_about_many_contents_of_one_id_are_limited() {
     assert!(!world.find_tasks(&reader, ReadMode::Rdp).is_empty());
 }
 
-/// A client that ignores offers makes the replica repeat them. One tick repeats only a few.
+/// A client that ignores offers makes the replica repeat them. One tick repeats only a few, and authors take turns.
 #[test]
 fn flooding_r73_offers_are_repeated_in_small_steps() {
     let mut world = World::with_real(&[0]);
@@ -292,11 +292,13 @@ fn flooding_r73_offers_are_repeated_in_small_steps() {
         world.send(&client, 0, read(any("task"), ReadMode::In));
     }
     world.out_tasks(&client, 0..50, &[0]);
+    let other = world.client(2);
+    world.out(&other, 0, task(0), &[0]);
     world.pass(RESERVATION.less(Span::from_millis(1)));
     let before = world.pushes(&client);
     world.now = world.now + Span::from_millis(1);
     world.step(0, Input::Tick);
-    assert_eq!(world.pushes(&client), before + 16);
+    assert_eq!(world.pushes(&client), before + 16 + 1);
 }
 
 /// Reads log nothing, so they continue while a slow disk holds back their replies.

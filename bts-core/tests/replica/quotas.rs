@@ -137,7 +137,7 @@ fn quota_r73_copies_that_are_taken_cannot_overdraw_without_limit() {
     });
     let bytes = stored.count() as u64 * TOMBSTONE_RANGE_BYTES;
     assert!(
-        (6 * ENTRY_BYTES..8 * ENTRY_BYTES).contains(&bytes),
+        (3 * ENTRY_BYTES..5 * ENTRY_BYTES).contains(&bytes),
         "{bytes}"
     );
 }
@@ -159,6 +159,22 @@ fn quota_r73_unsettled_takes_are_limited_by_their_bytes() {
         is_voted
     });
     assert_eq!(taken.count() as u64, 10 + 1);
+}
+
+/// The decisions that prove its replacements overdraw the quota of a correct client. It must still be able to renew its leases.
+#[test]
+fn quota_r72_overdrawn_quota_allows_swaps_that_do_not_grow() {
+    let mut world = limited(3);
+    let client = world.client(1);
+    let mut targets = world.out_tasks(&client, 1..=3, &[0]);
+    for number in 0..3 {
+        targets[0] = world.swap(&client, &[0], &targets[0], number).1;
+        targets.rotate_left(1);
+    }
+    let again = world.swap(&client, &[0], &targets[0], 3).1;
+    let again = world.swap(&client, &[0], &again, 4).1;
+    let swap = client.take_and_replace(&again, 5, task(0));
+    assert_eq!(world.ask_vote(&client, 0, &swap), VOTED);
 }
 
 /// A signer can lengthen an entry by its Merkle path.

@@ -4,7 +4,7 @@
 //! In each run, an honest client writes some tuples, and hostile clients attack. The run checks that
 //!
 //! - after each request, the memory of a replica stays within the charges, and the charges stay within the limits;
-//! - an honest write costs no more in a space where the hostile clients have no rights;
+//! - an honest write costs no more in a space where the hostile clients have no rights, and little more in one that they have read;
 //! - after the hostile clients have taken their tuples and left, a replica holds no more than a restart would restore, and an honest
 //!   write costs what it cost before, in all spaces.
 //!
@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use bts_core::configuration::{Allow, Policy, SpacePolicy};
 use bts_core::ids::{PublicKey, Session};
 use bts_core::limits::{
-    CLIENT_FRAME_BYTES_MAX, INDEX_UNUSED_MS, MEMORY_PER_CHARGED_BYTE, OPEN_VOTE_BYTES,
+    CLIENT_FRAME_BYTES_MAX, INDEX_UNUSED_MS, MEMORY_PER_CHARGED_BYTE, OPEN_VOTE_BYTES, SHAPES_MAX,
     UNSYNCED_BYTES_PER_CLIENT_MAX,
 };
 use bts_core::message::ClientBody;
@@ -44,6 +44,8 @@ const FIXED_BYTES: i64 = 72 << 10;
 const SMALL_BYTES: u64 = 1 << 10;
 /// Memory of an undecided take request, for each time that it counts. A recovery holds it once for each promise and proposal.
 const UNDECIDED_BYTES: u64 = 48 << 10;
+/// The allocations that all indexes together may add to a write: for decoding its fields, and for each index.
+const INDEXES_COST: u64 = 2 * HONEST_FIELDS as u64 + 3 * SHAPES_MAX as u64;
 /// The allocations by which two equal writes may differ, because nodes of maps split.
 const SPLITS_MAX: u64 = 2;
 
@@ -90,7 +92,7 @@ impl Run {
             waiting_bytes_per_client: rng.one_of([256 << 10, 4 << 20]),
             open_votes_per_client: rng.one_of([32, 1024]),
             takes_bytes_min: 0,
-            index_chunk: rng.one_of([16, 64, 512]),
+            index_chunk: rng.one_of([16, 16, 64, 512]),
             // The journal and the cache of signatures have limits for the whole replica. Here they would hide other memory.
             journal_removals: 0,
             ..Limits::default()
@@ -120,7 +122,7 @@ impl Run {
     }
 
     fn finish(&mut self) {
-        for _ in 0..self.rng.one_of([0, 9, 40]) {
+        for _ in 0..self.rng.one_of([0, 12, 12, 40]) {
             self.write(SHARED);
         }
         let before = [SHARED, PRIVATE].map(|space| self.cost_of_write(space));
@@ -131,7 +133,13 @@ impl Run {
             self.cluster.run_for(pause, check);
         }
         self.check_cost(PRIVATE, before[1]);
-        self.leave();
+        let cluster = &mut self.cluster;
+        self.attack
+            .clients
+            .iter()
+            .for_each(|it| it.disconnect(cluster));
+        self.check_cost(SHARED, before[0] + INDEXES_COST);
+        self.clean_up();
         self.check_nothing_is_left();
         self.check_cost(SHARED, before[0]);
         self.check_cost(PRIVATE, before[1]);
@@ -141,7 +149,7 @@ impl Run {
     fn write(&mut self, name: &str) -> u64 {
         self.cluster.settle();
         let mut fields = vec![Field::from(0); HONEST_FIELDS];
-        fields[HONEST_FIELDS - 1] = Field::Bytes(Vec::new());
+        fields[HONEST_FIELDS - 1] = Field::Bytes(vec![0; 1100]);
         let id = self.honest.forge.id(&space(name), self.honest.counter);
         let entry = self.honest.forge.entry(id, Tuple(fields));
         let request = self.honest.request(ClientBody::Out { entry }, true);
@@ -162,13 +170,9 @@ impl Run {
     }
 
     /// Lets the hostile clients take their tuples, end their sessions and leave. Then lets much time pass.
-    fn leave(&mut self) {
+    fn clean_up(&mut self) {
         let (cluster, honest) = (&mut self.cluster, self.honest.id().key);
         let check = |cluster: &Cluster| self.bounds.check(cluster);
-        self.attack
-            .clients
-            .iter()
-            .for_each(|it| it.disconnect(cluster));
         let cleaner = &mut self.attack.clients[0];
         cleaner.forge = cleaner.forge.in_session(Session(u64::MAX));
         cleaner.connect(cluster);

@@ -10,7 +10,13 @@ use crate::counters;
 use crate::ids::{ClientId, PublicKey, RequestId};
 use crate::message::{ClientBody, PeerMessage, Refused};
 use crate::replica::kernel::PresentContent;
-use crate::replica::quota::{Quota, charge_of, charge_of_entry, charge_of_replacement, surcharge};
+use crate::replica::quota::{
+    Quota, charge_of, charge_of_entry, charge_of_replacement, padding_of, surcharge,
+};
+use crate::verified::Verified;
+
+/// With a full quota, the request of a swap may have this much padding. It suffices for the Merkle path in a batch of 65,536.
+const PADDING_MAX: usize = 16 * 33;
 
 /// How full a replica's disk is. Each string tells operators the reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -99,13 +105,13 @@ impl Context {
     fn check_quota(&self, quota: Quota, bytes: u64) -> Option<Refused> {
         let limit = self.options.limits.stored_bytes_per_client;
         let limit = match quota {
-            Quota::Own(_) | Quota::Copies(_) => limit,
+            Quota::Own(_) | Quota::Copies(_) | Quota::Ranges(_) => limit,
             Quota::Takes(_) => limit.max(self.options.limits.takes_bytes_min),
         };
         let used = self.derived.quotas.used(quota);
         (used.saturating_add(bytes) > limit).then(|| {
             Refused::Limit(match quota {
-                Quota::Own(key) => format!("client {key} may store at most {limit} bytes"),
+                Quota::Own(key) | Quota::Ranges(key) => format!("client {key} may store at most {limit} bytes"),
                 Quota::Copies(key) => format!(
                     "client {key} may write back at most {limit} bytes for clients that have reached their own limit"
                 ),
@@ -116,19 +122,19 @@ impl Context {
         })
     }
 
-    /// Returns a refusal if a client key uses more than twice its quota. Decisions and tombstone ranges are charged without a
-    /// check, because they cannot be refused. So the replica refuses the copies and swaps that would lead to more of them.
-    pub(in crate::replica) fn check_overdraft(&self, key: PublicKey) -> Option<Refused> {
-        let (own, limit) = (Quota::Own(key), self.options.limits.stored_bytes_per_client);
-        // The decisions of takes have their own limit.
-        let used = self.derived.quotas.used(own) - self.derived.quotas.used(Quota::Takes(key));
-        let is_overdrawn = used / 2 > limit;
-        self.check_quota(own, 0).filter(|_| is_overdrawn)
+    /// Returns a refusal if the tombstone ranges or the takes of a client key alone exceed their limit. The take of a copy frees the
+    /// copy quota, and leaves a decision and a range that cannot be refused. So the replica refuses further copies.
+    pub(in crate::replica) fn check_overdraft(&self, creator: PublicKey) -> Option<Refused> {
+        let ranges = self.check_quota(Quota::Ranges(creator), 0);
+        ranges.or_else(|| self.check_quota(Quota::Takes(creator), 0))
     }
 
     /// Returns a refusal if the replacement of a take request does not fit, or if its client leaves the replica with too many
     /// decisions or earlier replacements. A full quota or disk never stops a request without a replacement, because it frees space.
-    pub(in crate::replica) fn check_take_fits(&self, take: &TakeRequest) -> Option<Refused> {
+    pub(in crate::replica) fn check_take_fits(
+        &self,
+        take: &Verified<TakeRequest>,
+    ) -> Option<Refused> {
         let stored = charge_of_replacement(take);
         if stored == 0 {
             return self.check_quota(Quota::Takes(take.client), 0);
@@ -150,10 +156,8 @@ impl Context {
         let taken = self.state().find(&take.id, &take.content);
         let quotas = &self.derived.quotas;
         let frees_own = taken.is_some_and(|it| quotas.quota_of(it.author(), &take.content) == own);
-        match frees_own {
-            true => self.check_overdraft(take.client),
-            false => self.check_quota(own, stored),
-        }
+        let is_exempt = frees_own && padding_of(take) <= PADDING_MAX;
+        self.check_quota(own, stored).filter(|_| !is_exempt)
     }
 
     /// Returns whether a take request stores more than it removes while only the headroom is left. If a recovery is free to choose,

@@ -82,9 +82,10 @@ impl Observer for Derived {
     }
 
     fn on_ranges_changed(&mut self, creator: PublicKey, before: u64, after: u64) {
-        let quota = Quota::Own(creator);
-        self.quotas.charge(quota, after * TOMBSTONE_RANGE_BYTES);
-        self.quotas.release(quota, before * TOMBSTONE_RANGE_BYTES);
+        for quota in [Quota::Own(creator), Quota::Ranges(creator)] {
+            self.quotas.charge(quota, after * TOMBSTONE_RANGE_BYTES);
+            self.quotas.release(quota, before * TOMBSTONE_RANGE_BYTES);
+        }
     }
 
     fn on_missing_record(&mut self, lsn: Lsn) {

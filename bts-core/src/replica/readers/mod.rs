@@ -40,8 +40,8 @@ pub(super) struct Readers {
     reservations: IdMap<Reservation>,
     /// Versions that are being offered to blocked `in`s.
     offers: IdMap<Offers>,
-    /// When to repeat these offers. Clients can make offers expensive, so they do not share the queue of the protocol's timers.
-    offer_timers: Timers<HashedId>,
+    /// When to repeat these offers. Each author has its own queue, so that expensive offers do not delay those of other authors.
+    offer_queues: BTreeMap<PublicKey, Timers<HashedId>>,
     /// How long clients need to answer the offer of a version.
     answer_time: Estimate,
     /// Client keys that are penalized for ignoring a reservation or an offer.

@@ -15,12 +15,15 @@ use crate::ids::{ClientId, PublicKey, VersionId};
 use crate::limits::CONTENTS_PER_STATUS_MAX;
 use crate::replica::context::Context;
 use crate::replica::derived::index::Projections;
+use crate::replica::timers::{Timer, Timers};
 use crate::time::{Span, Time};
 
 /// Maximum number of `in`s that are offered a version at once.
 const OFFERS_AT_ONCE: usize = 16;
-/// Maximum number of contents that one tick examines to repeat offers. The last version may exceed the limit.
-const CONTENTS_AT_ONCE: usize = 16;
+/// The work that one tick spends on the offers of one author, counted in queued versions. The last version may exceed the limit.
+const WORK_AT_ONCE: usize = 256;
+/// The work of offering one content.
+const WORK_OF_CONTENT: usize = 15;
 /// If clients answer slowly, the time between two offers of a version grows to at most this many times the reservation time.
 const OFFER_STRETCH_MAX: u64 = 10;
 
@@ -66,38 +69,45 @@ impl Readers {
     }
 
     /// Schedules an offer of the version to further `in`s for this time, unless one is already scheduled.
-    pub(in crate::replica) fn offer_at(&mut self, id: &VersionId, at: Time) {
+    pub(in crate::replica) fn offer_at(&mut self, ctx: &mut Context, id: &VersionId, at: Time) {
         let new = || Offers {
             next_at: at,
             ..Offers::default()
         };
-        let offers = self.offers.get_or_insert_with(id, new);
-        self.offer_timers.arm(id.clone().into(), offers.next_at);
+        let at = self.offers.get_or_insert_with(id, new).next_at;
+        self.schedule_offer(ctx, id, at);
     }
 
-    /// Returns when [`Self::repeat_offers`] is due, and the reason.
-    pub(in crate::replica) fn offers_due(&self) -> Option<(Time, &'static str)> {
-        let (at, _) = self.offer_timers.next()?;
-        Some((at, "offer to a blocked in"))
+    /// Queues the next offer of a version behind those of the same author.
+    fn schedule_offer(&mut self, ctx: &mut Context, id: &VersionId, at: Time) {
+        if let Some(author) = ctx.state().author(id) {
+            let queue = self.offer_queues.entry(author).or_default();
+            queue.arm(id.clone().into(), at);
+            ctx.effects.arm(Timer::Offers(author), at);
+        }
     }
 
-    /// Offers some versions whose time has come to the next `in`s.
-    pub(in crate::replica) fn repeat_offers(&mut self, ctx: &mut Context) {
-        let mut examined = 0;
-        while examined < CONTENTS_AT_ONCE
-            && let Some(due) = self.offer_timers.pop_due(ctx.now)
+    /// Offers some versions of an author, whose time has come, to the next `in`s.
+    pub(in crate::replica) fn on_offer_timer(&mut self, ctx: &mut Context, author: PublicKey) {
+        let mut work = 0;
+        while work < WORK_AT_ONCE
+            && let Some(queue) = self.offer_queues.get_mut(&author)
+            && let Some(due) = queue.pop_due(ctx.now)
         {
+            work += 1;
             match self.offers.get(due.id()) {
-                Some(offers) if offers.next_at > ctx.now => {
-                    self.offer_timers.arm(due, offers.next_at);
-                }
+                Some(offers) if offers.next_at > ctx.now => queue.arm(due, offers.next_at),
                 Some(_) => {
                     let contents = self.first_contents_of(ctx, due.id());
-                    examined += contents.len();
+                    work += WORK_OF_CONTENT * contents.len();
                     self.offer_next(ctx, due.id(), &contents);
                 }
                 None => {}
             }
+        }
+        match self.offer_queues.get(&author).and_then(Timers::next) {
+            Some((at, _)) => ctx.effects.arm(Timer::Offers(author), at.max(ctx.now)),
+            None => drop(self.offer_queues.remove(&author)),
         }
     }
 
@@ -163,7 +173,7 @@ impl Readers {
         if has_offered {
             offers.rounds += 1;
             offers.next_at = until;
-            self.offer_timers.arm(id.clone().into(), until);
+            self.schedule_offer(ctx, id, until);
             self.offers.insert(id.clone(), offers);
         }
     }

@@ -228,7 +228,7 @@ impl Readers {
         for (_, (id, _)) in reserved {
             let ends = self.reserved_for(id, ctx.now).map_or(until, |(_, end)| end);
             self.note_wanted(id);
-            self.offer_at(id, ends);
+            self.offer_at(ctx, id, ends);
         }
     }
 }

@@ -130,6 +130,11 @@ impl DurableState {
         self.present.of(id).map(PresentContent::content)
     }
 
+    /// Returns the author of a version, if the version is present.
+    pub(crate) fn author(&self, id: &VersionId) -> Option<PublicKey> {
+        self.present.of(id).next().map(PresentContent::author)
+    }
+
     /// Returns the hashes of a version's contents, beginning with the first to arrive.
     pub(crate) fn hashes(&self, id: &VersionId) -> impl DoubleEndedIterator<Item = ContentHash> {
         self.present.of(id).map(PresentContent::hash)
