@@ -5,7 +5,7 @@
 //!
 //! - after each request, the memory of a replica stays within the charges, and the charges stay within the limits;
 //! - an honest write costs no more in a space where the hostile clients have no rights, and little more in one that they have read;
-//! - after the hostile clients have taken their tuples and left, a replica holds no more than a restart would restore, and an honest
+//! - after the hostile clients have left and their tuples are taken, a replica holds no more than a restart would restore, and an honest
 //!   write costs what it cost before, in all spaces.
 //!
 //! The cost of a write is its number of allocations, which is the same on every machine.
@@ -112,10 +112,11 @@ impl Run {
         };
         let (honest, hostile) = (connect(HONEST), HOSTILE.map(connect));
         let empty = cluster.replicas[0].bytes;
+        let (style, cleaner) = (Style::draw(&mut rng), honest.id().key);
         Self {
             cluster,
             honest,
-            attack: Attack::new(Style::draw(&mut rng), hostile.into(), rng.fork()),
+            attack: Attack::new(style, hostile.into(), cleaner, rng.fork()),
             bounds: Bounds { limits, empty },
             rng,
         }
@@ -169,13 +170,10 @@ impl Run {
         );
     }
 
-    /// Lets the hostile clients take their tuples, end their sessions and leave. Then lets much time pass.
+    /// Takes all tuples of the hostile clients, ends their sessions, and lets much time pass.
     fn clean_up(&mut self) {
         let (cluster, honest) = (&mut self.cluster, self.honest.id().key);
         let check = |cluster: &Cluster| self.bounds.check(cluster);
-        let cleaner = &mut self.attack.clients[0];
-        cleaner.forge = cleaner.forge.in_session(Session(u64::MAX));
-        cleaner.connect(cluster);
         for round in 0.. {
             cluster.run_for(Span::from_millis(2_000), check);
             let present = cluster.replicas.iter().flat_map(Metered::present);
@@ -188,25 +186,18 @@ impl Run {
             }
             assert!(round < 20, "{hostile:?} cannot be taken");
             for (number, content) in hostile.into_iter().enumerate() {
-                cleaner.send(cluster, cleaner.take(content));
+                let entry = self.attack.entries.get(&content.1).cloned();
+                self.honest.take(cluster, content, entry);
                 if number % 16 == 0 {
                     cluster.run_for(Span::from_millis(10), check);
                 }
             }
         }
-        cleaner.disconnect(cluster);
-        for client in &mut self.attack.clients {
-            client.connect(cluster);
-            let winners = cluster.replicas.iter().flat_map(|it| it.replica.kept());
-            let winners: BTreeSet<_> = winners.map(|(_, winner)| winner).collect();
-            let key = client.forge.public();
-            for winner in winners.into_iter().filter(|it| it.key == key) {
-                let end = client.forge.end(winner.key, winner.session);
-                client.send(cluster, ClientBody::EndSession(end));
-            }
-            client.disconnect(cluster);
-        }
+        // This request settles the last take.
+        self.honest.send(cluster, ClientBody::Inspect);
         for _ in 0..12 {
+            // A take request of a client that has left can still win.
+            self.attack.end_sessions(cluster);
             cluster.run_for(Span::from_millis(200), check);
             cluster.now = cluster.now + Span::from_millis(INDEX_UNUSED_MS);
         }
@@ -227,8 +218,8 @@ impl Run {
                     "the charges at the end"
                 );
             }
-            let mut kept = metered.replica.kept();
-            assert!(kept.all(|(id, _)| id.is_key()), "a decision is kept");
+            let kept = metered.replica.kept().find(|(id, _)| !id.is_key());
+            assert_eq!(kept, None, "a decision is kept");
             let (bytes, needed) = (metered.bytes, restarted.bytes);
             // The nodes of a map can be half empty.
             assert!(

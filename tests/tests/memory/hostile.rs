@@ -1,7 +1,7 @@
 //! Hostile clients that send every kind of request. Each seed draws a [`Style`], which concentrates on a few kinds of requests and
 //! on extreme sizes. Otherwise the charges of cheap requests would hide a request that is charged too little (swarm testing).
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bts_core::content::{Attributes, Content, EntryPayload, NewTuple};
 use bts_core::crypto::sign::{Kind, SignedBytes};
@@ -86,7 +86,7 @@ impl Style {
             actions,
             fields: rng.one_of([2, HONEST_FIELDS, HONEST_FIELDS, FIELDS_MAX]),
             bytes: rng.one_of([0, 0, 0, 3_000, 60_000]),
-            listed: rng.one_of([0, 0, 1, 8, ACCESS_KEYS_MAX]),
+            listed: rng.one_of([0, 0, 2, 8, ACCESS_KEYS_MAX]),
             ttl_ms: rng.one_of([None, None, Some(0), Some(300), Some(u64::MAX)]),
             has_parents: rng.chance(400),
             spaces: rng.one_of([1, 1, 3, u64::MAX]),
@@ -137,17 +137,28 @@ impl Client {
         (0..REPLICAS).for_each(|to| _ = cluster.request(to, self.id(), &request));
     }
 
-    pub(crate) fn take(&self, (id, hash): (VersionId, ContentHash)) -> ClientBody {
-        take_message(self.forge.take(self.counter, id, hash, None), None)
+    /// Takes a content. Like a correct client, sends the entry for the replicas that lack it.
+    pub(crate) fn take(
+        &mut self,
+        cluster: &mut Cluster,
+        (id, hash): (VersionId, ContentHash),
+        entry: Option<SignedBytes>,
+    ) {
+        let take = self.forge.take(self.counter, id, hash, None);
+        self.send(cluster, take_message(take, entry.map(Content::Signed)));
     }
 }
 
 pub(crate) struct Attack {
     pub(crate) style: Style,
-    /// The first client may take all tuples of the others. The last one may only read.
+    /// The last client may only read.
     pub(crate) clients: Vec<Client>,
+    /// The client key that all access lists name, so that it can take all tuples in the end.
+    cleaner: PublicKey,
     /// The names of the requests that were sent.
     pub(crate) sent: BTreeSet<&'static str>,
+    /// All entries that were signed.
+    pub(crate) entries: BTreeMap<ContentHash, SignedBytes>,
     rng: Rng,
     /// The contents that a replica held at the beginning of the burst.
     present: Vec<(VersionId, ContentHash)>,
@@ -158,16 +169,33 @@ pub(crate) struct Attack {
 }
 
 impl Attack {
-    pub(crate) fn new(style: Style, clients: Vec<Client>, rng: Rng) -> Self {
+    pub(crate) fn new(style: Style, clients: Vec<Client>, cleaner: PublicKey, rng: Rng) -> Self {
         Self {
             style,
             clients,
+            cleaner,
             sent: BTreeSet::new(),
+            entries: BTreeMap::new(),
             rng,
             present: Vec::new(),
             shown: Vec::new(),
             checks: Vec::new(),
             last_id: None,
+        }
+    }
+
+    /// Lets each client connect, end the sessions of its key that have won a kept decision, and leave.
+    pub(crate) fn end_sessions(&mut self, cluster: &mut Cluster) {
+        let winners = cluster.replicas.iter().flat_map(|it| it.replica.kept());
+        let winners: BTreeSet<_> = winners.map(|(_, winner)| winner).collect();
+        for client in &mut self.clients {
+            client.connect(cluster);
+            let key = client.forge.public();
+            for winner in winners.iter().filter(|it| it.key == key) {
+                let end = client.forge.end(key, winner.session);
+                client.send(cluster, ClientBody::EndSession(end));
+            }
+            client.disconnect(cluster);
         }
     }
 
@@ -347,7 +375,10 @@ impl Attack {
             tuple,
             attributes,
         };
-        self.sign(who, Kind::Entry, codec::encode(&entry))
+        let signed = self.sign(who, Kind::Entry, codec::encode(&entry));
+        let hash = self.clients[who].forge.content_hash(&signed);
+        self.entries.insert(hash, signed.clone());
+        signed
     }
 
     /// Signs a message as the first of a batch.
@@ -381,6 +412,7 @@ impl Attack {
         });
         let invented = std::iter::repeat_with(|| PublicKey(self.rng.bytes()));
         let keys = self.clients.iter().map(|it| it.forge.public());
+        let keys = [self.cleaner].into_iter().chain(keys);
         let keys: Vec<_> = keys.chain(invented).take(self.style.listed).collect();
         let mut list = || (!keys.is_empty() && self.rng.chance(600)).then(|| keys.clone());
         let (read, take) = (list(), list());
