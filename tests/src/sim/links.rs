@@ -256,8 +256,10 @@ impl World {
 
 #[cfg(test)]
 mod tests {
+    use bts_core::ids::ReplicaId;
+
     use crate::kit::node::{Node, replica};
-    use crate::sim::cluster::{Cluster, template};
+    use crate::sim::cluster::Cluster;
 
     /// A dial that was planned earlier can come just after a reset.
     #[test]
@@ -267,6 +269,7 @@ mod tests {
         cluster.world.reset((Node::Client(client), replica(0)));
         cluster.world.connect_client(client, 1);
         cluster.run_ms(50);
-        assert_eq!(cluster.inp(client, template("job")), None);
+        let machine = &cluster.world.replicas[&ReplicaId(0)].machine;
+        assert_eq!(machine.summary().sessions, 1);
     }
 }
