@@ -4,11 +4,12 @@
 //! replica and `<client>.toml` for each client. Their paths are relative, so the directory can be moved. A host needs only
 //! `ca.crt`, `cluster.toml` and the `.crt`, `.key` and `.toml` files of its replica or client.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
-use std::net::UdpSocket;
+use std::net::{TcpListener, UdpSocket};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use bts_core::configuration::{Allow, Policy};
 use bts_core::ids::{ClusterId, PublicKey};
@@ -40,6 +41,8 @@ pub struct DeploymentPlan {
 /// Ports for temporary clusters. Systems choose the ports of clients from a higher range, so no client takes the port of a replica
 /// before the replica has started.
 const TEMPORARY_PORTS: RangeInclusive<u16> = 12_000..=31_000;
+/// A process keeps this many of the ports that it chose last. Each needs a file descriptor.
+const LOCKED_PORTS_MAX: usize = 128;
 
 impl DeploymentPlan {
     /// Returns a plan for a cluster on free ports of this host, for tests and examples. Its replicas store nothing, and as many as
@@ -70,21 +73,29 @@ impl DeploymentPlan {
     }
 }
 
-/// Returns `count` loopback addresses with free ports. All sockets stay open until the function returns, so that no port is
-/// returned twice.
+/// Returns `count` loopback addresses with free UDP ports.
+///
+/// A port is unbound until its replica starts, and while the replica is stopped. So this process holds the TCP port with the same
+/// number, as a lock that keeps all processes from choosing the port for another cluster.
 fn free_addresses(count: usize) -> io::Result<Vec<String>> {
-    let mut sockets = Vec::with_capacity(count);
+    static LOCKS: Mutex<VecDeque<TcpListener>> = Mutex::new(VecDeque::new());
+    let mut locks = LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut addresses = Vec::with_capacity(count);
     for _ in 0..100 * count {
-        if sockets.len() < count {
-            let port = rand::random_range(TEMPORARY_PORTS);
-            sockets.extend(UdpSocket::bind(("127.0.0.1", port)));
+        let address = format!("127.0.0.1:{}", rand::random_range(TEMPORARY_PORTS));
+        if addresses.len() < count
+            && let Ok(lock) = TcpListener::bind(&address)
+            && UdpSocket::bind(&address).is_ok()
+        {
+            locks.push_front(lock);
+            locks.truncate(LOCKED_PORTS_MAX);
+            addresses.push(address);
         }
     }
-    if sockets.len() < count {
-        return Err(io::ErrorKind::AddrInUse.into());
+    match addresses.len() == count {
+        true => Ok(addresses),
+        false => Err(io::ErrorKind::AddrInUse.into()),
     }
-    let addresses = sockets.iter().map(UdpSocket::local_addr);
-    addresses.map(|address| Ok(address?.to_string())).collect()
 }
 
 /// Creates a deployment. Checks the subjects, the addresses and `faults` before it writes anything. Returns the replicas in order,

@@ -92,6 +92,19 @@ fn deployment_existing_settings_are_replaced_only_on_request() {
     assert_ne!(fs::read_to_string(&settings).expect("a file"), "mine");
 }
 
+#[test]
+fn temporary_clusters_never_share_a_port_whose_replica_is_not_running() {
+    let addresses = |_| {
+        let plan = DeploymentPlan::temporary(32, Vec::new());
+        plan.expect("free ports").addresses
+    };
+    // Random ports would repeat in about every second round.
+    for _ in 0..50 {
+        let all: std::collections::BTreeSet<_> = (0..3).flat_map(addresses).collect();
+        assert_eq!(all.len(), 96);
+    }
+}
+
 fn plan(replicas: u32, faults: usize, addresses: &[&str]) -> DeploymentPlan {
     DeploymentPlan {
         certificates: ClusterPlan {
