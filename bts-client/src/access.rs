@@ -47,6 +47,8 @@ impl WriteOptions {
             take,
             expiry,
             is_anonymous: self.is_anonymous,
+            patch: None,
+            rank: None,
         };
         let attributes = (attributes != content::Attributes::default()).then_some(attributes);
         NewTuple { tuple, attributes }

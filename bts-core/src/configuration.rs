@@ -9,10 +9,11 @@ use thiserror::Error;
 
 use crate::codec;
 use crate::crypto::sign::SigningContext;
-use crate::expiry::Expiry;
+use crate::expiry::{Expiry, Patch};
 use crate::hash::{Digest, Domain, FileId, Hasher};
 use crate::ids::{ClusterId, PublicKey, ReplicaId, SpaceName};
 use crate::quorum::{ClusterSize, ClusterSizeError};
+use crate::rank::Rank;
 
 /// The access lists and the expiry of a content. A list that is `None` excludes nobody. Clients also need the rights that the
 /// policy gives for the space.
@@ -24,6 +25,10 @@ pub struct Attributes {
     pub expiry: Option<Expiry>,
     /// Whether the signer only passes on a tuple that another client may have chosen. Readers then get no author (R-4.3b).
     pub is_anonymous: bool,
+    /// What replaces the content when it expires. Without a patch, the content is removed.
+    pub patch: Option<Box<Patch>>,
+    /// Where the content stands among the matches of a template.
+    pub rank: Option<Rank>,
 }
 
 impl Attributes {
@@ -33,6 +38,8 @@ impl Attributes {
         take: Some(Vec::new()),
         expiry: None,
         is_anonymous: false,
+        patch: None,
+        rank: None,
     };
 
     pub(crate) fn expires(attributes: Option<&Self>) -> bool {

@@ -3,7 +3,9 @@
 use serde::{Deserialize, Serialize};
 
 use crate::ids::VersionId;
+use crate::rank::Rank;
 use crate::time::Span;
+use crate::tuple::Field;
 
 /// The tolerated difference between the wall clocks of authors and replicas. TTLs up to this length do not depend on wall clocks.
 pub const CLOCK_SKEW_MAX: Span = Span::from_millis(600_000);
@@ -17,6 +19,18 @@ pub struct Expiry {
     pub written_at_ms: u64,
     /// The *parent* of the content. If there is one, the TTL begins only when this version of another entry is removed.
     pub parent: Option<Box<VersionId>>,
+}
+
+/// The changes that turn an expired content into its replacement. The replacement keeps all other fields, the author and the access
+/// lists, and has no patch.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Patch {
+    /// Positions of fields, in ascending order, with their new values.
+    pub fields: Vec<(u8, Field)>,
+    /// The expiry of the replacement.
+    pub expiry: Option<Expiry>,
+    /// The rank of the replacement.
+    pub rank: Option<Rank>,
 }
 
 impl Expiry {

@@ -17,6 +17,7 @@ pub mod limits;
 pub mod message;
 pub mod peer_wals;
 pub mod quorum;
+pub mod rank;
 pub mod reconfiguration;
 pub mod replica;
 mod slow_replicas;

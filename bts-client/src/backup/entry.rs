@@ -64,6 +64,8 @@ impl Entry {
             take,
             expiry,
             is_anonymous,
+            patch: None,
+            rank: None,
         } = content.attributes.unwrap_or_default();
         let is_short = |it: &Expiry| u128::from(it.ttl_ms) <= Lease::TTL_MAX.as_millis();
         let is_lease =
@@ -124,6 +126,8 @@ impl Entry {
                 parent: None,
             }),
             is_anonymous: true,
+            patch: None,
+            rank: None,
         };
         NewTuple {
             tuple: self.tuple,

@@ -242,6 +242,8 @@ mod tests {
             take: Some(vec![PublicKey([1; 32])]),
             expiry: None,
             is_anonymous: false,
+            patch: None,
+            rank: None,
         }
     }
 

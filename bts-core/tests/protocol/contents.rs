@@ -178,6 +178,8 @@ fn take_ill_formed_is_refused() {
             take: None,
             expiry: None,
             is_anonymous: false,
+            patch: None,
+            rank: None,
         })
     };
     let most = swap(1, attributes(ACCESS_KEYS_MAX));

@@ -20,6 +20,8 @@ use crate::support::{entry_payload, id_in, signed, take_payload};
 
 const EXPIRING: Attributes = Attributes {
     is_anonymous: false,
+    patch: None,
+    rank: None,
     read: None,
     take: None,
     expiry: Some(Expiry {

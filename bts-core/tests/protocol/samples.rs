@@ -50,6 +50,8 @@ impl Samples {
             take: Some(vec![client.public()]),
             expiry: None,
             is_anonymous: false,
+            patch: None,
+            rank: None,
         });
         let entry = cluster
             .verifier

@@ -161,6 +161,8 @@ pub(crate) fn access(read: Option<&[PublicKey]>, take: Option<&[PublicKey]>) -> 
         take: take.map(Vec::from),
         expiry: None,
         is_anonymous: false,
+        patch: None,
+        rank: None,
     })
 }
 

@@ -21,6 +21,8 @@ pub(super) async fn contents(attacker: &Attacker) {
         take: Some(vec![attacker.key()]),
         expiry: None,
         is_anonymous: false,
+        patch: None,
+        rank: None,
     });
     loop {
         let id = scripted.new_id(&space_name(correct_client::SPACE));

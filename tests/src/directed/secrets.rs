@@ -32,6 +32,8 @@ fn secret_swap(c: &Cluster, alice: usize) -> Op {
             take: None,
             expiry: None,
             is_anonymous: false,
+            patch: None,
+            rank: None,
         }),
     };
     Op::Take {

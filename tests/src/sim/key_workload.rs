@@ -166,6 +166,8 @@ impl KeyPlan {
             take: Some(vec![me]),
             expiry: Some(keys::draw_expiry(&mut self.rng)),
             is_anonymous: false,
+            patch: None,
+            rank: None,
         };
         let value = Some(self.rng.below(1 << 40).into());
         let (value, attributes) = match (self.name, self.rng.below(12)) {

@@ -41,6 +41,8 @@ impl AccessLists {
             take: list(),
             expiry: None,
             is_anonymous: false,
+            patch: None,
+            rank: None,
         })
     }
 
@@ -51,6 +53,8 @@ impl AccessLists {
             take: None,
             expiry: None,
             is_anonymous: false,
+            patch: None,
+            rank: None,
         }
     }
 

@@ -423,6 +423,8 @@ impl Attack {
                 take,
                 expiry,
                 is_anonymous: false,
+                patch: None,
+                rank: None,
             }),
         }
     }

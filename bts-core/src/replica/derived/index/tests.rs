@@ -65,6 +65,8 @@ impl Random {
             take,
             expiry: None,
             is_anonymous: false,
+            patch: None,
+            rank: None,
         })
     }
 }

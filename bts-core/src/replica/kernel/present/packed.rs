@@ -273,6 +273,8 @@ mod tests {
             take: Some(Vec::new()),
             expiry: None,
             is_anonymous: false,
+            patch: None,
+            rank: None,
         };
         for attributes in [None, Some(attributes)] {
             let value = entry(signer.public(), attributes);
