@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::codec;
 use crate::ids::VersionId;
+use crate::limits::FIELDS_MAX;
 use crate::rank::Rank;
 use crate::time::Span;
 use crate::tuple::Field;
@@ -21,13 +23,16 @@ pub struct Expiry {
     pub parent: Option<Box<VersionId>>,
 }
 
-/// The changes that turn an expired content into its replacement. The replacement keeps all other fields, the author and the access
-/// lists, and has no patch.
+/// The changes that turn an expired content into its replacement. The replacement keeps all other fields, the author and
+/// the access lists, and has no patch. Keys cannot have patches.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Patch {
-    /// Positions of fields, in ascending order, with their new values.
+    /// Positions of fields, in ascending order, with their new values. Its encoding has at most
+    /// [`PATCH_BYTES_MAX`](crate::limits::PATCH_BYTES_MAX) bytes.
+    #[serde(deserialize_with = "codec::at_most::<FIELDS_MAX, _, _>")]
     pub fields: Vec<(u8, Field)>,
-    /// The expiry of the replacement.
+    /// The expiry of the replacement. Set its `written_at_ms` to the time at which the patch is expected to apply. An earlier time
+    /// shortens a TTL that is longer than [`CLOCK_SKEW_MAX`].
     pub expiry: Option<Expiry>,
     /// The rank of the replacement.
     pub rank: Option<Rank>,

@@ -5,7 +5,7 @@ use thiserror::Error;
 
 use crate::codec::DecodeError;
 use crate::ids::{PublicKey, ReplicaId};
-use crate::limits::ACCESS_KEYS_MAX;
+use crate::limits::{ACCESS_KEYS_MAX, PATCH_BYTES_MAX};
 
 /// The reason why a received message does not verify.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -74,6 +74,18 @@ pub enum Malformed {
     KeyWithReadList,
     #[error("the values of a log must be permanent")]
     LogNotPermanent,
-    #[error("an expiry request has no signature, and only removes a tuple or deletes a key")]
+    #[error(
+        "an expiry request has no signature, and only removes a tuple, applies its patch, or deletes a key"
+    )]
     BadExpiry,
+    #[error("a tuple with a patch needs a time to live")]
+    PatchWithoutExpiry,
+    #[error("the positions in a patch must be ascending, and within the tuple")]
+    BadPatchPositions,
+    #[error(
+        "the fields of a patch have {0} bytes when encoded, but at most {PATCH_BYTES_MAX} are allowed"
+    )]
+    PatchTooLong(usize),
+    #[error("a key cannot have a patch, because its expiry deletes it")]
+    KeyWithPatch,
 }

@@ -97,6 +97,9 @@ pub(crate) fn check(
     if attributes.is_some_and(|attributes| attributes.read.is_some()) {
         return Err(Malformed::KeyWithReadList);
     }
+    if attributes.is_some_and(|attributes| attributes.patch.is_some()) {
+        return Err(Malformed::KeyWithPatch);
+    }
     let is_permanent = value.is_some() && attributes.is_some_and(Attributes::is_permanent);
     if key.is_log && !is_permanent {
         return Err(Malformed::LogNotPermanent);

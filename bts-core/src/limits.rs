@@ -8,6 +8,8 @@ pub const SPACE_NAME_BYTES_MAX: usize = 64;
 pub const FIELDS_MAX: usize = 64;
 /// Maximum length of an encoded tuple or template, in bytes. The tags of a template's patterns do not count.
 pub const TUPLE_BYTES_MAX: usize = 64 * 1024;
+/// Maximum length of the encoded fields of a patch, with their positions, in bytes.
+pub const PATCH_BYTES_MAX: usize = 4096;
 /// Maximum number of client keys in an access list.
 pub const ACCESS_KEYS_MAX: usize = 64;
 /// Maximum length of a Merkle path. One signature covers at most 2^32 messages.
@@ -83,6 +85,8 @@ pub const CONTENT_OVERHEAD_BYTES: u32 = 1024;
 pub const FURTHER_CONTENT_BYTES: u32 = 64 * 1024;
 /// Bytes charged for each client key in an access list, in addition to its encoding. They cover its overhead in the indexes.
 pub const ACCESS_KEY_OVERHEAD_BYTES: u32 = 448;
+/// Bytes charged for a patch, and again for each of its fields, in addition to the encoding. They cover its decoded form.
+pub const PATCH_OVERHEAD_BYTES: u32 = 48;
 /// Bytes charged to the client of a take request while the decision is kept, in addition to its Merkle paths and further votes.
 pub const DECISION_BYTES: u64 = CONTENT_OVERHEAD_BYTES as u64;
 /// The decisions of one client key's takes may use as many bytes as a quota, but at least this many. Otherwise a small quota would
@@ -146,8 +150,9 @@ pub const VERIFIED_ROOTS_MAX: usize = 16 * 1024;
 const _: () = assert!(REPLY_BYTES_MAX + 4 * TUPLE_BYTES_MAX + 256 * 1024 < CLIENT_FRAME_BYTES_MAX);
 /// The longest proposal. With f = 0, it contains the promises of all `n` replicas. Each has a prepared certificate with `n`
 /// votes, and two take requests of the largest size, in the longest encoding that the format allows.
-const PROPOSE_BYTES_MAX: usize =
-    REPLICAS_MAX * (TAKES_PER_PROMISE_MAX * (TUPLE_BYTES_MAX + 40 * 1024) + REPLICAS_MAX * 1200);
+const PROPOSE_BYTES_MAX: usize = REPLICAS_MAX
+    * (TAKES_PER_PROMISE_MAX * (TUPLE_BYTES_MAX + PATCH_BYTES_MAX + 40 * 1024)
+        + REPLICAS_MAX * 1200);
 const _: () = assert!(PROPOSE_BYTES_MAX < PEER_FRAME_BYTES_MAX);
 /// The longest list of contents in a message of anti-entropy. An id has a space, a public key and three numbers.
 const RANGE_CONTENTS_BYTES_MAX: usize = RANGE_CONTENTS_MAX * (SPACE_NAME_BYTES_MAX + 64 + 64);

@@ -2,6 +2,7 @@
 //! Replicas and clients can relay contents, but cannot forge them.
 
 mod held;
+mod patch;
 
 use std::sync::Arc;
 
@@ -160,7 +161,7 @@ impl TakeRequest {
         }
     }
 
-    /// Returns whether the replicas made this take request, to remove an expired content.
+    /// Returns whether the replicas made this take request, to remove or replace an expired content.
     pub fn is_expiry(&self) -> bool {
         self.number == TakeNumber::EXPIRY
     }
@@ -195,28 +196,28 @@ impl TakeRequest {
         check_body(tuple, attributes.as_ref())
     }
 
-    /// Returns the take request that removes an expired tuple, or deletes an expired key. `tuple` provides the name of a key.
+    /// Returns an expiry request.
     fn expiry(
         author: PublicKey,
         id: VersionId,
         content: ContentHash,
-        tuple: Option<&Tuple>,
+        replacement: Option<NewTuple>,
     ) -> Self {
-        let deleted_tuple = tuple.and_then(|tuple| key::deleted_tuple(&id, tuple));
         Self {
             client: author,
             session: Session(0),
             number: TakeNumber::EXPIRY,
             id,
             content,
-            replacement: deleted_tuple.map(NewTuple::from),
+            replacement,
         }
     }
 }
 
 fn check_body(tuple: &Tuple, attributes: Option<&Attributes>) -> Result<(), Malformed> {
     tuple.check()?;
-    attributes.map_or(Ok(()), Attributes::check)
+    attributes.map_or(Ok(()), Attributes::check)?;
+    attributes.map_or(Ok(()), |attributes| patch::check(tuple, attributes))
 }
 
 /// A valid promise in an instance that decides a take request.
@@ -343,7 +344,7 @@ impl Verifier {
     }
 
     /// Verifies a signed take request: its signature and form, and that the signer is the client that it names. Also accepts an
-    /// expiry request, which is unsigned, without checking that the content has expired.
+    /// expiry request, which is unsigned, without checking it against the content.
     pub fn take(&self, signed: SignedBytes) -> Result<Verified<TakeRequest>, InvalidMessage> {
         if signed.signer == SignedBytes::NOBODY {
             return self.unsigned_take(&signed);
@@ -353,19 +354,19 @@ impl Verifier {
         Ok(take)
     }
 
-    /// Returns the take request that removes an expired content. All replicas compute the same bytes.
+    /// Returns the expiry request of a content. It deletes a key, applies a patch, or else removes the tuple. All
+    /// replicas compute the same bytes.
     pub fn expiry_take(&self, content: &HeldContent) -> Verified<TakeRequest> {
-        let (id, tuple) = (content.id.clone(), Some(&content.tuple));
-        self.unsigned(TakeRequest::expiry(
-            content.author(),
-            id,
-            content.hash,
-            tuple,
-        ))
+        let (id, tuple) = (content.id.clone(), &content.tuple);
+        let deleted = key::deleted_tuple(&id, tuple).map(NewTuple::from);
+        let replacement = deleted.or_else(|| patch::apply(tuple, content.attributes.as_ref()?));
+        let take = TakeRequest::expiry(content.author(), id, content.hash, replacement);
+        self.unsigned(take)
     }
 
     /// Checks that a take request without a signature has exactly the form of an expiry request. Anybody can make such a request,
-    /// so replicas vote for it only after they have agreed that the content has expired.
+    /// with any author and any replacement. So a replica votes only for the request that [`Self::expiry_take`] returns, and only
+    /// after the replicas have agreed that the content has expired.
     fn unsigned_take(
         &self,
         received: &SignedBytes,
@@ -373,13 +374,16 @@ impl Verifier {
         let take: TakeRequest =
             codec::decode_payload(&received.payload).map_err(InvalidMessage::Undecodable)?;
         take.check_replacement()?;
-        let tuple = take.replacement.as_ref().map(|new| &new.tuple);
-        let expected = self.unsigned(TakeRequest::expiry(
-            take.client,
-            take.id,
-            take.content,
-            tuple,
-        ));
+        let attributes = take.replacement_attributes();
+        if attributes.is_some_and(|attributes| attributes.patch.is_some()) {
+            return Err(Malformed::BadExpiry.into());
+        }
+        let replacement = take.replacement.map(|new| {
+            let deleted = key::deleted_tuple(&take.id, &new.tuple);
+            deleted.map_or(new, NewTuple::from)
+        });
+        let expected = TakeRequest::expiry(take.client, take.id, take.content, replacement);
+        let expected = self.unsigned(expected);
         match expected.signed() == received {
             true => Ok(expected),
             false => Err(Malformed::BadExpiry.into()),

@@ -9,11 +9,12 @@ use super::context::Context;
 use super::instances::Instances;
 use super::kernel::ExpiryStep;
 use super::timers::Timer;
-use crate::content::HeldContent;
+use crate::content::{HeldContent, TakeRequest};
 use crate::counters;
 use crate::expiry::Expiry;
 use crate::ids::{ContentHash, PublicKey, ReplicaId, VersionId};
 use crate::time::{Span, Time};
+use crate::verified::Verified;
 
 /// Time after which a replica repeats that a content has expired, if the content is still present.
 const REPEAT_AFTER: Span = Span::from_millis(1_000);
@@ -128,7 +129,7 @@ impl Expiries {
         match ctx.kernel.count_expiry(from, id, hash) {
             ExpiryStep::Wait => {}
             ExpiryStep::Echo => self.announce(ctx, instances, id, hash),
-            ExpiryStep::Vote => vote(ctx, instances, id, hash),
+            ExpiryStep::Vote(take) => vote(ctx, instances, &take),
         }
     }
 
@@ -197,12 +198,10 @@ impl Expiries {
     }
 }
 
-/// Gives a first vote to the take request that removes an expired content.
-fn vote(ctx: &mut Context, instances: &mut Instances, id: &VersionId, hash: ContentHash) {
-    let content = ctx.state().content(id, &hash);
-    let Some(take) =
-        content.and_then(|it| ctx.kernel.first_votable(&ctx.verifier.expiry_take(&it)))
-    else {
+/// Gives a first vote to the expiry request of an expired content.
+fn vote(ctx: &mut Context, instances: &mut Instances, take: &Verified<TakeRequest>) {
+    let id = &take.id;
+    let Some(take) = ctx.kernel.first_votable(take) else {
         return;
     };
     ctx.count(counters::EXPIRED);

@@ -7,7 +7,7 @@ use crate::content::{Attributes, DecidedTake, EntryPayload, TakeRequest};
 use crate::ids::{ContentHash, PublicKey};
 use crate::limits::{
     ACCESS_KEY_OVERHEAD_BYTES, CONTENT_OVERHEAD_BYTES, DECISION_BYTES, FURTHER_CONTENT_BYTES,
-    OPEN_VOTE_BYTES, WAITER_OVERHEAD_BYTES,
+    OPEN_VOTE_BYTES, PATCH_OVERHEAD_BYTES, WAITER_OVERHEAD_BYTES,
 };
 use crate::message::ReplyBody;
 use crate::template::Template;
@@ -29,6 +29,8 @@ pub(super) enum Quota {
     Takes(PublicKey),
     /// The part of `Own` that tombstone ranges use.
     Ranges(PublicKey),
+    /// The replacements in the kept decisions about the expiries of the client key's contents, whether present or removed.
+    Patched(PublicKey),
 }
 
 #[derive(Debug, Default)]
@@ -109,14 +111,20 @@ impl Quotas {
 }
 
 /// Returns the bytes that are charged for a content: its encoded body, and an allowance for the write-ahead log and the indexes.
+/// A content with a patch costs more than its replacement, because each part of the replacement is a part of the content.
 pub(super) fn charge_of(tuple: &Tuple, attributes: Option<&Attributes>) -> u32 {
     let keys = attributes.map_or(0, |attributes| {
         let lists = [&attributes.read, &attributes.take];
         lists.into_iter().flatten().map(Vec::len).sum()
     });
+    let patch = attributes.and_then(|attributes| attributes.patch.as_ref());
+    let patch_parts = patch.map_or(0, |patch| 1 + patch.fields.len());
     let encoded = codec::encoded_len(tuple) + codec::encoded_len(&attributes);
     let bounded = |count: usize| u32::try_from(count).expect("tuples and access lists are bounded");
-    bounded(encoded) + CONTENT_OVERHEAD_BYTES + bounded(keys) * ACCESS_KEY_OVERHEAD_BYTES
+    bounded(encoded)
+        + CONTENT_OVERHEAD_BYTES
+        + bounded(keys) * ACCESS_KEY_OVERHEAD_BYTES
+        + bounded(patch_parts) * PATCH_OVERHEAD_BYTES
 }
 
 /// Returns the bytes that are charged for a content of version 0.
@@ -125,15 +133,21 @@ pub(super) fn charge_of_entry(entry: &Verified<EntryPayload>) -> u32 {
     charge_of(&entry.tuple, entry.attributes.as_ref()) + padding
 }
 
-/// Returns the quotas to which a kept decision is charged.
-pub(super) fn quotas_of_decision(take: &TakeRequest) -> impl Iterator<Item = Quota> {
-    let is_take = take.replacement.is_none() && !take.is_expiry();
-    let takes = is_take.then_some(Quota::Takes(take.client));
-    takes.into_iter().chain([Quota::Own(take.client)])
+/// Returns the quotas to which a kept decision is charged, each with the number of bytes.
+pub(super) fn charges_of_decision(decided: &DecidedTake) -> impl Iterator<Item = (Quota, u64)> {
+    let (take, bytes) = (decided.take(), charge_of_decision(decided));
+    let further = match (take.is_expiry(), &take.replacement) {
+        (false, None) => Some((Quota::Takes(take.client), bytes)),
+        (true, Some(_)) => Some((Quota::Patched(take.client), charge_of_replacement(take))),
+        _ => None,
+    };
+    further
+        .into_iter()
+        .chain([(Quota::Own(take.client), bytes)])
 }
 
 /// Returns the bytes that are charged for a kept decision, without its replacement.
-pub(super) fn charge_of_decision(decided: &DecidedTake) -> u64 {
+fn charge_of_decision(decided: &DecidedTake) -> u64 {
     let votes = &decided.certificate().certificate().votes;
     let paths = votes.iter().map(|(_, it)| size_of_val(it.path.as_slice()));
     let further_votes = votes.get(DECISION_VOTES..).map_or(0, size_of_val);

@@ -105,7 +105,7 @@ impl Context {
     fn check_quota(&self, quota: Quota, bytes: u64) -> Option<Refused> {
         let limit = self.options.limits.stored_bytes_per_client;
         let limit = match quota {
-            Quota::Own(_) | Quota::Copies(_) | Quota::Ranges(_) => limit,
+            Quota::Own(_) | Quota::Copies(_) | Quota::Ranges(_) | Quota::Patched(_) => limit,
             Quota::Takes(_) => limit.max(self.options.limits.takes_bytes_min),
         };
         let used = self.derived.quotas.used(quota);
@@ -114,6 +114,9 @@ impl Context {
                 Quota::Own(key) | Quota::Ranges(key) => format!("client {key} may store at most {limit} bytes"),
                 Quota::Copies(key) => format!(
                     "client {key} may write back at most {limit} bytes for clients that have reached their own limit"
+                ),
+                Quota::Patched(key) => format!(
+                    "replicas keep at most {limit} bytes of tuples that expiries wrote for client {key}; take some, or wait"
                 ),
                 Quota::Takes(key) => format!(
                     "replicas keep at most {limit} bytes of decisions for client {key}; wait until they delete old ones"
@@ -127,6 +130,13 @@ impl Context {
     pub(in crate::replica) fn check_overdraft(&self, creator: PublicKey) -> Option<Refused> {
         let ranges = self.check_quota(Quota::Ranges(creator), 0);
         ranges.or_else(|| self.check_quota(Quota::Takes(creator), 0))
+    }
+
+    /// Returns a refusal if an entry has a patch, and the replacements that expiries wrote for its creator exceed a quota. An
+    /// expiry cannot be refused, and frees the quota of the entry. So the replica refuses further entries with patches.
+    pub(in crate::replica) fn check_patch(&self, entry: &HeldContent) -> Option<Refused> {
+        entry.attributes.as_ref()?.patch.as_ref()?;
+        self.check_quota(Quota::Patched(entry.author()), 0)
     }
 
     /// Returns a refusal if the replacement of a take request does not fit, or if its client leaves the replica with too many

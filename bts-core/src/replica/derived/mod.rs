@@ -9,7 +9,7 @@ use std::sync::Arc;
 use super::kernel::PresentContent;
 use super::kernel::{DurableState, Observer};
 use super::options::Limits;
-use super::quota::{Quota, Quotas, charge_of_decision, charge_of_replacement, quotas_of_decision};
+use super::quota::{Quota, Quotas, charge_of_replacement, charges_of_decision};
 use crate::content::DecidedTake;
 use crate::ids::{Lsn, PublicKey};
 use crate::limits::TOMBSTONE_RANGE_BYTES;
@@ -70,13 +70,12 @@ impl Observer for Derived {
     }
 
     fn on_decision_kept(&mut self, decided: &DecidedTake) {
-        let bytes = charge_of_decision(decided);
-        quotas_of_decision(decided.take()).for_each(|quota| self.quotas.charge(quota, bytes));
+        charges_of_decision(decided).for_each(|(quota, bytes)| self.quotas.charge(quota, bytes));
     }
 
     fn on_decision_collected(&mut self, decided: &DecidedTake) {
-        let (take, bytes) = (decided.take(), charge_of_decision(decided));
-        quotas_of_decision(take).for_each(|quota| self.quotas.release(quota, bytes));
+        charges_of_decision(decided).for_each(|(quota, bytes)| self.quotas.release(quota, bytes));
+        let take = decided.take();
         self.quotas
             .replacement_collected(take.client, charge_of_replacement(take));
     }

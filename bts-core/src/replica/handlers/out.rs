@@ -39,7 +39,8 @@ impl Replica {
         let content = HeldContent::from_entry(entry);
         if self.ctx.state().lacks(&content.id, &content.hash) {
             let bytes = self.ctx.charge_of_new(&content);
-            if let Some(refused) = self.ctx.check_fits(Quota::Own(from.key), bytes) {
+            let refused = self.ctx.check_fits(Quota::Own(from.key), bytes);
+            if let Some(refused) = refused.or_else(|| self.ctx.check_patch(&content)) {
                 return self.ctx.refuse(from, request, refused);
             }
             if self.ctx.state().hashes(&content.id).count() >= CONTENTS_PER_ID_MAX {
@@ -172,6 +173,10 @@ impl Replica {
     fn insert_copy(&mut self, by: Principal, content: HeldContent) -> Result<(), Refused> {
         if !self.ctx.state().lacks(&content.id, &content.hash) {
             return Ok(());
+        }
+        if let Some(refused) = self.ctx.check_patch(&content) {
+            self.ctx.count(counters::COPY_DOES_NOT_FIT);
+            return Err(refused);
         }
         let creator = content.author();
         let bytes = self.ctx.charge_of_new(&content);

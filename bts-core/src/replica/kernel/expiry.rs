@@ -1,22 +1,23 @@
 //! Agreement on expiries, as in Bracha's reliable broadcast. An *expiry request* is the take request that removes
-//! an expired content. It has no signature, so anybody can make one. It gets a vote only after `q` replicas have announced that
-//! its content has expired.
+//! or replaces an expired content. It has no signature, so anybody can make one. It gets a vote only after `q` replicas have
+//! announced that its content has expired, and only if it equals the request that the replica computes from the content.
 
 use std::collections::BTreeMap;
 
 use super::Kernel;
 use super::state::DurableState;
 use crate::content::TakeRequest;
-use crate::ids::{ContentHash, PublicKey, ReplicaId, ReplicaSet, VersionId};
+use crate::ids::{ContentHash, ReplicaId, ReplicaSet, TakeHash, VersionId};
+use crate::verified::{Verified, Verifier};
 
 /// The step that a replica takes after it has counted an announcement.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum ExpiryStep {
     Wait,
     /// `f+1` replicas have announced the expiry, so this replica announces it too.
     Echo,
-    /// `q` replicas have announced the expiry, so this replica may vote for it from now on.
-    Vote,
+    /// `q` replicas have announced the expiry, so this replica may vote for this request from now on.
+    Vote(Verified<TakeRequest>),
 }
 
 impl Kernel {
@@ -35,9 +36,13 @@ impl Kernel {
         let announced_by = tally.announced_by;
         if announced_by.len() >= size.weak_quorum() && !announced_by.contains(self.me) {
             ExpiryStep::Echo
-        } else if announced_by.len() >= size.quorum() && !tally.is_agreed {
-            tally.is_agreed = true;
-            ExpiryStep::Vote
+        } else if announced_by.len() >= size.quorum()
+            && tally.agreed.is_none()
+            && let Some(content) = self.state.content(id, &hash)
+        {
+            let take = self.verifier.expiry_take(&content);
+            tally.agreed = Some(take.hash());
+            ExpiryStep::Vote(take)
         } else {
             ExpiryStep::Wait
         }
@@ -51,21 +56,23 @@ pub(super) struct ExpiryTallies(BTreeMap<VersionId, Vec<Tally>>);
 #[derive(Debug)]
 struct Tally {
     hash: ContentHash,
-    author: PublicKey,
     announced_by: ReplicaSet,
-    /// Whether `q` replicas have announced the expiry, in this run or before a restart.
-    is_agreed: bool,
+    /// The hash of the content's expiry request, once `q` replicas have announced the expiry, in this run or before a restart.
+    agreed: Option<TakeHash>,
 }
 
 impl ExpiryTallies {
     /// Restores the agreed expiries after a restart. A logged expiry request proves that the replicas had agreed on the expiry.
-    pub(super) fn logged_in(state: &DurableState) -> Self {
+    pub(super) fn logged_in(state: &DurableState, verifier: &Verifier) -> Self {
         let mut tallies = Self::default();
         let acceptors = state.instances().filter_map(|id| state.acceptor_state(id));
         let takes = acceptors.flat_map(|acceptor| acceptor.takes());
         for take in takes.filter(|take| take.is_expiry()) {
-            if let Some(tally) = tallies.open(state, &take.id, take.content) {
-                tally.is_agreed = true;
+            let content = state.content(&take.id, &take.content);
+            if content.is_some_and(|content| verifier.expiry_take(&content) == *take)
+                && let Some(tally) = tallies.open(state, &take.id, take.content)
+            {
+                tally.agreed = Some(take.hash());
             }
         }
         tallies
@@ -76,10 +83,10 @@ impl ExpiryTallies {
         self.0.remove(id);
     }
 
-    /// Returns whether `q` replicas have announced the expiry that this request names.
-    pub(super) fn is_agreed(&self, take: &TakeRequest) -> bool {
+    /// Returns whether this is the expiry request of a present content whose expiry `q` replicas have announced.
+    pub(super) fn is_agreed(&self, take: &Verified<TakeRequest>) -> bool {
         let mut tallies = self.0.get(&take.id).into_iter().flatten();
-        tallies.any(|it| it.is_agreed && it.hash == take.content && it.author == take.client)
+        tallies.any(|it| it.agreed == Some(take.hash()))
     }
 
     /// Returns the tally of a content, and creates it if necessary. Returns `None` unless the content is present and has a TTL.
@@ -89,15 +96,14 @@ impl ExpiryTallies {
         id: &VersionId,
         hash: ContentHash,
     ) -> Option<&mut Tally> {
-        let held = state.find(id, &hash).filter(|held| held.expires)?;
+        state.find(id, &hash).filter(|held| held.expires)?;
         let tallies = self.0.entry(id.clone()).or_default();
         if !tallies.iter().any(|it| it.hash == hash) {
             tallies.reserve_exact(1);
             tallies.push(Tally {
                 hash,
-                author: held.author(),
                 announced_by: ReplicaSet::default(),
-                is_agreed: false,
+                agreed: None,
             });
         }
         tallies.iter_mut().find(|it| it.hash == hash)

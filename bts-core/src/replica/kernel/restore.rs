@@ -86,7 +86,7 @@ impl Kernel {
         }
         kernel.drop_stale_votes();
         kernel.drop_unused_watermarks(kernel.state.settled_sessions());
-        kernel.expiry_tallies = ExpiryTallies::logged_in(&kernel.state);
+        kernel.expiry_tallies = ExpiryTallies::logged_in(&kernel.state, &kernel.verifier);
         Ok((kernel, decisions))
     }
 

@@ -26,8 +26,9 @@ use crate::limits::TAKES_PER_PROMISE_MAX;
 use crate::message::PeerMessage;
 use crate::verified::Verified;
 
-/// A take request whose content the replica holds. If it is an expiry request, `q` replicas have announced the expiry. A
-/// verified request is not enough for a vote, because anybody can make an expiry request.
+/// A take request whose content the replica holds. If it is an expiry request, `q` replicas have announced the expiry,
+/// and the replica has computed the same request. A verified request is not enough for a vote, because anybody can make an
+/// expiry request.
 pub(crate) struct VotableTake(Verified<TakeRequest>);
 
 /// A [`VotableTake`] that the policy allows.
@@ -159,20 +160,20 @@ impl Kernel {
     }
 
     /// Returns whether the take request is a [`VotableTake`].
-    pub(crate) fn is_votable(&self, take: &TakeRequest) -> bool {
+    pub(crate) fn is_votable(&self, take: &Verified<TakeRequest>) -> bool {
         self.state.holds(&take.id, &take.content) && !self.is_unagreed_expiry(take)
     }
 
     /// Returns whether the take request is a [`FirstVotableTake`].
-    pub(crate) fn is_first_votable(&self, take: &TakeRequest) -> bool {
+    pub(crate) fn is_first_votable(&self, take: &Verified<TakeRequest>) -> bool {
         let policy = self.configuration().policy();
         let attributes = self.state.attributes(&take.id, &take.content);
         attributes.is_some_and(|attributes| policy.allows(take, attributes.as_ref()))
             && !self.is_unagreed_expiry(take)
     }
 
-    /// Returns whether this is a request for an expiry that fewer than `q` replicas have announced.
-    pub(crate) fn is_unagreed_expiry(&self, take: &TakeRequest) -> bool {
+    /// Returns whether this is a request for an expiry that fewer than `q` replicas have announced, or a forged expiry request.
+    pub(crate) fn is_unagreed_expiry(&self, take: &Verified<TakeRequest>) -> bool {
         take.is_expiry() && !self.expiry_tallies.is_agreed(take)
     }
 }

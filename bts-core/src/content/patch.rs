@@ -1,0 +1,53 @@
+//! Patches: a content may name the tuple that replaces it when it expires.
+
+use super::{Attributes, NewTuple, check_body};
+use crate::codec;
+use crate::invalid::Malformed;
+use crate::limits::PATCH_BYTES_MAX;
+use crate::tuple::Tuple;
+
+impl NewTuple {
+    /// Returns the replacement that the expiry of this tuple writes. It has the fields, the expiry and the rank that the
+    /// patch names, and no patch. Everything else stays the same.
+    ///
+    /// Returns `None` if there is no patch, or if the patch names a position outside the tuple. Replicas refuse such a patch.
+    pub fn patched(&self) -> Option<NewTuple> {
+        apply(&self.tuple, self.attributes.as_ref()?)
+    }
+}
+
+/// Implements [`NewTuple::patched`] for the parts of any content.
+pub(super) fn apply(tuple: &Tuple, attributes: &Attributes) -> Option<NewTuple> {
+    let patch = attributes.patch.as_deref()?;
+    let mut tuple = tuple.clone();
+    for (position, value) in &patch.fields {
+        *tuple.0.get_mut(usize::from(*position))? = value.clone();
+    }
+    let attributes = Some(Attributes {
+        read: attributes.read.clone(),
+        take: attributes.take.clone(),
+        expiry: patch.expiry.clone(),
+        is_anonymous: attributes.is_anonymous,
+        patch: None,
+        rank: patch.rank,
+    });
+    Some(NewTuple { tuple, attributes })
+}
+
+/// Checks the patch of a content, if there is one, and the replacement that it gives. So no later check can refuse the expiry.
+pub(super) fn check(tuple: &Tuple, attributes: &Attributes) -> Result<(), Malformed> {
+    let Some(patch) = &attributes.patch else {
+        return Ok(());
+    };
+    if attributes.expiry.is_none() {
+        return Err(Malformed::PatchWithoutExpiry);
+    }
+    let bytes = codec::encoded_len(&patch.fields);
+    if bytes > PATCH_BYTES_MAX {
+        return Err(Malformed::PatchTooLong(bytes));
+    }
+    let is_ascending = patch.fields.is_sorted_by(|one, next| one.0 < next.0);
+    let replacement = apply(tuple, attributes).filter(|_| is_ascending);
+    let replacement = replacement.ok_or(Malformed::BadPatchPositions)?;
+    check_body(&replacement.tuple, replacement.attributes.as_ref())
+}
