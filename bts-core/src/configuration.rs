@@ -42,6 +42,10 @@ impl Attributes {
         rank: None,
     };
 
+    pub(crate) fn rank_of(attributes: Option<&Self>) -> Option<Rank> {
+        attributes?.rank
+    }
+
     pub(crate) fn expires(attributes: Option<&Self>) -> bool {
         attributes.is_some_and(|attributes| attributes.expiry.is_some())
     }

@@ -15,6 +15,12 @@ impl Digest {
         let [a, b, c, d, e, f, g, h, ..] = self.0;
         u64::from_be_bytes([a, b, c, d, e, f, g, h])
     }
+
+    /// Replaces the first 8 bytes.
+    pub(crate) fn with_head(mut self, head: u64) -> Self {
+        self.0[..8].copy_from_slice(&head.to_be_bytes());
+        self
+    }
 }
 
 /// Identifies the bytes of a file.
@@ -118,8 +124,7 @@ impl Hasher {
     }
 }
 
-/// Returns the hash of an encoded [`VersionId`](crate::ids::VersionId). Reads and listings go through versions in the order of
-/// these hashes. Reads wrap around at the end.
+/// Returns the hash of an encoded [`VersionId`](crate::ids::VersionId). Positions are made from these hashes (see `rank.rs`).
 pub(crate) fn id_hash(encoded_id: &[u8]) -> Digest {
     Hasher::new(Domain::IdHash).part(encoded_id).finish()
 }

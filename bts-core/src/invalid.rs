@@ -60,6 +60,10 @@ pub enum Malformed {
     BadTuple(String),
     #[error("an access list has at most {ACCESS_KEYS_MAX} client keys")]
     AccessTooLong,
+    #[error("a rank has a tier of at most 7, and a place below 2^48")]
+    RankOutOfRange,
+    #[error("a count groups by wildcards of its template, whose positions must ascend")]
+    BadGrouping,
     #[error("a vote of this kind cannot have this ballot")]
     BadVote,
     #[error("a promise names too many take requests or has ballot 0")]

@@ -26,6 +26,8 @@ pub const CANDIDATES_MAX: usize = 16;
 pub const REPLY_BYTES_MAX: usize = 1024 * 1024;
 /// Maximum number of matching versions that a replica examines for one read. Contested versions do not count.
 pub const SCAN_MAX: usize = 128;
+/// Largest number of ranked matches among which a read chooses by hash.
+pub const WINDOW_MAX: u16 = 1024;
 /// Maximum number of indexes for the tuples of a space that have the same number of fields. Each index serves the templates of one
 /// shape (see `replica/derived/index/mod.rs`). Client keys share this number equally.
 pub const SHAPES_MAX: usize = 16;
@@ -45,6 +47,13 @@ pub const JOURNAL_BYTES_MAX: usize = 16 * 1024 * 1024;
 pub const WATCH_EVENTS_MAX: usize = 128 * 1024;
 /// Maximum number of versions in a page of a listing, and of events in a page of a journal.
 pub const PAGE_ENTRIES_MAX: usize = 256;
+/// A page of a count has at most this many groups for each version that a page of a listing may have. A group counts as much as one
+/// of its versions does for [`INDEX_CHUNK`], so long values make a page shorter.
+pub const GROUPS_PER_PAGE_ENTRY: usize = 4;
+/// Maximum number of groups in a page of a count.
+pub const PAGE_GROUPS_MAX: usize = GROUPS_PER_PAGE_ENTRY * PAGE_ENTRIES_MAX;
+/// Maximum number of bytes of all groups of a count. Each group and each of its values count 64 bytes more than their encoding.
+pub const COUNT_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// While a replica holds this many undecided take requests of one client key, it gives the client key no first votes. Also limits
 /// the instances that one peer's promises can open with the take requests of one client key.
@@ -148,6 +157,7 @@ pub const CHANGE_REPLY_BYTES_MAX: usize =
 pub const VERIFIED_ROOTS_MAX: usize = 16 * 1024;
 
 const _: () = assert!(REPLY_BYTES_MAX + 4 * TUPLE_BYTES_MAX + 256 * 1024 < CLIENT_FRAME_BYTES_MAX);
+const _: () = assert!(PAGE_GROUPS_MAX * CONTENT_OVERHEAD_BYTES as usize <= REPLY_BYTES_MAX);
 /// The longest proposal. With f = 0, it contains the promises of all `n` replicas. Each has a prepared certificate with `n`
 /// votes, and two take requests of the largest size, in the longest encoding that the format allows.
 const PROPOSE_BYTES_MAX: usize = REPLICAS_MAX

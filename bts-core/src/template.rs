@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
+use crate::invalid::Malformed;
 use crate::limits::FIELDS_MAX;
 use crate::tuple::{Field, FieldType, Tuple, TupleError, check_size};
 
@@ -56,6 +57,18 @@ impl Template {
     pub fn check(&self) -> Result<(), TupleError> {
         // The tag of each pattern is not counted, so that every tuple can be used as a template.
         check_size(self.arity(), codec::encoded_len(self) - self.arity())
+    }
+
+    /// Checks the positions by which a count groups the matches.
+    pub(crate) fn check_grouping(&self, by: &[u8]) -> Result<(), Malformed> {
+        let is_wildcard = |position: &u8| {
+            let pattern = self.0.get(usize::from(*position));
+            matches!(pattern, Some(Pattern::Any | Pattern::Typed(_)))
+        };
+        match by.is_sorted_by(|one, next| one < next) && by.iter().all(is_wildcard) {
+            true => Ok(()),
+            false => Err(Malformed::BadGrouping),
+        }
     }
 }
 

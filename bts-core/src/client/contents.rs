@@ -8,8 +8,10 @@ use crate::content::{
     Attributes, Content, Decision, EntryPayload, HeldContent, NewTuple, TakeRequest,
 };
 use crate::crypto::sign::{Kind, SignedBytes, SigningContext};
+use crate::hash::Digest;
 use crate::ids::{ContentHash, PublicKey, ReplicaId, VersionId};
 use crate::invalid::InvalidMessage;
+use crate::rank;
 use crate::tuple::Tuple;
 use crate::verified::Verifier;
 
@@ -65,6 +67,11 @@ impl UnverifiedContent {
             others: BTreeMap::new(),
             held: None,
         }
+    }
+
+    /// Returns the position of this content of the version `id`.
+    pub(super) fn position(&self, id: &VersionId) -> Digest {
+        rank::position(id, Attributes::rank_of(self.attributes.as_ref()))
     }
 
     pub(super) fn has_proof(&self) -> bool {

@@ -27,7 +27,7 @@ use crate::message::{ClientRequest, Refused, Reply};
 use crate::time::{Span, Time};
 use crate::verified::VerifiedRoots;
 
-pub use op::{KeyVersion, Op, Outcome, Replace, TakeCallback, WatchEvent};
+pub use op::{Counts, KeyVersion, Op, Outcome, Replace, TakeCallback, WatchEvent};
 
 use operations::{Cancelled, Operation};
 use replies::temporary_refusal;

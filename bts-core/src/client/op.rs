@@ -60,12 +60,20 @@ pub enum Op {
         /// The function that sees the tuple first.
         with: TakeCallback,
     },
-    /// Lists the next part of the matching tuples. The parts together are not a snapshot.
+    /// Lists the next part of the matching tuples, those with ranks first and in their order. The parts together are not a snapshot.
     List {
         space: SpaceName,
         template: Template,
         /// Where the previous part ended, or `None` for the first part.
         after: Option<Digest>,
+    },
+    /// Counts the matching tuples that the client may read. The result is not a snapshot. Ends with [`Refused::Limit`] if
+    /// the groups exceed [`COUNT_BYTES_MAX`](crate::limits::COUNT_BYTES_MAX).
+    Count {
+        space: SpaceName,
+        template: Template,
+        /// The positions of the wildcards by whose values the matches are grouped, from 0 and in ascending order.
+        by: Vec<u8>,
     },
     /// Requests a status report from every replica. Ends when all have answered, or when it is cancelled.
     Inspect,
@@ -107,6 +115,7 @@ impl Op {
             Self::Read { wait, .. } | Self::Take { wait, .. } => *wait,
             Self::Watch { .. } => true,
             Self::List { .. }
+            | Self::Count { .. }
             | Self::Out { .. }
             | Self::Inspect
             | Self::End { .. }
@@ -128,6 +137,7 @@ impl Op {
                 (TakeCallback::Swap(_), false) => "swapp",
             },
             Self::List { .. } => "list",
+            Self::Count { .. } => "count",
             Self::Get { .. } => "get",
             Self::CompareAndSwap { .. } => "compare_and_swap",
             Self::Inspect | Self::End { .. } | Self::Watch { .. } => return None,
@@ -139,6 +149,7 @@ impl Op {
             Self::Read { template, .. }
             | Self::Take { template, .. }
             | Self::List { template, .. }
+            | Self::Count { template, .. }
             | Self::Watch { template, .. } => Some(template),
             Self::Out { .. }
             | Self::Inspect
@@ -166,6 +177,8 @@ pub enum Outcome {
     None,
     /// One part of the versions that match, and where this part ends. `None` means that it is the last part.
     Listed(Vec<FoundVersion>, Option<Digest>),
+    /// The numbers of matches.
+    Counted(Counts),
     /// The version that a key had at some instant during the operation.
     Current(KeyVersion),
     /// A compare-and-swap has won. Its replacement, if there is one, has this hash.
@@ -184,6 +197,15 @@ pub enum Outcome {
     /// The operation was cancelled, but may have an effect. An `out` may become visible, and a swap may replace a tuple. The
     /// client finishes an `in` or `inp` in the background, and puts the tuple back if it has won.
     Unknown,
+}
+
+/// The result of a count. Each number lies between those of two correct replicas.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Counts {
+    /// The values at the positions `by`, in ascending order, each with the number of its matches. No number is 0.
+    pub groups: Vec<(Vec<Field>, u64)>,
+    /// The bytes that each client key may store at a replica.
+    pub quota_bytes: u64,
 }
 
 /// One version of a key.

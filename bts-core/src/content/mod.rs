@@ -19,6 +19,7 @@ use crate::crypto::sign::{Kind, SignedBytes};
 use crate::ids::{ClientId, ContentHash, PublicKey, Session, TakeHash, TakeNumber, VersionId};
 use crate::invalid::{InvalidMessage, Malformed};
 use crate::limits::ACCESS_KEYS_MAX;
+use crate::rank::Rank;
 use crate::tuple::Tuple;
 use crate::verified::{Verified, Verifier};
 use crate::{codec, key};
@@ -216,6 +217,10 @@ impl TakeRequest {
 
 fn check_body(tuple: &Tuple, attributes: Option<&Attributes>) -> Result<(), Malformed> {
     tuple.check()?;
+    let ranks = attributes.map(|it| [it.rank, it.patch.as_ref().and_then(|patch| patch.rank)]);
+    if !ranks.into_iter().flatten().flatten().all(Rank::is_in_range) {
+        return Err(Malformed::RankOutOfRange);
+    }
     attributes.map_or(Ok(()), Attributes::check)?;
     attributes.map_or(Ok(()), |attributes| patch::check(tuple, attributes))
 }

@@ -4,6 +4,7 @@
 //! `properties.rs` says which messages a replica holds back until the records behind them are durable.
 
 mod anti_entropy;
+mod count;
 mod disclosed;
 mod hello;
 mod properties;
@@ -25,6 +26,7 @@ use crate::template::Template;
 use crate::tuple::Tuple;
 
 pub use anti_entropy::{AntiEntropyProgress, RangeContents, RangeDigest};
+pub use count::{CountPage, CountRequest};
 pub use disclosed::Disclosed;
 pub use hello::{Hello, HelloReply, HelloRole};
 pub(crate) use properties::{BuiltBy, Leaves};
@@ -90,6 +92,8 @@ pub enum ClientBody {
     /// Requests the next events that match a template. The replica replies `Journal`. After the last page, it sends `NewEvents`
     /// when further events arrive.
     Watch(WatchRequest),
+    /// Requests one page of the numbers of matches. The replica replies `Counts`.
+    Count(CountRequest),
 }
 
 /// The request of round 1 of a read.
@@ -101,6 +105,9 @@ pub struct ReadRequest {
     /// The hash at which the replica starts to look for versions. It differs between requests, so that clients find different
     /// versions.
     pub start: u64,
+    /// The replica goes through the ranked matches in chunks of this many, and orders each chunk by hash. With 1, it keeps
+    /// the order of ranks. Values above [`crate::limits::WINDOW_MAX`] count as this limit, and 0 counts as 1.
+    pub window: u16,
     /// Maximum number of versions in the reply.
     pub candidates: u8,
     /// The replica that is to send whole contents. The others send hashes.
@@ -225,6 +232,7 @@ pub enum ReplyBody {
     Journal(Box<JournalPage>),
     /// The journal has a new event that matches a watch.
     NewEvents,
+    Counts(CountPage),
 }
 
 /// A version that a replica reports as a match.

@@ -48,6 +48,7 @@ impl ClientBody {
         "sessions",
         "get",
         "watch",
+        "count",
     ];
 
     fn properties(&self) -> (&'static str, RequestEffect) {
@@ -68,6 +69,7 @@ impl ClientBody {
             Self::Sessions => ("sessions", Transient),
             Self::Get { .. } => ("get", Transient),
             Self::Watch(_) => ("watch", Registers),
+            Self::Count(_) => ("count", Transient),
         }
     }
 
@@ -111,6 +113,7 @@ impl ReplyBody {
             Self::Current(_) => ("current", AtOnce, Kernel, true),
             Self::Journal(_) => ("journal", AfterSync, Handler, true),
             Self::NewEvents => ("new_events", AfterSync, Handler, false),
+            Self::Counts(_) => ("counts", AfterSync, Handler, true),
         }
     }
 

@@ -12,7 +12,7 @@ use super::collections::usage::Usage;
 use super::context::{Context, Deferred};
 use super::derived::index::{Build, Wanted};
 use super::quota::charge_of_template;
-use crate::ids::{ClientId, PublicKey, RequestId, Session, SpaceName};
+use crate::ids::{ClientId, PublicKey, RequestId, Session};
 use crate::message::Refused;
 use crate::template::Template;
 use crate::time::{Span, Time};
@@ -63,10 +63,10 @@ impl DeferredForIndex {
         &mut self,
         ctx: &mut Context,
         read: WaitingRead,
-        (space, template): (&SpaceName, &Template),
+        (wanted, template): (Wanted, &Template),
         again: impl FnOnce() -> Deferred,
     ) -> bool {
-        let ((from, request), wanted) = (read, Wanted::by(space, template));
+        let (from, request) = read;
         if ctx.derived.indexes.ensure_index(&wanted, from.key, ctx.now) {
             return false;
         }

@@ -192,6 +192,9 @@ impl Replica {
                 }
             }
             Deferred::List(from, request, page) => self.on_list(from, request, page),
+            Deferred::Count(from, request, count, arrived) => {
+                self.on_count(from, request, count, arrived);
+            }
             Deferred::Get(from, request, version) => {
                 read::reply_current(&mut self.ctx, from, request, &version);
             }
@@ -270,6 +273,10 @@ impl Replica {
             ClientBody::Sessions => session::on_sessions(ctx, from, request),
             ClientBody::Get { id } => read::on_get(ctx, from, request, &id),
             ClientBody::Watch(watch) => self.readers.on_watch(ctx, from, request, watch),
+            ClientBody::Count(count) => {
+                let arrived = ctx.kernel.last_lsn();
+                self.on_count(from, request, count, arrived);
+            }
         }
     }
 

@@ -176,6 +176,7 @@ pub(super) fn charge_of_reply(reply: &ReplyBody) -> usize {
         ReplyBody::Found { candidates, .. } | ReplyBody::Page { candidates, .. } => {
             candidates.len()
         }
+        ReplyBody::Counts(page) => page.groups.len(),
         ReplyBody::Journal(page) => page.events.len(),
         _ => 0,
     };

@@ -11,18 +11,21 @@ use std::collections::{BTreeMap, VecDeque};
 use super::optimizations::prefetch::ReadyVersion;
 use super::step::Step;
 use super::timer::Wake;
-use crate::codec;
-use crate::hash::{Digest, id_hash};
+use crate::content::Attributes;
+use crate::hash::Digest;
 use crate::ids::{ReplicaSet, RequestId, SpaceName, VersionId};
 use crate::message::{ClientBody, FoundVersion, Refused};
+use crate::rank::ReadOrder;
 use crate::template::Template;
-use crate::time::Span;
+use crate::time::{Span, Time};
 use view::VersionView;
 
 /// Maximum number of dropped versions that an operation remembers.
 const DROPPED_MAX: usize = 1024;
 /// How long the client leaves a version to another client for which it is reserved.
 const RESERVED_WAIT: Span = Span::from_millis(250);
+/// Minimum time for which a ranked version waits for an earlier one that the client cannot use yet.
+const PRECEDENCE_WAIT: Span = Span::from_millis(100);
 
 /// The versions that replicas have reported to one operation.
 #[derive(Debug)]
@@ -35,8 +38,7 @@ pub(super) struct Candidates {
     pub(super) dropped: BTreeMap<VersionId, Dropped>,
     /// The ids in `dropped`, the oldest first.
     dropped_order: VecDeque<VersionId>,
-    /// The hash from which the operation searches.
-    start: u64,
+    pub(super) order: ReadOrder,
 }
 
 /// The reason why a version is no longer a candidate.
@@ -54,25 +56,31 @@ impl Candidates {
             space,
             template,
             is_take,
-            start: 0,
+            order: ReadOrder::EXACT,
             views: BTreeMap::new(),
             dropped: BTreeMap::new(),
             dropped_order: VecDeque::new(),
         }
     }
 
-    pub(super) fn start_at(&mut self, start: u64) {
-        self.start = start;
+    /// Returns the versions that a take can use at once, and closes all requests about candidates. They come in the order of
+    /// the read, and ranked ones without gaps.
+    pub(super) fn into_ready(mut self, step: &mut Step<'_>) -> Vec<ReadyVersion> {
+        let is_preceded = |view: &&VersionView| self.preceded_since(step, view).is_some();
+        let preceded = self.views.values().filter(is_preceded);
+        let preceded: Vec<_> = preceded.map(|view| view.id.clone()).collect();
+        let views = std::mem::take(&mut self.views).into_values();
+        let mut ready: Vec<_> = views.filter_map(|view| view.into_ready(step)).collect();
+        ready.retain(|it| !preceded.contains(&it.id));
+        ready.sort_by_key(|it| self.order.key(it.head));
+        ready
     }
 
-    /// Returns the versions that a take can use at once, and closes all requests about candidates.
-    pub(super) fn into_ready(self, step: &mut Step<'_>) -> Vec<ReadyVersion> {
-        let views = self.views.into_values();
-        views.filter_map(|view| view.into_ready(step)).collect()
-    }
-
-    /// Drops versions outside the range of a listing, and versions that too few of the `finished` replicas report. Keeps
+    /// Drops contents outside the range of a listing, and versions that too few of the `finished` replicas report. Keeps
     /// the replacements of swaps. Otherwise a listing during a swap would often miss both the old and the new tuple.
+    ///
+    /// Only its rank tells whether a content is in the range. Correct replicas send each content that they list, so the client
+    /// ignores those of which it has only the hash.
     pub(super) fn keep_listed(
         &mut self,
         step: &mut Step<'_>,
@@ -83,7 +91,7 @@ impl Candidates {
         for (id, mut view) in std::mem::take(&mut self.views) {
             let reports = view.reports.keys().filter(|r| finished.contains(**r));
             let is_listed = id.version() > 0 || reports.count() >= needed;
-            if is_listed && is_in_range(id_hash(&codec::encode(&id))) {
+            if is_listed && view.keep_in_range(&is_in_range) {
                 self.views.insert(id, view);
             } else {
                 view.close_requests(step);
@@ -117,33 +125,44 @@ impl Candidates {
         self.views.is_empty()
     }
 
-    /// Returns the first version in hash order, beginning at `start`, that is present and uncontested at `q` replicas.
+    /// Returns whether other operations of this client have chosen all candidates, of which there are at least `count`. With ranks,
+    /// all its reads find the same versions.
+    pub(super) fn is_crowded_out(&self, step: &Step<'_>, count: usize) -> bool {
+        let is_ranked = |view: &VersionView| {
+            let mut contents = view.contents.values();
+            contents.any(|it| Attributes::rank_of(it.attributes.as_ref()).is_some())
+        };
+        let is_used = |id| step.shared.taken_versions.is_used(id);
+        self.views.len() >= count
+            && self.views.keys().all(is_used)
+            && self.views.values().any(is_ranked)
+    }
+
+    /// Returns the first version in the order of the read that is present and uncontested at `q` replicas.
     pub(super) fn first_present(
         &mut self,
         step: &mut Step<'_>,
         wake: &mut Wake,
     ) -> Option<FoundVersion> {
-        self.present_with_distance(step, wake)
-            .into_iter()
-            .min_by_key(|(_, distance)| *distance)
-            .map(|(choice, _)| choice)
+        let present = self.present_with_position(step, wake).into_iter();
+        let (first, _) = present.min_by_key(|(_, position)| self.order.key(position.head()))?;
+        self.unless_preceded(step, first, wake)
     }
 
-    /// Returns all versions that are present and uncontested at `q` replicas.
+    /// Returns all versions that are present and uncontested at `q` replicas, in the order of their positions.
     pub(super) fn all_present(
         &mut self,
         step: &mut Step<'_>,
         wake: &mut Wake,
     ) -> Vec<FoundVersion> {
-        self.present_with_distance(step, wake)
-            .into_iter()
-            .map(|(choice, _)| choice)
-            .collect()
+        let mut present = self.present_with_position(step, wake);
+        present.sort_by_key(|(_, position)| *position);
+        present.into_iter().map(|(found, _)| found).collect()
     }
 
-    /// Returns the version to take next: the first one in hash order that no other operation of this client is taking. Versions
-    /// that are reserved for other clients are skipped for `RESERVED_WAIT`, and then come after the unreserved ones. Versions that
-    /// replicas have refused to this client come last.
+    /// Returns the version to take next: the first one in the order of the read that no other operation of this client is taking.
+    /// Versions that are reserved for other clients are skipped for `RESERVED_WAIT`, and then come after the unreserved ones.
+    /// Versions that replicas have refused to this client come last.
     pub(super) fn choose(
         &mut self,
         step: &mut Step<'_>,
@@ -152,7 +171,7 @@ impl Candidates {
     ) -> Option<FoundVersion> {
         self.drop_taken(step);
         let mut choices = Vec::new();
-        for (choice, distance) in self.present_with_distance(step, wake) {
+        for (choice, position) in self.present_with_position(step, wake) {
             if step
                 .shared
                 .taken_versions
@@ -169,11 +188,47 @@ impl Candidates {
             if is_reserved && step.now < free_at {
                 wake.at(free_at);
             } else {
-                choices.push(((is_refused, is_reserved, distance), choice));
+                let key = self.order.key(position.head());
+                choices.push(((is_refused, is_reserved, key), choice));
             }
         }
-        let best = choices.into_iter().min_by_key(|(order, _)| *order);
-        best.map(|(_, choice)| choice)
+        let (_, best) = choices.into_iter().min_by_key(|(order, _)| *order)?;
+        self.unless_preceded(step, best, wake)
+    }
+
+    /// Returns the choice, unless it must wait for an earlier version. The wait is limited, because a full quota can block the
+    /// write-back of that version.
+    fn unless_preceded(
+        &self,
+        step: &Step<'_>,
+        choice: FoundVersion,
+        wake: &mut Wake,
+    ) -> Option<FoundVersion> {
+        let since = self.preceded_since(step, self.views.get(&choice.id)?);
+        let until = since.map(|since| since + PRECEDENCE_WAIT.max(step.timeout().times(4)));
+        let Some(until) = until.filter(|until| step.now < *until) else {
+            return Some(choice);
+        };
+        wake.at(until);
+        None
+    }
+
+    /// If `f+1` replicas list another version before this ranked one, and the client cannot use it yet, returns since when the
+    /// client knows this one. Among competing takes, only versions whose content is missing count, because the others are
+    /// probably being taken.
+    fn preceded_since(&self, step: &Step<'_>, view: &VersionView) -> Option<Time> {
+        let size = step.size();
+        let (_, content) = view.usable_content(size)?;
+        Attributes::rank_of(content.attributes.as_ref())?;
+        let precedes = |other: &VersionView| {
+            let is_expected = |hash| self.order.is_exact() || other.is_present(size, hash);
+            other.is_listed_before(view, size)
+                && other.usable_content(size).is_none()
+                && other.best_content(size).is_some_and(is_expected)
+                && !other.is_reserved(size)
+                && !step.shared.taken_versions.is_used(&other.id)
+        };
+        self.views.values().any(precedes).then_some(view.first_seen)
     }
 
     /// Determines which candidates are present and uncontested at `q` replicas. Fetches missing contents, and writes back versions
@@ -269,13 +324,13 @@ impl Candidates {
         }
     }
 
-    /// Returns the versions that are present and uncontested at `q` replicas (R-4.2a), each with its distance from `start` in hash
-    /// order. If the client lacks the content of such a version, fetches the content instead.
-    fn present_with_distance(
+    /// Returns the versions that are present and uncontested at `q` replicas (R-4.2a), each with its position. If the client
+    /// lacks the content of such a version, fetches the content instead.
+    fn present_with_position(
         &mut self,
         step: &mut Step<'_>,
         wake: &mut Wake,
-    ) -> Vec<(FoundVersion, u64)> {
+    ) -> Vec<(FoundVersion, Digest)> {
         let size = step.size();
         let mut present = Vec::new();
         for view in self.views.values_mut() {
@@ -296,10 +351,7 @@ impl Candidates {
                 tuple: content.tuple.clone(),
                 attributes: content.attributes.clone(),
             };
-            let distance = id_hash(&codec::encode(&view.id))
-                .head()
-                .wrapping_sub(self.start);
-            present.push((choice, distance));
+            present.push((choice, content.position(&view.id)));
         }
         present
     }

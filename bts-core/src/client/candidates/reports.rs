@@ -34,8 +34,12 @@ impl Candidates {
     ) -> Option<()> {
         let checked = self.check_all(step, from, candidates)?;
         self.withdraw(step, from);
-        for report in checked {
+        for (earlier, report) in checked.into_iter().enumerate() {
+            let id = report.id.clone();
             self.record(step, from, report, Time::ZERO);
+            if let Some(view) = self.views.get_mut(&id) {
+                view.listed_after.entry(from).or_insert(earlier);
+            }
         }
         Some(())
     }
@@ -164,6 +168,7 @@ impl Candidates {
     fn withdraw(&mut self, step: &mut Step<'_>, from: ReplicaId) {
         self.views.retain(|_, view| {
             view.reports.remove(&from);
+            view.listed_after.remove(&from);
             let is_reported = !view.reports.is_empty();
             if !is_reported {
                 view.close_requests(step);

@@ -12,6 +12,7 @@ use crate::client::replies::{Refusals, VersionReport};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::content::HeldContent;
+use crate::hash::Digest;
 use crate::ids::{ContentHash, ReplicaId, ReplicaSet, RequestId, VersionId};
 use crate::quorum::ClusterSize;
 use crate::time::Time;
@@ -21,6 +22,8 @@ use crate::time::Time;
 pub(in crate::client) struct VersionView {
     pub(in crate::client) id: VersionId,
     pub(in crate::client) reports: BTreeMap<ReplicaId, VersionReport>,
+    /// How many versions came before this one in each replica's answer to round 1.
+    pub(super) listed_after: BTreeMap<ReplicaId, usize>,
     pub(in crate::client) contents: BTreeMap<ContentHash, UnverifiedContent>,
     /// Contents that do not match, or that the client has no right to.
     pub(in crate::client) non_matching: BTreeSet<ContentHash>,
@@ -43,6 +46,7 @@ impl VersionView {
         Self {
             id,
             reports: BTreeMap::new(),
+            listed_after: BTreeMap::new(),
             contents: BTreeMap::new(),
             non_matching: BTreeSet::new(),
             invalid_proofs: BTreeSet::new(),
@@ -63,12 +67,42 @@ impl VersionView {
         view
     }
 
+    /// Returns the content with which the client may return the version, if it has received this content.
+    pub(super) fn usable_content(
+        &self,
+        size: ClusterSize,
+    ) -> Option<(ContentHash, &UnverifiedContent)> {
+        let hash = self.best_content(size)?;
+        let content = self.contents.get(&hash)?;
+        self.is_present(size, hash).then_some((hash, content))
+    }
+
+    /// Returns whether `f+1` replicas have listed this version before the other one.
+    pub(super) fn is_listed_before(&self, other: &Self, size: ClusterSize) -> bool {
+        let is_before = |(replica, own): &(&ReplicaId, &usize)| {
+            other.listed_after.get(replica).is_some_and(|it| *own < it)
+        };
+        self.listed_after.iter().filter(is_before).count() >= size.weak_quorum()
+    }
+
+    /// Treats all contents as not matching, except those that the client has received and whose positions are in the range.
+    /// Returns whether one is left.
+    pub(super) fn keep_in_range(&mut self, is_in_range: impl Fn(Digest) -> bool) -> bool {
+        self.contents
+            .retain(|_, content| is_in_range(content.position(&self.id)));
+        let all = self.reports.values().flat_map(|report| &report.contents);
+        self.non_matching
+            .extend(all.filter(|hash| !self.contents.contains_key(hash)));
+        !self.contents.is_empty()
+    }
+
     /// Closes the requests about this version. Returns the version if a take can use it at once.
     pub(in crate::client) fn into_ready(mut self, step: &mut Step<'_>) -> Option<ReadyVersion> {
         self.close_requests(step);
         let size = step.size();
-        let hash = self.best_content(size)?;
-        if !self.is_present(size, hash) || self.is_reserved(size) {
+        let (hash, content) = self.usable_content(size)?;
+        let head = content.position(&self.id).head();
+        if self.is_reserved(size) {
             return None;
         }
         let holders: ReplicaSet = self.holders(hash).collect();
@@ -80,6 +114,7 @@ impl VersionView {
             content: self.contents.remove(&hash)?,
             id: self.id,
             hash,
+            head,
             reports: self.reports,
         })
     }

@@ -1,5 +1,5 @@
 //! Lists one part of the versions that match: those that were present throughout the listing, and some that came or went
-//! meanwhile. A part is a range of the hashes of ids, and is about as long as one page of a correct replica.
+//! meanwhile. A part is a range of positions, and is about as long as one page of a correct replica.
 //!
 //! The client requests pages in rounds, until `q` replicas have reached the end of the part. Otherwise a faulty replica that
 //! always has another page could keep the client busy forever.
@@ -38,7 +38,7 @@ pub(super) struct List {
 /// The progress of one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ListProgress {
-    /// The client has requested the page after this hash.
+    /// The client has requested the page after this position.
     Asked(RequestId, Option<Digest>),
     /// The replica has sent all versions up to this point.
     Sent(End),
@@ -47,7 +47,7 @@ enum ListProgress {
 /// The end of a page or of a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum End {
-    /// More versions may follow after this hash.
+    /// More versions may follow after this position.
     At(Digest),
     /// No versions follow.
     Last,

@@ -3,6 +3,7 @@
 mod absent;
 mod attempt;
 mod compare_and_swap;
+mod count;
 mod end;
 mod get;
 mod inspect;
@@ -23,8 +24,9 @@ use crate::client::timer::Wake;
 use crate::crypto::sign::SignedBytes;
 use crate::ids::ReplicaId;
 use crate::invalid::Malformed;
-use crate::message::{Reply, WatchRequest};
+use crate::message::{CountRequest, Reply, WatchRequest};
 use compare_and_swap::CompareAndSwap;
+use count::Count;
 use end::EndSessions;
 use get::Get;
 use inspect::Inspect;
@@ -94,6 +96,20 @@ pub(super) fn begin(step: &mut Step<'_>, op: Op) -> Result<Box<dyn Operation>, M
             template,
             after,
         } => Box::new(List::begin(step, space, template, after)),
+        Op::Count {
+            space,
+            template,
+            by,
+        } => {
+            template.check_grouping(&by)?;
+            let first = CountRequest {
+                space,
+                template,
+                by,
+                from: 0,
+            };
+            Box::new(Count::begin(step, first))
+        }
         Op::Inspect => Box::new(Inspect::begin(step)),
         Op::End { own } => Box::new(EndSessions::begin(step, own)),
         Op::Get { id } => Box::new(Get::begin(step, id)),

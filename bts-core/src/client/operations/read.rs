@@ -15,6 +15,7 @@ use crate::hash::{Domain, Hasher};
 use crate::ids::{AbsenceCheckId, ReplicaId, RequestId, SpaceName};
 use crate::limits::CANDIDATES_MAX;
 use crate::message::{Candidate, ClientBody, ReadMode, ReadRequest, Refused, Reply, ReplyBody};
+use crate::rank::ReadOrder;
 use crate::template::Template;
 use crate::time::Time;
 
@@ -100,10 +101,31 @@ impl Reading {
         *self = Self::begin(step, space.clone(), template.clone(), self.mode);
     }
 
+    /// Replaces the read by a new one, which has the client's current window, and asks each replica for `count` versions.
+    pub(super) fn renew(&mut self, step: &mut Step<'_>, count: usize) {
+        self.close(step);
+        let (space, template) = (&self.candidates.space, &self.candidates.template);
+        *self = Self::begin_with(step, space.clone(), template.clone(), self.mode, count);
+    }
+
+    /// Returns whether other takes of this client have chosen all versions in the answers, and there may be more.
+    pub(super) fn is_crowded_out(&self, step: &Step<'_>) -> bool {
+        self.answers.len() >= step.size().quorum()
+            && self.candidates.is_crowded_out(step, self.count)
+    }
+
     fn ask(&mut self, step: &mut Step<'_>) {
         self.is_asked = true;
         let start = read_start(step, self.request);
-        self.candidates.start_at(start);
+        let (space, template) = (&self.candidates.space, &self.candidates.template);
+        let window = match self.mode.is_take() {
+            true => step
+                .shared
+                .prefetch
+                .window(&(space.clone(), template.clone()), step.now),
+            false => 1,
+        };
+        self.candidates.order = ReadOrder { start, window };
         let asked = self.timing.begin(step, self.mode);
         let full = step.shared.rtt.pick(asked.iter().copied(), step.now);
         let body = ClientBody::Read(ReadRequest {
@@ -111,6 +133,7 @@ impl Reading {
             template: self.candidates.template.clone(),
             mode: self.mode,
             start,
+            window,
             candidates: self.count.min(CANDIDATES_MAX) as u8,
             full: full.unwrap_or_default(),
         });

@@ -11,9 +11,10 @@ use super::{Cancelled, Operation};
 use crate::client::op::{Op, Outcome, TakeCallback};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
-use crate::content::TakeRequest;
+use crate::content::{Attributes, TakeRequest};
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{ReplicaId, SpaceName, VersionId};
+use crate::limits::CANDIDATES_MAX;
 use crate::message::{FoundVersion, ReadMode, Refused, Reply};
 use crate::template::Template;
 
@@ -77,6 +78,9 @@ impl Take {
 
     /// Continues the read, because there is no candidate that the client could take.
     fn continue_reading(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> Option<Outcome> {
+        if self.reading.is_crowded_out(step) {
+            self.reading.renew(step, CANDIDATES_MAX);
+        }
         let outcome = match self.reading.advance(step, wake) {
             Verdict::Refused(refused) => Outcome::Refused(refused),
             Verdict::Absent => Outcome::None,
@@ -127,6 +131,13 @@ impl Take {
             AttemptOutcome::Won { at_once } => {
                 return self.on_won(step, &attempt, *choice, at_once);
             }
+            // Competitors probably want the other candidates too.
+            AttemptOutcome::Lost if is_ranked(&choice) && !self.is_cancelled => {
+                self.prefetch.widen(step);
+                let count = step.shared.options.candidates.into();
+                self.reading.renew(step, count);
+                self.reading.candidates.drop_removed(step, id);
+            }
             AttemptOutcome::Lost => self.reading.candidates.drop_removed(step, id),
             AttemptOutcome::Refused(Refused::SessionEnded) if !self.is_cancelled => {
                 return self.finish(step, Outcome::Refused(Refused::SessionEnded));
@@ -151,7 +162,11 @@ impl Take {
     ) -> Option<Outcome> {
         if !self.is_cancelled {
             let unused = self.reading.take_unused();
-            self.prefetch.on_won(step, unused, attempt, at_once);
+            // If other clients competed for the version, this client leaves the replacement to them. That of a ranked version
+            // would overtake the other matches.
+            let keeps_replacement = at_once && !is_ranked(&choice);
+            self.prefetch
+                .on_won(step, unused, attempt, keeps_replacement);
         }
         if self.is_swap() {
             return self.finish(step, Outcome::Swapped(choice));
@@ -169,6 +184,10 @@ impl Take {
         }
         Some(outcome)
     }
+}
+
+fn is_ranked(found: &FoundVersion) -> bool {
+    Attributes::rank_of(found.attributes.as_ref()).is_some()
 }
 
 impl Operation for Take {

@@ -7,6 +7,7 @@ use crate::client::candidates::Candidates;
 use crate::client::candidates::view::VersionView;
 use crate::client::optimizations::prefetch::{Origin, Query, ReadyVersion};
 use crate::client::step::Step;
+use crate::content::Attributes;
 use crate::ids::{ReplicaId, RequestId, SpaceName, VersionId};
 use crate::message::{ReadMode, Reply};
 use crate::template::Template;
@@ -98,6 +99,11 @@ impl TakePrefetch {
         }
     }
 
+    /// Notes that another client has taken the ranked version that this take has chosen.
+    pub(super) fn widen(&self, step: &mut Step<'_>) {
+        step.shared.prefetch.widen(&self.query, step.now);
+    }
+
     /// Keeps the unused candidates and the replacement of this client's own swap for the next takes. `unused` comes from the take's
     /// own read, with the time at which the client sent that read.
     pub(super) fn on_won(
@@ -105,7 +111,7 @@ impl TakePrefetch {
         step: &mut Step<'_>,
         unused: (Time, Candidates),
         attempt: &Attempt,
-        at_once: bool,
+        keeps_replacement: bool,
     ) {
         let (now, was_prefetched) = (step.now, self.began_with.is_some());
         step.shared
@@ -116,13 +122,12 @@ impl TakePrefetch {
             let ready = candidates.into_ready(step);
             self.share(step, asked_at, ready, Origin::Reported);
         }
-        // If other clients competed for the version, this client leaves the replacement to them.
-        if at_once && let Some(replacement) = self.own_replacement(step, attempt) {
+        if keeps_replacement && let Some(replacement) = self.own_replacement(step, attempt) {
             self.share(step, now, vec![replacement], Origin::OwnReplacement);
         }
     }
 
-    /// Returns the replacement of a swap, if it matches and this client may take it.
+    /// Returns the replacement of a swap, if it matches, has no rank, and this client may take it.
     fn own_replacement(&self, step: &Step<'_>, attempt: &Attempt) -> Option<ReadyVersion> {
         let (take, hash) = (attempt.take(), attempt.replacement_hash());
         let replacement = take.replacement.as_ref()?;
@@ -130,6 +135,7 @@ impl TakePrefetch {
         let me = &step.shared.me.key;
         let policy = step.shared.options.configuration.policy();
         let is_usable = template.matches(&replacement.tuple)
+            && Attributes::rank_of(replacement.attributes.as_ref()).is_none()
             && policy.may_take(me, id.space(), replacement.attributes.as_ref());
         is_usable.then(|| ReadyVersion::of_replacement(*me, replacement, id, hash, step.everyone()))
     }

@@ -8,12 +8,14 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use super::window::Window;
 use crate::client::contents::UnverifiedContent;
 use crate::client::replies::VersionReport;
 use crate::client::taken_versions::TakenVersions;
 use crate::content::NewTuple;
 use crate::ids::{ContentHash, PublicKey, ReplicaId, SpaceName, VersionId};
 use crate::limits::CANDIDATES_MAX;
+use crate::rank::{UNRANKED, tier_of};
 use crate::template::Template;
 use crate::time::{Span, Time};
 
@@ -45,6 +47,8 @@ pub(in crate::client) enum Origin {
 pub(in crate::client) struct ReadyVersion {
     pub(in crate::client) id: VersionId,
     pub(in crate::client) hash: ContentHash,
+    /// The first bytes of its position. They matter only if it has a rank.
+    pub(in crate::client) head: u64,
     pub(in crate::client) content: UnverifiedContent,
     pub(in crate::client) reports: BTreeMap<ReplicaId, VersionReport>,
 }
@@ -59,7 +63,7 @@ pub(in crate::client) struct Prefetch {
 struct Prefetched {
     /// When the last take won.
     won_at: Time,
-    /// The candidates, and when the client asked for each, the oldest first.
+    /// The candidates, and when the client asked for each. Ranked ones come first, and the others in the order of arrival.
     candidates: VecDeque<(Time, ReadyVersion)>,
     /// How many candidates the client requests at once.
     depth: usize,
@@ -68,6 +72,7 @@ struct Prefetched {
     /// Whether no candidates were left when the last take won, and replicas have reported none since. Then the client does not
     /// prefetch.
     is_exhausted: bool,
+    window: Window,
 }
 
 impl ReadyVersion {
@@ -87,6 +92,7 @@ impl ReadyVersion {
         Self {
             id,
             hash,
+            head: UNRANKED,
             content: UnverifiedContent::of_replacement(author, replacement),
             reports: replicas.map(|to| (to, report.clone())).collect(),
         }
@@ -124,7 +130,9 @@ impl Prefetch {
             return None;
         }
         prefetched.asking_until = now + FRESH_FOR.max(timeout);
-        Some(prefetched.depth)
+        // Competitors choose within the same window, and only the first candidate is reserved.
+        let is_alone = prefetched.window.size(now) == 1;
+        Some(if is_alone { prefetched.depth } else { 1 })
     }
 
     /// Removes and returns a candidate that is recent enough and that no operation of this client uses.
@@ -139,36 +147,58 @@ impl Prefetch {
         let fresh_for = prefetched.fresh_for(timeout);
         while let Some((asked_at, entry)) = prefetched.candidates.pop_front() {
             let is_fresh = now.since(asked_at) <= fresh_for;
-            if is_fresh && !taken_versions.is_used(&entry.id) {
+            if taken_versions.is_used(&entry.id) {
+                continue;
+            }
+            if is_fresh {
                 return Some(entry);
+            }
+            if tier_of(entry.head).is_some() {
+                // The others must not overtake it.
+                prefetched.candidates.clear();
             }
         }
         None
     }
 
+    /// Returns the window for the next read of a take.
+    pub(in crate::client) fn window(&self, query: &Query, now: Time) -> u16 {
+        self.by_query.get(query).map_or(1, |it| it.window.size(now))
+    }
+
+    /// Notes that a take has lost a ranked version.
+    pub(in crate::client) fn widen(&mut self, query: &Query, now: Time) {
+        self.entry(query).window.on_lost(now);
+        self.on_lost(query);
+    }
+
     /// Notes that a take of this template has won.
     pub(in crate::client) fn on_won(&mut self, query: &Query, now: Time, was_prefetched: bool) {
+        let prefetched = self.entry(query);
+        prefetched.won_at = now;
+        prefetched.is_exhausted = prefetched.candidates.is_empty();
+        prefetched.window.on_won();
+        if was_prefetched {
+            prefetched.depth = (prefetched.depth * 2).min(CANDIDATES_MAX);
+        }
+    }
+
+    /// Returns the state of a template. If that is one too many, drops the one whose last win is the oldest.
+    fn entry(&mut self, query: &Query) -> &mut Prefetched {
+        if self.by_query.len() >= TEMPLATES_MAX && !self.by_query.contains_key(query) {
+            let oldest = self.by_query.iter().min_by_key(|(_, it)| it.won_at);
+            let oldest = oldest.map(|(query, _)| query.clone());
+            oldest.and_then(|query| self.by_query.remove(&query));
+        }
         let new = || Prefetched {
-            won_at: now,
+            won_at: Time::ZERO,
             candidates: VecDeque::new(),
             depth: 1,
             asking_until: Time::ZERO,
             is_exhausted: true,
+            window: Window::default(),
         };
-        let prefetched = self.by_query.entry(query.clone()).or_insert_with(new);
-        prefetched.won_at = now;
-        prefetched.is_exhausted = prefetched.candidates.is_empty();
-        if was_prefetched {
-            prefetched.depth = (prefetched.depth * 2).min(CANDIDATES_MAX);
-        }
-        if self.by_query.len() > TEMPLATES_MAX {
-            let oldest = self
-                .by_query
-                .iter()
-                .min_by_key(|(_, prefetched)| prefetched.won_at);
-            let oldest = oldest.map(|(query, _)| query.clone());
-            oldest.and_then(|query| self.by_query.remove(&query));
-        }
+        self.by_query.entry(query.clone()).or_insert_with(new)
     }
 
     /// Notes that a take has failed to win a prefetched version. Drops the other candidates.
@@ -196,12 +226,25 @@ impl Prefetch {
             prefetched.asking_until = Time::ZERO;
             prefetched.is_exhausted &= entries.is_empty();
         }
+        let is_alone = prefetched.window.size(asked_at) == 1;
+        if !is_alone {
+            // Only the first one is reserved.
+            let mut ranked = 0;
+            entries.retain(|entry| {
+                ranked += usize::from(tier_of(entry.head).is_some());
+                ranked <= 1
+            });
+        }
         let kept = &mut prefetched.candidates;
         for entry in entries {
-            let is_known = kept.iter().any(|(_, kept)| kept.id == entry.id);
-            if !is_known && kept.len() < CANDIDATES_KEPT_MAX {
-                kept.push_back((asked_at, entry));
+            let has_room = kept.len() < CANDIDATES_KEPT_MAX;
+            match kept.iter_mut().find(|(_, kept)| kept.id == entry.id) {
+                Some((at, _)) => *at = asked_at.max(*at),
+                None if has_room => kept.push_back((asked_at, entry)),
+                None => {}
             }
         }
+        kept.make_contiguous()
+            .sort_by_key(|(_, entry)| entry.head.min(UNRANKED));
     }
 }

@@ -24,7 +24,7 @@ use crate::ids::{
 use crate::limits::{
     CLIENT_FRAME_BYTES_MAX, DEFERRED_PER_SENDER_MAX, PEER_FRAME_BYTES_MAX, WAITER_OVERHEAD_BYTES,
 };
-use crate::message::{ClientBody, FetchTarget, PeerMessage};
+use crate::message::{ClientBody, CountRequest, FetchTarget, PeerMessage};
 use crate::replica::collections::BUFFER_MIN;
 use crate::replica::outputs::Principal;
 use crate::template::Template;
@@ -46,6 +46,8 @@ pub(in crate::replica) enum Deferred {
     Peer(ReplicaId, PeerMessage),
     Client(ClientId, RequestId, ClientBody),
     List(ClientId, RequestId, PageRequest),
+    /// A request for a page of a count, with the last record that was logged when it arrived.
+    Count(ClientId, RequestId, CountRequest, Lsn),
     /// The read of a key, with the version that was current when the request arrived.
     Get(ClientId, RequestId, VersionId),
 }
@@ -88,6 +90,7 @@ impl Deferred {
             Self::Peer(_, message) => codec::encoded_len(message),
             Self::Client(.., body) => codec::encoded_len(body),
             Self::List(.., page) => codec::encoded_len(&page.template),
+            Self::Count(_, _, count, _) => codec::encoded_len(count),
             Self::Get(..) => 0,
         }
     }
@@ -95,9 +98,10 @@ impl Deferred {
     fn sender(&self) -> Principal {
         match self {
             Self::Peer(replica, _) => Principal::Replica(*replica),
-            Self::Client(client, ..) | Self::List(client, ..) | Self::Get(client, ..) => {
-                Principal::Client(*client)
-            }
+            Self::Client(client, ..)
+            | Self::List(client, ..)
+            | Self::Count(client, ..)
+            | Self::Get(client, ..) => Principal::Client(*client),
         }
     }
 }

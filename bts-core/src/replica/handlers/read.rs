@@ -1,11 +1,13 @@
-//! Reads and listings. These handlers check the rights of the client, and wait for the index of the template if
-//! necessary. [`Readers`](crate::replica::readers::Readers) then finds the versions and replies.
+//! Reads, listings and counts. These handlers check the rights of the client, and wait for the index of the
+//! template if necessary. [`Readers`] then finds the versions and replies.
 
 use crate::counters;
-use crate::ids::{ClientId, RequestId, VersionId};
-use crate::message::{ClientBody, ReadRequest};
+use crate::ids::{ClientId, Lsn, RequestId, VersionId};
+use crate::message::{ClientBody, CountRequest, ReadRequest, Refused};
 use crate::replica::Replica;
 use crate::replica::context::{Context, Deferred, Need, PageRequest};
+use crate::replica::derived::index::Wanted;
+use crate::replica::readers::Readers;
 
 impl Replica {
     /// Handles a read, or defers it until the index for its template is complete.
@@ -20,7 +22,7 @@ impl Replica {
             Ok(viewer) => viewer,
             Err(refused) => return self.ctx.refuse(from, request, refused),
         };
-        let wanted = (&read.space, &read.template);
+        let wanted = (Wanted::by(&read.space, &read.template), &read.template);
         let again = || Deferred::Client(from, request, ClientBody::Read(read.clone()));
         if !self
             .deferred_for_index
@@ -43,13 +45,42 @@ impl Replica {
             Ok(viewer) => viewer,
             Err(refused) => return self.ctx.refuse(from, request, refused),
         };
+        let wanted = (Wanted::by(space, template), template);
         let again = || Deferred::List(from, request, page.clone());
         if !self
             .deferred_for_index
-            .defer(&mut self.ctx, (from, request), (space, template), again)
+            .defer(&mut self.ctx, (from, request), wanted, again)
         {
             self.readers
                 .on_list(&mut self.ctx, from, request, &viewer, page);
+        }
+    }
+
+    /// Handles a request for a page of a count, or defers it until its index is complete. `arrived` is the last record that was
+    /// logged when the request arrived.
+    pub(in crate::replica) fn on_count(
+        &mut self,
+        from: ClientId,
+        request: RequestId,
+        count: CountRequest,
+        arrived: Lsn,
+    ) {
+        let (space, template) = (&count.space, &count.template);
+        if let Err(malformed) = template.check_grouping(&count.by) {
+            let refused = Refused::Malformed(malformed.to_string());
+            return self.ctx.refuse(from, request, refused);
+        }
+        let viewer = match self.readers.admit(&self.ctx, &from, space, template, false) {
+            Ok(viewer) => viewer,
+            Err(refused) => return self.ctx.refuse(from, request, refused),
+        };
+        let wanted = (Wanted::by_count(&count), template);
+        let again = || Deferred::Count(from, request, count.clone(), arrived);
+        if !self
+            .deferred_for_index
+            .defer(&mut self.ctx, (from, request), wanted, again)
+        {
+            Readers::on_count(&mut self.ctx, (from, request), &viewer, count, arrived);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Finds the versions that match a read or a listing.
+//! Finds the versions that match a read or a listing, and counts them.
 
 use std::ops::ControlFlow;
 
@@ -7,10 +7,14 @@ use super::absence::undecided_swap;
 use super::waiters::{Waiter, WaiterKind};
 use crate::codec;
 use crate::counters;
-use crate::hash::Digest;
-use crate::ids::{ClientId, ContentHash, RequestId, VersionId};
-use crate::limits::{CANDIDATES_MAX, NOTIFICATIONS_PER_WAITER_MAX};
-use crate::message::{Candidate, ClientBody, ReadRequest, ReplyBody, VersionStatus};
+use crate::ids::{ClientId, ContentHash, Lsn, RequestId, VersionId};
+use crate::limits::{
+    CANDIDATES_MAX, GROUPS_PER_PAGE_ENTRY, NOTIFICATIONS_PER_WAITER_MAX, WINDOW_MAX,
+};
+use crate::message::{
+    Candidate, ClientBody, CountPage, CountRequest, ReadRequest, ReplyBody, VersionStatus,
+};
+use crate::rank::ReadOrder;
 use crate::replica::context::{Context, Deferred, Need, PageRequest};
 use crate::replica::derived::index::Viewer;
 use crate::replica::kernel::MatchReply;
@@ -23,7 +27,7 @@ enum Preference {
 }
 
 /// The versions that match a read.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Matches {
     /// Uncontested versions, in the order of the reply.
     named: Vec<(Preference, (VersionId, ContentHash))>,
@@ -104,17 +108,47 @@ impl Readers {
         let mut next = None;
         let mut bytes = 0;
         let mut candidates = Vec::new();
-        for (id_hash, id, hash) in page {
+        for (position, id, hash) in page {
             if bytes > bytes_max {
                 break;
             }
-            next = Some(id_hash);
+            next = Some(position);
             let described = self.candidates(ctx, &from, [(id, hash)].into_iter(), true);
             bytes += described.iter().map(codec::encoded_len).sum::<usize>();
             candidates.extend(described);
         }
         let next = next.filter(|_| !is_last || bytes > bytes_max);
         ctx.reply(from, request, ReplyBody::Page { candidates, next });
+    }
+
+    /// Sends one page of a count. Like a page of a listing, it waits for undecided swaps whose replacements match. It also
+    /// waits for those of the client's own key, which may remove a match.
+    pub(in crate::replica) fn on_count(
+        ctx: &mut Context,
+        (from, request): (ClientId, RequestId),
+        viewer: &Viewer,
+        count: CountRequest,
+        arrived: Lsn,
+    ) {
+        let swap = undecided_swap(ctx, &from, (&count.space, &count.template, false), arrived);
+        let own = || {
+            let mut takes = ctx.state().undecided_swaps(&count.space, arrived);
+            let own = takes.find(|take| take.client == from.key);
+            own.map(|take| take.id.clone())
+        };
+        if let Some(id) = swap.or_else(own) {
+            ctx.count(counters::READ_DEFERRED);
+            let again = Deferred::Count(from, request, count, arrived);
+            return ctx.defer(&id, Need::Votes, again);
+        }
+        let limit = GROUPS_PER_PAGE_ENTRY * ctx.options.limits.page_entries;
+        let (groups, next) = ctx.derived.indexes.count(&count, viewer, limit);
+        let page = CountPage {
+            groups,
+            next,
+            quota_bytes: ctx.options.limits.stored_bytes_per_client,
+        };
+        ctx.reply(from, request, ReplyBody::Counts(page));
     }
 
     /// Converts versions to the candidates of a reply. With `full`, contents are included until `reply_bytes` is reached.
@@ -173,21 +207,23 @@ impl Readers {
         viewer: &Viewer,
         read: &ReadRequest,
     ) -> Matches {
-        let mut start = Digest([0; 32]);
-        start.0[..8].copy_from_slice(&read.start.to_be_bytes());
+        let order = ReadOrder {
+            start: read.start,
+            window: read.window.min(WINDOW_MAX),
+        };
         let limit = usize::from(read.candidates).clamp(1, CANDIDATES_MAX);
         let is_take = read.mode.is_take();
         let now = ctx.now;
-        let (mut found, mut free) = (Matches::default(), 0);
+        let (mut found, mut free, mut contested) = (Vec::new(), 0, None);
         ctx.derived.indexes.visit_matches(
             ctx.kernel.state(),
             (&read.space, &read.template),
             viewer,
-            start,
+            order,
             ctx.options.limits.scanned_entries,
             |matching| {
                 if matching.is_contested {
-                    found.contested.get_or_insert(matching.id);
+                    contested.get_or_insert(matching.id);
                     return ControlFlow::Continue(());
                 }
                 let reserved = match is_take {
@@ -200,16 +236,20 @@ impl Readers {
                 };
                 free += usize::from(preference == Preference::Free);
                 let named = (matching.id, matching.held.hash());
-                found.named.push((preference, named));
+                found.push(((preference, order.key(matching.held.head())), named));
                 match free < limit {
                     true => ControlFlow::Continue(()),
                     false => ControlFlow::Break(()),
                 }
             },
         );
-        found.named.sort_by_key(|(preference, _)| *preference);
-        found.named.truncate(limit);
-        found
+        found.sort_by_key(|(order, _)| *order);
+        let first = found.into_iter().take(limit);
+        let named = first.map(|((preference, _), named)| (preference, named));
+        Matches {
+            named: named.collect(),
+            contested,
+        }
     }
 
     /// Reserves the first free version for the client. Versions that are reserved for others are offered again when their

@@ -1,23 +1,24 @@
-//! A *group*: the contents of one space that have the same number of fields. The group keeps them in *hash order*, and has an index
-//! for each template shape in use. Versions are ordered by the hash of their ids. Each read names the hash at which it begins, so
-//! that clients find different versions.
+//! A *group*: the contents of one space that have the same number of fields. The group keeps them in the order of their
+//! positions, and has an index for each template shape in use.
 //!
 //! A group never has more than [`SHAPES_MAX`] indexes, complete or not. So the charge of a content covers its place in all of them.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
-use std::ops::Bound::{self, Excluded, Included, Unbounded};
+use std::ops::Bound::{self, Excluded, Unbounded};
+use std::ops::RangeBounds;
 use std::sync::Arc;
 
 use super::audience::{Audience, Projection, Viewer};
-use super::order::{At, HashPosition, IndexKey, Indexed, Positioned};
+use super::counts::{Counters, with_hash};
+use super::order::{At, HashPosition, IndexKey, Indexed, Positioned, Walk};
 use super::{Projections, Shape};
-use crate::hash::Digest;
-use crate::ids::{ContentHash, PublicKey};
+use crate::ids::PublicKey;
 use crate::limits::{INDEX_UNUSED_MS, SHAPES_MAX};
 use crate::template::Template;
 use crate::time::{Span, Time};
+use crate::tuple::Tuple;
 
 /// A read scans a group with at most this many contents, because an index would need more memory than the contents pay for.
 const SCANNED_MAX: usize = 8;
@@ -34,6 +35,8 @@ pub(super) struct Group<T: Positioned> {
 #[derive(Debug)]
 pub(super) struct ShapeIndex<T: Positioned> {
     positions: BTreeSet<Indexed<Projection, T>>,
+    /// Only the index of a count has counters.
+    counters: Option<Counters>,
     /// The position from which contents still have to be added, while the index is being built. Contents that arrived
     /// since the build began are in the index already.
     missing: Option<Bound<HashPosition>>,
@@ -83,10 +86,9 @@ impl<T: Positioned> Group<T> {
         let (tuple, attributes) = item.body();
         let (mut tuple, audiences) = (Projections::of(&tuple), Audience::of(attributes.as_ref()));
         for (shape, index) in &mut self.shapes {
-            let keys = keys(shape, &mut tuple, &audiences);
-            index
-                .positions
-                .extend(keys.map(|key| Indexed::new(key, item)));
+            for key in keys(shape, &mut tuple, &audiences) {
+                index.insert(Indexed::new(key, item));
+            }
         }
     }
 
@@ -103,7 +105,11 @@ impl<T: Positioned> Group<T> {
         let (mut tuple, audiences) = (Projections::of(&tuple), Audience::of(attributes.as_ref()));
         for (shape, index) in &mut self.shapes {
             for key in keys(shape, &mut tuple, &audiences) {
-                index.positions.remove(&Indexed::new(key, item));
+                if index.positions.remove(&Indexed::new(key, item))
+                    && let Some(counters) = &mut index.counters
+                {
+                    counters.on_removed(key);
+                }
             }
         }
     }
@@ -127,41 +133,84 @@ impl<T: Positioned> Group<T> {
             && self.build(shape, client, now, chunk) != Build::Incomplete
     }
 
-    /// Returns the contents that match the template and that the viewer may see, in hash order from `start`, wrapping around at
-    /// the end. Without a complete index, examines all contents.
+    /// Returns the contents that match the template and that the viewer may see, in the order of the walk. Without a complete index,
+    /// examines all contents.
     pub(super) fn matches(
         &self,
         template: &Template,
         viewer: &Viewer,
-        start: Digest,
+        walk: Walk,
     ) -> impl Iterator<Item = &Arc<T>> {
         let shape = Shape::of(template);
         let projection = shape.project_template(template);
         let index = self.shapes.get(&shape).filter(|it| it.is_complete());
         let scanned = match index {
             Some(_) => Vec::new(),
-            None => self.scan(template, viewer, start),
+            None => self.scan(template, viewer, walk),
         };
         let positions = index.into_iter().flat_map(move |index| {
-            Audience::including(viewer).map(move |audience| {
-                wrapping_from(&index.positions, audience.key(projection), start)
-            })
+            Audience::including(viewer)
+                .map(move |audience| under(&index.positions, audience.key(projection), walk))
         });
         scanned.into_iter().chain(merge(positions))
     }
 
     /// Does the same as [`Self::matches`], without an index.
-    fn scan(&self, template: &Template, viewer: &Viewer, start: Digest) -> Vec<&Arc<T>> {
-        let matches = |item: &&Arc<T>| {
-            let (tuple, attributes) = item.body();
-            let includes_viewer = |audience| Audience::including(viewer).any(|it| it == audience);
-            let mut audiences = Audience::of(attributes.as_ref()).into_iter();
-            template.matches(&tuple) && audiences.any(includes_viewer)
-        };
+    fn scan(&self, template: &Template, viewer: &Viewer, walk: Walk) -> Vec<&Arc<T>> {
         let all = self.all.iter().map(|indexed| &indexed.item);
-        let mut found: Vec<_> = all.filter(matches).collect();
-        found.sort_by_key(|item| item.position().0 < start);
-        found
+        let found = all.filter(|item| visible_match(&***item, template, viewer).is_some());
+        let with_range = found.filter_map(|item| {
+            let position = item.position();
+            Some((walk.ranges().position(|it| it.contains(&position))?, item))
+        });
+        let mut found: Vec<_> = with_range.collect();
+        found.sort_by_key(|(range, _)| *range);
+        found.into_iter().map(|(_, item)| item).collect()
+    }
+
+    /// Counts the contents that match and that the viewer may see, by their values at the positions `by`. Begins at the hash
+    /// `from`, and examines contents that weigh about `limit`. Also returns the hash at which to continue.
+    pub(super) fn count(
+        &self,
+        (template, by): (&Template, &[u8]),
+        viewer: &Viewer,
+        from: u64,
+        limit: usize,
+    ) -> (Vec<(Tuple, u64)>, Option<u64>) {
+        let shape = Shape::of_count(template, by);
+        let mut temporary = ShapeIndex::new(&shape, viewer.key, false);
+        let index = self.shapes.get(&shape).filter(|it| it.is_complete());
+        let index = index.unwrap_or_else(|| {
+            temporary.extend(&self.all, &shape, usize::MAX);
+            &temporary
+        });
+        let projection = shape.project_template(template);
+        let parts = index.counters.iter().flat_map(|counters| {
+            Audience::including(viewer)
+                .map(|audience| counters.from(&index.positions, audience.key(projection), from))
+        });
+        let mut parts: Vec<_> = parts.map(Iterator::peekable).collect();
+        parts.retain_mut(|part| part.peek().is_some());
+        let (mut counts, mut spent) = (Vec::new(), 0);
+        loop {
+            let heads = parts.iter_mut().filter_map(|part| part.peek().copied());
+            let Some((hash, _, item)) = heads.min_by_key(|(hash, ..)| *hash) else {
+                return (counts, None);
+            };
+            if spent >= limit.max(1) {
+                return (counts, Some(hash));
+            }
+            spent += item.weight();
+            let same = parts
+                .iter_mut()
+                .filter_map(|it| it.next_if(|it| it.0 == hash));
+            let count = same.map(|(_, count, _)| count).sum();
+            // Half a key is too short to prove that the viewer may see these values.
+            if let Some(tuple) = visible_match(&**item, template, viewer) {
+                let values = by.iter().filter_map(|at| tuple.0.get(usize::from(*at)));
+                counts.push((values.cloned().collect(), count));
+            }
+        }
     }
 
     /// Adds contents that weigh about `chunk` to an index that this client needs. The caller must repeat this until the index is
@@ -222,13 +271,7 @@ impl<T: Positioned> Group<T> {
             };
             self.shapes.remove(&evicted);
         }
-        let index = ShapeIndex {
-            positions: BTreeSet::new(),
-            missing: Some(Unbounded),
-            owner: client,
-            has_evicted,
-            last_use: Time::ZERO,
-        };
+        let index = ShapeIndex::new(shape, client, has_evicted);
         self.shapes.insert(shape.clone(), index);
     }
 
@@ -252,6 +295,26 @@ impl<T: Positioned> Group<T> {
 }
 
 impl<T: Positioned> ShapeIndex<T> {
+    fn new(shape: &Shape, owner: PublicKey, has_evicted: bool) -> Self {
+        Self {
+            positions: BTreeSet::new(),
+            counters: shape.by.as_ref().map(|_| Counters::default()),
+            missing: Some(Unbounded),
+            owner,
+            has_evicted,
+            last_use: Time::ZERO,
+        }
+    }
+
+    fn insert(&mut self, indexed: Indexed<Projection, T>) {
+        let key = indexed.projection();
+        if self.positions.insert(indexed)
+            && let Some(counters) = &mut self.counters
+        {
+            counters.on_inserted(&self.positions, key);
+        }
+    }
+
     fn is_complete(&self) -> bool {
         self.missing.is_none()
     }
@@ -262,10 +325,7 @@ impl<T: Positioned> ShapeIndex<T> {
             return;
         };
         let from = from.map(|position| At(Projection::default(), position));
-        let from = from.as_ref().map(|at| {
-            let at: &dyn IndexKey = at;
-            at
-        });
+        let from = from.as_ref().map(At::as_key);
         let mut rest = all.range::<dyn IndexKey, _>((from, Unbounded));
         let (mut last, mut spent, mut positions) = (None, 0, Vec::new());
         while spent < chunk.max(1)
@@ -279,9 +339,9 @@ impl<T: Positioned> ShapeIndex<T> {
             last = Some(item);
         }
         // Building a new set is faster than extending one, because `collect` sorts all elements first.
-        match self.positions.is_empty() {
+        match self.positions.is_empty() && self.counters.is_none() {
             true => self.positions = positions.into_iter().collect(),
-            false => self.positions.extend(positions),
+            false => positions.into_iter().for_each(|it| self.insert(it)),
         }
         let is_complete = rest.next().is_none();
         self.missing = last
@@ -296,31 +356,41 @@ fn keys<'a>(
     tuple: &mut Projections<'_>,
     audiences: &'a [Audience],
 ) -> impl Iterator<Item = Projection> + use<'a> {
-    let projection = tuple.on(shape).into_iter();
-    projection.flat_map(|projection| audiences.iter().map(move |it| it.key(projection)))
+    let projection = tuple.on(shape);
+    let hash = projection
+        .and(shape.by.as_ref())
+        .map(|by| tuple.hash_of(by));
+    let keys = projection
+        .into_iter()
+        .flat_map(|projection| audiences.iter().map(move |it| it.key(projection)));
+    keys.map(move |key| hash.map_or(key, |hash| with_hash(key, hash)))
 }
 
-/// Returns the contents under one key, in hash order from `start`. Wraps around after the greatest hash, and marks the contents
-/// after the wrap with `true`.
-fn wrapping_from<T: Positioned>(
+/// Returns the tuple of a content, if it matches and the viewer may see it.
+fn visible_match(item: &impl Positioned, template: &Template, viewer: &Viewer) -> Option<Tuple> {
+    let (tuple, attributes) = item.body();
+    let includes_viewer = |audience| Audience::including(viewer).any(|it| it == audience);
+    let mut audiences = Audience::of(attributes.as_ref()).into_iter();
+    (template.matches(&tuple) && audiences.any(includes_viewer)).then_some(tuple)
+}
+
+/// Returns the contents under one key in the order of a walk, each with the number of its range.
+fn under<T: Positioned>(
     positions: &BTreeSet<Indexed<Projection, T>>,
     key: Projection,
-    start: Digest,
-) -> impl Iterator<Item = (bool, &Arc<T>)> {
-    let at = |id_hash: Digest, hash: [u8; 32]| At(key, (id_hash, ContentHash(Digest(hash))));
-    let from = at(start, [0; 32]);
-    let low = at(Digest([0; 32]), [0; 32]);
-    let high = at(Digest([255; 32]), [255; 32]);
-    let (from, low, high): (&dyn IndexKey, &dyn IndexKey, &dyn IndexKey) = (&from, &low, &high);
-    let after = positions.range::<dyn IndexKey, _>((Included(from), Included(high)));
-    let before = positions.range::<dyn IndexKey, _>((Included(low), Excluded(from)));
-    let after = after.map(|indexed| (false, &indexed.item));
-    after.chain(before.map(|indexed| (true, &indexed.item)))
+    walk: Walk,
+) -> impl Iterator<Item = (usize, &Arc<T>)> {
+    walk.ranges().enumerate().flat_map(move |(number, range)| {
+        let [from, to] = [range.0, range.1].map(|bound| bound.map(|position| At(key, position)));
+        let range = (from.as_ref().map(At::as_key), to.as_ref().map(At::as_key));
+        let contents = positions.range::<dyn IndexKey, _>(range);
+        contents.map(move |indexed| (number, &indexed.item))
+    })
 }
 
-/// Merges sequences in hash order that begin at the same hash.
+/// Merges sequences that are in the order of the same walk.
 fn merge<'a, T: Positioned>(
-    parts: impl Iterator<Item = impl Iterator<Item = (bool, &'a Arc<T>)>>,
+    parts: impl Iterator<Item = impl Iterator<Item = (usize, &'a Arc<T>)>>,
 ) -> impl Iterator<Item = &'a Arc<T>> {
     let mut parts: Vec<_> = parts.map(Iterator::peekable).collect();
     parts.retain_mut(|part| part.peek().is_some());
@@ -331,9 +401,9 @@ fn merge<'a, T: Positioned>(
             _ => {
                 let heads = parts.iter_mut().enumerate();
                 let heads = heads.filter_map(|(i, part)| Some((part.peek().copied()?, i)));
-                let least = heads.min_by(|((one_wraps, one), _), ((other_wraps, other), _)| {
-                    let by_round = one_wraps.cmp(other_wraps);
-                    let by_head = by_round.then_with(|| one.head().cmp(&other.head()));
+                let least = heads.min_by(|((one_range, one), _), ((other_range, other), _)| {
+                    let by_range = one_range.cmp(other_range);
+                    let by_head = by_range.then_with(|| one.head().cmp(&other.head()));
                     by_head.then_with(|| one.position().cmp(&other.position()))
                 });
                 least?.1

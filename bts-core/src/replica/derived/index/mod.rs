@@ -4,6 +4,7 @@
 //! only one lookup.
 
 mod audience;
+mod counts;
 mod group;
 mod order;
 mod spaces;
@@ -24,7 +25,11 @@ pub(in crate::replica) use spaces::{Indexes, Wanted};
 /// Templates with only wildcards have the empty shape, whatever their length. So they count as one shape among the waiters of a
 /// client key.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::replica) struct Shape(Vec<PatternKind>);
+pub(in crate::replica) struct Shape {
+    kinds: Vec<PatternKind>,
+    /// The positions by which a count groups the matches. Only the shapes of counts have them (see `counts.rs`).
+    by: Option<Box<[u8]>>,
+}
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum PatternKind {
@@ -40,9 +45,17 @@ impl Shape {
             Pattern::Typed(field_type) => PatternKind::Typed(*field_type),
             Pattern::Any => PatternKind::Free,
         };
-        match template.patterns().iter().all(|it| *it == Pattern::Any) {
-            true => Self(Vec::new()),
-            false => Self(template.patterns().iter().map(kind).collect()),
+        let kinds = match template.patterns().iter().all(|it| *it == Pattern::Any) {
+            true => Vec::new(),
+            false => template.patterns().iter().map(kind).collect(),
+        };
+        Self { kinds, by: None }
+    }
+
+    fn of_count(template: &Template, by: &[u8]) -> Self {
+        Self {
+            by: Some(by.into()),
+            ..Self::of(template)
         }
     }
 
@@ -52,8 +65,8 @@ impl Shape {
             PatternKind::Typed(field_type) => field_type.accepts(field),
             PatternKind::Exact | PatternKind::Free => true,
         };
-        let has_length = self.0.is_empty() || self.0.len() == tuple.arity();
-        has_length && self.0.iter().zip(tuple.fields()).all(accepts)
+        let has_length = self.kinds.is_empty() || self.kinds.len() == tuple.arity();
+        has_length && self.kinds.iter().zip(tuple.fields()).all(accepts)
     }
 
     /// Returns the projection of a template. The template matches a tuple if [`Projections::on`] returns the same projection for
@@ -196,7 +209,7 @@ impl<'a> Projections<'a> {
             return Some(*known);
         }
         let fields = self.fields.iter_mut().zip(self.tuple.fields());
-        let exact = shape.0.iter().zip(fields);
+        let exact = shape.kinds.iter().zip(fields);
         let exact = exact.filter(|(kind, _)| **kind == PatternKind::Exact);
         let of_length = start().number(self.tuple.arity() as u64);
         let projection = exact.fold(of_length, |hasher, (_, (key, field))| {
@@ -206,6 +219,20 @@ impl<'a> Projections<'a> {
         let projection = projection.finish();
         self.known.insert(shape.clone(), projection);
         Some(projection)
+    }
+
+    /// Returns a hash of the fields at these positions.
+    fn hash_of(&mut self, positions: &[u8]) -> u64 {
+        let mut hasher = start();
+        for position in positions.iter().copied().map(usize::from) {
+            let key = self.fields.get_mut(position);
+            if let Some((key, field)) = key.zip(self.tuple.fields().get(position)) {
+                hasher = key
+                    .get_or_insert_with(|| FieldKey::of(field))
+                    .add_to(hasher);
+            }
+        }
+        hasher.finish().head()
     }
 }
 

@@ -2,21 +2,57 @@
 
 use std::borrow::Borrow;
 use std::cmp::Ordering;
+use std::ops::Bound::{self, Excluded, Included};
 use std::sync::Arc;
 
 use super::audience::Projection;
 use crate::content::Attributes;
 use crate::hash::Digest;
 use crate::ids::ContentHash;
+use crate::rank::UNRANKED;
 use crate::tuple::Tuple;
 
-/// The position of a content in hash order: the hash of its version's id, then its own hash.
+/// The position of a content, then its own hash.
 pub(super) type HashPosition = (Digest, ContentHash);
+
+pub(super) const FIRST: HashPosition = (Digest([0; 32]), ContentHash(Digest([0; 32])));
+pub(super) const LAST: HashPosition = (Digest([255; 32]), ContentHash(Digest([255; 32])));
+
+/// The positions that a search visits.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Walk {
+    /// Those after this one, or all, in ascending order.
+    After(Option<Digest>),
+    /// Those of ranked contents in ascending order. Then the others from this hash, wrapping around at the end.
+    Around(u64),
+}
+
+impl Walk {
+    /// Returns the ranges of positions, in the order of the search.
+    pub(super) fn ranges(self) -> impl Iterator<Item = (Bound<HashPosition>, Bound<HashPosition>)> {
+        let at = |head| (FIRST.0.with_head(head), FIRST.1);
+        let ranges = match self {
+            Self::After(after) => {
+                let from = after.map_or(Included(FIRST), |after| Excluded((after, LAST.1)));
+                [Some((from, Included(LAST))), None, None]
+            }
+            Self::Around(start) => {
+                let (unranked, start) = (at(UNRANKED), at(UNRANKED | start));
+                [
+                    Some((Included(FIRST), Excluded(unranked))),
+                    Some((Included(start), Included(LAST))),
+                    Some((Included(unranked), Excluded(start))),
+                ]
+            }
+        };
+        ranges.into_iter().flatten()
+    }
+}
 
 /// A content that can be indexed.
 pub(super) trait Positioned: 'static {
     fn position(&self) -> HashPosition;
-    /// Returns the first 8 bytes of the hash of its version's id.
+    /// Returns the first 8 bytes of its position.
     fn head(&self) -> u64;
     fn compare_positions(&self, other: &Self) -> Ordering {
         self.position().cmp(&other.position())
@@ -62,6 +98,12 @@ impl PartialEq for dyn IndexKey {
 impl Eq for dyn IndexKey {}
 
 pub(super) struct At(pub(super) Projection, pub(super) HashPosition);
+
+impl At {
+    pub(super) fn as_key(&self) -> &(dyn IndexKey + 'static) {
+        self
+    }
+}
 
 impl IndexKey for At {
     fn projection(&self) -> Projection {

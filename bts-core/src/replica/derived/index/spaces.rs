@@ -1,20 +1,22 @@
 //! The indexes of all spaces. A search finds exactly the present contents that match a template and that the client may see
 //!
 
-use std::cmp::Ordering;
+use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use super::group::Group;
-use super::order::{HashPosition, Positioned};
+use super::order::{HashPosition, Positioned, Walk};
 use super::{Build, Shape, Viewer};
 use crate::codec;
 use crate::content::Attributes;
 use crate::hash::{Digest, id_hash};
 use crate::ids::{ContentHash, PublicKey, SpaceName, VersionId};
 use crate::limits::CONTENT_OVERHEAD_BYTES;
+use crate::message::CountRequest;
+use crate::rank::{ReadOrder, tier_of};
 use crate::replica::kernel::DurableState;
 use crate::replica::kernel::PresentContent;
 use crate::template::Template;
@@ -42,6 +44,11 @@ pub(in crate::replica) struct Wanted(GroupId, Shape);
 impl Wanted {
     pub(in crate::replica) fn by(space: &SpaceName, template: &Template) -> Self {
         Self((space.clone(), template.arity()), Shape::of(template))
+    }
+
+    pub(in crate::replica) fn by_count(count: &CountRequest) -> Self {
+        let shape = Shape::of_count(&count.template, &count.by);
+        Self((count.space.clone(), count.template.arity()), shape)
     }
 }
 
@@ -149,7 +156,7 @@ impl Indexes {
         Some(group)
     }
 
-    /// Visits the contents that match and that the viewer may see, in hash order from `start`. Stops when the visitor has enough,
+    /// Visits the contents that match and that the viewer may see, in the order of a read. Stops when the visitor has enough,
     /// or after `limit` uncontested contents. Contested versions do not count, because they must not hide the others from a waiter.
     /// The limits on undecided take requests keep the number of contested versions small.
     pub(in crate::replica) fn visit_matches(
@@ -157,7 +164,7 @@ impl Indexes {
         state: &DurableState,
         (space, template): (&SpaceName, &Template),
         viewer: &Viewer,
-        start: Digest,
+        order: ReadOrder,
         limit: usize,
         mut visit: impl FnMut(Match<'_>) -> ControlFlow<()>,
     ) {
@@ -165,7 +172,8 @@ impl Indexes {
             return;
         };
         let mut left = limit;
-        for held in group.matches(template, viewer, start) {
+        let ascending = group.matches(template, viewer, Walk::Around(order.start));
+        for held in in_windows(ascending, order) {
             let id = held.id();
             let is_contested = state.is_contested(&id);
             let found = Match {
@@ -180,8 +188,7 @@ impl Indexes {
         }
     }
 
-    /// Returns one page of the contents that match and that the viewer may see, in hash order, after the position where the last
-    /// page ended.
+    /// Returns one page of the contents that match and that the viewer may see, after the position where the last page ended.
     pub(in crate::replica) fn page(
         &self,
         space: &SpaceName,
@@ -193,15 +200,23 @@ impl Indexes {
         let Some(group) = self.group_for(space, template) else {
             return Vec::new();
         };
-        let start = after.unwrap_or(Digest([0; 32]));
-        group
-            .matches(template, viewer, start)
-            .map(|held| (held.position(), held))
-            .take_while(|((id_hash, _), _)| *id_hash >= start)
-            .filter(|((id_hash, _), _)| after.is_none_or(|after| *id_hash > after))
-            .map(|((id_hash, hash), held)| (id_hash, held.id(), hash))
-            .take(limit)
-            .collect()
+        let matches = group.matches(template, viewer, Walk::After(after));
+        let page = matches.map(|held| (held.position().0, held.id(), held.hash()));
+        page.take(limit).collect()
+    }
+
+    /// Returns one page of a count, and where the next one begins. `limit` is the weight of the contents to examine.
+    pub(in crate::replica) fn count(
+        &self,
+        count: &CountRequest,
+        viewer: &Viewer,
+        limit: usize,
+    ) -> (Vec<(Tuple, u64)>, Option<u64>) {
+        let group = self.group_for(&count.space, &count.template);
+        let grouped = (&count.template, count.by.as_slice());
+        group.map_or_else(Default::default, |it| {
+            it.count(grouped, viewer, count.from, limit)
+        })
     }
 
     pub(in crate::replica) fn insert(&mut self, held: &Arc<PresentContent>) {
@@ -222,23 +237,44 @@ impl Indexes {
     }
 }
 
+/// Cuts the ranked contents into chunks of one window that do not cross a tier, and sorts each chunk for the read.
+fn in_windows<'a>(
+    ascending: impl Iterator<Item = &'a Arc<PresentContent>>,
+    order: ReadOrder,
+) -> impl Iterator<Item = &'a Arc<PresentContent>> {
+    let (mut rest, mut chunk) = (ascending.peekable(), Vec::new());
+    iter::from_fn(move || {
+        if chunk.is_empty() {
+            let tier = tier_of(rest.peek()?.head());
+            if tier.is_none() || order.is_exact() {
+                return rest.next();
+            }
+            let of_tier = iter::from_fn(|| rest.next_if(|next| tier_of(next.head()) == tier));
+            chunk.extend(of_tier.take(order.window.into()));
+            chunk.sort_by_cached_key(|held| Reverse(order.key(held.head())));
+        }
+        chunk.pop()
+    })
+}
+
 fn group_of(held: &PresentContent) -> GroupId {
     (held.space().clone(), held.arity())
 }
 
 impl Positioned for PresentContent {
     fn position(&self) -> HashPosition {
-        (id_hash(&codec::encode(&self.id())), self.hash())
+        let id_hash = id_hash(&codec::encode(&self.id()));
+        (id_hash.with_head(Self::head(self)), self.hash())
     }
 
     fn head(&self) -> u64 {
-        self.id_hash_head()
+        Self::head(self)
     }
 
-    /// Contents of one version have the same id hash. So only their hashes are compared, and the id hash is not computed.
+    /// Contents of one version have the same id hash. So it is not computed for them.
     fn compare_positions(&self, other: &Self) -> Ordering {
         match self.is_of_same_version(other) {
-            true => self.hash().cmp(&other.hash()),
+            true => (self.head(), self.hash()).cmp(&(other.head(), other.hash())),
             false => self.position().cmp(&other.position()),
         }
     }

@@ -10,6 +10,7 @@ use crate::codec;
 use crate::content::{Attributes, DecidedTake, EntryPayload, HeldContent};
 use crate::hash::{Digest, id_hash};
 use crate::ids::{ContentHash, IdParts, Lsn, PublicKey, Seq, SpaceName, VersionId};
+use crate::rank;
 use crate::replica::quota::charge_of_entry;
 use crate::tombstones::CreatorSession;
 use crate::tuple::Tuple;
@@ -17,8 +18,8 @@ use crate::verified::Verified;
 
 #[derive(Debug)]
 pub(crate) struct PresentContent {
-    /// The first 8 bytes of the hash of the version's id.
-    pub(super) id_hash_head: u64,
+    /// The first 8 bytes of its position.
+    pub(super) head: u64,
     /// Whether it was the first content of its version to arrive.
     pub(super) is_first: bool,
     /// How many bytes of a quota it uses.
@@ -42,7 +43,7 @@ pub(super) enum Packed {
 #[derive(Debug)]
 pub(in crate::replica) struct EntryToInsert {
     pub(super) entry: PackedEntry,
-    pub(super) id_hash_head: u64,
+    pub(super) head: u64,
     pub(super) charge: u32,
     pub(super) arity: u8,
     pub(super) expires: bool,
@@ -55,8 +56,9 @@ impl EntryToInsert {
         session: Arc<CreatorSession>,
     ) -> Self {
         let encoded = codec::encode(&entry.id);
+        let rank = Attributes::rank_of(entry.attributes.as_ref());
         Self {
-            id_hash_head: id_hash(&encoded).head(),
+            head: rank::head(&id_hash(&encoded), rank),
             entry: PackedEntry::pack(entry, session, &encoded),
             charge: charge_of_entry(entry),
             arity: arity_of(&entry.tuple),
@@ -155,8 +157,8 @@ impl PresentContent {
         &self.session_and_seq().0.space
     }
 
-    pub(crate) fn id_hash_head(&self) -> u64 {
-        self.id_hash_head
+    pub(crate) fn head(&self) -> u64 {
+        self.head
     }
 
     pub(crate) fn is_of_same_version(&self, other: &Self) -> bool {

@@ -8,10 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Bound, RangeInclusive};
 use std::sync::Arc;
 
-use crate::codec;
 use crate::content::{Attributes, ContentProof, HeldContent};
-use crate::hash::id_hash;
 use crate::ids::{ContentHash, IdParts, Lsn, PublicKey, Seq, Session, VersionId};
+use crate::rank;
 use crate::replica::collections::id_map::IdMap;
 use crate::replica::quota::{charge_of, surcharge};
 use crate::tombstones::CreatorSession;
@@ -93,24 +92,20 @@ impl Present {
             return None;
         }
         let others = self.count(id);
-        let (id_hash_head, charge, packed) = match &content.proof {
+        let (head, charge, packed) = match &content.proof {
             ContentProof::Entry(entry) => {
                 let written = EntryToInsert::pack(entry, self.session_of(id));
-                (
-                    written.id_hash_head,
-                    written.charge,
-                    Packed::Entry(written.entry),
-                )
+                (written.head, written.charge, Packed::Entry(written.entry))
             }
             ContentProof::Replacement(swap) => {
-                let id_hash = id_hash(&codec::encode(id));
+                let position = rank::position(id, Attributes::rank_of(content.attributes.as_ref()));
                 let charge = charge_of(&content.tuple, content.attributes.as_ref());
                 let packed = Packed::Replacement(self.session_of(id), Arc::clone(swap));
-                (id_hash.head(), charge, packed)
+                (position.head(), charge, packed)
             }
         };
         let held = Arc::new(PresentContent {
-            id_hash_head,
+            head,
             is_first: others == 0,
             charge: charge.saturating_add(surcharge(others)),
             arity: arity_of(&content.tuple),
@@ -130,7 +125,7 @@ impl Present {
     ) -> Option<Arc<PresentContent>> {
         let EntryToInsert {
             mut entry,
-            id_hash_head,
+            head,
             charge,
             arity,
             expires,
@@ -149,7 +144,7 @@ impl Present {
         };
         entry.share_session(session);
         let held = Arc::new(PresentContent {
-            id_hash_head,
+            head,
             is_first: others == 0,
             charge: charge.saturating_add(surcharge(others)),
             arity,

@@ -1,0 +1,40 @@
+//! The window of a client's takes of one template. A client that is alone takes ranked versions in their exact order.
+//! Competing clients would all choose the first one, so each chooses among more versions the more often it loses.
+
+use crate::limits::WINDOW_MAX;
+use crate::time::{Span, Time};
+
+/// The factor by which a lost take widens the window.
+const GROWTH: u16 = 4;
+/// The window halves after this many wins.
+const HALVES_AFTER_WINS: u32 = 32;
+/// The window also halves after this time, so that a client with slow work soon returns to the exact order.
+const HALVES_AFTER: Span = Span::from_millis(1000);
+
+#[derive(Debug, Default)]
+pub(super) struct Window {
+    /// The size after the last loss, and the time of that loss.
+    widened: Option<(u16, Time)>,
+    /// The wins since then.
+    wins: u32,
+}
+
+impl Window {
+    pub(super) fn size(&self, now: Time) -> u16 {
+        let Some((size, at)) = self.widened else {
+            return 1;
+        };
+        let by_time = now.since(at).as_micros() / HALVES_AFTER.as_micros();
+        let halvings = by_time.max((self.wins / HALVES_AFTER_WINS).into());
+        (size >> halvings.min(15)).max(1)
+    }
+
+    pub(super) fn on_won(&mut self) {
+        self.wins = self.wins.saturating_add(1);
+    }
+
+    pub(super) fn on_lost(&mut self, now: Time) {
+        let size = (self.size(now) * GROWTH).min(WINDOW_MAX);
+        (self.widened, self.wins) = (Some((size, now)), 0);
+    }
+}
