@@ -29,16 +29,9 @@ pub(crate) struct WriteOptions {
 impl WriteOptions {
     /// Returns the content for a tuple that is written now.
     pub(crate) fn apply(&self, tuple: Tuple) -> NewTuple {
-        // Rounds up, so that nothing expires early. The maximum is 584 million years.
-        let millis =
-            |time: Duration| u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX);
         let expiry = self.ttl.map(|ttl| Expiry {
             ttl_ms: millis(ttl),
-            written_at_ms: millis(
-                SystemTime::now()
-                    .duration_since(UNIX_EPOCH)
-                    .unwrap_or_default(),
-            ),
+            written_at_ms: now_ms(),
             parent: self.parent.clone().map(Box::new),
         });
         let Access { read, take } = self.access.clone();
@@ -53,6 +46,17 @@ impl WriteOptions {
         let attributes = (attributes != content::Attributes::default()).then_some(attributes);
         NewTuple { tuple, attributes }
     }
+}
+
+/// Returns the milliseconds since 1970.
+pub(crate) fn now_ms() -> u64 {
+    let now = SystemTime::now().duration_since(UNIX_EPOCH);
+    millis(now.unwrap_or_default())
+}
+
+/// Rounds up, so that nothing expires early. The maximum is 584 million years.
+pub(crate) fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

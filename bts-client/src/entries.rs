@@ -6,7 +6,7 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bts_core::client::{KeyVersion, Op, Outcome, TakeCallback};
+use bts_core::client::{Counts, KeyVersion, Op, Outcome, TakeCallback};
 use bts_core::content::NewTuple;
 use bts_core::hash::Digest;
 use bts_core::ids::{ContentHash, SpaceName, VersionId};
@@ -35,8 +35,8 @@ pub(crate) struct Entries {
 pub(crate) enum TakeOutcome {
     /// Nothing matches.
     Absent,
-    /// The client has taken or replaced this entry.
-    Won(FoundVersion),
+    /// The client has taken or replaced this entry. A replacement has this hash.
+    Won(FoundVersion, Option<ContentHash>),
     /// The callback has declined this entry, so the client has not taken it.
     Declined(FoundVersion),
 }
@@ -107,8 +107,23 @@ impl Entries {
         };
         match self.run(op).await? {
             Outcome::None => Ok(TakeOutcome::Absent),
-            Outcome::Taken(found) | Outcome::Swapped(found) => Ok(TakeOutcome::Won(found)),
+            Outcome::Taken(found) => Ok(TakeOutcome::Won(found, None)),
+            Outcome::Swapped(found, hash) => Ok(TakeOutcome::Won(found, Some(hash))),
             Outcome::Declined(found) => Ok(TakeOutcome::Declined(found)),
+            other => unexpected(&other),
+        }
+    }
+
+    /// Lets the replicas count the matches, in groups with equal fields at the positions `by`.
+    pub(crate) async fn count(&self, template: Template, by: Vec<u8>) -> Result<Counts, Error> {
+        let space = self.name.clone();
+        let op = Op::Count {
+            space,
+            template,
+            by,
+        };
+        match self.run(op).await? {
+            Outcome::Counted(counts) => Ok(counts),
             other => unexpected(&other),
         }
     }

@@ -1,8 +1,6 @@
 //! Leases: tuples and keys that the client renews, and that expire when the client dies. Each renewal swaps the entry for a new
 //! version with the same tuple. The replicas start the TTL when they store a version, so a version lives for at least one TTL
 //! after it is sent.
-//!
-//! Claimed tasks must not expire, so they use `tasks::heartbeat` instead.
 
 use std::time::Duration;
 

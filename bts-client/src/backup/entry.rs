@@ -8,9 +8,10 @@ use bts_core::key;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
+use crate::access::now_ms;
 use crate::large::reference::bytes_of;
 use crate::lease::Lease;
-use crate::tasks::{backup as tasks, now_ms};
+use crate::tasks::backup as tasks;
 use crate::tuple::{Field, Tuple};
 
 /// The name prefixes of the keys that coordinate running processes. Backups leave these keys out.
@@ -64,8 +65,7 @@ impl Entry {
             take,
             expiry,
             is_anonymous,
-            patch: None,
-            rank: None,
+            ..
         } = content.attributes.unwrap_or_default();
         let is_short = |it: &Expiry| u128::from(it.ttl_ms) <= Lease::TTL_MAX.as_millis();
         let is_lease =

@@ -9,9 +9,9 @@ use super::file::{Header, Writer};
 use super::outcome::{BackupError, Summary};
 use super::scan::{Scanned, scan};
 use super::space_sizes::SpaceSizes;
+use crate::access::now_ms;
 use crate::client::Client;
 use crate::entries::Entries;
-use crate::tasks::now_ms;
 
 const PARTIAL: &str = "the replicas have not listed all spaces, because this client may not read some, or because there are 1000 or more: \
      use a client that may read everything, or name the spaces";

@@ -1,267 +1,392 @@
-//! Claims tasks one by one, and records their results or errors.
+//! A worker's claim on a task: its renewals, its time limit, and the step that ends it.
 
-use std::collections::VecDeque;
 use std::marker::PhantomData;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use bts_core::template::Template;
 use serde::Serialize;
-use serde::de::DeserializeOwned;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, watch};
 
+use super::batch;
 use super::error::TaskError;
-use super::find;
-use super::heartbeat::{HeldTask, TaskChannels};
-use super::push::Priority;
-use super::queue::Queue;
-use super::task_tuple::{Holder, State, TaskTuple};
-use super::{Order, Tasks};
+use super::job::Job;
+use super::push::OWNER;
+use super::queue::Stored;
+use super::task::{LOST_BEFORE_ALONE, Limits, OUTPUT_BYTES_MAX, Task};
+use super::worker::{Shared, Turn};
 use crate::error::Error;
-use crate::tuple::Field;
-use crate::value::{from_field, to_field};
+use crate::tuple::{Field, Tuple};
+use crate::value::{shortened, to_field};
 
-const TOO_LARGE: &str = "the result does not fit into the tuple of the task";
-/// How long a worker waits before it reports a failed attempt for a task that it cannot read.
-const UNREADABLE_PAUSE: Duration = Duration::from_secs(1);
-/// With [`Order::Oldest`], a worker remembers this many of the oldest waiting tasks. It chooses at random among the first
-/// `CHOICES`, so that workers seldom compete for one task.
-const REMEMBERED_MAX: usize = 1000;
-const CHOICES: usize = 8;
-/// How many remembered tasks a worker tries to claim before it waits for any task.
-const OLDEST_TRIES: usize = 64;
+/// Number of renewals within the TTL of a claim.
+const RENEWALS: u32 = 4;
+/// The length as JSON of the error of one input of a batch.
+const ERROR_BYTES: usize = 8_000;
 
-/// A task that this process works on. The process sends heartbeats until the claim is dropped. The task of a dropped claim returns
-/// to the queue after the [heartbeat timeout](Tasks::heartbeat_timeout).
-///
-/// [`Tasks::work`] claims and completes tasks for you. Claim tasks yourself only if your program needs its own loop.
+/// How the attempt at one input has ended.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome<R> {
+    /// The input has this result.
+    Done(R),
+    /// The attempt has failed with this error.
+    Failed(String),
+    /// This worker cannot run the input, for example because its code is outdated. This counts as no attempt. The task waits behind
+    /// all others for a while.
+    Declined(String),
+}
+
+/// A task that this process works on. The client renews the claim in the background. Dropping the claim returns the task to the
+/// queue, without counting an attempt.
 #[derive(Debug)]
 pub struct Claim<T, R> {
-    id: String,
-    task: T,
-    completion: Completion,
+    pub(super) inputs: Vec<T>,
+    pub(super) held: Held,
     result: PhantomData<fn(R)>,
 }
 
-impl<T: DeserializeOwned, R: Serialize> Tasks<T, R> {
-    /// Claims a task, waiting for one.
-    ///
-    /// If the future is dropped just when it claims a task, this task returns to the queue only after the heartbeat timeout. So
-    /// do not wrap this call in a short timeout.
-    pub async fn claim(&self) -> Result<Claim<T, R>, TaskError> {
-        let holder = self.new_holder();
-        let claimer = Claimer::new(self.queue.clone(), State::Waiting, holder, self.order);
-        self.reaper.begin(&self.queue, self.heartbeat_timeout / 2);
-        self.claim_with(&claimer).await
-    }
+/// Owns a claim, and ends it when dropped.
+#[derive(Debug)]
+pub(super) struct Held {
+    pub(super) state: Arc<HeldState>,
+    pub(super) turn: Option<Turn>,
+}
 
-    pub(super) async fn claim_with(&self, claimer: &Claimer) -> Result<Claim<T, R>, TaskError> {
-        loop {
-            let tuple = claimer.next().await?;
-            let (id, mut input) = (tuple.id.clone(), [tuple.input.clone()]);
-            let held = HeldTask::new(&self.queue, tuple);
-            let downloaded = self.queue.space.download(&mut input).await?;
-            match downloaded.and_then(|()| from_field(&input[0])) {
-                Ok(task) => {
-                    let completion = Completion {
-                        held,
-                        attempts: self.attempts,
-                        keeps_result: self.keeps_results,
-                    };
-                    return Ok(Claim {
-                        id,
-                        task,
-                        completion,
-                        result: PhantomData,
-                    });
-                }
-                Err(reason) => {
-                    let error = format!("the worker cannot read the task: {reason}");
-                    // Another worker may be able to read the task. The pause keeps this worker from using up all attempts.
-                    tokio::time::sleep(UNREADABLE_PAUSE).await;
-                    let failed = held.end(|tuple| Some(tuple.failed(&error, self.attempts)));
-                    ignore_lost(failed.await)?;
-                }
-            }
-        }
-    }
+#[derive(Debug)]
+pub(super) struct HeldState {
+    worker: Arc<Shared>,
+    pub(super) job: Job,
+    /// The task as it was claimed.
+    pub(super) claimed: Stored,
+    /// The latest version that this worker knows, until the claim ends. Steps take turns.
+    latest: Mutex<Option<Stored>>,
+    /// Whether the task has begun to run, or is not suspected of killing workers.
+    counts: AtomicBool,
+    /// Lets a stopping worker wait for the end of the claim.
+    _busy: watch::Receiver<()>,
 }
 
 impl<T, R: Serialize> Claim<T, R> {
-    /// Returns the id of the task.
-    pub fn id(&self) -> &str {
-        &self.id
-    }
-
-    /// Returns the value that was pushed.
-    pub fn task(&self) -> &T {
-        &self.task
-    }
-
-    /// Delivers the result. Fails with [`TaskError::ClaimLost`] if the task was cancelled, or if the claim has expired.
-    pub async fn deliver(self, result: &R) -> Result<(), TaskError> {
-        let output = to_field(result).map_err(|reason| TaskError::Unstorable {
-            what: "result",
-            reason,
-        })?;
-        match self.completion.end(Ok(output)).await? {
-            true => Ok(()),
-            false => Err(TaskError::Unstorable {
-                what: "result",
-                reason: "the attempt counts as failed, and the errors of the task say why".into(),
-            }),
+    pub(super) fn new(inputs: Vec<T>, held: Held) -> Self {
+        let result = PhantomData;
+        Self {
+            inputs,
+            held,
+            result,
         }
     }
 
-    /// Reports that the task could not be done. Workers try the task again, unless this was its last attempt.
-    pub async fn fail(self, error: &str) -> Result<(), TaskError> {
-        self.completion.end(Err(error.into())).await.map(drop)
+    /// Returns the value that was pushed. A batch of `map` has several inputs.
+    pub fn inputs(&self) -> &[T] {
+        &self.inputs
     }
 
-    pub(super) fn channels(&self) -> TaskChannels {
-        self.completion.held.channels()
+    /// Returns the handle that tells whether the task is still wanted.
+    pub fn job(&self) -> &Job {
+        &self.held.state.job
     }
 
-    /// Splits the claim into the task and the handle that records its outcome.
-    pub(super) fn into_parts(self) -> (T, Completion) {
-        (self.task, self.completion)
+    /// Records the outcomes of the first inputs. `map` gives the remaining inputs to workers again. A result that cannot be stored
+    /// counts as a failed attempt. Fails with [`TaskError::ClaimLost`] if the job was stopped. Dropping the future does not stop
+    /// the delivery.
+    pub fn finish(
+        self,
+        outcomes: Vec<Outcome<R>>,
+    ) -> impl Future<Output = Result<(), TaskError>> + Send + use<T, R> {
+        let stored = outcomes.into_iter().map(|outcome| match outcome {
+            Outcome::Done(result) => match to_field(&result) {
+                Ok(field) => Outcome::Done(field),
+                Err(reason) => Outcome::Failed(format!("the result cannot be stored: {reason}")),
+            },
+            Outcome::Failed(error) => Outcome::Failed(error),
+            Outcome::Declined(reason) => Outcome::Declined(reason),
+        });
+        self.held.end(Ok(stored.collect()))
+    }
+
+    /// Records that the attempt has failed, without blaming one input of a batch. Otherwise like [`finish`](Self::finish).
+    pub fn fail(
+        self,
+        error: &str,
+    ) -> impl Future<Output = Result<(), TaskError>> + Send + use<T, R> {
+        self.held.end(Err(error.into()))
     }
 }
 
-/// The part of a claim that records the outcome of the task.
-#[derive(Debug)]
-pub(super) struct Completion {
-    held: HeldTask,
-    attempts: u32,
-    keeps_result: bool,
+impl Held {
+    /// Begins to renew a claim.
+    pub(super) fn new(worker: &Arc<Shared>, claimed: Stored) -> Self {
+        let (id, failures) = (claimed.task.id.clone(), claimed.task.notes.failures);
+        let state = Arc::new(HeldState {
+            job: Job::new(id, failures.saturating_add(1), worker.stopper.clone()),
+            latest: Mutex::new(Some(claimed.clone())),
+            counts: AtomicBool::new(claimed.task.lost < LOST_BEFORE_ALONE),
+            claimed,
+            _busy: worker.busy.subscribe(),
+            worker: Arc::clone(worker),
+        });
+        let renewing = Arc::clone(&state);
+        worker.spawn(async move {
+            let every = renewing.worker.settings.claim_ttl / RENEWALS;
+            while tokio::time::timeout(every, renewing.job.stopped())
+                .await
+                .is_err()
+            {
+                if let Err(error) = renewing.renew().await
+                    && renewing.job.stop()
+                {
+                    tracing::warn!(task = renewing.job.id(), %error, "stopping a task");
+                    renewing.worker.count(|worked| worked.lost += 1);
+                }
+            }
+        });
+        Self { state, turn: None }
+    }
+
+    /// Notes that the task begins to run, and starts its time limit.
+    pub(super) async fn start(&self) -> Result<(), TaskError> {
+        if !self.state.counts.swap(true, Ordering::Relaxed) {
+            let state = Arc::clone(&self.state);
+            (self.state.worker.finish(async move { state.renew().await })).await?;
+        }
+        let state = Arc::clone(&self.state);
+        if let Some(limit) = state.limits().time_limit_ms.map(Duration::from_millis) {
+            self.state.worker.spawn(async move {
+                if tokio::time::timeout(limit, state.job.stopped())
+                    .await
+                    .is_err()
+                    && state.job.stop()
+                {
+                    let error = format!("the time limit of {limit:?} has passed");
+                    let worker = Arc::clone(&state.worker);
+                    drop(worker.finish(async move { state.fail(&error).await }));
+                }
+            });
+        }
+        Ok(())
+    }
+
+    /// Ends the claim by a step, in the background.
+    pub(super) fn end_by(
+        self,
+        step: impl Fn(Task) -> Task + Send + Sync + 'static,
+    ) -> impl Future<Output = Result<(), TaskError>> + Send {
+        self.end_with(|state| async move { state.apply(true, |task| Some(step(task))).await })
+    }
+
+    fn end(
+        self,
+        outcomes: Result<Vec<Outcome<Field>>, String>,
+    ) -> impl Future<Output = Result<(), TaskError>> + Send + use<> {
+        self.end_with(|state| async move {
+            let recorded = match outcomes {
+                Ok(outcomes) => state.record(outcomes).await,
+                Err(error) => state.fail(&error).await,
+            };
+            if let Err(TaskError::ClaimLost { .. }) = recorded {
+                state.worker.count(|worked| worked.lost += 1);
+            }
+            recorded
+        })
+    }
+
+    fn end_with<F, Fut>(
+        mut self,
+        end: F,
+    ) -> impl Future<Output = Result<(), TaskError>> + Send + use<F, Fut>
+    where
+        F: FnOnce(Arc<HeldState>) -> Fut,
+        Fut: Future<Output = Result<(), TaskError>> + Send + 'static,
+    {
+        let (state, turn) = (&self.state, self.turn.take());
+        let (ending, lost) = (
+            state.job.stop().then(|| end(Arc::clone(state))),
+            state.lost(),
+        );
+        state.worker.finish(async move {
+            // A task that runs alone must not share the blame for a crash with one whose outcome is not recorded yet.
+            let _turn = turn;
+            ending.ok_or(lost)?.await
+        })
+    }
 }
 
-impl Completion {
-    /// Delivers a result or an error. Returns whether the task succeeded. A result that cannot be stored counts as a failure.
-    pub(super) async fn end(self, mut result: Result<Field, String>) -> Result<bool, TaskError> {
-        let (attempts, keeps_result) = (self.attempts, self.keeps_result);
-        let (mut is_done, mut pieces) = (false, None);
-        if keeps_result && let Ok(output) = &mut result {
-            match self.held.store_result(output).await {
-                Ok(stored) => pieces = stored,
-                Err(error) => result = Err(format!("cannot store the result: {error}")),
+impl Drop for Held {
+    fn drop(&mut self) {
+        if self.state.job.stop() {
+            self.state.release();
+        }
+    }
+}
+
+impl HeldState {
+    /// Returns the task to the queue, in the background.
+    pub(super) fn release(self: &Arc<Self>) {
+        let state = Arc::clone(self);
+        let releasing = async move { state.apply(true, |task| Some(task.released())).await };
+        drop(self.worker.finish(releasing));
+    }
+
+    async fn renew(&self) -> Result<(), TaskError> {
+        if let Some(owner) = &self.claimed.task.spec.owner {
+            let lease = Template::from(Tuple(vec![OWNER.into(), owner.token.into()]));
+            if self
+                .worker
+                .queue()
+                .entries()
+                .find(lease, false)
+                .await?
+                .is_none()
+            {
+                self.apply(true, |_| None).await?;
             }
         }
-        let step = |tuple: TaskTuple| match result {
-            Ok(_) if !keeps_result => {
-                is_done = true;
-                None
+        let (token, ttl) = (
+            self.claimed.task.notes.claim,
+            self.worker.settings.claim_ttl,
+        );
+        let (counts, report) = (self.counts.load(Ordering::Relaxed), self.job.reported());
+        let renewed = |task: Task| Some(task.renewed(token?, ttl, counts, &report));
+        self.apply(false, renewed).await
+    }
+
+    async fn record(&self, mut outcomes: Vec<Outcome<Field>>) -> Result<(), TaskError> {
+        let size = self.claimed.task.spec.batch;
+        outcomes.truncate(size.unwrap_or(1) as usize);
+        match outcomes.first() {
+            None => return self.apply(true, |task| Some(task.released())).await,
+            Some(Outcome::Declined(reason)) => {
+                self.worker.note_decline(&self.claimed, reason);
+                return self.apply(true, |task| Some(task.declined(reason))).await;
             }
-            Ok(output) => {
-                let delivered = tuple.clone().delivered(output);
-                is_done = delivered.is_some();
-                Some(delivered.unwrap_or_else(|| tuple.failed(TOO_LARGE, attempts)))
-            }
-            Err(error) => Some(tuple.failed(&error, attempts)),
+            Some(Outcome::Failed(error)) if size.is_none() => return self.fail(error).await,
+            Some(Outcome::Failed(_) | Outcome::Done(_)) => {}
+        }
+        let items = outcomes.into_iter().map_while(|outcome| match outcome {
+            Outcome::Done(field) => Some(Ok(field)),
+            Outcome::Failed(error) => Some(Err(shortened(&error, ERROR_BYTES))),
+            Outcome::Declined(_) => None,
+        });
+        let mut items: Vec<_> = items.collect();
+        let (all, done) = (items.len(), items.iter().filter(|it| it.is_ok()).count());
+        let output = match items.pop_if(|_| size.is_none()) {
+            Some(Ok(field)) => field,
+            _ => batch::pack(items),
         };
-        let ended = self.held.end(step).await;
-        if let (Err(TaskError::ClaimLost { .. }), Some(pieces)) = (&ended, pieces) {
+        self.deliver(output).await?;
+        self.worker.note_attempts(done as u64, (all - done) as u64);
+        Ok(())
+    }
+
+    async fn deliver(&self, mut output: Field) -> Result<(), TaskError> {
+        let (queue, limits, report) = (self.worker.queue(), self.limits(), self.job.reported());
+        let is_kept = limits.keep_ms != Some(0) || self.claimed.task.spec.owner.is_some();
+        if !is_kept {
+            output = false.into();
+        }
+        let storing = async {
+            let upload = queue.upload(&mut output, OUTPUT_BYTES_MAX, &self.claimed.access);
+            match upload.await? {
+                Some(upload) => upload
+                    .attach(self.claimed.version.at(u64::MAX))
+                    .await
+                    .map(Some),
+                None => Ok(None),
+            }
+        };
+        let pieces = match self.renewing(storing).await {
+            Ok(pieces) => pieces,
+            // An outage is not the task's fault.
+            Err(Error::UploadStalled | Error::SessionEnded) => {
+                self.apply(true, |task| Some(task.released())).await?;
+                return Err(self.lost());
+            }
+            Err(error) => return Err(error.into()),
+        };
+        let done = |mut task: Task| {
+            // `map` needs the settings of the worker for the inputs that have failed.
+            task.spec.limits = task.spec.batch.map_or(task.spec.limits, |_| limits);
+            task.done(output.clone(), &report, limits)
+        };
+        let delivered = self.apply(true, done).await;
+        if let (Err(TaskError::ClaimLost { .. }), Some(pieces)) = (&delivered, pieces) {
             pieces.discard().await;
         }
-        ended.map(|()| is_done)
-    }
-}
-
-fn ignore_lost(ended: Result<(), TaskError>) -> Result<(), TaskError> {
-    match ended {
-        Err(TaskError::ClaimLost { .. }) => Ok(()),
-        ended => ended,
-    }
-}
-
-/// Claims tasks for one worker in its preferred order, or results for one reader.
-#[derive(Debug)]
-pub(super) struct Claimer {
-    queue: Queue,
-    /// The state of the tasks to claim: waiting or finished.
-    state: State,
-    holder: Holder,
-    order: Order,
-    /// Lets only one claim of this worker wait at a time, so that replicas offer a new task to each worker only once.
-    waiting: Mutex<()>,
-    /// The oldest tasks that this worker knows.
-    oldest: Mutex<VecDeque<TaskTuple>>,
-}
-
-impl Claimer {
-    pub(super) fn new(queue: Queue, state: State, holder: Holder, order: Order) -> Self {
-        Self {
-            queue,
-            state,
-            holder,
-            order,
-            waiting: Mutex::default(),
-            oldest: Mutex::default(),
-        }
+        delivered
     }
 
-    /// Claims a task or a result, waiting for one.
-    pub(super) async fn next(&self) -> Result<TaskTuple, Error> {
+    /// Runs a slow step after the job has stopped, and keeps the claim meanwhile.
+    async fn renewing<V>(&self, step: impl Future<Output = V>) -> V {
+        let is_over = watch::Sender::new(false);
+        let renewing = async {
+            let (mut over, every) = (
+                is_over.subscribe(),
+                self.worker.settings.claim_ttl / RENEWALS,
+            );
+            while tokio::time::timeout(every, over.wait_for(|it| *it))
+                .await
+                .is_err()
+                && self.renew().await.is_ok()
+            {}
+        };
+        let step = async { (step.await, is_over.send_replace(true)).0 };
+        tokio::join!(step, Box::pin(renewing)).0
+    }
+
+    async fn fail(&self, error: &str) -> Result<(), TaskError> {
+        let (limits, report) = (self.limits(), self.job.reported());
+        self.worker.note_attempts(0, 1);
+        self.apply(true, |task| Some(task.failed(error, &report, limits)))
+            .await
+    }
+
+    /// Replaces or removes the task, if this worker still has the claim. An expired claim still counts while no other client has
+    /// touched the task, so an outage of the cluster does not waste the work.
+    async fn apply(
+        &self,
+        is_last: bool,
+        step: impl Fn(Task) -> Option<Task>,
+    ) -> Result<(), TaskError> {
+        let mut latest = self.latest.lock().await;
+        let mut stored = latest.take().ok_or_else(|| self.lost())?;
         loop {
-            let claimed = match self.try_next().await? {
-                None => {
-                    let _turn = self.waiting.lock().await;
-                    self.queue.claim_next(self.state, &self.holder).await?
+            let (queue, next) = (self.worker.queue(), step(stored.task.clone()));
+            let size = next.as_ref().map_or(0, |it| it.size(it.notes.report.len()));
+            match queue.replace(&mut stored, next).await {
+                Ok(true) => {
+                    *latest = (!is_last).then_some(stored);
+                    drop(latest);
+                    if size > 0 {
+                        self.worker.note_result(size).await;
+                    }
+                    return Ok(());
                 }
-                claimed => claimed,
-            };
-            if let Some(tuple) = claimed
-                && tuple.holder == self.holder.name
-            {
-                return Ok(tuple);
+                Ok(false) => {}
+                Err(error) => self.worker.recover(&queue, error)?,
             }
+            let queue = self.worker.queue();
+            let found = queue
+                .entries()
+                .find(queue.with_id(self.job.id()), false)
+                .await?;
+            let is_own = |it: &Stored| it.task.notes.claim == self.claimed.task.notes.claim;
+            let found = found.as_ref().and_then(Stored::of).filter(is_own);
+            stored = found.ok_or_else(|| self.lost())?;
+            stored.task.lost = self.claimed.task.lost;
         }
     }
 
-    /// Claims a task or a result, without waiting for one.
-    async fn try_next(&self) -> Result<Option<TaskTuple>, Error> {
-        let queue = &self.queue.name;
-        match self.order {
-            Order::Any => {
-                let template = find::in_state(self.state, queue);
-                self.queue.claim(self.state, template, &self.holder).await
-            }
-            Order::Priority => {
-                for priority in Priority::FROM_HIGHEST {
-                    let template = find::of_priority(priority as i64, self.state, queue);
-                    let claimed = self.queue.claim(self.state, template, &self.holder).await?;
-                    if claimed.is_some() {
-                        return Ok(claimed);
-                    }
-                }
-                Ok(None)
-            }
-            Order::Oldest => {
-                // Skips tasks that another worker has claimed meanwhile, or that this worker may not take.
-                for _ in 0..OLDEST_TRIES {
-                    let Some(tuple) = self.pick_among_oldest().await? else {
-                        break;
-                    };
-                    let template = find::revision(tuple.revision, &tuple.id, queue);
-                    let claimed = self.queue.claim(self.state, template, &self.holder).await?;
-                    if claimed.is_some() {
-                        return Ok(claimed);
-                    }
-                }
-                Ok(None)
-            }
-        }
+    fn limits(&self) -> Limits {
+        self.claimed
+            .task
+            .spec
+            .limits
+            .on(self.worker.settings.limits)
     }
 
-    async fn pick_among_oldest(&self) -> Result<Option<TaskTuple>, Error> {
-        let mut oldest = self.oldest.lock().await;
-        if oldest.is_empty() {
-            let template = find::in_state(self.state, &self.queue.name);
-            let mut waiting = self.queue.list(template).await?;
-            // Ids begin with their creation time.
-            waiting.sort_unstable_by(|one, other| one.id.cmp(&other.id));
-            waiting.truncate(REMEMBERED_MAX);
-            *oldest = waiting.into();
-        }
-        let choice = oldest.len().clamp(1, CHOICES);
-        Ok(oldest.remove(rand::random_range(0..choice)))
+    fn lost(&self) -> TaskError {
+        let id = self.job.id().into();
+        TaskError::ClaimLost { id }
     }
 }

@@ -1,69 +1,128 @@
-//! Tasks that wait for other tasks.
+//! Dependencies. A blocked task names a version of one dependency as the parent of its timer. When this dependency changes,
+//! the replicas make the task wait for a worker, which checks the dependencies. So a delivery costs the same with and without
+//! dependent tasks, and no crash can strand one.
 //!
-//! A blocked task names one unfinished task for which it waits. The process that ends a task looks for the tasks that wait for
-//! it. A task's tuple exists until a reader confirms the result, so a dependency that has no tuple counts as finished.
+//! A check reads a *window* of dependencies, and replaces those that are done by further ones. The task then waits for the
+//! dependency that will probably finish last, so each dependency is read only a few times.
 
-use super::find;
-use super::queue::Queue;
-use super::task_tuple::{State, TaskTuple};
+use std::time::Duration;
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use super::error::TaskError;
+use super::queue::{CONCURRENT, Queue, Stored};
+use super::task::{self, Task, TaskState, WINDOW_BYTES_MAX};
+use crate::access::now_ms;
 use crate::error::Error;
+use crate::tuple::Field;
+
+/// Each renewal of a running dependency causes a check. So the check is delayed by this part of the dependency's time so far.
+const PAUSE_DIVISOR: u64 = 20;
+const PAUSE_MAX: Duration = Duration::from_secs(30);
+
+impl Task {
+    pub(super) fn depend_on(&mut self, ids: &[String]) {
+        let rest = &ids[self.fill_window(ids.iter().map(String::as_str))..];
+        if !rest.is_empty() {
+            (self.after, self.notes.unseen) = (rest.join("\n").into(), rest.len());
+        }
+    }
+
+    /// Adds ids to the window while they fit, and returns their number.
+    fn fill_window<'a>(&mut self, ids: impl Iterator<Item = &'a str>) -> usize {
+        let window = &mut self.notes.window;
+        let (before, mut bytes) = (window.len(), window.iter().map(|it| it.len() + 3).sum());
+        let fits = |id: &&str| {
+            bytes += id.len() + 3;
+            WINDOW_BYTES_MAX >= bytes
+        };
+        window.extend(ids.take_while(fits).map(String::from));
+        window.len() - before
+    }
+}
 
 impl Queue {
-    /// Returns the next state of a task with dependencies: ready to start, blocked by one dependency, or failed because a
-    /// dependency has failed.
-    pub(crate) async fn resolve(&self, task: TaskTuple) -> Result<TaskTuple, Error> {
-        for id in &task.notes.after {
-            let Some(other) = self.read(find::with_id(id, &self.name)).await? else {
-                continue;
+    /// Returns those of these tasks that are not done. Fails if one does not exist.
+    pub(super) async fn unfinished(&self, ids: Vec<String>) -> Result<Vec<String>, TaskError> {
+        ids.iter().try_for_each(|id| task::check_id(id))?;
+        let mut unfinished = Vec::new();
+        for part in ids.chunks(16 * CONCURRENT) {
+            for (id, found) in self.find_all(part.to_vec()).await? {
+                match found.map(|it| it.task.state) {
+                    None => return Err(self.gone(&id).await),
+                    Some(TaskState::Done) => {}
+                    Some(_) => unfinished.push(id),
+                }
+            }
+        }
+        Ok(unfinished)
+    }
+
+    /// Checks the dependencies of a claimed task, and returns its next version.
+    pub(super) async fn check_dependencies(&self, mut task: Task) -> Result<Task, Error> {
+        let mut rest = None;
+        loop {
+            let mut open = Vec::new();
+            for (id, found) in self.find_all(task.notes.window.clone()).await? {
+                let problem = match found {
+                    None => "is gone: its result was dropped or removed, so it may have failed",
+                    Some(found) if found.task.state == TaskState::Failed => "has failed",
+                    Some(found) => {
+                        open.extend((found.task.state != TaskState::Done).then_some(found));
+                        continue;
+                    }
+                };
+                return Ok(task
+                    .released()
+                    .abandoned(&format!("its dependency {id} {problem}")));
+            }
+            let is_half_empty = 2 * open.len() <= task.notes.window.len();
+            task.notes.window = open.iter().map(|it| it.task.id.clone()).collect();
+            if task.notes.unseen == 0 || !is_half_empty {
+                return Ok(wait_for(task, open));
+            }
+            if rest.is_none() {
+                rest = Some(self.download(&task.after).await?);
+            }
+            let ids: Vec<_> = match &rest {
+                Some(Ok(Field::Text(text))) => text.lines().rev().take(task.notes.unseen).collect(),
+                _ => Vec::new(),
             };
-            match other.state {
-                _ if other.notes.has_failed => {
-                    let error = format!("this task depends on task {id}, which has failed");
-                    return Ok(task.failed_permanently(&error));
+            let valid = ids
+                .into_iter()
+                .rev()
+                .take_while(|id| task::check_id(id).is_ok());
+            match task.fill_window(valid) {
+                0 if open.is_empty() => {
+                    return Ok(task.released().abandoned("its dependencies cannot be read"));
                 }
-                State::Blocked | State::Waiting | State::Running => {
-                    let id = id.clone();
-                    return Ok(task.blocked_by(&id));
-                }
-                State::Finished | State::Reading | State::Failed => {}
+                0 => return Ok(wait_for(task, open)),
+                added => task.notes.unseen -= added,
             }
-        }
-        Ok(task.returned())
-    }
-
-    /// Unblocks a task if its dependencies have finished.
-    pub(crate) async fn unblock(&self, blocked: TaskTuple) -> Result<(), Error> {
-        match self.unblock_one(blocked).await? {
-            Some(released) => self.unblock_dependents(&released).await,
-            None => Ok(()),
         }
     }
 
-    /// Unblocks the dependents of this task if it has finished. A failure propagates to all direct and indirect dependents.
-    pub(crate) async fn unblock_dependents(&self, task: &TaskTuple) -> Result<(), Error> {
-        let mut finished = vec![task.clone()];
-        while let Some(task) = finished.pop() {
-            if task.state != State::Finished {
-                continue;
-            }
-            let waiting = find::held_by(&task.id, State::Blocked, &self.name);
-            while let Some(blocked) = self.read(waiting.clone()).await? {
-                match self.unblock_one(blocked).await? {
-                    Some(released) => finished.push(released),
-                    // Another process has changed one of the two tasks meanwhile. A reaper tries again later.
-                    None => break,
-                }
-            }
-        }
-        Ok(())
+    /// Reads tasks. A malformed one counts as absent.
+    async fn find_all(&self, ids: Vec<String>) -> Result<Vec<(String, Option<Stored>)>, Error> {
+        let find = |id: String| async move {
+            let found = self.entries().find(self.with_id(&id), false).await?;
+            Ok((id, found.as_ref().and_then(Stored::of)))
+        };
+        let found = stream::iter(ids).map(find).buffered(CONCURRENT);
+        found.try_collect().await
     }
+}
 
-    /// Replaces a blocked task if the task that it waits for has ended. Returns the new revision, or `None` if the task was not
-    /// replaced.
-    async fn unblock_one(&self, blocked: TaskTuple) -> Result<Option<TaskTuple>, Error> {
-        let next = self.resolve(blocked.clone()).await?;
-        let is_released =
-            next.holder != blocked.holder && self.replace(&blocked, Some(&next)).await?;
-        Ok(is_released.then_some(next))
-    }
+/// Returns the task blocked on one of these dependencies, or ready to run if there is none. Prefers dependencies that will change
+/// soon, so that the results of the others are not dropped before the next check.
+fn wait_for(task: Task, open: Vec<Stored>) -> Task {
+    let changes_soon = |it: &Stored| it.task.state >= TaskState::Waiting;
+    let Some(last) = open.into_iter().max_by_key(changes_soon) else {
+        return task.released().queued();
+    };
+    let is_running = last.task.state == TaskState::Running;
+    let started = last.task.notes.started.filter(|_| is_running);
+    let running_ms = started.map_or(0, |started| now_ms().saturating_sub(started));
+    let pause = Duration::from_millis(running_ms / PAUSE_DIVISOR).min(PAUSE_MAX);
+    task.blocked(last.version, pause)
 }

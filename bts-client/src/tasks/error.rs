@@ -1,7 +1,9 @@
 //! Errors of task queues.
 
+use std::fmt;
+use std::time::Duration;
+
 use crate::error::Error;
-use crate::tuple::ToTupleError;
 
 /// Why an operation on a task queue failed.
 #[allow(missing_docs)]
@@ -11,35 +13,43 @@ pub enum TaskError {
     /// An operation on the tuple space failed.
     #[error(transparent)]
     Space(#[from] Error),
-    /// The queue is closed, and accepts no more tasks.
-    #[error("queue {queue:?} is closed and accepts no new tasks")]
-    Closed { queue: String },
-    /// Nothing was delivered: the worker or reader sent no heartbeat in time, or a client cancelled the task.
-    #[error("the claim on task {id} is lost: the task was cancelled, or given to another worker")]
-    ClaimLost { id: String },
-    /// A dependency is not a task of this queue. No task was added.
+    /// The task has failed permanently, or was cancelled.
+    #[error("task {id} has failed: {failed}")]
+    Failed { id: String, failed: Failed },
+    /// The queue has no task with this id. If a push returned the id, the task's result was dropped, or a client removed the task.
     #[error(
-        "{id:?} is not the id of a task of queue {queue:?}: a task can only wait for tasks of its own queue"
+        "queue {queue:?} has no task {id:?}: its result was dropped or removed, or it was never pushed{}",
+        hint.as_ref().map_or(String::new(), |hint| format!("; {hint}"))
     )]
-    InvalidId { id: String, queue: String },
-    /// The value cannot be stored in a tuple.
-    #[error("the {what} cannot be stored: {reason}")]
-    Unstorable {
-        /// Either "task" or "result".
-        what: &'static str,
-        reason: String,
+    Gone {
+        id: String,
+        queue: String,
+        /// See [`Tasks::hint`](super::Tasks::hint).
+        hint: Option<String>,
     },
-    /// The task or its result does not have the type that the program expects. It stays in the queue, among the failed
-    /// tasks.
-    #[error("task {id} or its result cannot be read: {reason}")]
-    WrongType { id: String, reason: String },
-    /// The operating system refused to start a thread.
-    #[error("cannot start a thread for a task: {0}")]
-    Thread(#[from] std::io::Error),
+    /// The task did not finish within the [timeout](crate::Space::with_timeout) of the space. It stays in the queue.
+    #[error("task {id} has not finished within {after:?}: wait again, or cancel it")]
+    Unfinished { id: String, after: Duration },
+    /// The outcome was not recorded: the task was cancelled, reached its time limit, or was given to another worker.
+    #[error(
+        "the claim on task {id} is lost: the task was cancelled, took too long, or was given to another worker"
+    )]
+    ClaimLost { id: String },
+    /// An id or the name of the queue is not allowed, or a task or a result cannot be stored. Nothing was written.
+    #[error("invalid {what}: {reason}")]
+    Invalid { what: &'static str, reason: String },
 }
 
-impl From<ToTupleError> for TaskError {
-    fn from(error: ToTupleError) -> Self {
-        Error::from(error).into()
+/// Why a task has failed permanently.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub struct Failed {
+    /// The errors of the last ten attempts, the latest last. Long ones lack their middle.
+    pub errors: Vec<String>,
+}
+
+/// Shows the latest error.
+impl fmt::Display for Failed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.errors.last().map_or("no reason given", String::as_str))
     }
 }

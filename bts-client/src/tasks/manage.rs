@@ -1,216 +1,266 @@
-//! Lists, retries, cancels and removes tasks.
+//! Shows queues and tasks, and lets operators cancel, retry and remove tasks.
 
 use std::collections::BTreeMap;
+use std::future::ready;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bts_core::ids::PublicKey;
+use futures_util::{StreamExt, TryStreamExt};
 
 use super::Tasks;
 use super::error::TaskError;
-use super::find;
-use super::queue::Queue;
-use super::task_tuple::{FAILED, KINDS, RESULT, State, TaskTuple};
-use super::work::until_done;
+use super::presence;
+use super::queue::{CONCURRENT, Queue, Stored};
+use super::results::Handle;
+use super::task::{self, CANCELLED, Position, Priority, Task, TaskState};
 use crate::error::Error;
-use crate::template::{Query, Template};
-use crate::tuple::{Field, Tuple, from_tuple};
+use crate::large::reference::is_reference;
+use crate::space::Space;
+use crate::stream::ResultStream;
+use crate::tuple::Field;
 
-/// Maximum number of attempts to cancel a task that keeps changing.
-const CANCEL_TRIES: u32 = 16;
+/// The numbers of a queue's tasks and workers. Faulty replicas cannot move them outside the numbers of correct replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct QueueInfo {
+    /// The name of the queue.
+    pub name: String,
+    /// The number of its [workers](Space::workers).
+    pub workers: u64,
+    tasks: [u64; TaskState::ALL.len()],
+}
 
-/// A task, as [`Tasks::list`] shows it.
-#[allow(missing_docs)]
+/// What is known about a task. Its submitter and its workers have written this, with the times of their own clocks.
 #[derive(Clone, Debug, PartialEq)]
 #[non_exhaustive]
 pub struct TaskInfo {
+    /// The id of the task.
     pub id: String,
-    pub queue: String,
-    /// The task itself. A value that cannot be a field of a tuple is JSON text. A large task is shown as a reference.
-    pub task: Field,
+    /// The state of the task.
     pub state: TaskState,
-    /// The latest errors of the task, at most 10, the oldest first.
-    pub errors: Vec<String>,
-    /// How many workers stopped responding during this task. A result or a retry resets this count and `errors`.
+    /// The priority of the task.
+    pub priority: Priority,
+    /// The value that was pushed, unless it is large. For a batch of `map`, its first input.
+    pub input: Option<Field>,
+    /// The number of inputs: 1, except for a batch of `map`.
+    pub inputs: u32,
+    /// The client that pushed the task.
+    pub submitter: PublicKey,
+    /// The attempts that have failed, succeeded, or are running.
+    pub attempts: u32,
+    /// How often a worker stopped responding while it had the task.
     pub lost_claims: u32,
+    /// The name that the latest worker gave itself: `CLIENT@HOST:PID/NUMBER`.
+    pub worker: Option<String>,
+    /// The client that holds the claim of a running task, or delivered the result of a done one. Nobody can forge this.
+    pub author: Option<PublicKey>,
+    /// When the task was pushed or last retried.
+    pub pushed: SystemTime,
+    /// When a scheduled task will wait for a worker.
+    pub due: Option<SystemTime>,
+    /// How long the latest attempt took, or has taken so far.
+    pub duration: Option<Duration>,
+    /// The errors of the last ten attempts, the latest last.
+    pub errors: Vec<String>,
+    /// What the latest attempt has [reported](super::Job::report), or why a worker has declined the task.
+    pub report: String,
+    /// The first of the dependencies that had not finished at the last check.
+    pub after: Vec<String>,
 }
 
-/// The state of a task.
-#[allow(missing_docs)]
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TaskState {
-    /// The task waits for another task.
-    Blocked { by: String },
-    /// The task waits for a worker.
-    Waiting,
-    /// A worker is executing the task.
-    Running {
-        /// The worker: the name of its client, its host, its process id, and a random suffix.
-        worker: String,
-        /// When the attempt began, by the clock of the worker.
-        since: SystemTime,
-        /// When the worker sent its last heartbeat, by its own clock. A worker sends about four heartbeats per heartbeat timeout,
-        /// and more if it reports progress.
-        heartbeat: SystemTime,
-        progress: String,
-    },
-    /// The task has a result that no reader has confirmed yet.
-    Finished,
-    /// The task has failed permanently. [`Tasks::retry`] lets workers try again.
-    Failed,
-}
-
-impl TaskInfo {
-    /// Returns the task that a tuple stores, or `None` for other tuples.
-    pub fn from_tuple(tuple: &Tuple) -> Option<Self> {
-        TaskTuple::from_row(from_tuple(tuple.clone()).ok()?).map(Self::new)
+impl QueueInfo {
+    /// Returns the number of tasks in a state.
+    pub fn count(&self, state: TaskState) -> u64 {
+        self.tasks[state as usize]
     }
 
-    /// Returns the template that matches the tuples of all tasks in a queue, or only that of the task with this `id`.
-    pub fn template(queue: &str, id: Option<&str>) -> Template {
-        match id {
-            Some(id) => find::with_id(id, queue).template(),
-            None => find::in_queue(queue).template(),
+    /// Returns the number of tasks in all states.
+    pub fn total(&self) -> u64 {
+        self.tasks.iter().sum()
+    }
+}
+
+impl Space {
+    /// Returns the queues that have tasks or workers, sorted by name. The time does not depend on the number of tasks.
+    pub async fn queues(&self) -> Result<Vec<QueueInfo>, TaskError> {
+        let by = vec![Position::Queue as u8, Position::State as u8];
+        let (tasks, workers) = tokio::try_join!(
+            self.entries.count(task::template([]), by),
+            self.entries.count(presence::template(None), vec![1]),
+        )?;
+        let mut queues = BTreeMap::<_, QueueInfo>::new();
+        for (fields, count) in tasks.groups.iter().chain(&workers.groups) {
+            match fields.as_slice() {
+                [Field::Text(name)] => queues.entry(name).or_default().workers = *count,
+                [Field::Text(name), Field::Text(state)] => {
+                    if let Some(state) = TaskState::named(state) {
+                        queues.entry(name).or_default().tasks[state as usize] = *count;
+                    }
+                }
+                _ => {}
+            }
         }
-    }
-
-    fn new(tuple: TaskTuple) -> Self {
-        let notes = tuple.notes;
-        let state = match tuple.state {
-            State::Blocked => TaskState::Blocked { by: tuple.holder },
-            State::Waiting => TaskState::Waiting,
-            State::Running => TaskState::Running {
-                worker: tuple.holder,
-                since: time(notes.since_ms),
-                heartbeat: time(notes.since_ms.max(notes.renewed_ms)),
-                progress: notes.progress,
-            },
-            State::Failed => TaskState::Failed,
-            State::Finished | State::Reading if notes.has_failed => TaskState::Failed,
-            State::Finished | State::Reading => TaskState::Finished,
+        let named = |(name, info): (&String, QueueInfo)| QueueInfo {
+            name: name.clone(),
+            ..info
         };
-        Self {
-            id: tuple.id,
-            queue: tuple.queue,
-            task: tuple.input,
-            state,
-            errors: notes.errors,
-            lost_claims: notes.lost_claims,
-        }
+        Ok(queues.into_iter().map(named).collect())
     }
-}
-
-/// Returns the time that a worker has written into a task. A malicious worker can write any number.
-fn time(unix_ms: u64) -> SystemTime {
-    UNIX_EPOCH
-        .checked_add(Duration::from_millis(unix_ms))
-        .unwrap_or(UNIX_EPOCH)
 }
 
 impl<T, R> Tasks<T, R> {
-    /// Returns the tasks in the queue, the oldest first. A task that keeps changing during the call may be missing. Tasks whose
-    /// result was confirmed are no longer in the queue.
-    pub async fn list(&self) -> Result<Vec<TaskInfo>, TaskError> {
-        // One listing can miss a task that changes meanwhile. So the client lists twice, and looks up each task that is missing
-        // from the second listing.
-        let (one, mut tasks) = (self.list_once().await?, self.list_once().await?);
-        for id in one.into_keys() {
-            if !tasks.contains_key(&id)
-                && let Some(tuple) = self
-                    .queue_with_timeout()
-                    .read(find::with_id(&id, &self.queue.name))
-                    .await?
-            {
-                tasks.insert(id, tuple);
-            }
-        }
-        // Ids begin with their creation time.
-        Ok(tasks.into_values().map(TaskInfo::new).collect())
+    /// Returns the numbers of this queue's tasks and workers.
+    pub async fn info(&self) -> Result<QueueInfo, TaskError> {
+        let (name, all) = (self.name().to_owned(), self.queue.space.queues().await?);
+        let found = all.into_iter().find(|it| it.name == name);
+        Ok(found.unwrap_or(QueueInfo {
+            name,
+            ..QueueInfo::default()
+        }))
     }
 
-    async fn list_once(&self) -> Result<BTreeMap<String, TaskTuple>, TaskError> {
-        let mut tasks = BTreeMap::<String, TaskTuple>::new();
-        for kind in KINDS {
-            let template = find::of_kind(kind, &self.queue.name);
-            for tuple in self.queue_with_timeout().list(template).await? {
-                let known = tasks.get(&tuple.id);
-                if known.is_none_or(|known| known.revision < tuple.revision) {
-                    tasks.insert(tuple.id.clone(), tuple);
-                }
-            }
-        }
-        Ok(tasks)
+    /// Returns a question such as `did you mean "hashes"?`, if this queue has no tasks or no workers, and a queue with a similar
+    /// name has them. Returns `None` if the replicas do not answer.
+    pub async fn hint(&self) -> Option<String> {
+        self.queue.hint().await
     }
 
-    /// Retries the failed tasks in `ids`, or all failed tasks if `ids` is empty, and returns their number. Skips tasks whose
-    /// failure a reader has claimed. A task fails again at once if one of its dependencies is still failed. If a task is retried
-    /// before a reader has read its failure, no reader gets this failure.
-    pub async fn retry(&self, ids: &[String]) -> Result<usize, TaskError> {
-        let mut failed = Vec::new();
-        for kind in [RESULT, FAILED] {
-            let template = find::of_kind(kind, &self.queue.name);
-            failed.extend(self.queue_with_timeout().list(template).await?);
-        }
-        failed.retain(|tuple| {
-            let is_wanted = ids.is_empty() || ids.contains(&tuple.id);
-            is_wanted && tuple.notes.has_failed && tuple.state != State::Reading
-        });
-        // The ids of tasks grow with time, so a task is retried after those on which it depends.
-        failed.sort_unstable_by(|one, other| one.id.cmp(&other.id));
-        let mut retried = 0;
-        for tuple in failed {
-            retried += usize::from(self.queue_with_timeout().retry(tuple).await?);
-        }
-        Ok(retried)
+    /// Lists the tasks in a state: waiting and scheduled ones in the order in which they will run, and finished ones from the
+    /// oldest. The client reads a few hundred at a time, while the program reads the stream.
+    pub fn list(&self, state: TaskState) -> ResultStream<TaskInfo> {
+        ResultStream::new(self.queue.list(self.queue.in_state(state)).map_ok(describe))
     }
 
-    /// Cancels an unfinished task. The task fails with the error "cancelled", and its worker notices the cancellation at the next
-    /// heartbeat. Returns false if the task is not in the queue, if it has already ended, or if it changed during each attempt to
-    /// cancel it.
-    pub async fn cancel(&self, id: &str) -> Result<bool, TaskError> {
-        for _ in 0..CANCEL_TRIES {
-            let found = self
-                .queue_with_timeout()
-                .read(find::with_id(id, &self.queue.name))
+    /// [Retries](Handle::retry) all failed tasks, and returns their number.
+    pub async fn retry_failed(&self) -> Result<u64, TaskError> {
+        let queue = &self.queue;
+        // A listing could otherwise meet the same task again, after it has failed once more.
+        let failed = queue.list(queue.in_state(TaskState::Failed));
+        let ids: Vec<_> = failed.map_ok(|it| it.task.id).try_collect().await?;
+        let retry = |id: String| async move { queue.change(&id, has_failed, retried).await };
+        let retries = futures_util::stream::iter(ids).map(retry);
+        let count = |sum, changed| ready(Ok(sum + u64::from(changed == Some(true))));
+        Ok(retries
+            .buffer_unordered(CONCURRENT)
+            .try_fold(0, count)
+            .await?)
+    }
+
+    /// Removes all tasks, whatever their state, and returns their number. Workers stop the running ones.
+    pub async fn clear(&self) -> Result<u64, TaskError> {
+        let (entries, all) = (self.queue.entries(), self.queue.template([]));
+        let mut removed = 0;
+        // A listing can miss a task that is being swapped.
+        while entries.find(all.clone(), false).await?.is_some() {
+            let removals = entries.list(all.clone()).map(|found| async move {
+                let found = found?;
+                entries.compare_and_swap(&found.id, found.hash, None).await
+            });
+            let count = |sum, won: Option<_>| ready(Ok::<_, Error>(sum + u64::from(won.is_some())));
+            removed += removals
+                .buffer_unordered(2 * CONCURRENT)
+                .try_fold(0, count)
                 .await?;
-            let Some(tuple) = found.filter(TaskTuple::is_unfinished) else {
-                return Ok(false);
-            };
-            let next = tuple.clone().failed_permanently("cancelled");
-            if self
-                .queue_with_timeout()
-                .replace(&tuple, Some(&next))
-                .await?
-            {
-                self.queue_with_timeout().unblock_dependents(&next).await?;
-                return Ok(true);
-            }
         }
-        Ok(false)
+        Ok(removed)
+    }
+}
+
+/// These methods fail with [`TaskError::Gone`] if the queue has no such task.
+impl<R> Handle<R> {
+    /// Returns what is known about the task.
+    pub async fn info(&self) -> Result<TaskInfo, TaskError> {
+        let found = self.queue.find(self.id()).await?;
+        self.or_gone(found.map(describe)).await
     }
 
-    /// Closes the queue. It accepts no more tasks, and workers and readers end when nothing is left.
-    pub async fn close(&self) -> Result<(), TaskError> {
-        Ok(self.queue_with_timeout().close().await?)
+    /// Makes the task fail, unless it has finished. Returns whether it did. A worker stops a running task when it next renews its
+    /// claim.
+    pub async fn cancel(&self) -> Result<bool, TaskError> {
+        let cancelled = |task: Task| Some(task.abandoned(CANCELLED));
+        let changed = (self.queue).change(self.id(), |state| !state.is_finished(), cancelled);
+        self.or_gone(changed.await?).await
     }
 
-    /// Waits until the queue is closed and no task is unfinished. A program that [claims](Self::claim) tasks can then end.
-    pub async fn wait_until_done(&self) -> Result<(), TaskError> {
-        until_done(&self.queue, false).await
+    /// Returns the task to the queue with all its attempts, if it has failed. Returns whether it did.
+    pub async fn retry(&self) -> Result<bool, TaskError> {
+        let changed = self.queue.change(self.id(), has_failed, retried).await?;
+        self.or_gone(changed).await
     }
 
-    /// Removes all tasks and results, and opens the queue if it was closed. Returns how many tasks were removed. Do not
-    /// call this while workers are active.
-    pub async fn clear(&self) -> Result<usize, TaskError> {
-        Ok(self.queue_with_timeout().clear().await?)
+    async fn or_gone<V>(&self, value: Option<V>) -> Result<V, TaskError> {
+        match value {
+            Some(value) => Ok(value),
+            None => Err(self.queue.gone(self.id()).await),
+        }
     }
 }
 
 impl Queue {
-    async fn retry(&self, failed: TaskTuple) -> Result<bool, Error> {
-        let next = self.resolve(failed.clone().retried()).await?;
-        let is_retried = self.replace(&failed, Some(&next)).await?;
-        if is_retried && next.state == State::Blocked {
-            // The dependency may have finished before this task was in the space.
-            self.unblock(next).await?;
-        }
-        Ok(is_retried)
+    pub(super) async fn gone(&self, id: &str) -> TaskError {
+        let (id, queue, hint) = (id.into(), self.name.clone(), self.hint().await);
+        TaskError::Gone { id, queue, hint }
+    }
+
+    async fn hint(&self) -> Option<String> {
+        let all = self.space.queues().await.ok()?;
+        let own = all.iter().find(|it| it.name == self.name);
+        let (tasks, workers) = own.map_or((0, 0), |it| (it.total(), it.workers));
+        let has_more =
+            |it: &&QueueInfo| (tasks == 0 && it.total() > 0) || (workers == 0 && it.workers > 0);
+        let distance = |it: &QueueInfo| {
+            strsim::osa_distance(&it.name.to_lowercase(), &self.name.to_lowercase())
+        };
+        let similar = all.iter().filter(has_more).min_by_key(|it| distance(it))?;
+        let is_near = distance(similar) <= (self.name.len() / 3).clamp(1, 3);
+        is_near.then(|| format!("did you mean {:?}?", similar.name))
+    }
+}
+
+fn has_failed(state: TaskState) -> bool {
+    state == TaskState::Failed
+}
+
+fn retried(task: Task) -> Option<Task> {
+    Some(task.retried())
+}
+
+fn describe(stored: Stored) -> TaskInfo {
+    let (pushed, task) = (stored.task.pushed_ms(), stored.task);
+    let time = |ms: u64| UNIX_EPOCH + Duration::from_millis(ms.min(1 << 46));
+    let is_checking = !task.notes.window.is_empty() && !task.state.is_finished();
+    let state = if is_checking {
+        TaskState::Blocked
+    } else {
+        task.state
+    };
+    let (notes, is_running) = (task.notes, state == TaskState::Running);
+    let is_active = is_running || state == TaskState::Done;
+    let ended = notes.ended.or(is_running.then(crate::access::now_ms));
+    let duration =
+        |(started, ended): (u64, u64)| Duration::from_millis(ended.saturating_sub(started));
+    let input = Some(task.input).filter(|it| !is_reference(it));
+    TaskInfo {
+        id: task.id,
+        state,
+        priority: task.spec.priority,
+        input: match task.spec.batch {
+            Some(_) => input.and_then(|it| super::batch::unpack(&it)?.into_iter().next()?.ok()),
+            None => input,
+        },
+        inputs: task.spec.batch.unwrap_or(1),
+        submitter: *stored.version.origin(),
+        attempts: notes.failures.saturating_add(is_active.into()),
+        lost_claims: task.lost,
+        worker: Some(notes.worker).filter(|it| !it.is_empty() && !is_checking),
+        author: stored.author.filter(|_| is_active),
+        pushed: time(pushed),
+        due: notes
+            .due
+            .filter(|_| state == TaskState::Scheduled)
+            .map(time),
+        duration: notes.started.zip(ended).map(duration),
+        errors: notes.errors,
+        report: notes.report,
+        after: notes.window,
     }
 }

@@ -1,54 +1,74 @@
 //! Adds tasks to a queue.
 
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bts_core::ids::VersionId;
+use bts_core::message::FoundVersion;
+use futures_util::stream::FuturesOrdered;
+use futures_util::{StreamExt, TryStreamExt};
 use serde::Serialize;
-use tokio::task::{JoinError, JoinSet};
 
 use super::Tasks;
 use super::error::TaskError;
-use super::id;
-use super::queue::Queue;
-use super::task_tuple::{State, TaskTuple};
+use super::queue::{CONCURRENT, Queue, Stored};
+use super::results::Handle;
+use super::task::{self, INPUT_BYTES_MAX, Owner, PROPOSAL, Position, Priority, Spec, Task, Timer};
+use crate::access::{millis, now_ms};
 use crate::error::Error;
-use crate::tuple::Field;
+use crate::large;
+use crate::lease::Lease;
+use crate::tuple::{Field, Tuple};
 use crate::value::to_field;
 
-/// Number of tasks that `push_all` writes at the same time.
-const CONCURRENT: usize = 64;
+/// The first field of the lease of an owner.
+pub(super) const OWNER: &str = "task owner";
+/// How long the tasks of a dead owner stay, unless its space has a TTL for leases.
+const OWNER_TTL: Duration = Duration::from_secs(60);
+/// How long the proposal of a dead submitter stays.
+const PROPOSAL_TTL: Duration = Duration::from_secs(60);
 
-/// How urgent a task is. Workers that claim tasks by [`Order::Priority`](super::Order::Priority) start tasks of high
-/// priority first.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Priority {
-    /// After all others.
-    Low = 0,
-    /// After `High`, and before `Low`.
-    #[default]
-    Normal = 1,
-    /// Before all others.
-    High = 2,
-}
-
-impl Priority {
-    pub(super) const FROM_HIGHEST: [Self; 3] = [Self::High, Self::Normal, Self::Low];
-}
-
-/// Options for a new task.
+/// Options for a new task. All but the priority need the right to take in the space.
 #[derive(Clone, Debug, Default)]
 pub struct Push {
+    id: Option<String>,
     priority: Priority,
+    delay: Duration,
     after: Vec<String>,
 }
 
+#[derive(Debug)]
+pub(super) struct OwnerLease {
+    pub(super) owner: Owner,
+    pub(super) lease: Lease,
+}
+
 impl Push {
+    /// Chooses the id of the task. While the queue has a task with this id, even a finished one, a push adds nothing. This also
+    /// holds for pushes on several hosts at once. Such a push takes five round trips instead of one.
+    ///
+    /// An id begins with a letter or digit, and has at most 200 ASCII letters, digits and `._-:@+=,`.
+    #[must_use]
+    pub fn id(self, id: impl Into<String>) -> Self {
+        let id = Some(id.into());
+        Self { id, ..self }
+    }
+
     /// Sets the priority. The default is [`Priority::Normal`].
     #[must_use]
     pub fn priority(self, priority: Priority) -> Self {
         Self { priority, ..self }
     }
 
-    /// Lets the task wait until these tasks of the same queue have finished. If one of these dependencies fails permanently, the
-    /// new task fails too. The ids are those that `push` returned. A task that has left the queue counts as finished. An id of
-    /// another queue, or a mistyped one, causes [`TaskError::InvalidId`].
+    /// Lets the task start only after this time.
+    #[must_use]
+    pub fn delay(self, delay: Duration) -> Self {
+        Self { delay, ..self }
+    }
+
+    /// Lets the task wait until these tasks of the same queue are done. The push fails with [`TaskError::Gone`] if the queue lacks
+    /// one of them. The task fails if one of them fails, or disappears before a worker has seen its result.
     #[must_use]
     pub fn after<I: Into<String>>(mut self, ids: impl IntoIterator<Item = I>) -> Self {
         self.after.extend(ids.into_iter().map(Into::into));
@@ -57,112 +77,197 @@ impl Push {
 }
 
 impl<T: Serialize, R> Tasks<T, R> {
-    /// Adds a task, and returns its id. Once this returns, workers can claim the task.
+    /// Adds a task. Once this returns, workers can claim it.
     ///
-    /// After a [`TaskError::Space`] whose [`effect`](Error::effect) is `Possible`, the task may be in the queue.
-    pub async fn push(&self, task: T) -> Result<String, TaskError> {
+    /// After a [`TaskError::Space`] whose [`effect`](Error::effect) is `Possible`, the task may be in the queue. A push with an
+    /// [id](Push::id) can be repeated safely.
+    pub async fn push(&self, task: T) -> Result<Handle<R>, TaskError> {
         self.push_with(task, Push::default()).await
     }
 
-    /// Adds a task with a priority, or one that waits for other tasks.
-    pub async fn push_with(&self, task: T, options: Push) -> Result<String, TaskError> {
-        let mut ids = self.push_all_with([task], options).await?;
-        Ok(ids.swap_remove(0))
+    /// Adds a task with options.
+    pub async fn push_with(&self, task: T, options: Push) -> Result<Handle<R>, TaskError> {
+        let mut handles = self.push_all_with([task], options).await?;
+        Ok(handles.swap_remove(0))
     }
 
-    /// Adds many tasks, several at the same time. Returns their ids, in the same order. After an error, some of the tasks may be
-    /// in the queue.
+    /// Adds many tasks, several at the same time. Returns their handles, in the same order. After an error, some of the tasks may
+    /// be in the queue.
     pub async fn push_all(
         &self,
         tasks: impl IntoIterator<Item = T>,
-    ) -> Result<Vec<String>, TaskError> {
+    ) -> Result<Vec<Handle<R>>, TaskError> {
         self.push_all_with(tasks, Push::default()).await
     }
 
-    /// Adds many tasks like [`push_all`](Self::push_all), with a priority, or after other tasks.
+    /// Adds many tasks like [`push_all`](Self::push_all), all with the same options. With an id, there must be at most one task.
     pub async fn push_all_with(
         &self,
         tasks: impl IntoIterator<Item = T>,
-        options: Push,
-    ) -> Result<Vec<String>, TaskError> {
-        let is_foreign = |it: &&String| !id::belongs_to(it, self.space.name(), self.name());
-        if let Some(id) = options.after.iter().find(is_foreign) {
-            let (id, queue) = (id.clone(), self.name().into());
-            return Err(TaskError::InvalidId { id, queue });
-        }
-        if self.queue_with_timeout().is_closed().await? {
-            return Err(self.queue.closed_error());
-        }
-        match self.write_all(tasks, options).await {
-            Err(TaskError::Space(error)) => Err(error.after_write().into()),
-            written => written,
-        }
-    }
-
-    async fn write_all(
-        &self,
-        tasks: impl IntoIterator<Item = T>,
-        options: Push,
-    ) -> Result<Vec<String>, TaskError> {
-        let (mut ids, mut blocked, mut writing) = (Vec::new(), Vec::new(), JoinSet::new());
-        for task in tasks {
-            let tuple = self.new_tuple(&task, options.clone())?;
-            ids.push(tuple.id.clone());
-            writing.spawn(write(self.queue_with_timeout(), tuple));
-            if writing.len() >= CONCURRENT {
-                blocked.extend(joined(writing.join_next().await)?);
+        mut options: Push,
+    ) -> Result<Vec<Handle<R>>, TaskError> {
+        let invalid = |what, reason| TaskError::Invalid { what, reason };
+        task::check_queue(self.name())?;
+        let inputs = tasks.into_iter().map(|task| to_field(&task));
+        let inputs = inputs.collect::<Result<Vec<_>, _>>();
+        let inputs = inputs.map_err(|reason| invalid("task", reason))?;
+        if let Some(id) = &options.id {
+            task::check_id(id)?;
+            if inputs.len() > 1 {
+                return Err(invalid("id", format!("{id:?} can name only one task")));
+            }
+            // A repeated push must succeed even if the results of its dependencies are gone.
+            if !options.after.is_empty() && self.queue.find(id).await?.is_some() {
+                return Ok(vec![Handle::new(&self.queue, id.clone(), false)]);
             }
         }
-        while !writing.is_empty() {
-            blocked.extend(joined(writing.join_next().await)?);
+        options.after = Box::pin(self.queue.unfinished(options.after)).await?;
+        let (mut handles, mut pushing) = (Vec::new(), FuturesOrdered::new());
+        for input in inputs {
+            pushing.push_back(self.push_one(input, &options));
+            if pushing.len() == CONCURRENT {
+                handles.extend(pushing.try_next().await?);
+            }
         }
-        self.queue_with_timeout().withdraw_if_closed(&ids).await?;
-        for tuple in blocked {
-            // The dependency may have finished before this task was in the space.
-            self.queue_with_timeout().unblock(tuple).await?;
-        }
-        Ok(ids)
+        handles.extend(pushing.try_collect::<Vec<_>>().await?);
+        Ok(handles)
+    }
+}
+
+impl<T, R> Tasks<T, R> {
+    /// Returns a handle whose tasks belong to this process. They disappear, whatever their state, when the last clone of the handle
+    /// is dropped, or when the process has been dead or cut off for the [TTL of leases](crate::Space::with_lease_ttl), by default
+    /// a minute. Until then their results stay, so [remove](Handle::remove) those that you have used. [`results`](Self::results)
+    /// omits them.
+    pub async fn owned(&self) -> Result<Self, TaskError> {
+        let mut entries = self
+            .queue
+            .entries()
+            .unrestricted(self.queue.entries().name.clone());
+        entries.lease_ttl.get_or_insert(OWNER_TTL);
+        let token = rand::random::<u64>();
+        let (entry, lease) =
+            Lease::write(&entries, Tuple(vec![OWNER.into(), token.into()])).await?;
+        let owner = Owner { entry, token };
+        Ok(Self {
+            owner: Some(Arc::new(OwnerLease { owner, lease })),
+            ..self.clone()
+        })
     }
 
-    fn new_tuple(&self, task: &T, options: Push) -> Result<TaskTuple, TaskError> {
-        let refused = |reason| TaskError::Unstorable {
-            what: "task",
-            reason,
+    /// Returns a waiting task with the settings of this handle.
+    pub(super) fn new_task(&self, input: Field, priority: Priority) -> Task {
+        let spec = Spec {
+            priority,
+            limits: self.limits,
+            owner: self.owner.as_ref().map(|it| it.owner.clone()),
+            ..Spec::default()
         };
-        let input = to_field(task).map_err(refused)?;
-        let (id, priority) = (
-            id::new(self.space.name(), self.name()),
-            options.priority as i64,
-        );
-        // Checks the size with 256 bytes in place of the input. That is enough for the reference that replaces a large input.
-        let mut tuple = TaskTuple::new(&self.queue.name, id, priority, Field::Bytes(vec![0; 256]));
-        tuple.notes.after = options.after;
-        if !tuple.fits_with_notes() {
-            return Err(refused(
-                "it depends on too many tasks: the limit is about 1400".into(),
-            ));
+        Task::new(self.name(), input, spec)
+    }
+
+    async fn push_one(&self, input: Field, options: &Push) -> Result<Handle<R>, TaskError> {
+        if self.owner.as_ref().is_some_and(|it| !it.lease.is_held()) {
+            return Err(Error::LeaseLost.into());
         }
-        tuple.input = input;
-        Ok(tuple)
+        let mut task = self.new_task(input, options.priority);
+        if !options.delay.is_zero() {
+            task.notes.due = Some(now_ms().saturating_add(millis(options.delay)));
+        }
+        task.depend_on(&options.after);
+        let (id, is_new) = match &options.id {
+            Some(id) => {
+                task.id = id.clone();
+                (id.clone(), Box::pin(self.queue.push_once(task)).await?)
+            }
+            None => {
+                let id = task.id.clone();
+                self.queue.write(task.queued(), false).await?;
+                (id, true)
+            }
+        };
+        Ok(Handle::new(&self.queue, id, is_new))
     }
 }
 
-/// Writes a task. Returns the task if a dependency blocks it.
-async fn write(queue: Queue, mut tuple: TaskTuple) -> Result<Option<TaskTuple>, Error> {
-    if !tuple.notes.after.is_empty() {
-        tuple = queue.resolve(tuple).await?;
-        tuple.revision = 0;
+impl Queue {
+    /// Writes a new task, or a proposal of one.
+    pub(super) async fn write(
+        &self,
+        mut task: Task,
+        is_proposal: bool,
+    ) -> Result<VersionId, Error> {
+        let access = &self.entries().options.access;
+        let input = self
+            .upload(&mut task.input, INPUT_BYTES_MAX, access)
+            .await?;
+        let after = self.upload(&mut task.after, 500, access).await?;
+        let mut content = task.content(access);
+        if is_proposal {
+            content.tuple.0[Position::Kind as usize] = PROPOSAL.into();
+            let attributes = content.attributes.get_or_insert_default();
+            attributes.patch = None;
+        }
+        large::write(
+            self.entries(),
+            content,
+            input.into_iter().chain(after).collect(),
+        )
+        .await
     }
-    let tuple = queue.write(tuple).await?;
-    Ok(Some(tuple).filter(|tuple| tuple.state == State::Blocked))
-}
 
-type Written = Result<Option<TaskTuple>, Error>;
+    /// Adds a task unless the queue has one with its id. Returns whether it did.
+    ///
+    /// The submitter writes a *proposal*, which workers ignore. Any submitter may turn a proposal into a task, after three steps:
+    /// it lists the proposals with this id, removes all others, and finds that no task has the id. Of two proposals, one existed
+    /// before the listing for the other began. Either this listing shows it, and it is gone after the second step, or it was gone
+    /// before the listing ended. If it had become a task, the third step finds that task. All submitters favour the same proposal,
+    /// so they do not obstruct each other.
+    async fn push_once(&self, mut task: Task) -> Result<bool, Error> {
+        let id = task.id.clone();
+        let kind = (Position::Kind, PROPOSAL.into());
+        let proposals = self.template([kind, (Position::Id, id.as_str().into())]);
+        task.timer = Some(Timer::after(PROPOSAL_TTL));
+        loop {
+            let own = self.write(task.clone(), true).await?;
+            let mut favoured = own.clone();
+            loop {
+                let listed: Vec<_> = pin!(self.entries().list(proposals.clone()))
+                    .try_collect()
+                    .await?;
+                let best = listed.iter().filter_map(Stored::of);
+                let Some(best) = best.min_by(|one, next| one.version.cmp(&next.version)) else {
+                    break;
+                };
+                // The listing must begin after the proposal exists.
+                if std::mem::replace(&mut favoured, best.version.clone()) == best.version
+                    && self.accept(best, &listed).await?
+                {
+                    return Ok(favoured == own);
+                }
+            }
+            if let Some(found) = self.entries().find(self.with_id(&id), false).await? {
+                return Ok(found.id.at(0) == own.at(0));
+            }
+            // The proposal has expired, or the task that beat it has left the queue.
+        }
+    }
 
-fn joined(written: Option<Result<Written, JoinError>>) -> Result<Option<TaskTuple>, Error> {
-    match written {
-        Some(Ok(written)) => written,
-        Some(Err(panicked)) => std::panic::resume_unwind(panicked.into_panic()),
-        None => Ok(None),
+    /// Turns a proposal into a task, or removes it if its id is in use. Returns whether it made a task.
+    async fn accept(&self, proposal: Stored, listed: &[FoundVersion]) -> Result<bool, Error> {
+        let entries = self.entries();
+        let others = listed.iter().filter(|it| it.id != proposal.version);
+        let removals: Vec<_> = others
+            .map(|it| entries.compare_and_swap(&it.id, it.hash, None))
+            .collect();
+        let mut removals = futures_util::stream::iter(removals).buffer_unordered(CONCURRENT);
+        while removals.try_next().await?.is_some() {}
+        let id = self.with_id(&proposal.task.id);
+        let is_free = entries.find(id, false).await?.is_none();
+        let is_own = proposal.author == Some(entries.shared.public_key());
+        let task = is_free.then(|| proposal.task.queued().content(&proposal.access));
+        let task = task.map(|it| if is_own { it } else { it.anonymous() });
+        let swap = entries.compare_and_swap(&proposal.version, proposal.hash, task);
+        Ok(swap.await?.is_some() && is_free)
     }
 }

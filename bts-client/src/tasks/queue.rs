@@ -1,224 +1,190 @@
-//! The operations of a task queue on its space.
+//! Reads and replaces the entries of a queue.
 
-use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::future::ready;
 
-use super::error::TaskError;
-use super::task_tuple::{Holder, KINDS, RESULT, Row, State, TASK, TaskTuple};
-use super::{find, id};
+use bts_core::codec::encoded_len;
+use bts_core::content::NewTuple;
+use bts_core::ids::{ContentHash, PublicKey, VersionId};
+use bts_core::message::FoundVersion;
+use bts_core::template::Template;
+use futures_util::{Stream, TryStreamExt};
+
+use super::task::{self, DECLINED_TIER, Phase, Position, Task, TaskState};
+use crate::access::Access;
+use crate::entries::Entries;
 use crate::error::Error;
+use crate::large::reference::is_reference;
+use crate::large::{self, Upload};
 use crate::space::Space;
-use crate::template;
-use crate::template::TypedTemplate;
+use crate::tuple::Field;
 
-/// The first field of the tuple that closes a queue.
-const CLOSED: &str = "tasks are closed";
+/// Number of tasks that an operation on many tasks handles at the same time.
+pub(super) const CONCURRENT: usize = 64;
 
 #[derive(Clone, Debug)]
-pub(crate) struct Queue {
-    /// A raw handle, so that heartbeats and listings do not transfer large values.
+pub(super) struct Queue {
     pub(super) space: Space,
-    pub(crate) name: Arc<str>,
+    pub(super) name: String,
+}
+
+/// One version of a task.
+#[derive(Clone, Debug)]
+pub(super) struct Stored {
+    pub(super) version: VersionId,
+    pub(super) hash: ContentHash,
+    pub(super) author: Option<PublicKey>,
+    /// The submitter's access lists, which all steps keep.
+    pub(super) access: Access,
+    /// Whether it waited behind all others, because a worker had declined it.
+    pub(super) was_declined: bool,
+    pub(super) task: Task,
+}
+
+impl Stored {
+    /// Returns `None` if the tuple is malformed.
+    pub(super) fn of(found: &FoundVersion) -> Option<Self> {
+        Some(Self::with(found, Task::parse(&found.tuple)?))
+    }
+
+    pub(super) fn with(found: &FoundVersion, task: Task) -> Self {
+        let attributes = found.attributes.as_ref();
+        Self {
+            version: found.id.clone(),
+            hash: found.hash,
+            author: found.author(),
+            access: Access {
+                read: attributes.and_then(|it| it.read.clone()),
+                take: attributes.and_then(|it| it.take.clone()),
+            },
+            was_declined: attributes
+                .and_then(|it| it.rank)
+                .is_some_and(|it| it.tier == DECLINED_TIER),
+            task,
+        }
+    }
+
+    /// Returns the content of the next version. Only claims and results have an author, because other steps pass the task on.
+    pub(super) fn next_content(&self, next: &Task) -> NewTuple {
+        let content = next.content(&self.access);
+        match next.state {
+            TaskState::Running | TaskState::Done => content,
+            _ => content.anonymous(),
+        }
+    }
 }
 
 impl Queue {
-    pub(crate) fn new(space: &Space, name: &str) -> Self {
-        Self {
-            space: space.raw(),
-            name: name.into(),
-        }
+    pub(super) fn new(space: &Space, name: &str) -> Self {
+        let (space, name) = (space.clone(), name.into());
+        Self { space, name }
     }
 
-    /// Replaces this revision of a task, or removes it if `new` is `None`. Returns false if another process has replaced or removed
-    /// the revision.
-    pub(crate) async fn replace(
+    pub(super) fn without_timeout(&self) -> Self {
+        Self::new(&self.space.without_timeout(), &self.name)
+    }
+
+    pub(super) fn entries(&self) -> &Entries {
+        &self.space.entries
+    }
+
+    /// Returns the template for the tasks of this queue that have these fields.
+    pub(super) fn template<const N: usize>(&self, fields: [(Position, Field); N]) -> Template {
+        let queue = (Position::Queue, self.name.as_str().into());
+        task::template([queue].into_iter().chain(fields))
+    }
+
+    pub(super) fn in_state(&self, state: TaskState) -> Template {
+        self.template([(Position::State, state.name().into())])
+    }
+
+    pub(super) fn in_phase(&self, phase: Phase) -> Template {
+        self.template([(Position::Phase, phase.into())])
+    }
+
+    pub(super) fn with_id(&self, id: &str) -> Template {
+        self.template([(Position::Id, id.into())])
+    }
+
+    /// Reads a task. Fails with [`Error::Unreadable`] if its tuple is malformed.
+    pub(super) async fn find(&self, id: &str) -> Result<Option<Stored>, Error> {
+        let found = self.entries().find(self.with_id(id), false).await?;
+        found.as_ref().map(readable).transpose()
+    }
+
+    /// Lists tasks in the order of their ranks. Skips malformed tuples.
+    pub(super) fn list(
         &self,
-        old: &TaskTuple,
-        new: Option<&TaskTuple>,
+        template: Template,
+    ) -> impl Stream<Item = Result<Stored, Error>> + Send + use<> {
+        let all = self.entries().list(template);
+        all.try_filter_map(|found| ready(Ok(Stored::of(&found))))
+    }
+
+    /// Replaces or removes a version, and updates `stored`. Returns false if the version was gone.
+    pub(super) async fn replace(
+        &self,
+        stored: &mut Stored,
+        next: Option<Task>,
     ) -> Result<bool, Error> {
-        let template = find::revision(old.revision, &old.id, &self.name);
-        let space = self.writer(new.is_some_and(|new| new.is_report_after(old)));
-        let replaced = match new.map(TaskTuple::to_row) {
-            Some(row) => space.swapp(template, move |_| row.clone()).await?,
-            None => self.space.inp(template).await?,
+        let content = next.as_ref().map(|next| stored.next_content(next));
+        let swap = (self.entries()).compare_and_swap(&stored.version, stored.hash, content);
+        let Some(hash) = swap.await? else {
+            return Ok(false);
         };
-        Ok(replaced.is_some())
-    }
-
-    /// Claims any task that matches, if there is one. The template must find tasks in this state.
-    pub(crate) async fn claim(
-        &self,
-        state: State,
-        template: TypedTemplate<Row>,
-        holder: &Holder,
-    ) -> Result<Option<TaskTuple>, Error> {
-        let space = self.writer(state == State::Waiting);
-        let taken = space.swapp(template, self.claiming(holder)).await?;
-        Ok(taken
-            .map(self.claiming(holder))
-            .and_then(TaskTuple::from_row))
-    }
-
-    /// Claims a task in this state, waiting for one.
-    pub(crate) async fn claim_next(
-        &self,
-        state: State,
-        holder: &Holder,
-    ) -> Result<Option<TaskTuple>, Error> {
-        let template = find::in_state(state, &self.name);
-        let space = self.writer(state == State::Waiting);
-        let taken = space.swap(template, self.claiming(holder)).await?;
-        Ok(TaskTuple::from_row(self.claiming(holder)(taken)))
-    }
-
-    /// Returns the tasks that match. A task that changes during the call may be missing, or appear in several revisions.
-    pub(crate) async fn list(&self, template: TypedTemplate<Row>) -> Result<Vec<TaskTuple>, Error> {
-        let rows = self.space.rd_all(template).await?;
-        Ok(rows.into_iter().filter_map(TaskTuple::from_row).collect())
-    }
-
-    /// Returns a task that matches, if there is one.
-    pub(crate) async fn read(
-        &self,
-        template: TypedTemplate<Row>,
-    ) -> Result<Option<TaskTuple>, Error> {
-        let found = self.space.rdp(template).await?;
-        Ok(found.and_then(TaskTuple::from_row))
-    }
-
-    /// Returns whether the queue has no unfinished tasks. With `including_results`, unconfirmed results also count. A closed
-    /// queue stays empty, unless a client retries a failed task.
-    pub(crate) async fn is_empty(&self, including_results: bool) -> Result<bool, Error> {
-        let has = async |kind| {
-            let template = find::of_kind(kind, &self.name);
-            self.space.rdp(template).await.map(|found| found.is_some())
-        };
-        // Looks for tasks twice, because a retry may turn a result into a task between the first two reads.
-        let has_tasks =
-            has(TASK).await? || (including_results && (has(RESULT).await? || has(TASK).await?));
-        Ok(!has_tasks)
-    }
-
-    /// Returns whether a task still has to be done.
-    pub(crate) async fn is_unfinished(&self, id: &str) -> Result<bool, Error> {
-        let found = self.read(find::with_id(id, &self.name)).await?;
-        Ok(found.is_some_and(|tuple| tuple.is_unfinished()))
-    }
-
-    pub(crate) async fn is_closed(&self) -> Result<bool, Error> {
-        let closed = self.space.rdp(template![CLOSED, &*self.name]).await?;
-        Ok(closed.is_some())
-    }
-
-    pub(crate) async fn wait_until_closed(&self) -> Result<(), Error> {
-        self.space
-            .rd(template![CLOSED, &*self.name])
-            .await
-            .map(drop)
-    }
-
-    pub(crate) async fn close(&self) -> Result<(), Error> {
-        match self.is_closed().await? {
-            true => Ok(()),
-            false => self.space.out((CLOSED, &*self.name)).await.map(drop),
+        if let Some(task) = next {
+            (stored.version, stored.hash, stored.task) = (stored.version.next(), hash, task);
         }
+        Ok(true)
     }
 
-    /// Releases all tasks that a holder has claimed.
-    pub(crate) async fn return_all(&self, holder: &str, state: State) -> Result<(), Error> {
-        let template = find::held_by(holder, state, &self.name);
-        while self
-            .writer(false)
-            .swapp(&template, self.changing(TaskTuple::returned))
-            .await?
-            .is_some()
-        {}
-        Ok(())
-    }
-
-    /// Removes all tuples of the queue. Returns the number of removed tasks.
-    pub(crate) async fn clear(&self) -> Result<usize, Error> {
-        let mut removed = 0;
-        for kind in KINDS {
-            while self
-                .space
-                .inp(find::of_kind(kind, &self.name))
-                .await?
-                .is_some()
-            {
-                removed += 1;
+    /// Applies a step to a task if its state qualifies. Returns whether it did, or `None` if there is no such task.
+    pub(super) async fn change(
+        &self,
+        id: &str,
+        qualifies: impl Fn(TaskState) -> bool,
+        step: impl Fn(Task) -> Option<Task>,
+    ) -> Result<Option<bool>, Error> {
+        while let Some(mut stored) = self.find(id).await? {
+            if !qualifies(stored.task.state) {
+                return Ok(Some(false));
+            }
+            let next = step(stored.task.clone());
+            if self.replace(&mut stored, next).await? {
+                return Ok(Some(true));
             }
         }
-        while self
-            .space
-            .inp(template![CLOSED, &*self.name])
-            .await?
-            .is_some()
-        {}
-        Ok(removed)
+        Ok(None)
     }
 
-    /// Ends the claim of a holder that has exceeded its heartbeat timeout. Returns false if the task has changed meanwhile.
-    pub(crate) async fn expire(&self, task: TaskTuple) -> Result<bool, Error> {
-        let next = task.clone().expired();
-        self.replace(&task, Some(&next)).await
+    /// Moves a field into pieces if it exceeds `bytes_max`, or if it looks like a reference.
+    pub(super) async fn upload(
+        &self,
+        field: &mut Field,
+        bytes_max: usize,
+        access: &Access,
+    ) -> Result<Option<Upload>, Error> {
+        if encoded_len(field) <= bytes_max && !is_reference(field) {
+            return Ok(None);
+        }
+        let upload = large::upload(self.entries(), field, access.read.clone());
+        Box::pin(upload).await.map(Some)
     }
 
-    /// Removes these new tasks if the queue was closed while the client wrote them, because all workers may have ended already.
-    /// Claimed tasks stay. Fails with `TaskError::Closed` if it has removed a task.
-    pub(crate) async fn withdraw_if_closed(&self, new: &[String]) -> Result<(), TaskError> {
-        // A worker ends only after it has seen first that the queue is closed, and then that it is empty. So a task that a worker
-        // missed was written after the queue was closed, and this check detects that.
-        if !self.is_closed().await? {
-            return Ok(());
-        }
-        let mut is_refused = false;
-        for id in new {
-            let template = find::revision(0, id, &self.name);
-            is_refused |= self.space.inp(template).await?.is_some();
-        }
-        match is_refused {
-            true => Err(self.closed_error()),
+    /// Returns the value of a field that may be a reference. The inner error says why the value cannot be read.
+    pub(super) async fn download(&self, field: &Field) -> Result<Result<Field, String>, Error> {
+        let mut fields = [field.clone()];
+        let downloaded = match is_reference(field) {
+            true => Box::pin(self.space.download(&mut fields)).await?,
             false => Ok(()),
-        }
-    }
-
-    pub(crate) fn closed_error(&self) -> TaskError {
-        let queue = self.name.to_string();
-        TaskError::Closed { queue }
-    }
-
-    /// Returns the handle for a swap. Only the claims and reports of a worker are its own statements. Other steps pass on an input
-    /// or a result that another client has chosen.
-    fn writer(&self, is_own_statement: bool) -> Space {
-        let mut space = self.space.clone();
-        space.entries.options.is_anonymous = !is_own_statement;
-        space
-    }
-
-    /// Returns the function that claims a task. The timestamp of the claim is only for display, so it may differ between two calls
-    /// with the same tuple.
-    fn claiming(&self, holder: &Holder) -> impl Fn(Row) -> Row + Send + use<> {
-        let holder = holder.clone();
-        self.changing(move |task| task.claimed(&holder, now_ms()))
-    }
-
-    /// Returns the function that applies a step to the task in a tuple. A malformed tuple becomes a failed task. If it stayed, the
-    /// caller would find it again and again.
-    fn changing<S>(&self, step: S) -> impl Fn(Row) -> Row + Send + use<S>
-    where
-        S: Fn(TaskTuple) -> TaskTuple + Send,
-    {
-        let (space, queue) = (self.space.entries.name.clone(), Arc::clone(&self.name));
-        move |row| match TaskTuple::from_row(row.clone()) {
-            Some(task) => step(task).to_row(),
-            None => TaskTuple::rejected(row, id::new(space.as_str(), &queue)).to_row(),
-        }
+        };
+        let [value] = fields;
+        Ok(downloaded.map(|()| value))
     }
 }
 
-/// Returns the Unix time in milliseconds.
-pub(crate) fn now_ms() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    u64::try_from(now.unwrap_or_default().as_millis()).unwrap_or(u64::MAX)
+pub(super) fn readable(found: &FoundVersion) -> Result<Stored, Error> {
+    Stored::of(found).ok_or_else(|| Error::Unreadable {
+        signer: found.signer,
+        reason: "it is not a well-formed task".into(),
+    })
 }

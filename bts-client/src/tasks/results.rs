@@ -1,305 +1,268 @@
-//! Reads and confirms the results of tasks.
+//! Waits for tasks, and reads their results.
 
-use std::convert::Infallible;
-use std::future::poll_fn;
+use std::collections::{HashSet, VecDeque};
 use std::marker::PhantomData;
-use std::pin::{Pin, pin};
-use std::sync::Arc;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
-use futures_util::Stream;
+use bts_core::ids::VersionId;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt, TryStreamExt};
 use serde::de::DeserializeOwned;
-use tokio::sync::mpsc;
-use tokio::task::JoinSet;
 
-use super::claim::Claimer;
-use super::error::TaskError;
-use super::heartbeat::{HeldTask, Reaper};
-use super::queue::Queue;
-use super::task_tuple::{State, TaskTuple};
-use super::work::until_done;
-use super::{Order, Tasks};
+use super::Tasks;
+use super::error::{Failed, TaskError};
+use super::queue::{Queue, Stored, readable};
+use super::task::{Phase, Position, Task, TaskState};
+use crate::config::Timeout;
 use crate::error::Error;
+use crate::stream::ResultStream;
 use crate::tuple::Field;
 use crate::value::from_field;
+use crate::watch::{Observed, Watch, WatchOptions};
 
-/// Number of results that a reader claims at the same time, before the caller asks for them.
-const PREFETCH: usize = 8;
-const UNREADABLE: &str = "a reader cannot read the task";
+/// Shortest and longest time after which a waiting client checks that the task still exists.
+const RECHECKS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(16));
+/// The least time that [`Handle::wait`] gives the replicas to answer.
+const READ_TIME: Duration = Duration::from_secs(5);
+/// Number of results that [`Tasks::follow`] remembers, to skip them if it has to list all results again.
+const SEEN_MAX: usize = 200_000;
 
-/// A task that has ended.
-#[allow(missing_docs)]
+/// A task in a queue. Dropping the handle does not affect the task.
+#[derive(Debug)]
+pub struct Handle<R> {
+    pub(super) queue: Queue,
+    id: String,
+    is_new: bool,
+    result: PhantomData<fn() -> R>,
+}
+
+/// A finished task.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Finished<T, R> {
-    /// The id that `push` returned.
+    /// The id of the task.
     pub id: String,
+    /// The value that was pushed.
     pub task: T,
+    /// The result, or why there is none.
     pub result: Result<R, Failed>,
 }
 
-/// Why a task has no result.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{}", errors.last().map_or("unknown error", String::as_str))]
-pub struct Failed {
-    /// The latest errors of the task, at most 10, the oldest first.
-    pub errors: Vec<String>,
-}
-
-/// The results of a queue, as a stream. Ends when the queue is closed and all results are confirmed.
-///
-/// Asking for the next result confirms the previous one. **Call [`finish`](Self::finish) if you stop before the end of the
-/// stream**; otherwise the last result is delivered again, as after a crash.
-#[derive(Debug)]
-pub struct Results<T, R> {
-    claimed: mpsc::Receiver<Result<Claimed, TaskError>>,
-    consumed: mpsc::UnboundedSender<Consumed>,
-    /// The result that the caller is processing.
-    current: Option<HeldTask>,
-    types: PhantomData<fn(T) -> R>,
-}
-
-/// A result that the reader has claimed.
-#[derive(Debug)]
-struct Claimed {
-    tuple: TaskTuple,
-    held: HeldTask,
-    /// The task and its result, with their large values, or the reason why these cannot be read.
-    values: Result<[Field; 2], String>,
-}
-
-/// A result that the caller has confirmed, or could not decode. In the second case, the error says why.
-type Consumed = (HeldTask, Result<(), String>);
-
-impl<T: DeserializeOwned, R: DeserializeOwned> Tasks<T, R> {
-    /// Returns the results of all tasks in the queue, in no order. Several readers share them: each result goes to one reader,
-    /// which need not be the program that pushed the task. Call this within a tokio runtime.
-    pub fn results(&self) -> Results<T, R> {
-        let (claims, claimed) = mpsc::channel(1);
-        let (consumed, confirmations) = mpsc::unbounded_channel();
-        let holder = self.new_holder();
-        let reader = Reader {
-            name: holder.name.clone(),
-            queue: self.queue.clone(),
-            claimer: Arc::new(Claimer::new(
-                self.queue.clone(),
-                State::Finished,
-                holder,
-                Order::Any,
-            )),
-            claims,
-        };
-        let reaper = Reaper::new(&self.queue);
-        tokio::spawn(reader.run(confirmations, reaper, self.heartbeat_timeout));
-        Results {
-            claimed,
-            consumed,
-            current: None,
-            types: PhantomData,
+impl<R> Handle<R> {
+    pub(super) fn new(queue: &Queue, id: String, is_new: bool) -> Self {
+        Self {
+            queue: queue.clone(),
+            id,
+            is_new,
+            result: PhantomData,
         }
     }
 
-    /// Claims one result, waiting for one. `None` means that the queue is closed and all results are confirmed. Dropping the
-    /// future has the same effect as for [`claim`](Self::claim). [`results`](Self::results) is faster, because it claims ahead.
-    pub async fn claim_result(&self) -> Result<Option<(Finished<T, R>, ResultClaim)>, TaskError> {
-        let holder = self.new_holder();
-        let claimer = Claimer::new(self.queue.clone(), State::Finished, holder, Order::Any);
-        self.reaper.begin(&self.queue, self.heartbeat_timeout / 2);
-        let Claimed {
-            tuple,
-            held,
-            values,
-        } = tokio::select! {
-            claimed = claim_one(&self.queue, &claimer) => claimed?,
-            done = until_done(&self.queue, true) => return done.map(|()| None),
+    /// Returns the id, with which any process can get [another handle](Tasks::task).
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Returns whether the push that returned this handle added the task. Otherwise a task with this id existed already.
+    pub fn is_new(&self) -> bool {
+        self.is_new
+    }
+
+    /// Waits until the task has finished, and returns its result. The result stays in the queue.
+    ///
+    /// Fails with [`TaskError::Failed`] if the task has failed, with [`TaskError::Gone`] if its result was dropped, and with
+    /// [`TaskError::Unfinished`] after the time that [`with_timeout`](crate::Space::with_timeout) has set.
+    pub async fn wait(&self) -> Result<R, TaskError>
+    where
+        R: DeserializeOwned,
+    {
+        let (id, mut queue) = (self.id.clone(), self.queue.clone());
+        let mut after = Duration::MAX;
+        if let Timeout::Total(total) = queue.entries().timeout {
+            // Even a short timeout leaves time for one read.
+            queue.space.entries.timeout = Timeout::ExceptWaiting(total.max(READ_TIME));
+            after = total;
+        }
+        let finished = match queue.find(&id).await? {
+            Some(open) if !open.task.state.is_finished() => {
+                let finished = queue.until_finished(&id, open.task.last_phase());
+                let (finished, id) = (tokio::time::timeout(after, finished).await, id.clone());
+                finished.map_err(|_| TaskError::Unfinished { id, after })??
+            }
+            found => found,
         };
-        let id = tuple.id.clone();
-        match decode(tuple, values) {
-            Ok(finished) => Ok(Some((finished, ResultClaim(held)))),
-            Err(reason) => {
-                let error = format!("{UNREADABLE}: {reason}");
-                held.end(|tuple| Some(tuple.unreadable(&error))).await?;
-                Err(TaskError::WrongType { id, reason })
+        let result = match finished {
+            Some(finished) => queue.result_of(&finished.task).await?,
+            None => None,
+        };
+        match result {
+            Some(result) => result.map_err(|failed| TaskError::Failed { id, failed }),
+            None => Err(queue.gone(&id).await),
+        }
+    }
+
+    /// Removes the task if it has finished. Returns whether it did. Its id is then free again.
+    pub async fn remove(&self) -> Result<bool, TaskError> {
+        let removed = (self.queue).change(&self.id, TaskState::is_finished, |_| None);
+        Ok(removed.await? == Some(true))
+    }
+}
+
+impl<R> Clone for Handle<R> {
+    fn clone(&self) -> Self {
+        Self::new(&self.queue, self.id.clone(), self.is_new)
+    }
+}
+
+impl<T, R> Tasks<T, R> {
+    /// Returns a handle for the task with this id, without checking that it exists.
+    pub fn task(&self, id: impl Into<String>) -> Handle<R> {
+        Handle::new(&self.queue, id.into(), false)
+    }
+}
+
+impl<T, R> Tasks<T, R>
+where
+    T: DeserializeOwned + Send + 'static,
+    R: DeserializeOwned + Send + 'static,
+{
+    /// Returns the finished tasks, roughly in the order in which they finished. They stay in the queue. A task or result of another
+    /// type causes [`Error::BadValue`], after which the stream continues.
+    pub fn results(&self) -> ResultStream<Finished<T, R>> {
+        let listed = self.queue.list(self.queue.in_phase(Phase::Finished));
+        self.decoded(listed.map_ok(|stored| stored.task))
+    }
+
+    /// Returns the finished tasks like [`results`](Self::results), and then all that finish later. The stream skips only results
+    /// that are dropped or removed while it lags behind. A task that is retried appears again.
+    pub async fn follow(&self) -> Result<ResultStream<Finished<T, R>>, TaskError> {
+        let (queue, template) = (self.queue.clone(), self.queue.in_phase(Phase::Finished));
+        let follower = Follower {
+            watch: Watch::start(queue.entries(), template.clone(), WatchOptions::default()).await?,
+            listing: Some(queue.list(template).boxed()),
+            queue,
+            seen: HashSet::new(),
+            seen_order: VecDeque::new(),
+        };
+        Ok(self.decoded(stream::unfold(follower, |mut it| async {
+            Some((it.next().await, it))
+        })))
+    }
+
+    fn decoded(
+        &self,
+        tasks: impl Stream<Item = Result<Task, Error>> + Send + 'static,
+    ) -> ResultStream<Finished<T, R>> {
+        let queue = self.queue.clone();
+        ResultStream::new(tasks.try_filter_map(move |stored| {
+            let queue = queue.clone();
+            async move {
+                let task = queue.value_of(&stored, &stored.input).await?;
+                let (result, id) = (queue.result_of(&stored).await?, stored.id);
+                Ok(task
+                    .zip(result)
+                    .map(|(task, result)| Finished { id, task, result }))
+            }
+        }))
+    }
+}
+
+impl Queue {
+    /// Waits until a task has entered its last phase. Returns `None` if the task is gone.
+    pub(super) async fn until_finished(
+        &self,
+        id: &str,
+        phase: Phase,
+    ) -> Result<Option<Stored>, Error> {
+        let template = self.template([(Position::Phase, phase.into()), (Position::Id, id.into())]);
+        let finished = async {
+            let found = self.entries().find(template, true).await?;
+            found.as_ref().map(readable).transpose()
+        };
+        let gone = async {
+            let mut pause = RECHECKS.0;
+            loop {
+                tokio::time::sleep(pause).await;
+                match self.find(id).await? {
+                    Some(open) if !open.task.state.is_finished() => {}
+                    found => return Ok(found),
+                }
+                pause = RECHECKS.1.min(2 * pause);
+            }
+        };
+        tokio::select! {
+            biased;
+            finished = finished => finished,
+            gone = gone => gone,
+        }
+    }
+
+    /// Returns the result of a finished task, or `None` if the task was dropped before the client had read all pieces.
+    pub(super) async fn result_of<R: DeserializeOwned>(
+        &self,
+        task: &Task,
+    ) -> Result<Option<Result<R, Failed>>, Error> {
+        match task.state {
+            TaskState::Done => Ok(self.value_of(task, &task.output).await?.map(Ok)),
+            _ => Ok(Some(Err(task.failure()))),
+        }
+    }
+
+    async fn value_of<V: DeserializeOwned>(
+        &self,
+        task: &Task,
+        field: &Field,
+    ) -> Result<Option<V>, Error> {
+        let value = self.download(field).await?;
+        if value.is_err() && self.find(&task.id).await?.is_none() {
+            return Ok(None);
+        }
+        let name = format!("task {}", task.id);
+        let value = value.and_then(|it| from_field(&it));
+        value
+            .map(Some)
+            .map_err(|reason| Error::BadValue { name, reason })
+    }
+}
+
+/// Combines a watch of results with listings, which fill the gaps of the watch.
+struct Follower {
+    queue: Queue,
+    watch: Watch,
+    listing: Option<BoxStream<'static, Result<Stored, Error>>>,
+    seen: HashSet<VersionId>,
+    seen_order: VecDeque<VersionId>,
+}
+
+impl Follower {
+    async fn next(&mut self) -> Result<Task, Error> {
+        loop {
+            let Some((version, task)) = self.next_reported().await? else {
+                continue;
+            };
+            if self.seen.insert(version.clone()) {
+                self.seen_order.push_back(version);
+                if self.seen_order.len() > SEEN_MAX {
+                    self.seen_order.pop_front().map(|it| self.seen.remove(&it));
+                }
+                return Ok(task);
             }
         }
     }
-}
 
-/// The claim on a result, from [`Tasks::claim_result`]. If it is dropped, the result returns to the queue after the heartbeat
-/// timeout.
-#[derive(Debug)]
-pub struct ResultClaim(HeldTask);
-
-impl ResultClaim {
-    /// Removes the result from the queue. A failed task stays, so that it can be retried.
-    pub async fn confirm(self) -> Result<(), TaskError> {
-        self.0.end(TaskTuple::confirmed).await
-    }
-
-    /// Returns the result to the queue.
-    pub async fn abandon(self) -> Result<(), TaskError> {
-        self.0.end(|tuple| Some(tuple.returned())).await
-    }
-}
-
-impl<T: DeserializeOwned, R: DeserializeOwned> Results<T, R> {
-    /// Returns the next result, waiting for one, and confirms the previous one. `None` means that the queue is closed and all
-    /// results are confirmed.
-    pub async fn next(&mut self) -> Option<Result<Finished<T, R>, TaskError>> {
-        poll_fn(|context| Pin::new(&mut *self).poll_next(context)).await
-    }
-
-    /// Stops reading, and confirms the last result.
-    pub async fn finish(mut self) -> Result<(), TaskError> {
-        self.consume_current(Ok(()));
-        let (consumed, _) = mpsc::unbounded_channel();
-        drop(std::mem::replace(&mut self.consumed, consumed));
-        while let Some(claimed) = self.claimed.recv().await {
-            claimed?;
+    async fn next_reported(&mut self) -> Result<Option<(VersionId, Task)>, Error> {
+        if let Some(listing) = &mut self.listing {
+            if let Some(stored) = listing.try_next().await? {
+                return Ok(Some((stored.version, stored.task)));
+            }
+            self.listing = None;
         }
-        Ok(())
-    }
-
-    /// Stops reading, and returns the last result to the queue. Call this if you could not use the result.
-    pub async fn abandon(mut self) -> Result<(), TaskError> {
-        self.current = None;
-        self.finish().await
-    }
-
-    fn consume_current(&mut self, result: Result<(), String>) {
-        if let Some(held) = self.current.take() {
-            // The reader may have ended with an error, which the caller gets.
-            let _ = self.consumed.send((held, result));
-        }
-    }
-
-    fn read(&mut self, claimed: Claimed) -> Result<Finished<T, R>, TaskError> {
-        self.current = Some(claimed.held);
-        let id = claimed.tuple.id.clone();
-        decode(claimed.tuple, claimed.values).map_err(|reason| {
-            self.consume_current(Err(format!("{UNREADABLE}: {reason}")));
-            TaskError::WrongType { id, reason }
+        Ok(match self.watch.next().await? {
+            Observed::Event(event) => Task::parse(&event.tuple).map(|task| (event.id, task)),
+            Observed::Missed => {
+                let template = self.queue.in_phase(Phase::Finished);
+                self.listing = Some(self.queue.list(template).boxed());
+                None
+            }
         })
-    }
-}
-
-fn decode<T: DeserializeOwned, R: DeserializeOwned>(
-    TaskTuple { id, notes, .. }: TaskTuple,
-    values: Result<[Field; 2], String>,
-) -> Result<Finished<T, R>, String> {
-    let [input, output] = values?;
-    let result = match notes.has_failed {
-        true => Err(Failed {
-            errors: notes.errors,
-        }),
-        false => Ok(from_field(&output)?),
-    };
-    let task = from_field(&input)?;
-    Ok(Finished { id, task, result })
-}
-
-impl<T, R> Drop for Results<T, R> {
-    fn drop(&mut self) {
-        if self.current.is_some() {
-            tracing::warn!(
-                "the last result was not confirmed by Results::finish, so it is delivered again"
-            );
-        }
-    }
-}
-
-impl<T: DeserializeOwned, R: DeserializeOwned> Stream for Results<T, R> {
-    type Item = Result<Finished<T, R>, TaskError>;
-
-    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.consume_current(Ok(()));
-        let claimed = std::task::ready!(self.claimed.poll_recv(context));
-        Poll::Ready(claimed.map(|claimed| self.read(claimed?)))
-    }
-}
-
-/// The background part of [`Results`]. It claims results, and removes the confirmed ones.
-struct Reader {
-    name: String,
-    queue: Queue,
-    claimer: Arc<Claimer>,
-    claims: mpsc::Sender<Result<Claimed, TaskError>>,
-}
-
-impl Reader {
-    async fn run(
-        self,
-        mut confirmations: mpsc::UnboundedReceiver<Consumed>,
-        reaper: Reaper,
-        timeout: Duration,
-    ) {
-        let mut removing = JoinSet::new();
-        let mut claiming = JoinSet::new();
-        for _ in 0..PREFETCH {
-            let (queue, claims) = (self.queue.clone(), self.claims.clone());
-            claiming.spawn(claim_all(queue, Arc::clone(&self.claimer), claims));
-        }
-        claiming.spawn(async move { match reaper.run(timeout / 2).await {} });
-        let mut done = pin!(until_done(&self.queue, true));
-        let ended = loop {
-            tokio::select! {
-                consumed = confirmations.recv() => match consumed {
-                    Some(consumed) => {
-                        removing.spawn(remove(consumed, self.claims.clone()));
-                    }
-                    None => break Ok(()),
-                },
-                // A finished task keeps its memory until it is joined.
-                Some(_) = removing.join_next() => {}
-                Some(ended) = claiming.join_next() => match ended {
-                    Ok(Err(error)) => break Err(error.into()),
-                    Ok(Ok(never)) => match never {},
-                    Err(_) => break Ok(()), // The runtime is shutting down.
-                },
-                done = &mut done => break done,
-            }
-        };
-        claiming.shutdown().await;
-        while removing.join_next().await.is_some() {}
-        let returned = self.queue.return_all(&self.name, State::Reading).await;
-        if let Err(error) = ended.and(returned.map_err(TaskError::from)) {
-            let _ = self.claims.send(Err(error)).await;
-        }
-    }
-}
-
-async fn claim_all(
-    queue: Queue,
-    claimer: Arc<Claimer>,
-    claims: mpsc::Sender<Result<Claimed, TaskError>>,
-) -> Result<Infallible, Error> {
-    loop {
-        let claimed = claim_one(&queue, &claimer).await?;
-        if claims.send(Ok(claimed)).await.is_err() {
-            // The stream was dropped, so `Reader::run` is about to abort this future.
-            std::future::pending::<()>().await;
-        }
-    }
-}
-
-async fn claim_one(queue: &Queue, claimer: &Claimer) -> Result<Claimed, Error> {
-    let tuple = claimer.next().await?;
-    let held = HeldTask::new(queue, tuple.clone());
-    let mut values = [tuple.input.clone(), tuple.output.clone()];
-    let values = queue.space.download(&mut values).await?.map(|()| values);
-    Ok(Claimed {
-        tuple,
-        held,
-        values,
-    })
-}
-
-async fn remove((held, result): Consumed, errors: mpsc::Sender<Result<Claimed, TaskError>>) {
-    let ended = held.end(|tuple| match result {
-        Ok(()) => tuple.confirmed(),
-        Err(error) => Some(tuple.unreadable(&error)),
-    });
-    if let Err(error) = ended.await {
-        let _ = errors.send(Err(error)).await;
     }
 }

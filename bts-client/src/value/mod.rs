@@ -11,10 +11,6 @@ use serde::de::DeserializeOwned;
 
 use crate::tuple::{Field, ToTupleError, Tuple, from_tuple, to_tuple};
 
-/// The length, encoded as JSON, at which [`shortened`] cuts a text, such as an error or a progress report. Ten such errors fit into
-/// the notes of a task.
-const TEXT_BYTES_MAX: usize = 500;
-
 const AMBIGUOUS: &str = "the value may be text or JSON, and its type accepts both: use a struct, a map, a list or a string";
 
 pub(crate) fn to_field<T: Serialize + ?Sized>(value: &T) -> Result<Field, String> {
@@ -50,16 +46,26 @@ fn is_ambiguous<T: DeserializeOwned>(text: &str) -> bool {
         && serde_json::from_value::<T>(text.into()).is_ok()
 }
 
-/// Shortens a text that would be too long as JSON, in which a control character takes six bytes.
-pub(crate) fn shortened(text: &str) -> String {
-    let mut bytes = 0;
-    for (at, character) in text.char_indices() {
-        bytes += serde_json::to_string(&character).map_or(0, |quoted| quoted.len() - 2);
-        if bytes > TEXT_BYTES_MAX {
-            return format!("{}...", &text[..at]);
-        }
+/// Cuts out the middle of a text that would exceed `bytes_max` as JSON, in which a control character takes six bytes. Keeps more of
+/// the end, where tracebacks and logs have their point.
+pub(crate) fn shortened(text: &str, bytes_max: usize) -> String {
+    const CUT: &str = " ... ";
+    fn fitting(characters: impl Iterator<Item = char>, mut left: usize) -> usize {
+        let fits = |it: &char| {
+            let escaped = if it.is_ascii_control() { 6 } else { 2 };
+            let is_escaped = it.is_ascii_control() || matches!(it, '"' | '\\');
+            let rest = left.checked_sub(if is_escaped { escaped } else { it.len_utf8() });
+            rest.map(|rest| left = rest).is_some()
+        };
+        characters.take_while(fits).map(char::len_utf8).sum()
     }
-    text.into()
+    if fitting(text.chars(), bytes_max) == text.len() {
+        return text.into();
+    }
+    let room = bytes_max - CUT.len();
+    let head = fitting(text.chars(), room / 4);
+    let tail = fitting(text.chars().rev(), room - room / 4);
+    [&text[..head], CUT, &text[text.len() - tail..]].concat()
 }
 
 #[cfg(test)]
@@ -171,8 +177,8 @@ mod tests {
 
     #[test]
     fn value_long_texts_are_shortened_between_characters() {
-        let shown = shortened(&"\u{e9}".repeat(TEXT_BYTES_MAX));
-        assert!(shown.ends_with("\u{e9}...") && shown.len() <= TEXT_BYTES_MAX + 3);
-        assert_eq!(shortened("short"), "short");
+        let long = format!("begin{}end", "\u{e9}".repeat(100));
+        assert_eq!(shortened(&long, 21), "begi ... \u{e9}\u{e9}\u{e9}\u{e9}end");
+        assert_eq!(shortened("short", 5), "short");
     }
 }

@@ -169,8 +169,8 @@ pub enum Outcome {
     Found(FoundVersion),
     /// The tuple that `in` or `inp` has taken.
     Taken(FoundVersion),
-    /// The tuple that a swap has replaced.
-    Swapped(FoundVersion),
+    /// The tuple that a swap has replaced, and the hash of its replacement.
+    Swapped(FoundVersion, ContentHash),
     /// The tuple that the [`TakeCallback`] has declined, or an equal one. It was present at some instant during the operation.
     Declined(FoundVersion),
     /// Nothing matched at some instant during the operation. For a compare-and-swap: the version is removed.

@@ -17,7 +17,7 @@ fn swap_r43c_takes_its_own_replacement_next() {
     let mut harness = Harness::of_four();
     let (_, entry, request) = harness.take_until_sent(true, swap_for(tuple(2)));
     harness.replies(0..4, request, &ReplyBody::Voted);
-    assert!(matches!(harness.outcome(), Outcome::Swapped(_)));
+    assert!(matches!(harness.outcome(), Outcome::Swapped(..)));
     harness.take(true, None);
     let (request, take, sent) = harness.take_request();
     assert_eq!(take.id, entry.id.next());
@@ -32,7 +32,7 @@ fn swap_r43c_leaves_its_replacement_to_competing_clients() {
     let mut harness = Harness::of_four();
     let (_, _, request) = harness.take_until_sent(true, swap_for(tuple(2)));
     harness.replies(0..2, request, &ReplyBody::Won);
-    assert!(matches!(harness.outcome(), Outcome::Swapped(_)));
+    assert!(matches!(harness.outcome(), Outcome::Swapped(..)));
     harness.take(true, None);
     harness.read_request();
 }
@@ -51,7 +51,7 @@ fn swap_r43c_skips_its_replacement_without_the_right_to_take() {
     };
     let (_, _, request) = harness.take_until_sent(false, swap_for(replacement));
     harness.replies(0..4, request, &ReplyBody::Voted);
-    assert!(matches!(harness.outcome(), Outcome::Swapped(_)));
+    assert!(matches!(harness.outcome(), Outcome::Swapped(..)));
     harness.take(false, None);
     harness.read_request();
 }
@@ -70,7 +70,7 @@ fn swap_requests_missing_content() {
     harness.reply(sent[0].to, sent[0].request, content_of(&entry));
     let (request, _, _) = harness.take_request();
     harness.replies(0..4, request, &ReplyBody::Voted);
-    assert!(matches!(harness.outcome(), Outcome::Swapped(taken) if taken.id == entry.id));
+    assert!(matches!(harness.outcome(), Outcome::Swapped(taken, _) if taken.id == entry.id));
 }
 
 /// If a swap declines the tuple, the client reads it again like `rdp`. The first replies were only hints, and may be about an

@@ -286,7 +286,7 @@ fn a5_disconnected_winner_learns_that_it_won() {
     assert_eq!(found.tuple, tuple("count 2"), "decided without it");
     c.world.discard(lost);
     c.heal();
-    assert!(matches!(c.finish(handle), Outcome::Swapped(_)));
+    assert!(matches!(c.finish(handle), Outcome::Swapped(..)));
     assert_eq!(c.rdp(writer, template("count 1")), None);
     c.check_history();
 }

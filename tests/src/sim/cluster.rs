@@ -250,7 +250,7 @@ impl Cluster {
     ) -> Option<FoundVersion> {
         let handle = self.start_swap(client, template, replacement);
         match self.finish(handle) {
-            Outcome::Swapped(taken) => Some(taken),
+            Outcome::Swapped(taken, _) => Some(taken),
             Outcome::None => None,
             other => panic!("a swap ended with {other:?}"),
         }

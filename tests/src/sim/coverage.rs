@@ -274,7 +274,7 @@ impl Coverage {
         self.mark(match outcome {
             Outcome::None if is_of_key => "compare-and-swap lost",
             Outcome::None => "absence proven",
-            Outcome::Swapped(_) => "swap decided",
+            Outcome::Swapped(..) => "swap decided",
             Outcome::Replaced(_) => "compare-and-swap won",
             Outcome::Refused(Refused::Forbidden(_)) if is_of_key => "compare-and-swap forbidden",
             Outcome::Refused(Refused::Excluded) => "client excluded",

@@ -150,7 +150,7 @@ impl World {
         let found = match outcome {
             Outcome::Found(it)
             | Outcome::Taken(it)
-            | Outcome::Swapped(it)
+            | Outcome::Swapped(it, _)
             | Outcome::Declined(it) => std::slice::from_ref(it),
             Outcome::Listed(all, _) => all,
             _ => &[],

@@ -169,7 +169,7 @@ impl Take {
                 .on_won(step, unused, attempt, keeps_replacement);
         }
         if self.is_swap() {
-            return self.finish(step, Outcome::Swapped(choice));
+            return self.finish(step, Outcome::Swapped(choice, attempt.replacement_hash()));
         }
         if self.is_cancelled {
             let out = Op::put_back(choice.clone());

@@ -1,0 +1,255 @@
+//! The tuple and the attributes that store a task.
+
+use bts_core::codec::encoded_len;
+use bts_core::content::{Attributes, NewTuple};
+use bts_core::expiry::{Expiry, Patch};
+use bts_core::rank::Rank;
+use bts_core::template::{Pattern, Template};
+
+use super::{
+    ERRORS_MAX, Notes, PLACES_PER_MS, Priority, TRIED_MAX, Task, TaskState, check_id, check_queue,
+    millis, now_ms, place,
+};
+use crate::access::Access;
+use crate::large::reference::referenced_bytes;
+use crate::tuple::{Field, Tuple};
+
+/// The first field of a task.
+pub(in crate::tasks) const TASK: &str = "task";
+/// The first field of a task whose id may not be unique yet.
+pub(in crate::tasks) const PROPOSAL: &str = "task proposal";
+pub(in crate::tasks) const FIELDS: usize = 12;
+
+/// Limits on the encoded parts of a task. Longer inputs and outputs are stored in pieces. Together with the limits on errors and
+/// reports, they ensure that the result of every step fits into a tuple.
+pub(in crate::tasks) const INPUT_BYTES_MAX: usize = 20 * 1024;
+pub(in crate::tasks) const OUTPUT_BYTES_MAX: usize = 16 * 1024;
+pub(in crate::tasks) const WINDOW_BYTES_MAX: usize = 6 * 1024;
+const SHORT_BYTES_MAX: usize = 1024;
+/// The parts that change from state to state are padded to this length. So the steps of a task with a short result do not lengthen
+/// it, and a queue can be emptied even if quotas or disks are full.
+const PADDED_BYTES: usize = 400;
+/// The bytes of a quota that a finished task uses besides its fields: the overhead of a content, and the decision that wrote it.
+const OVERHEAD_BYTES: u64 = 3 * 1024;
+
+/// The tier of tasks whose dependencies need a check. The check is quick, and must see the results before they are dropped.
+const CHECK_TIER: u8 = 0;
+pub(in crate::tasks) const DECLINED_TIER: u8 = Rank::TIER_MAX;
+
+/// The positions of the fields that templates and patches name. The input, the output, `after`, the spec and the notes follow.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::tasks) enum Position {
+    Kind,
+    Queue,
+    Phase,
+    State,
+    Id,
+    /// About the bytes that a finished task uses. There are few different values, so that replicas can count by them.
+    Size,
+    Lost,
+}
+
+/// A group of states. One read can prove that a queue has no task in a phase.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::tasks) enum Phase {
+    Open,
+    Finished,
+    /// Finished, and kept until its owner removes it.
+    Owned,
+}
+
+impl From<Phase> for Field {
+    fn from(phase: Phase) -> Self {
+        Self::from(match phase {
+            Phase::Open => "open",
+            Phase::Finished => "finished",
+            Phase::Owned => "owned",
+        })
+    }
+}
+
+/// Returns the template for the tasks that have these fields.
+pub(in crate::tasks) fn template(fields: impl IntoIterator<Item = (Position, Field)>) -> Template {
+    let mut patterns = vec![Pattern::Any; FIELDS];
+    for (position, field) in [(Position::Kind, TASK.into())].into_iter().chain(fields) {
+        patterns[position as usize] = Pattern::Exact(field);
+    }
+    Template(patterns)
+}
+
+impl Task {
+    /// Reads a task or a proposal. Returns `None` if no correct client could have written the tuple.
+    pub(in crate::tasks) fn parse(tuple: &Tuple) -> Option<Self> {
+        use Field::{Int, Text};
+        let [
+            _,
+            Text(queue),
+            phase,
+            Text(state),
+            Text(id),
+            _,
+            Int(lost),
+            input,
+            output,
+            after,
+            Text(spec),
+            Text(notes),
+        ] = tuple.fields()
+        else {
+            return None;
+        };
+        let task = Self {
+            queue: queue.clone(),
+            id: id.clone(),
+            state: TaskState::named(state)?,
+            lost: u32::try_from(*lost).ok()?,
+            input: input.clone(),
+            output: output.clone(),
+            after: after.clone(),
+            spec: serde_json::from_str(spec).ok()?,
+            notes: serde_json::from_str(notes).ok()?,
+            timer: None,
+        };
+        let is_well_formed = check_queue(queue).and(check_id(id)).is_ok()
+            && *phase == task.phase().into()
+            && encoded_len(input) <= INPUT_BYTES_MAX
+            && encoded_len(output) <= OUTPUT_BYTES_MAX
+            && encoded_len(after).max(spec.len()) <= SHORT_BYTES_MAX
+            && task.notes.is_bounded();
+        is_well_formed.then_some(task)
+    }
+
+    /// Returns the content that stores the task.
+    pub(in crate::tasks) fn content(&self, access: &Access) -> NewTuple {
+        let attributes = self.attributes(access);
+        let (phase, state) = (Field::from(self.phase()), Field::from(self.state.name()));
+        let mut notes = json(&self.notes);
+        let size = Field::from(self.size(notes.len()));
+        let timers = (&attributes.expiry, &attributes.patch, attributes.rank);
+        let used = encoded_len(&(&phase, &state, &size, &self.output, timers)) + notes.len();
+        let padded = PADDED_BYTES + encoded_len(&self.end_with_owner());
+        // The notes of a task without a worker are so long that their length takes the most bytes, so no step adds to these.
+        notes.extend(std::iter::repeat_n(' ', padded.saturating_sub(used)));
+        let tuple = Tuple(vec![
+            TASK.into(),
+            self.queue.as_str().into(),
+            phase,
+            state,
+            self.id.as_str().into(),
+            size,
+            self.lost.into(),
+            self.input.clone(),
+            self.output.clone(),
+            self.after.clone(),
+            json(&self.spec).into(),
+            notes.into(),
+        ]);
+        let attributes = Some(attributes);
+        NewTuple { tuple, attributes }
+    }
+
+    /// Returns the phase in which the task will be once it has finished.
+    pub(in crate::tasks) fn last_phase(&self) -> Phase {
+        match self.spec.owner {
+            Some(_) => Phase::Owned,
+            None => Phase::Finished,
+        }
+    }
+
+    /// Returns about the bytes that the task uses, rounded up to 3 significant bits. Returns 0 unless retention limits the task.
+    pub(in crate::tasks) fn size(&self, notes_bytes: usize) -> u64 {
+        if self.phase() != Phase::Finished {
+            return 0;
+        }
+        let of_field = |field: &Field| {
+            let pieces = referenced_bytes(std::slice::from_ref(field)).min(1 << 48);
+            pieces + encoded_len(field) as u64
+        };
+        let fields = [&self.input, &self.output, &self.after].map(of_field);
+        let bytes = OVERHEAD_BYTES + notes_bytes as u64 + fields.iter().sum::<u64>();
+        bytes.next_multiple_of(1 << (bytes.ilog2() - 2))
+    }
+
+    fn phase(&self) -> Phase {
+        match self.state.is_finished() {
+            true => self.last_phase(),
+            false => Phase::Open,
+        }
+    }
+
+    fn attributes(&self, access: &Access) -> Attributes {
+        let is_finished = self.state.is_finished();
+        let timer = self.timer.as_ref();
+        let timer = timer.filter(|_| self.phase() != Phase::Owned);
+        let expiry = timer.map(|timer| Expiry {
+            ttl_ms: millis(timer.time),
+            written_at_ms: now_ms(),
+            parent: timer.parent.clone().map(Box::new),
+        });
+        let patch = timer.filter(|_| !is_finished).map(|timer| {
+            let lost = self.lost.saturating_add(timer.counts.into());
+            Box::new(Patch {
+                fields: vec![
+                    (Position::State as u8, TaskState::Waiting.name().into()),
+                    (Position::Lost as u8, lost.into()),
+                ],
+                expiry: self.end_with_owner(),
+                rank: Some(self.rank_in_queue()),
+            })
+        });
+        let rank = match self.state {
+            TaskState::Waiting if timer.is_some() => rank(DECLINED_TIER, place()),
+            TaskState::Blocked | TaskState::Scheduled | TaskState::Waiting => self.rank_in_queue(),
+            TaskState::Running => rank(0, self.spec.place),
+            TaskState::Done | TaskState::Failed => rank(0, place()),
+        };
+        Attributes {
+            read: access.read.clone(),
+            take: access.take.clone(),
+            expiry: expiry.or_else(|| self.end_with_owner()),
+            is_anonymous: false,
+            patch,
+            rank: Some(rank),
+        }
+    }
+
+    /// Orders waiting tasks by priority, and then by the time at which they became due.
+    fn rank_in_queue(&self) -> Rank {
+        let tier = match self.spec.priority {
+            _ if !self.notes.window.is_empty() => CHECK_TIER,
+            Priority::High => 1,
+            Priority::Normal => 2,
+            Priority::Low => 3,
+        };
+        let due = self.notes.due.unwrap_or(0).saturating_mul(PLACES_PER_MS);
+        rank(tier, self.spec.place.max(due))
+    }
+
+    fn end_with_owner(&self) -> Option<Expiry> {
+        self.spec.owner.as_ref().map(|owner| Expiry {
+            ttl_ms: 0,
+            written_at_ms: 0,
+            parent: Some(Box::new(owner.entry.at(u64::MAX))),
+        })
+    }
+}
+
+impl Notes {
+    /// Returns whether the notes are as short as correct clients keep them.
+    fn is_bounded(&self) -> bool {
+        let texts = super::ERROR_BYTES + ERRORS_MAX * super::EARLIER_ERROR_BYTES;
+        self.tried.len() <= TRIED_MAX
+            && json(&self.worker).len() <= SHORT_BYTES_MAX
+            && json(&self.window).len() <= WINDOW_BYTES_MAX + 2
+            && json(&(&self.errors, &self.report)).len() <= texts + super::REPORT_BYTES
+    }
+}
+
+fn rank(tier: u8, place: u64) -> Rank {
+    let place = place.min(Rank::PLACE_MAX);
+    Rank { tier, place }
+}
+
+fn json(value: &impl serde::Serialize) -> String {
+    serde_json::to_string(value).expect("these types have no maps")
+}

@@ -1,0 +1,121 @@
+//! `map`, and tasks that end with their owner.
+
+use std::collections::BTreeSet;
+use std::future::pending;
+use std::sync::{Arc, Mutex};
+
+use bts_client::tasks::{Outcome, Push};
+
+use super::*;
+
+#[tokio::test]
+async fn map_batches_short_inputs_and_gives_each_its_own_outcome() {
+    let tasks = queue::<u64, u64>("map").await;
+    let runs = Arc::new(Mutex::new(Vec::new()));
+    let noted = Arc::clone(&runs);
+    let worker = tasks.clone().backoff(SHORT).worker();
+    tokio::spawn(worker.run_with(move |number, job| {
+        noted
+            .lock()
+            .expect("no panic")
+            .push((number, job.id().to_owned()));
+        async move {
+            if number % 500 == 499 {
+                Err(number)
+            } else {
+                Ok(2 * number)
+            }
+        }
+    }));
+    let mut map = tasks.map(0..3000).await.expect("a map");
+    for number in 0..3000 {
+        match map.next().await.expect("no error").expect("a result") {
+            Ok(double) => assert_eq!(double, 2 * number),
+            Err(failed) => assert_eq!(failed.errors, vec![number.to_string(); 3]),
+        }
+    }
+    assert_eq!(map.next().await.expect("no error"), None);
+    assert_eq!((map.progress().done, map.progress().failed), (2994, 6));
+    until(async || total(&tasks).await == 0).await;
+    let runs = runs.lock().expect("no panic");
+    assert_eq!(runs.len(), 3000 + 2 * 6);
+    assert!(BTreeSet::from_iter(runs.iter().map(|it| &it.1)).len() < 1000);
+}
+
+#[tokio::test]
+async fn map_blames_a_failed_batch_on_the_right_input() {
+    let tasks = queue::<u64, u64>("map-crash").await.attempts(1);
+    tokio::spawn(
+        tasks
+            .worker()
+            .serve(async |inputs: Vec<u64>, _| match inputs.contains(&300) {
+                true => Err("the process has died".into()),
+                // The worker also returns early from each batch.
+                false => Ok(inputs.into_iter().take(9).map(Outcome::Done).collect()),
+            }),
+    );
+    let mut map = tasks.map(0..400).await.expect("a map");
+    for number in 0..400 {
+        let result = map.next().await.expect("no error").expect("a result");
+        assert_eq!(result.ok(), Some(number).filter(|it| *it != 300));
+    }
+}
+
+#[tokio::test]
+async fn closed_map_leaves_nothing_behind() {
+    let tasks = queue::<u64, u64>("map-closed").await;
+    tokio::spawn(tasks.worker().run(|_| pending::<u64>()));
+    let map = tasks.map(0..).await.expect("a map");
+    until(async || {
+        tasks
+            .info()
+            .await
+            .expect("counts")
+            .count(TaskState::Running)
+            > 0
+    })
+    .await;
+    map.close().await;
+    until(async || total(&tasks).await == 0).await;
+}
+
+#[tokio::test]
+async fn tasks_of_a_dead_owner_end_in_every_state() {
+    let (client, space) = connect("orphans").await;
+    let ttl = Duration::from_secs(5);
+    let owned = space
+        .with_lease_ttl(ttl)
+        .tasks::<u64, u64>("q")
+        .owned()
+        .await
+        .expect("a lease");
+    let tasks = queue::<u64, u64>("orphans").await;
+    tokio::spawn(
+        tasks
+            .worker()
+            .slots(1)
+            .claim_ttl(ttl)
+            .run(async |number| match number {
+                0 => 0,
+                _ => pending().await,
+            }),
+    );
+    owned
+        .push(0)
+        .await
+        .expect("a task")
+        .wait()
+        .await
+        .expect("a result");
+    let running = owned.push(1).await.expect("a task");
+    until(async || state(&running).await == TaskState::Running).await;
+    for options in [
+        Push::default(),
+        Push::default().delay(ttl),
+        Push::default().after([running.id()]),
+    ] {
+        owned.push_with(2, options).await.expect("a task");
+    }
+    client.close().await;
+    until(async || total(&tasks).await == 0).await;
+}
