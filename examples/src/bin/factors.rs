@@ -19,27 +19,24 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let client = Client::connect(Config::load(settings)?).await?;
     let queue = client.space("farm")?.tasks::<Task, Factors>("factors");
 
-    let arguments = std::env::args().skip(1);
-    let numbers: Vec<u64> = arguments
-        .map(|text| text.parse())
-        .collect::<Result<_, _>>()?;
+    let numbers = std::env::args().skip(1).map(|text| text.parse());
+    let numbers: Vec<u64> = numbers.collect::<Result<_, _>>()?;
     if numbers.is_empty() {
-        // Four tasks at a time, until Ctrl-C. A task that fails or panics gets up to three attempts.
-        queue.work(4, |task| async move { factors(task) }).await?;
+        let worker = queue.worker();
+        let stopper = worker.stopper();
+        // The first Ctrl-C lets running tasks finish. The second one returns them to the queue.
+        tokio::spawn(async move {
+            while tokio::signal::ctrl_c().await.is_ok() {
+                stopper.stop();
+            }
+        });
+        // One task per processor at a time. A task that fails or panics gets up to three attempts.
+        worker.run(|task| async move { factors(task) }).await?;
     } else {
-        let tasks = numbers.into_iter().map(|number| Task { number });
-        let mut missing = queue.push_all(tasks).await?;
-        let mut results = queue.results();
-        // All readers share the results of a queue, so this also prints those that earlier runs left.
-        while !missing.is_empty() {
-            let Some(finished) = results.next().await.transpose()? else {
-                break;
-            };
-            missing.retain(|id| *id != finished.id);
-            println!("{}: {:?}", finished.task.number, finished.result?.primes);
+        let tasks = numbers.iter().map(|&number| Task { number });
+        for (number, task) in numbers.iter().zip(queue.push_all(tasks).await?) {
+            println!("{number}: {:?}", task.wait().await?.primes);
         }
-        // Confirms the last result. Without this it is delivered again, as after a crash.
-        results.finish().await?;
     }
     client.close().await;
     Ok(())

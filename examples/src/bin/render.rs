@@ -1,4 +1,4 @@
-//! `render`: a task farm. Workers compute the tiles of a picture, and the terminal shows each tile when it is done.
+//! `render`: a task farm. Workers compute the tiles of a picture, and the terminal shows the picture as it grows.
 //!
 //! Meanwhile one of the four replicas lies, one worker is killed, and one worker stops responding. The picture in `render.png` is
 //! still correct. To build a task farm of your own, copy `factors.rs` instead.
@@ -16,7 +16,8 @@ use bts_examples::workers::{Worker, settings_of_worker};
 use bts_examples::{Result, Target};
 use clap::Parser;
 
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(2);
+/// The tile of a worker that is silent for this long goes to another worker.
+const CLAIM_TTL: Duration = Duration::from_secs(2);
 
 fn main() -> ExitCode {
     match settings_of_worker() {
@@ -27,54 +28,45 @@ fn main() -> ExitCode {
 
 /// The tasks are tiles, and their results are pixels.
 fn tiles(client: &Client) -> Result<Tasks<Tile, Vec<u8>>> {
-    Ok(client
-        .space("render")?
-        .tasks("tiles")
-        .heartbeat_timeout(HEARTBEAT_TIMEOUT))
+    Ok(client.space("render")?.tasks("tiles"))
 }
 
-/// Computes tiles, one at a time, until there are no more.
+/// Computes tiles, one at a time, until the main process ends.
 async fn worker(settings: &Path) -> Result {
     let client = Client::connect(Config::load(settings)?).await?;
-    tiles(&client)?
-        .work(1, |tile| async move { tile.render() })
-        .await?;
+    let worker = tiles(&client)?.worker().slots(1).claim_ttl(CLAIM_TTL);
+    worker.run(|tile| async move { tile.render() }).await?;
     client.close().await;
     Ok(())
 }
 
-/// Adds the tasks, and puts the results together.
+/// Maps the tiles to their pixels, and puts these together.
 async fn render(target: Target) -> Result {
     let processors = std::thread::available_parallelism()?.get();
     let lab = target.open(|| Cluster::start_with_faulty(4, 1, &[CLIENT]))?;
     let client = lab.client().await?;
-    let tiles = tiles(&client)?;
-    tiles.clear().await?; // An earlier run on your own cluster has closed the queue.
     let start = |_| Worker::start(&lab.settings);
     let mut workers = (0..processors + 2) // Two will fail.
         .map(start)
         .collect::<Result<Vec<_>>>()?;
 
     let began = Instant::now();
-    let count = tiles.push_all(Tile::all()).await?.len();
-    tiles.close().await?;
-
+    let mut results = tiles(&client)?.map(Tile::all()).await?;
     let (mut picture, mut done) = (Picture::default(), 0);
-    let mut results = tiles.results();
-    while let Some(finished) = results.next().await {
-        let finished = finished?;
-        picture.add(finished.task, &finished.result?);
+    for tile in Tile::all() {
+        let pixels = results.next().await?.ok_or("a result is missing")??;
+        picture.add(tile, &pixels);
         if stdout().is_terminal() {
             picture.show()?;
         }
         done += 1;
-        if done == count / 8 {
+        if done == Tile::all().count() / 8 {
             workers[0].kill().await?;
-        } else if done == count / 4 {
             workers[1].suspend().await?;
         }
     }
     let took = began.elapsed().as_secs_f64();
+    results.close().await;
     picture.save(Path::new("render.png"))?;
     client.close().await;
 

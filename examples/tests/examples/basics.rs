@@ -7,7 +7,7 @@ use std::process::Command;
 use bts_examples::cluster::Cluster;
 use bts_examples::picture::{HEIGHT, Tile, WIDTH};
 
-use crate::support::{RealCluster, run, succeed, text};
+use crate::support::{Process, RealCluster, run, succeed, text};
 
 #[test]
 fn render_is_exact_although_replicas_lie_and_workers_fail() {
@@ -33,7 +33,7 @@ fn render_is_exact_although_replicas_lie_and_workers_fail() {
     }
 }
 
-/// Runs the program of the README as a worker, and twice to add tasks.
+/// Runs the program of the README as a worker, and twice to add tasks. Ctrl-C then stops the worker.
 #[test]
 fn factors_equals_the_program_of_the_readme_and_works() {
     let readme = include_str!("../../../README.md");
@@ -44,21 +44,13 @@ fn factors_equals_the_program_of_the_readme_and_works() {
         command.env("BTS_CONFIG", cluster.settings(client));
         command
     };
-    let mut worker = factors("bob").spawn().expect("the program starts");
+    let mut worker = Process::start(&mut factors("bob"));
     for _ in 0..2 {
-        let output = run(factors("alice").args(["91", "97"]));
-        let shown = text(&output.stdout);
-        let mut lines: Vec<_> = shown.lines().collect();
-        lines.sort_unstable();
-        assert_eq!(
-            lines,
-            ["91: [7, 13]", "97: [97]"],
-            "{}",
-            text(&output.stderr)
-        );
+        let shown = succeed(factors("alice").args(["97", "91"]));
+        assert_eq!(shown, "97: [97]\n91: [7, 13]\n");
     }
-    worker.kill().expect("it runs until it is interrupted");
-    worker.wait().expect("it is ours");
+    succeed(Command::new("kill").args(["-INT", &worker.0.id().to_string()]));
+    assert!(worker.0.wait().expect("it is ours").success());
 }
 
 #[test]

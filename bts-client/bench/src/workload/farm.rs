@@ -1,8 +1,10 @@
 //! Workers of one task queue.
 
-use std::time::Instant;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use bts_client::tasks::Tasks;
+use bts_client::tasks::{self, Outcome, Tasks};
 
 use crate::error::BenchError;
 use crate::worker::Worker;
@@ -10,15 +12,28 @@ use crate::worker::Worker;
 /// The name of the queue.
 pub(crate) const QUEUE: &str = "bench";
 
+/// A worker of the queue. The benchmark's workers of one client are its slots.
+pub(super) type Claimer = Arc<tasks::Worker<u64, u64>>;
+
+/// Returns a claimer for each client. A claimer sends nothing before its first claim.
+pub(super) fn claimers(workers: &[Worker]) -> BTreeMap<usize, Claimer> {
+    let claimer = |worker: &Worker| (worker.client, Arc::new(queue(worker).worker()));
+    workers.iter().map(claimer).collect()
+}
+
 /// Pushes a task and then executes any task, in a loop. The queue holds at most one task per worker, so the workers compete.
-pub(super) async fn tasks(mut worker: Worker) -> Result<Worker, BenchError> {
-    let queue: Tasks<u64, u64> = worker.space.tasks(QUEUE).without_results();
+pub(super) async fn tasks(mut worker: Worker, claimer: Claimer) -> Result<Worker, BenchError> {
+    let queue = queue(&worker);
     while !worker.clock.is_over() {
         let began = Instant::now();
         queue.push(1).await?;
-        let claim = queue.claim().await?;
-        claim.deliver(&1).await?;
+        let claim = claimer.claim().await?;
+        claim.finish(vec![Outcome::Done(1)]).await?;
         worker.count(began);
     }
     Ok(worker)
+}
+
+fn queue(worker: &Worker) -> Tasks<u64, u64> {
+    worker.space.tasks(QUEUE).keep_results(Duration::ZERO)
 }

@@ -63,6 +63,8 @@ pub(super) struct Assignment {
     partner: Worker,
     /// Its role in the workloads `queue` and `queues`.
     role: Role,
+    /// Its source of tasks in the workload `tasks`.
+    claimer: farm::Claimer,
 }
 
 impl Workload {
@@ -120,11 +122,13 @@ impl Workload {
             Self::Queues => exchange::roles(workers.len(), producers, exchange::QUEUES),
             _ => workers.iter().map(|_| Role::None).collect(),
         };
-        let assignment = |(worker, role)| Assignment {
+        let claimers = farm::claimers(workers);
+        let assignment = |(worker, role): (usize, Role)| Assignment {
             worker,
             live,
             partner: workers[(worker + 1) % workers.len()].clone(),
             role,
+            claimer: claimers[&workers[worker].client].clone(),
         };
         roles.into_iter().enumerate().map(assignment).collect()
     }
@@ -158,7 +162,7 @@ impl Workload {
             Self::Swap => plain::swap(worker, assignment).await.map(Some),
             Self::Hot => hot::hot(worker).await.map(Some),
             Self::Queue | Self::Queues => exchange::exchange(worker, assignment).await,
-            Self::Tasks => farm::tasks(worker).await.map(Some),
+            Self::Tasks => farm::tasks(worker, assignment.claimer).await.map(Some),
             Self::Counter => keys::counter(worker).await.map(Some),
             Self::Log => keys::log(worker).await.map(Some),
             Self::Mutex => keys::mutex(worker).await.map(Some),
