@@ -112,6 +112,15 @@ impl<T, R: Serialize> Claim<T, R> {
     ) -> impl Future<Output = Result<(), TaskError>> + Send + use<T, R> {
         self.held.end(Err(error.into()))
     }
+
+    /// Returns the task to the queue as if the claim had expired, in the background. Call this if you have passed the task to
+    /// another process that no longer responds. A task that kills all such processes then fails in the end.
+    pub fn lose(self) {
+        drop(self.held.end_by(|task| Task {
+            lost: task.lost.saturating_add(1),
+            ..task.released()
+        }));
+    }
 }
 
 impl Held {

@@ -43,6 +43,7 @@ mod batch;
 mod claim;
 mod depend;
 mod error;
+mod internal;
 mod job;
 mod manage;
 mod map;
@@ -64,6 +65,7 @@ use crate::space::Space;
 
 pub use claim::{Claim, Outcome};
 pub use error::{Failed, TaskError};
+pub use internal::is_internal;
 pub use job::Job;
 pub use manage::{QueueInfo, TaskInfo};
 pub use map::{Map, MapProgress};

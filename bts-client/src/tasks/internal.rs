@@ -1,0 +1,53 @@
+//! Tells the tuples of queues from those of the user, for programs that show a space.
+
+use bts_core::template::{Pattern, Template};
+
+use super::presence::WORKER;
+use super::push::OWNER;
+use super::task::{self, FIELDS, PROPOSAL, TASK};
+use crate::error::Error;
+use crate::space::Space;
+use crate::tuple::Field;
+
+/// Returns whether queues use the tuples that have this first field and this number of fields.
+pub fn is_internal(first: &Field, fields: usize) -> bool {
+    let Field::Text(kind) = first else {
+        return false;
+    };
+    matches!(
+        (kind.as_str(), fields),
+        (TASK | PROPOSAL, FIELDS) | (WORKER, 3) | (OWNER, 2)
+    )
+}
+
+impl Space {
+    /// Returns templates that together match the tuples with this number of fields, but no tasks. Also returns the number of tuples
+    /// that they leave out. The time does not depend on the number of tasks. A few matches may still be [internal](is_internal).
+    pub async fn templates_without_tasks(
+        &self,
+        fields: usize,
+    ) -> Result<(Vec<Template>, u64), Error> {
+        let (entries, all) = (&self.entries, Template(vec![Pattern::Any; fields]));
+        if fields != FIELDS
+            || entries
+                .count(task::template([]), vec![0])
+                .await?
+                .groups
+                .is_empty()
+        {
+            return Ok((vec![all], 0));
+        }
+        let (mut templates, mut left_out) = (Vec::new(), 0);
+        for (values, count) in entries.count(all.clone(), vec![0]).await?.groups {
+            match values.into_iter().next() {
+                Some(first) if !is_internal(&first, fields) => {
+                    let mut template = all.clone();
+                    template.0[0] = Pattern::Exact(first);
+                    templates.push(template);
+                }
+                _ => left_out += count,
+            }
+        }
+        Ok((templates, left_out))
+    }
+}
