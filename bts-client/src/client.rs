@@ -93,13 +93,18 @@ impl Client {
     pub async fn connect(config: Config) -> Result<Self, ConnectError> {
         let timeout = config.connect_timeout;
         let client = Self::start(config)?;
+        client.connected(timeout).await?;
+        Ok(client)
+    }
+
+    /// Waits until a quorum of the replicas has accepted the client. Fails like [`connect`](Self::connect), but the client keeps
+    /// trying.
+    pub async fn connected(&self, within: Duration) -> Result<(), ConnectError> {
         let (sender, mut connected) = oneshot::channel();
-        client.shared.send(Command::Ready(timeout, sender));
-        match client.shared.commands.answer(&mut connected).await? {
-            Some(Ok(())) => Ok(client),
-            Some(Err(error)) => Err(error),
-            None => Err(std::io::Error::other("the thread of the client has ended").into()),
-        }
+        self.shared.send(Command::Ready(within, sender));
+        let ended = || Err(std::io::Error::other("the thread of the client has ended").into());
+        let answer = self.shared.commands.answer(&mut connected).await?;
+        answer.unwrap_or_else(ended)
     }
 
     /// Starts a client without waiting for any replica. The operations wait for the connections instead, within their timeouts.
