@@ -5,6 +5,7 @@ use bts_core::content::{Attributes, NewTuple};
 use bts_core::expiry::Expiry;
 use bts_core::ids::{PublicKey, Session, SpaceName, VersionId};
 use bts_core::key;
+use bts_core::rank::Rank;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
@@ -33,8 +34,10 @@ pub(super) struct Entry {
     pub(super) large: Vec<usize>,
     pub(super) read: Option<Vec<PublicKey>>,
     pub(super) take: Option<Vec<PublicKey>>,
-    /// When the entry expires, in milliseconds since 1970.
+    /// When the replicas remove the entry, in milliseconds since 1970.
     pub(super) deadline_ms: Option<u64>,
+    pub(super) rank: Option<Rank>,
+    pub(super) is_task: bool,
     /// Whether the entry belongs to a running process, as a lease does. Backups leave such entries out.
     #[serde(skip)]
     pub(super) is_held: bool,
@@ -59,18 +62,24 @@ impl EntryKind {
 }
 
 impl Entry {
+    /// Creates an entry from a content as replicas store it.
     pub(super) fn new(id: &VersionId, signer: PublicKey, content: NewTuple) -> Self {
         let Attributes {
             read,
             take,
             expiry,
             is_anonymous,
-            ..
+            patch,
+            rank,
         } = content.attributes.unwrap_or_default();
+        let is_task = tasks::is_task(&content.tuple);
         let is_short = |it: &Expiry| u128::from(it.ttl_ms) <= Lease::TTL_MAX.as_millis();
         let is_lease =
             !is_anonymous && expiry.as_ref().is_some_and(is_short) && take == Some(vec![signer]);
-        let deadline_ms = expiry.map(|expiry| {
+        let is_held =
+            (is_lease && !is_task) || (expiry.is_some() && tasks::is_held(&content.tuple));
+        // An expiry with a patch does not remove the entry. It is the timer of a task, which a restore sets anew.
+        let deadline_ms = expiry.filter(|_| patch.is_none()).map(|expiry| {
             let began = match expiry.parent {
                 Some(_) => now_ms(),
                 None => expiry.written_at_ms.min(now_ms()),
@@ -86,7 +95,9 @@ impl Entry {
             read,
             take,
             deadline_ms,
-            is_held: is_lease,
+            rank,
+            is_task,
+            is_held,
         };
         let coordinates = |name: &str| COORDINATION.iter().any(|it| name.starts_with(it));
         entry.is_held |= entry.key().is_some_and(|(name, _)| coordinates(name));
@@ -109,6 +120,11 @@ impl Entry {
         }
     }
 
+    /// Returns the queue, the id and the input, if the entry is a task.
+    pub(super) fn task(&self) -> Option<[&Field; 3]> {
+        tasks::constant_fields(&self.tuple).filter(|_| self.is_task)
+    }
+
     pub(super) fn has_expired(&self) -> bool {
         self.deadline_ms.is_some_and(|it| it <= now_ms())
     }
@@ -127,7 +143,7 @@ impl Entry {
             }),
             is_anonymous: true,
             patch: None,
-            rank: None,
+            rank: self.rank,
         };
         NewTuple {
             tuple: self.tuple,
@@ -137,17 +153,12 @@ impl Entry {
 
     /// Hashes everything that a restore preserves. A task has the same fingerprint in all its states.
     pub(super) fn fingerprint(&self) -> Fingerprint {
-        let rest = (self.kind, &self.read, &self.take, self.deadline_ms);
+        let changing = (!self.is_task).then_some((self.deadline_ms, self.rank));
+        let rest = (self.kind, &self.read, &self.take, changing);
         let mut hash = Sha256::new_with_prefix(codec::encode(&rest));
-        let fields = match tasks::constant_fields(&self.tuple) {
-            Some(fields) => {
-                hash.update([1]);
-                fields.to_vec()
-            }
-            None => {
-                hash.update([0]);
-                self.tuple.fields().iter().collect()
-            }
+        let fields = match self.task() {
+            Some(fields) => fields.to_vec(),
+            None => self.tuple.fields().iter().collect(),
         };
         for field in fields {
             // Encoding the whole field would copy a large value.

@@ -22,7 +22,7 @@ use crate::large::reference::bytes_of;
 use crate::tuple::Field;
 
 /// The first line. Its number changes with the format.
-const FIRST_LINE: &[u8] = b"BTS backup 1\n";
+const FIRST_LINE: &[u8] = b"BTS backup 2\n";
 const CHECKSUM_BYTES: u64 = 32;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -121,7 +121,9 @@ impl Reader {
             is_complete: false,
         };
         if reader.read_up_to(FIRST_LINE.len() as u64)? != FIRST_LINE {
-            return Err(reader.damaged("it is not a backup, or a newer `bts` has written it"));
+            return Err(
+                reader.damaged("it is not a backup, or another version of `bts` has written it")
+            );
         }
         reader.checksum = reader.hash_contents().map_err(failed(path))?;
         if reader.read_up_to(CHECKSUM_BYTES)? != reader.checksum {
@@ -260,7 +262,7 @@ mod tests {
         let path = directory.path().join("backup");
         write(&path);
         let (mut reader, _) = Reader::open(&path).expect("it is intact");
-        assert_eq!(bts_link::hex(&reader.checksum[..8]), "b61de9c51c786cfe");
+        assert_eq!(bts_link::hex(&reader.checksum[..8]), "eb132038f110f49b");
         let mut next = || reader.next().expect("intact").map(|it| it.tuple);
         assert_eq!([next(), next()], [Some(tuple()), None]);
     }

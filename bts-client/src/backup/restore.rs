@@ -42,7 +42,7 @@ pub struct RestoreOptions {
     /// The spaces to restore. Empty means all.
     pub spaces: Vec<SpaceName>,
     /// Whether to add the missing entries to spaces that have data, or that were restored before. Keys that have a value in the
-    /// cluster keep it.
+    /// cluster keep it, and so do the ids of tasks.
     pub merge: bool,
     /// How to treat sealed tuples.
     pub sealed: SealedTuples,

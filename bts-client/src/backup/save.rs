@@ -69,7 +69,7 @@ pub async fn save(
         &mut summary,
     );
     if held > 0 {
-        let note = format!("left out {held} leases, locks and barriers of running processes");
+        let note = format!("left out {held} leases, locks and other entries of running processes");
         summary.notes.push(note);
     }
     file.finish(summary.problems.is_empty())?;

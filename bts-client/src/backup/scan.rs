@@ -33,6 +33,7 @@ const CONCURRENT_READS: usize = 64;
 const WATCH_LAG: Duration = Duration::from_millis(50);
 /// Maximum number of changed tasks that the client records. A malicious client can change any number.
 const CHANGED_TASKS_MAX: usize = 100_000;
+const TOO_BUSY: &str = "tasks or keys changed faster than the client could follow, so some may be missing: try again with less load";
 /// Number of fields in the tuple of a key.
 const KEY_FIELDS: usize = 3;
 
@@ -66,11 +67,15 @@ pub(super) async fn scan(
     };
     let mut changed = BTreeMap::new();
     let note = |change: JournalEvent| {
-        if change.id.version() > 0 && changed.len() < CHANGED_TASKS_MAX {
+        let has_room = changed.len() < CHANGED_TASKS_MAX;
+        if change.id.version() > 0 && has_room && tasks::is_task(&change.tuple) {
             changed.extend(tasks::template_of(&change.tuple).map(|it| (change.id.at(0), it)));
         }
     };
-    while_watching(space, tasks::FIELDS, note, listing).await?;
+    let has_seen_all = while_watching(space, tasks::FIELDS, note, listing).await?;
+    if !has_seen_all || changed.len() == CHANGED_TASKS_MAX {
+        sink(Err(TOO_BUSY.into()))?;
+    }
     changed.retain(|id, _| !visitor.seen.contains(&short_hash(id)));
     let missed = stream::iter(changed.into_values()).map(|task| space.find(task, false));
     let mut missed = missed.buffered(CONCURRENT_READS);
@@ -103,7 +108,9 @@ async fn scan_keys(
         Ok(())
     };
     let note = |change: JournalEvent| changed.extend([change.id.at(0)]);
-    while_watching(space, KEY_FIELDS, note, listing).await?;
+    if !while_watching(space, KEY_FIELDS, note, listing).await? {
+        sink(Err(TOO_BUSY.into()))?;
+    }
     ids.append(&mut changed);
     let ids = without_gaps(ids);
     let count = ids.len() as u64;
@@ -130,13 +137,13 @@ fn without_gaps(ids: BTreeSet<VersionId>) -> Vec<VersionId> {
     kept
 }
 
-/// Runs a listing, and passes the tuples of this length that clients write meanwhile to `note`.
+/// Runs a listing, and passes the tuples of this length that clients write meanwhile to `note`. Returns false if it has missed some.
 async fn while_watching(
     space: &Entries,
     length: usize,
     mut note: impl FnMut(JournalEvent),
     listing: impl Future<Output = Result<(), BackupError>>,
-) -> Result<(), BackupError> {
+) -> Result<bool, BackupError> {
     let timeout = match space.timeout {
         Timeout::Total(limit) => Timeout::ExceptWaiting(limit),
         other => other,
@@ -148,11 +155,13 @@ async fn while_watching(
         space.shared.sleep(WATCH_LAG).await;
         Ok(())
     });
+    let mut has_seen_all = true;
     loop {
         tokio::select! {
-            done = &mut listing => return done,
-            event = watch.next() => if let Observed::Event(change) = event? {
-                note(change);
+            done = &mut listing => return done.map(|()| has_seen_all),
+            event = watch.next() => match event? {
+                Observed::Event(change) => note(change),
+                Observed::Missed => has_seen_all = false,
             },
         }
     }
@@ -178,14 +187,19 @@ impl Visitor<'_> {
         }
         let (stored, signer) = (found.tuple, found.signer);
         let content = NewTuple {
-            tuple: tasks::released(&stored).unwrap_or_else(|| stored.clone()),
+            tuple: stored.clone(),
             attributes: found.attributes,
         };
         let mut entry = Entry::new(&found.id, signer, content);
+        if entry.is_held {
+            return Ok(Some(Ok(entry)));
+        }
         let Err(reason) = self.download(*found.id.origin(), &mut entry).await? else {
             return Ok(Some(Ok(entry)));
         };
-        let is_present = self.space.find(stored.into(), false).await?.is_some();
+        let any_state = tasks::template_of(&stored).filter(|_| entry.is_task);
+        let template = any_state.unwrap_or_else(|| stored.into());
+        let is_present = self.space.find(template, false).await?.is_some();
         let problem = format!("cannot read a tuple of the client {signer}: {reason}");
         Ok(is_present.then_some(Err(problem)))
     }

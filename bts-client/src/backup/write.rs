@@ -4,8 +4,10 @@
 //! a killed restore could take effect at any later time, because a faulty replica can hold it back. The tuple would then exist
 //! twice. A delayed swap has no effect, because the next restore first removes the placeholders.
 
+use std::collections::HashSet;
 use std::pin::pin;
 
+use bts_core::codec;
 use bts_core::ids::PublicKey;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
@@ -18,6 +20,8 @@ use crate::entries::{Entries, placeholder};
 use crate::error::Error;
 use crate::large;
 use crate::space::{Sealed, Space};
+use crate::tasks::backup as tasks;
+use crate::tuple::Field;
 
 /// Number of entries that the client writes at the same time.
 const CONCURRENT: usize = 32;
@@ -45,6 +49,8 @@ pub(super) struct Writes<'a> {
     running: FuturesUnordered<BoxFuture<'a, Result<Written, Error>>>,
     /// The hash of the name of the last log in which a value was skipped. The later values of this log must not be appended.
     broken_log: Option<PublicKey>,
+    /// The queues and ids of the tasks so far. A backup has an id twice if a client has used it again during the backup.
+    task_names: HashSet<Vec<u8>>,
 }
 
 impl<'a> Writes<'a> {
@@ -53,6 +59,7 @@ impl<'a> Writes<'a> {
             target,
             running: FuturesUnordered::new(),
             broken_log: None,
+            task_names: HashSet::new(),
         }
     }
 
@@ -67,6 +74,12 @@ impl<'a> Writes<'a> {
                 }
                 self.record(written, summary);
             }
+            return Ok(());
+        }
+        if let Some([queue, id, _]) = entry.task()
+            && !self.task_names.insert(codec::encode(&(queue, id)))
+        {
+            self.record(id_in_use(&entry), summary);
             return Ok(());
         }
         // Only one large tuple is in memory at a time.
@@ -123,6 +136,12 @@ impl Target<'_> {
     }
 
     async fn write_tuple(self, entry: Entry) -> Result<Written, Error> {
+        if entry.is_task
+            && let Some(same_id) = tasks::template_of(&entry.tuple)
+            && self.raw.find(same_id, false).await?.is_some()
+        {
+            return Ok(id_in_use(&entry));
+        }
         let (positions, readers) = (entry.large.clone(), entry.read.clone());
         let mut new = entry.into_content();
         if let Some(sealed) = self.sealed {
@@ -136,7 +155,7 @@ impl Target<'_> {
             let field = &mut new.tuple.0[position];
             uploads.push(large::upload(self.raw, field, readers.clone()).await?);
         }
-        large::write_by_swap(self.raw, new, uploads).await?;
+        large::write_by_swap(self.raw, tasks::revived(new), uploads).await?;
         Ok(Written::New(EntryKind::Tuple))
     }
 
@@ -171,4 +190,14 @@ impl Target<'_> {
             }
         }
     }
+}
+
+fn id_in_use(task: &Entry) -> Written {
+    let name = match task.task() {
+        Some([Field::Text(queue), Field::Text(id), _]) => format!("{id:?} in {queue:?}"),
+        _ => "a task".into(),
+    };
+    Written::Skipped(format!(
+        "the id of {name} belongs to another task in the cluster, which keeps it"
+    ))
 }

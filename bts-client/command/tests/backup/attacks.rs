@@ -30,11 +30,12 @@ async fn backup_reports_poison_and_saves_everything_else() -> Outcome {
     only(&jobs, Some(&[&eve]), None).out(("hidden", 1)).await?;
     eve.space("jobs")?.out(("huge", large(2, 300_000))).await?;
     eve.space("vault")?.out(("unreadable", 1)).await?;
-    // This task is too large for the fields that are added when a task is released.
-    let input = Field::Bytes(vec![0; 65_444]);
-    let id = "019b52f0-7c00-7abc-8def-0123456789ab";
-    jobs.out(("task", "q", "running", 1, id, 0, "", input, "", "{}"))
-        .await?;
+    // This task is too large for the notes that a restore adds.
+    let (input, id) = (Field::Bytes(vec![0; 65_400]), "a");
+    jobs.out((
+        "task", "q", "open", "running", id, 0, 0, input, false, false, "{}", "{}",
+    ))
+    .await?;
     // The space now looks sealed, and so does a tuple of Bob.
     jobs.create_sealing_key(&[], &[]).await?;
     bob.space("jobs")?.out(("zeros", vec![0u8; 64])).await?;

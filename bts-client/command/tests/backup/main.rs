@@ -2,12 +2,12 @@
 
 mod attacks;
 mod site;
+mod tasks;
 
 use std::fs;
 use std::time::{Duration, Instant};
 
 use bts_client::seal::Protection::{Matchable, Open};
-use bts_client::tasks::{Push, TaskState};
 use bts_client::{Access, Client, Error, PublicKey, Query, Space, Template, Tuple, template};
 use futures_util::TryStreamExt;
 use site::Site;
@@ -55,15 +55,10 @@ async fn backup_moves_every_kind_of_data_to_a_new_cluster() -> Outcome {
         patient.mutex("deploy").lock().await?,
         patient.key("leader").hold("bob").await?,
     );
-    let queue = bob.space("farm")?.tasks::<Vec<u8>, Vec<u8>>("q");
-    queue.push(large(1, 60_000)).await?;
-    queue.claim().await?.deliver(&large(2, 70_000)).await?;
-    let running = queue.push(large(3, 60_000)).await?;
-    let _claim = queue.claim().await?;
-    queue
-        .push_with(vec![4], Push::default().after([&running]))
+    bob.space("farm")?
+        .tasks::<u64, u64>("q")
+        .push_all(0..4)
         .await?;
-    queue.close().await?;
     let saved = [
         "left out 3 leases",
         "saved 12 tuples, 5 keys and 20 log values\n",
@@ -108,29 +103,10 @@ async fn backup_moves_every_kind_of_data_to_a_new_cluster() -> Outcome {
     new.expect("eve", "restore all --merge shop", 1, &unreadable);
     new.expect("ann", "restore part", 4, &["\"farm\" has data already"]);
     compare(&new).await?;
-    finish_tasks(&new, running).await?;
-    // Finished tasks must not come back.
+    // Removed tasks must not come back.
+    let farm = new.client("bob").await.space("farm")?;
+    assert_eq!(farm.tasks::<u64, u64>("q").clear().await?, 4);
     new.expect("ann", "restore all", 0, &["before", "restored 0 tuples"]);
-    Ok(())
-}
-
-/// Checks the restored queue, and runs its tasks. `running` had a worker during the backup.
-async fn finish_tasks(new: &Site, running: String) -> Outcome {
-    let queue = new
-        .client("bob")
-        .await
-        .space("farm")?
-        .tasks::<Vec<u8>, Vec<u8>>("q");
-    let states: Vec<_> = queue.list().await?.into_iter().map(|it| it.state).collect();
-    let blocked = TaskState::Blocked { by: running };
-    assert_eq!(states, [TaskState::Finished, TaskState::Waiting, blocked]);
-    queue.work(1, |task| async move { task }).await?;
-    let results = queue.results().map_ok(|it| (it.task, it.result.ok()));
-    let mut results: Vec<_> = results.try_collect().await?;
-    results.sort();
-    let echo = |task: Vec<u8>| (task.clone(), Some(task));
-    let first = (large(1, 60_000), Some(large(2, 70_000)));
-    assert!(results == [first, echo(large(3, 60_000)), echo(vec![4])]);
     Ok(())
 }
 
@@ -349,7 +325,7 @@ async fn backup_has_busy_counters_and_tasks_once_and_ttls_keep_running() -> Outc
         let (counter, raw) = (space.counter(name), space.raw());
         counter.add(1).await?;
         busy.spawn(async move {
-            let task = template!["task", _, _, _, _, _, _, _, _, _];
+            let task = template!["task", _, _, _, _, _, _, _, _, _, _, _];
             while counter.add(1).await.is_ok() && raw.swapp(&task, |same| same).await.is_ok() {}
         });
     }
