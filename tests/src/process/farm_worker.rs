@@ -2,12 +2,11 @@
 
 use std::path::Path;
 use std::process::ExitCode;
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, SystemTime};
 
-use bts_client::tasks::Tasks;
-use bts_client::{Client, Config, Space};
-use tokio::time::sleep;
+use bts_client::tasks::{Job, TaskState, Tasks};
+use bts_client::{Client, Config, Space, template};
+use serde::{Deserialize, Serialize};
 
 use super::Failure;
 
@@ -16,18 +15,39 @@ const AT_ONCE: usize = 4;
 
 pub(crate) const QUEUE: &str = "squares";
 
-/// A task is a number. Its result is the square, with the process id of the worker.
-pub(crate) type Squares = Tasks<u64, (u64, u32)>;
+pub(crate) type Squares = Tasks<Task, Answer>;
 
-/// The environment variable with the heartbeat timeout, in milliseconds.
-pub(crate) const HEARTBEAT_TIMEOUT: &str = "BTS_FARM_HEARTBEAT_TIMEOUT_MS";
-/// If this environment variable is set, the worker does not finish its first task until it has been paused.
+/// The environment variable with the TTL of claims, in milliseconds.
+pub(crate) const CLAIM_TTL: &str = "BTS_FARM_CLAIM_TTL_MS";
+/// If this environment variable is set, the worker writes [`STUCK`] when it has task 0, and finishes this task only after [`GO`].
+/// After [`END`], it stops, and writes [`REFUSED`] with the number of claims that it has lost.
 pub(crate) const HESITATES: &str = "BTS_FARM_HESITATES";
-/// First fields of the tuples that the paused worker writes: its first task, and how many of its results were refused.
 pub(crate) const STUCK: &str = "stuck";
+pub(crate) const GO: &str = "go";
+pub(crate) const END: &str = "end";
 pub(crate) const REFUSED: &str = "refused";
 
-/// Runs a worker of the farm until the queue is empty.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Task {
+    pub(crate) number: u64,
+    /// Number of attempts that fail.
+    pub(crate) failures: u32,
+    pub(crate) not_before: SystemTime,
+    /// The ids of the tasks that must be done before this one.
+    pub(crate) after: Vec<String>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Answer {
+    pub(crate) square: u64,
+    pub(crate) attempt: u32,
+    /// Whether the task ran before its time, or before a dependency was done.
+    pub(crate) was_early: bool,
+    /// The process id of the worker. It distinguishes two results of one task.
+    process: u32,
+}
+
+/// Runs a worker of the farm.
 pub(super) fn run(settings: &Path) -> ExitCode {
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     match runtime.block_on(work(settings)) {
@@ -40,38 +60,45 @@ pub(super) fn run(settings: &Path) -> ExitCode {
 }
 
 async fn work(settings: &Path) -> Result<(), Failure> {
-    let timeout = Duration::from_millis(std::env::var(HEARTBEAT_TIMEOUT)?.parse()?);
-    let space = space(settings).await?;
+    let claim_ttl = Duration::from_millis(std::env::var(CLAIM_TTL)?.parse()?);
+    // A read that lasts as long as the pause must not fail an attempt.
+    let space = space(settings).await?.without_timeout();
     let hesitates = std::env::var_os(HESITATES).is_some();
-    let (process, is_first) = (std::process::id(), AtomicBool::new(hesitates));
-    let shared = space.clone();
-    let square = move |number: u64| {
-        let stuck = is_first
-            .swap(false, Ordering::Relaxed)
-            .then(|| shared.clone());
-        async move {
-            if let Some(space) = stuck {
-                space.out((STUCK, number)).await?;
-                until_paused(timeout).await;
-            }
-            Ok::<_, bts_client::Error>((number * number, process))
-        }
-    };
-    let queue: Squares = space.tasks(QUEUE).heartbeat_timeout(timeout);
-    let worked = queue.work(AT_ONCE, square).await?;
+    let worker = space.tasks::<Task, Answer>(QUEUE).worker().slots(AT_ONCE);
+    let worker = worker.claim_ttl(claim_ttl).results_max(u64::MAX);
     if hesitates {
-        space.out((REFUSED, worked.lost)).await?;
+        let (space, stopper) = (space.clone(), worker.stopper());
+        tokio::spawn(async move {
+            let _ = space.rd(template![END]).await;
+            stopper.stop();
+        });
     }
+    let shared = space.clone();
+    let square = move |task, job| square(shared.clone(), hesitates, task, job);
+    let worked = worker.run_with(square).await?;
+    space.out((REFUSED, worked.lost)).await?;
     Ok(())
 }
 
-/// Waits until this process has been paused for this time.
-async fn until_paused(timeout: Duration) {
-    let mut last = Instant::now();
-    while last.elapsed() < timeout {
-        last = Instant::now();
-        sleep(timeout / 100).await;
+async fn square(space: Space, hesitates: bool, task: Task, job: Job) -> Result<Answer, Failure> {
+    if hesitates && task.number == 0 {
+        space.out((STUCK,)).await?;
+        space.rd(template![GO]).await?;
     }
+    if job.attempt() <= task.failures {
+        return Err("as planned".into());
+    }
+    let mut was_early = SystemTime::now() < task.not_before;
+    let queue: Squares = space.tasks(QUEUE);
+    for id in task.after {
+        was_early |= queue.task(id).info().await?.state != TaskState::Done;
+    }
+    Ok(Answer {
+        square: task.number * task.number,
+        attempt: job.attempt(),
+        was_early,
+        process: std::process::id(),
+    })
 }
 
 /// Connects to the space of the farm.

@@ -1,11 +1,12 @@
 //! Full clusters. A client that fills its quota does not stop others from writing. If the whole store is full,
-//! clients can still take tuples, which frees disk space.
+//! clients can still take tuples, which frees disk space, and workers can still empty a queue.
 
 use std::time::Duration;
 
+use bts_client::tasks::{Handle, Job};
 use bts_client::{Error, Space, template};
 use bts_core::ids::ReplicaId;
-use bts_tests::process::{Cluster, Deployment, ScriptedClient, until};
+use bts_tests::process::{Cluster, Deployment, ScriptedClient, TIMEOUT, until};
 
 use crate::NODE;
 
@@ -50,6 +51,29 @@ async fn take_junk(space: &Space, count: u64) {
     }
 }
 
+async fn push_tasks(space: &Space) -> Vec<Handle<u64>> {
+    let queue = space.tasks::<u64, u64>("squares");
+    queue.push_all(0..20).await.expect("they fit")
+}
+
+/// Runs the tasks, of which one fails at first. Then reads and removes their results.
+async fn empty_queue(space: &Space, tasks: Vec<Handle<u64>>) {
+    let queue = space
+        .tasks::<u64, u64>("squares")
+        .backoff(Duration::from_millis(50));
+    let square = async |number: u64, job: Job| match (number, job.attempt()) {
+        (7, 1) => Err("not yet"),
+        _ => Ok(number * number),
+    };
+    let working = tokio::time::timeout(4 * TIMEOUT, queue.worker().until_empty().run_with(square));
+    let worked = working.await.expect("no step needs more space");
+    assert_eq!(worked.expect("it has the rights").finished, 20);
+    for (number, task) in (0..).zip(tasks) {
+        assert_eq!(task.wait().await.expect("a result"), number * number);
+    }
+    assert_eq!(queue.clear().await.expect("takes need no space"), 20);
+}
+
 /// By default one client can use a quarter of the store.
 #[tokio::test]
 async fn full_disks_r72_one_client_fills_its_quota_and_empties_it() {
@@ -72,6 +96,7 @@ async fn full_disks_r33_full_cluster_recovers_by_takes() {
     let cluster = small_cluster("stored_bytes_per_client = 1000000000").await;
     let (one, other) = (space_of(&cluster, 1).await, space_of(&cluster, 2).await);
     other.out(("task", 7_u64)).await.expect("it fits");
+    let tasks = push_tasks(&other).await;
     let (written, refusal) = fill(&one).await;
     assert!(refusal.contains("the store is full"), "{refusal}");
     let done = other.swap(template!["task", ?u64], |(_, task)| ("done", task));
@@ -84,6 +109,7 @@ async fn full_disks_r33_full_cluster_recovers_by_takes() {
         .await;
     let warning = report.disk_warning.expect("operators are told");
     assert!(warning.contains("the store is full"), "{warning}");
+    empty_queue(&other, tasks).await;
     take_junk(&one, written).await;
     until("new entries fit", async || {
         let space = other.clone().with_timeout(SHORT);

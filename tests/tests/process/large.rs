@@ -105,20 +105,15 @@ async fn large_pieces_of_a_writer_that_stops_halfway_are_removed() -> Outcome {
 async fn large_tasks_and_results_arrive_and_leave_no_pieces() -> Outcome {
     let (_cluster, [master, worker, _]) = with_faulty_replica(Behavior::Liar).await;
     let queue = files(&master).tasks::<Vec<u8>, Vec<u8>>("doubles");
-    let tasks = BTreeSet::from([10, 40_000, 60_000, 500_000].map(random));
-    queue.push_all(tasks.clone()).await?;
-    queue.close().await?;
+    let tasks = [10, 40_000, 60_000, 500_000].map(random);
+    let handles = queue.push_all(tasks.clone()).await?;
     let working = files(&worker).tasks::<Vec<u8>, Vec<u8>>("doubles");
-    assert_eq!(
-        working.work(2, async |task| task.repeat(2)).await?.failed,
-        0
-    );
-    let (mut results, mut done) = (queue.results(), BTreeSet::new());
-    while let Some(finished) = results.next().await.transpose()? {
-        assert!(finished.result? == finished.task.repeat(2));
-        done.insert(finished.task);
+    let working = working.worker().slots(2).until_empty();
+    assert_eq!(working.run(async |task| task.repeat(2)).await?.failed, 0);
+    for (task, handle) in tasks.iter().zip(handles) {
+        assert!(handle.wait().await? == task.repeat(2));
+        assert!(handle.remove().await?);
     }
-    assert!(done == tasks);
     until_pieces(&master, 0).await;
     Ok(())
 }
