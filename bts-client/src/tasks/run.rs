@@ -117,11 +117,29 @@ where
         F: Fn(Vec<T>, Job) -> Fut + Send + Sync + 'static,
         Fut: Future<Output = Result<Vec<Outcome<R>>, String>> + Send + 'static,
     {
+        self.serve_when(|| async {}, move |(), inputs, job| serve(inputs, job))
+            .await
+    }
+
+    /// Works like [`serve`](Self::serve), but a slot claims a task only after `ready` has returned what the task needs, such as an
+    /// idle process. So the time to start a process does not count against the time limit of a task.
+    pub async fn serve_when<S, G, Ready, F, Fut>(
+        self,
+        ready: G,
+        serve: F,
+    ) -> Result<Worked, TaskError>
+    where
+        S: Send + 'static,
+        G: Fn() -> Ready + Send + Sync + 'static,
+        Ready: Future<Output = S> + Send + 'static,
+        F: Fn(S, Vec<T>, Job) -> Fut + Send + Sync + 'static,
+        Fut: Future<Output = Result<Vec<Outcome<R>>, String>> + Send + 'static,
+    {
         let (shared, stopper) = (Arc::clone(self.shared()), self.stopper());
-        let (worker, serve) = (Arc::new(self), Arc::new(serve));
+        let (worker, functions) = (Arc::new(self), Arc::new((ready, serve)));
         let mut slots = JoinSet::new();
         for _ in 0..shared.settings.slots {
-            slots.spawn(slot(Arc::clone(&worker), Arc::clone(&serve)));
+            slots.spawn(slot(Arc::clone(&worker), Arc::clone(&functions)));
         }
         let mut error = None;
         let mut pacing = pin!(pace(&shared));
@@ -187,24 +205,29 @@ async fn pace(worker: &Shared) -> Result<(), TaskError> {
 }
 
 /// Runs one task after the other. Each delivery overlaps with the next claim.
-async fn slot<T, R, F, Fut>(worker: Arc<Worker<T, R>>, serve: Arc<F>) -> Result<(), TaskError>
+async fn slot<T, R, S, Ready, F, Fut>(
+    worker: Arc<Worker<T, R>>,
+    functions: Arc<(impl Fn() -> Ready, F)>,
+) -> Result<(), TaskError>
 where
     T: DeserializeOwned,
     R: Serialize,
-    F: Fn(Vec<T>, Job) -> Fut,
+    Ready: Future<Output = S>,
+    F: Fn(S, Vec<T>, Job) -> Fut,
     Fut: Future<Output = Result<Vec<Outcome<R>>, String>>,
 {
     let (stopper, mut drained) = (&worker.stopper, worker.shared().drained.subscribe());
-    let mut delivering = None;
+    let ((ready, serve), mut delivering) = (&*functions, None);
     loop {
-        let mut claim = tokio::select! {
+        let (means, mut claim) = tokio::select! {
             biased;
             () = stopper.called(1) => return Ok(()),
             () = async { drop(drained.wait_for(|it| *it).await) } => return Ok(()),
-            claim = worker.claim() => claim?,
+            (means, claim) = async { (ready().await, worker.claim().await) } => (means, claim?),
         };
         let job = claim.job().clone();
-        let mut running = pin!(serve(std::mem::take(&mut claim.inputs), job.clone()));
+        let inputs = std::mem::take(&mut claim.inputs);
+        let mut running = pin!(serve(means, inputs, job.clone()));
         let outcomes = tokio::select! {
             biased;
             () = job.stopped() => None,
