@@ -28,13 +28,8 @@ impl Space {
         fields: usize,
     ) -> Result<(Vec<Template>, u64), Error> {
         let (entries, all) = (&self.entries, Template(vec![Pattern::Any; fields]));
-        if fields != FIELDS
-            || entries
-                .count(task::template([]), vec![0])
-                .await?
-                .groups
-                .is_empty()
-        {
+        // Without tasks, the replicas need not count the user's tuples, whose first fields may all differ.
+        if fields != FIELDS || entries.find(task::template([]), false).await?.is_none() {
             return Ok((vec![all], 0));
         }
         let (mut templates, mut left_out) = (Vec::new(), 0);
