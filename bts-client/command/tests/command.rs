@@ -89,7 +89,7 @@ fn command_without_settings_names_the_searched_paths() {
 }
 
 #[test]
-fn command_help_documents_the_exit_codes() {
+fn command_help_begins_with_tasks_and_documents_the_exit_codes() {
     let output = bts(&["--help"]);
     let help = String::from_utf8(output.stdout).expect("help is text");
     assert!(output.status.success());
@@ -98,6 +98,8 @@ fn command_help_documents_the_exit_codes() {
         "  4  refused",
         "  130  interrupted",
         "  swapp ",
+        "<COMMAND>\n\nTask queues:\n  tasks ",
+        "--config <FILE>",
     ] {
         assert!(help.contains(line), "{help}");
     }

@@ -102,9 +102,9 @@ fn shell_large_values_batches_and_authors() {
             "{\"tuple\":[1.5],\"author\":{\"name\":\"bob\",\n",
         ),
         (
-            "echo 90000 | bts tasks push q > a; bts tasks close q; bts tasks work q -- xargs seq; bts tasks results q | tail -c 10",
+            "echo 90000 | bts tasks push q > a; bts tasks work q --until-empty -- xargs seq; bts tasks results q | tail -c 10",
             0,
-            "q: 1 tasks finished, 0 attempts failed\n90000\\n\"}\n",
+            "q: 1 task finished, 0 attempts failed\n90000\\n\"}\n",
         ),
     ]);
 }

@@ -1,323 +1,322 @@
-//! A task farm from the shell, as the README shows it.
+//! `bts tasks` in shell scripts. The steps of a test share a cluster, and each has a queue of its own.
+#![cfg(target_os = "linux")]
 
 #[path = "../../tests/cluster/mod.rs"]
 mod cluster;
 mod script;
 
-use std::io::Write;
-use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
-
 use cluster::Cluster;
 
-const TASKS: u64 = 200;
+/// Functions for the steps. `start` runs `bts tasks` in the background, with its process id in `$w` and its stderr in `log`.
+const FUNCTIONS: &str = r#"
+    set -e; cd "$(mktemp -d ./XXXXXX)"
+    trap 'kill -9 $started 2> /dev/null || :' EXIT
+    start() { bts tasks "$@" < "${input:-/dev/null}" > "${out:-out}" 2> log & w=$!; started="$started $w"; }
+    eventually() { n=0; until eval "$1" > /dev/null 2>&1; do [ $((n += 1)) -lt 1200 ] || { cat log >&2; exit 99; }; sleep 0.05; done; }
+    code() { "$@" && echo "code 0" || echo "code $?"; }
+    push() { bts tasks push "$@" > ids; }
+    work() { q=$1; shift; bts tasks work "$q" --until-empty "$@"; }
+    has() { bts tasks show "$1" "$2" | grep -q "^$3"; }
+    counts() { bts tasks ls "$1" | sed -n 2p | tr -s ' '; }
+    dead() { for pid in $(cat "$1"); do [ -z "$(tr -d '\0' < /proc/$pid/cmdline)" ] || return 1; done 2> /dev/null; }
+"#;
 
-/// Starts `bts` in the background, with the settings of this client.
-fn start(cluster: &Cluster, client: &str, arguments: &[&str]) -> Child {
-    Command::new(env!("CARGO_BIN_EXE_bts"))
-        .args(arguments)
-        .env("BTS_CONFIG", cluster.config_path(client))
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("the command was built")
+/// Runs a script in a new directory, and checks that it succeeds with this output.
+#[track_caller]
+fn step(cluster: &Cluster, script: &str, printed: &str) {
+    println!("{script}");
+    let output = script::shell(cluster, &format!("{FUNCTIONS}{script}"));
+    script::expect(&output, 0, printed);
 }
 
-/// Pushes `count` tasks, and returns their ids, one on each line.
-fn push(cluster: &Cluster, queue: &str, count: usize) -> String {
-    let mut push = start(cluster, "alice", &["tasks", "push", queue]);
-    let tasks = b"x\n".repeat(count);
-    drop(push.stdin.take().map(|mut input| input.write_all(&tasks)));
-    end(push)
-}
-
-fn end(child: Child) -> String {
-    let output = child.wait_with_output().expect("it is ours");
-    assert!(output.status.success(), "{:?}", output.status);
-    String::from_utf8(output.stdout).expect("text")
-}
-
-/// One worker and one replica are killed in the middle. Each number still has exactly one result.
+/// A worker and a replica are killed in the middle. Each number still has exactly one result.
 #[test]
 fn shell_task_farm_survives_a_dead_worker_and_a_dead_replica() {
     let mut cluster = Cluster::start();
-    let mut push = start(&cluster, "alice", &["tasks", "push", "primes"]);
-    let numbers: String = (1..=TASKS).map(|number| format!("{number}\n")).collect();
-    let mut input = push.stdin.take().expect("a pipe");
-    input.write_all(numbers.as_bytes()).expect("it reads");
-    drop(input);
-    end(push);
-
-    let work = [
-        "tasks",
-        "work",
-        "primes",
-        "--heartbeat-timeout",
-        "3",
-        "--",
-        "factor",
-    ];
-    let mut doomed = start(&cluster, "alice", &work);
-    let some = end(start(
-        &cluster,
-        "bob",
-        &["tasks", "results", "primes", "--count", "20"],
-    ));
-    doomed.kill().expect("it runs");
-    doomed.wait().expect("it is ours");
+    let script = r#"seq 60 | push farm
+        start work farm -j 2 --claim-ttl 2 -- sh -c '[ $0 -lt 20 ] || { touch half; sleep 100; }; factor $0' {}
+        eventually 'test -e half'; kill -9 $w; cp ids ../farm"#;
+    step(&cluster, script, "");
     cluster.stop(2);
-    let worker = start(&cluster, "bob", &work);
-    let count = (TASKS - 20).to_string();
-    let rest = end(start(
+    let script = "work farm -- factor > out; seq 60 | factor > expected
+        bts tasks wait farm $(cat ../farm) | cmp - expected; bts tasks results farm | wc -l";
+    step(&cluster, script, "60\n");
+}
+
+#[test]
+fn shell_map_prints_outputs_in_order_and_reports_failed_inputs() {
+    let cluster = Cluster::start();
+    let script = r"seq 200 > in; bts tasks map order -j 3 -- printf '\377%s-%s\r' {} x{}{} < in > out
+        for n in $(cat in); do printf '\377%s-%s\r' $n x$n$n; done | cmp - out";
+    step(&cluster, script, "");
+    // No shell sees a task, and a task is one argument.
+    let script = r#"printf '%s\0' '$(echo a) *;' '{"Text":"{}"}' 'b
+c' | bts tasks map -0 quotes -- printf '<%s>' {}"#;
+    step(&cluster, script, "<$(echo a) *;><{\"Text\":\"{}\"}><b\nc>");
+    let script = r#"seq 40 | code bts tasks map some --attempts 2 --backoff 0 -- sh -c '
+            case $0 in 30) echo "odd $BTS_TASK_ATTEMPT" >&2; exit 3;; 1|40) echo $0;; esac' {} 2> log; cat log
+        printf '1\n\n0\n' | code bts tasks map json --json --attempts 1 -- expr {} 2> log"#;
+    let printed = r#"1
+40
+code 1
+odd 1
+odd 2
+bts: "30" failed: exit code 3: odd 2
+bts: 1 of 40 inputs failed
+{"task":"1","result":"1\n"}
+{"task":"0","error":"exit code 1"}
+code 1
+"#;
+    step(&cluster, script, printed);
+    let script = r#"seq 3 > in; input=in; start map remote; eventually 'grep "has no worker" log'
+        work remote -- cat > worked; wait $w; cat out; bts tasks map empty < /dev/null"#;
+    step(&cluster, script, "123");
+    // On a terminal, the progress has a total, and no task can send control characters.
+    let script = r#"printf 'a\033[31m\nb\n' > in
+        TERM=xterm script -qec "stty cols 80; bts tasks map tty -- sh -c 'echo \$0; echo \$0 >&2;
+            until grep -q /2 screen; do sleep 0.05; done' {} < in" /dev/null < /dev/null > screen
+        grep -cF 'a\u{1b}[31m' screen"#;
+    step(&cluster, script, "2\n");
+    step(&cluster, "bts tasks ls 2>&1", NO_QUEUES);
+}
+
+const NO_QUEUES: &str = "bts: the space default has no tasks and no workers\n";
+
+#[test]
+fn shell_map_that_is_interrupted_leaves_nothing_behind() {
+    let cluster = Cluster::start();
+    for signal in ["INT", "TERM"] {
+        let script = format!(
+            "seq 500 > in; input=in; start map stopped -j 1 -- sh -c 'sleep 100 & echo $$ $! > pids; wait'
+            eventually 'test -s pids'; kill -{signal} $w; code wait $w; eventually 'dead pids'"
+        );
+        step(&cluster, &script, "code 130\n");
+    }
+    // The reader of stdout leaves, or stops reading.
+    step(
         &cluster,
-        "alice",
-        &["tasks", "results", "primes", "--count", &count],
-    ));
-    end(start(&cluster, "alice", &["tasks", "close", "primes"]));
-    end(worker);
-
-    let mut lines: Vec<_> = some.lines().chain(rest.lines()).collect();
-    lines.sort_unstable();
-    lines.dedup();
-    assert_eq!(lines.len() as u64, TASKS, "each result once");
-    for number in 1..=TASKS {
-        let task = format!(r#""task":"{number}","result":"{number}:"#);
-        let results = lines.iter().filter(|line| line.contains(&task));
-        assert_eq!(results.count(), 1, "{number}");
-    }
-}
-
-/// A worker does not wait for daemons that its program leaves behind, and does not keep the whole standard error of the program
-/// in memory.
-#[test]
-fn shell_task_does_not_wait_for_daemons() {
-    let cluster = Cluster::start();
-    push(&cluster, "daemons", 1);
-    let program = "setsid sleep 60 & yes | head -c 50000000 >&2; echo done";
-    let work = ["tasks", "work", "daemons", "--", "sh", "-c", program];
-    let began = Instant::now();
-    let mut worker = start(&cluster, "bob", &work);
-    let results = ["tasks", "results", "daemons", "--count", "1"];
-    let results = end(start(&cluster, "alice", &results));
-    assert!(results.contains(r#""result":"done\n""#), "{results}");
-    assert!(
-        began.elapsed() < Duration::from_secs(50),
-        "{:?}",
-        began.elapsed()
+        "yes | bts tasks map head -- echo {} | head -n 1",
+        "y\n",
     );
-    worker.kill().expect("it runs");
-    worker.wait().expect("it is ours");
+    let script =
+        "mkfifo pipe; exec 3<> pipe; seq 2 > in; input=in out=pipe; start map full -- seq 20000
+        head -c 1 <&3; kill $w; code wait $w";
+    step(&cluster, script, "1code 130\n");
+    let script = r#"eventually 'bts tasks ls 2>&1 | grep "no tasks"'"#;
+    step(&cluster, script, "");
 }
 
 #[test]
-fn shell_task_program_gets_the_id_that_push_printed() {
+fn shell_worker_stops_in_two_steps() {
     let cluster = Cluster::start();
-    let id = push(&cluster, "ids", 1);
-    end(start(&cluster, "alice", &["tasks", "close", "ids"]));
-    let work = ["tasks", "work", "ids", "--", "printenv", "BTS_TASK_ID"];
-    end(start(&cluster, "bob", &work));
-    let results = end(start(&cluster, "alice", &["tasks", "results", "ids"]));
-    let expected = format!(r#""result":"{}\n""#, id.trim());
-    assert!(results.contains(&expected), "{results}");
-}
-
-/// Otherwise the program would keep running while another worker executes the same task.
-#[cfg(target_os = "linux")]
-#[test]
-fn shell_task_program_and_its_children_die_with_a_killed_worker() {
-    let cluster = Cluster::start();
-    push(&cluster, "orphans", 1);
-    let file = cluster.file("pids");
-    // The worker writes the task after it has started the watchdog.
-    let program = r#"read -r task; sleep 100 & echo $$ $! > "$0"; wait"#;
-    let path = file.to_str().expect("a UTF-8 path");
-    let work = ["tasks", "work", "orphans", "--", "sh", "-c", program, path];
-    let mut worker = start(&cluster, "bob", &work);
-    let pids = || std::fs::read_to_string(&file).unwrap_or_default();
-    let running = || {
-        let is_running = |pid: &&str| {
-            // Zombies have an empty command line.
-            std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|line| !line.is_empty())
-        };
-        pids().split_whitespace().filter(is_running).count()
-    };
-    script::until(|| running() == 2);
-    worker.kill().expect("it runs");
-    worker.wait().expect("it is ours");
-    script::until(|| running() == 0);
-}
-
-/// A failed attempt is logged with its reason.
-#[test]
-fn shell_task_failure_is_logged_with_the_id_that_push_printed() {
-    let cluster = Cluster::start();
-    let mut push = start(&cluster, "alice", &["tasks", "push", "broken", "--json"]);
-    drop(push.stdin.take().map(|mut input| input.write_all(b"x\n")));
-    let pushed = end(push);
-    let id = pushed.strip_prefix(r#"{"id":""#);
-    let id = id.and_then(|rest| rest.strip_suffix("\"}\n"));
-    let id = id.unwrap_or_else(|| panic!("{pushed}"));
-    end(start(&cluster, "alice", &["tasks", "close", "broken"]));
-    let program = "echo why >&2; exit 3";
-    let worked = Command::new(env!("CARGO_BIN_EXE_bts"))
-        .args([
-            "tasks",
-            "work",
-            "broken",
-            "--attempts",
-            "2",
-            "--",
-            "sh",
-            "-c",
-        ])
-        .arg(program)
-        .env("BTS_CONFIG", cluster.config_path("bob"))
-        .output()
-        .expect("the command was built");
-    let log = String::from_utf8_lossy(&worked.stderr);
-    let failed: Vec<_> = log.lines().filter(|line| line.contains(id)).collect();
-    assert_eq!(failed.len(), 2, "{log}");
-    for (line, attempt) in failed.iter().zip(["attempt=1", "attempt=2"]) {
-        assert!(line.contains(attempt), "{line}");
-        assert!(line.contains("exit status: 3: why"), "{line}");
+    let script = r#"printf 'a\nb\n' | push warm
+        start work warm -j 1 --grace 100 -- sh -c 'touch began; until [ -e go ]; do sleep 0.05; done'
+        eventually 'test -e began'; kill $w; eventually 'grep "may finish within 100 s" log'; touch go
+        code wait $w; cat out; bts tasks results warm | wc -l"#;
+    let printed = "code 0\nwarm: 1 task finished, 0 attempts failed\n1\n";
+    step(&cluster, script, printed);
+    let program =
+        r#"sh -c 'trap "echo cleaned up >&2; exit 1" TERM; touch began; sleep 100 & wait'"#;
+    for (options, again) in [("--grace 100", "kill -INT $w"), ("--grace 0.1", ":")] {
+        let script = format!(
+            "echo x | push cold --id a; start work cold {options} -- {program}
+            eventually 'test -e began'; kill $w; eventually 'grep stopping log'; {again}; code wait $w
+            grep cleaned log; bts tasks show cold a | grep -E '^(state|attempts)'"
+        );
+        let printed = "code 0\ncleaned up\nstate        waiting\nattempts     0\n";
+        step(&cluster, &script, printed);
     }
 }
 
-/// The list shows how long a dead worker has been silent.
 #[test]
-fn shell_task_list_shows_when_the_last_heartbeat_was() {
+fn shell_worker_ends_a_program_with_all_its_children() {
     let cluster = Cluster::start();
-    push(&cluster, "silent", 1);
-    let work = [
-        "tasks",
-        "work",
-        "silent",
-        "--heartbeat-timeout",
-        "1",
-        "--",
-        "sleep",
-        "20",
-    ];
-    let mut worker = start(&cluster, "bob", &work);
-    let wait_for_silence = |seconds: u64| {
-        let began = Instant::now();
-        loop {
-            let listed = end(start(&cluster, "alice", &["tasks", "ls", "silent"]));
-            let rest = listed.split_once(" s, last heartbeat ");
-            let silent = rest.and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
-            if silent.is_some_and(|silent: u64| silent >= seconds) {
-                return;
-            }
-            assert!(began.elapsed() < Duration::from_secs(60), "{listed}");
-        }
-    };
-    wait_for_silence(0);
-    worker.kill().expect("it runs");
-    worker.wait().expect("it is ours");
-    wait_for_silence(3);
+    // One child ignores SIGTERM, and has a process group of its own.
+    let script = r#"echo x | push cancel --id a; echo y | push cancel --id b
+        start work cancel -j 1 --until-empty --claim-ttl 4 -- sh -c '[ $0 = y ] && exec echo free
+            setsid sh -c "trap \"\" TERM; echo $$ \$\$ > pids; exec sleep 100" & wait' {}
+        eventually 'test -s pids'; bts tasks cancel cancel a; wait $w; eventually 'dead pids'
+        code bts tasks wait cancel a b 2>&1"#;
+    let printed = "1 task cancelled\nbts: task a has failed: cancelled\nfree\ncode 1\n";
+    step(&cluster, script, printed);
+    for (of_task, of_worker) in [("--time-limit 0.2", ""), ("", "--time-limit 0.2")] {
+        let script = format!(
+            "echo x | push limit --attempts 1 {of_task}; work limit {of_worker} -- sleep 100 > out
+            bts tasks wait limit $(cat ids) 2>&1 | grep -c 'the time limit of 200ms'"
+        );
+        step(&cluster, &script, "1\n");
+    }
+    // The worker writes the task after it has told the watchdog. The first program ends while the second one runs.
+    let script = r#"printf 'short\nlong\n' | push killed
+        start work killed -j 2 -- sh -c 'case $(cat) in
+            short) until [ -s pids ]; do sleep 0.05; done;;
+            long) sleep 100 & echo $$ $! > pids; wait;; esac'
+        eventually 'bts tasks results killed | grep short'; code dead pids; kill -9 $w; eventually 'dead pids'"#;
+    step(&cluster, script, "code 1\n");
 }
 
-#[cfg(target_os = "linux")]
 #[test]
-fn shell_task_results_end_with_their_reader_and_keep_the_rest() {
+fn shell_worker_survives_its_programs() {
     let cluster = Cluster::start();
-    let ids = push(&cluster, "echo", 20);
-    end(start(&cluster, "alice", &["tasks", "close", "echo"]));
-    end(start(
+    // Each task is longer than the buffer of a pipe, and no program reads it.
+    let script = r#"for id in deaf flood noisy daemon killed; do seq 20000 | push odd --null --id $id; done
+        work odd --attempts 1 --size-limit 200000 -- sh -c 'case $BTS_TASK_ID in
+            deaf) echo done;;
+            flood) trap "" PIPE; yes; sleep 100;;
+            noisy) yes | head -c 5000000 >&2; echo done;;
+            daemon) exec 3<&0; setsid sh -c "touch left; exec yes >&2" & until [ -e left ]; do sleep 0.05; done; echo done;;
+            killed) kill -9 $$;; esac' 2> /dev/null
+        code bts tasks wait odd deaf flood noisy daemon killed 2>&1"#;
+    let printed = "odd: 3 tasks finished, 2 attempts failed
+done
+bts: task flood has failed: the result is larger than 200000 bytes: raise --size-limit
+done
+done
+bts: task killed has failed: killed by signal 9 (SIGKILL)
+code 1
+";
+    step(&cluster, script, printed);
+    let script = r"printf 'a\0b\n' | push argument; work argument --attempts 1 -- echo {} 2> log; grep -c NUL log
+        head -c 140000 /dev/zero | tr '\0' x | push argument; work argument --attempts 1 -- echo {}";
+    let failed = "argument: 0 tasks finished, 1 attempt failed\n";
+    step(&cluster, script, &format!("{failed}1\n{failed}"));
+}
+
+#[test]
+fn shell_worker_that_is_broken_uses_no_attempts() {
+    let cluster = Cluster::start();
+    let script = r#"echo x | push broken --id a --attempts 1; printf '#!/no/shell\n' > job
+        code work broken -- ./job 2>&1; code work broken -- no-such-job 2>&1
+        chmod +x job; start work broken -- ./job; eventually 'has broken a "report.*declined: cannot start ./job"'
+        kill $w; wait $w; work broken -- cat"#;
+    let printed = r#"bts: "./job" is not executable: `chmod +x` changes that
+code 2
+bts: there is no program "no-such-job"
+code 2
+broken: 1 task finished, 0 attempts failed
+"#;
+    step(&cluster, script, printed);
+    // The worker starts before its cluster.
+    let script = r#"bts certs cluster . --replicas 4 --clients alice 2> log >&2
+        hosts=127.$(($$ % 250 + 1)).$(($$ / 250 % 250)).7; sed -i "s/127\.0\.0\.1/$hosts/" cluster.toml replica-*.toml
+        export BTS_CONFIG=alice.toml; start work early --until-empty -- cat
+        eventually 'grep "waiting for the cluster" log'
+        for n in 0 1 2; do bts replica --config replica-$n.toml > replica.log 2>&1 & started="$started $!"; done
+        code wait $w; grep -c "waiting for the cluster" log"#;
+    step(&cluster, script, "code 0\n1\n");
+    // Its certificate is from another authority.
+    let script = r#"addresses=$(grep -o '127[0-9.]*:[0-9]*' ../cluster.toml | paste -s -d ,)
+        bts certs cluster . --replicas 4 --clients alice --addresses $addresses > log 2>&1
+        code bts --config alice.toml tasks work refused -- cat"#;
+    step(&cluster, script, "code 4\n");
+}
+
+#[test]
+fn shell_tasks_run_by_priority_and_age() {
+    let cluster = Cluster::start();
+    let script = r#"echo low | push order --priority low; seq -f old%g 20 | push order
+        echo new | push order; echo high | push order --priority high
+        work order -j 1 -- sh -c 'echo $0 >> ran' {} > out; tr -d 0-9 < ran | uniq"#;
+    step(&cluster, script, "high\nold\nnew\nlow\n");
+    // The back-off of failed tasks occupies no worker.
+    let script = r#"yes bad | head -n 4 | push retry --backoff 1000; start work retry -j 1 -- test {} = good
+        eventually 'counts retry | grep "retry 0 4 0 0"'; echo good | push retry; bts tasks wait retry $(cat ids)
+        grep -c 'attempt 1: exit code 1' log; kill $w; wait $w; bts tasks clear retry"#;
+    step(&cluster, script, "4\n5 tasks removed\n");
+    let script = "echo x | push later --id a --delay 1000; has later a 'due *in 16 min'
+        code bts --timeout 0.1 tasks wait later a; echo x | push soon --delay 0.2; work soon -- cat";
+    let printed = "code 3\nsoon: 1 task finished, 0 attempts failed\n";
+    step(&cluster, script, printed);
+}
+
+#[test]
+fn shell_push_has_ids_and_dependencies() {
+    let cluster = Cluster::start();
+    let script = "echo first | bts tasks push once --id a; echo second | bts tasks push once --id a --json 2>&1
+        seq 2 | code push once --id b; code push once --id b < /dev/null; echo x | code push once --id ../b
+        work once -- cat > out; bts tasks wait once a; bts tasks wait once a --json";
+    let printed = r#"a
+bts: task a exists already, so nothing was added
+{"id":"a","new":false}
+code 2
+code 2
+code 2
+first{"id":"a","result":"first"}
+"#;
+    step(&cluster, script, printed);
+    // A task of another queue is no dependency.
+    let script = r#"echo x | code push publish --after a; echo x | code push publish --after-file missing
+        seq 20 | push parts; mv ids parts; echo last | push parts --priority high --after-file parts
+        echo never | push parts --id never --after $(head -n 1 parts) --after $(cat ids) --delay 1000
+        echo too | push parts --id too --after never; bts tasks cancel parts never
+        work parts -- sh -c 'echo $0 >> ran' {} > out; wc -l < ran; tail -n 1 ran; code bts tasks wait parts too 2>&1"#;
+    let printed = "code 2\ncode 2\n1 task cancelled\n21\nlast
+bts: task too has failed: its dependency never has failed\ncode 1\n";
+    step(&cluster, script, printed);
+}
+
+#[test]
+fn shell_shows_queues_tasks_and_errors() {
+    let cluster = Cluster::start();
+    let script = r#"for id in bad good; do echo $id | push builds --id $id; done
+        work builds --attempts 1 -- sh -c 'seq -f "$0: module %g" 999 >&2
+            [ $0 = good ] || { printf "disk \033full" >&2; exit 1; }' {} > out 2> log; grep -c '^good: module' log
+        bts tasks ls builds; bts tasks ls --json; bts tasks show builds good | tail -n 1
+        bts tasks show builds bad | grep -E '^(state|attempts|worker|duration|error)' | cut -c 1-19 | sed 's/ *[0-9].*//'"#;
+    let printed = r#"999
+QUEUE   BLOCKED  SCHEDULED  WAITING  RUNNING  DONE  FAILED  WORKERS
+builds  0        0          0        0        1     1       0
+
+FAILED  TASK   ERROR
+bad     "bad"  exit code 1: disk \u{1b}full
+{"queue":"builds","blocked":0,"scheduled":0,"waiting":0,"running":0,"done":1,"failed":1,"workers":0}
+             good: module 999
+state        failed
+attempts
+worker       alice@
+duration
+error        exit c
+"#;
+    step(&cluster, script, printed);
+    let script = r#"for command in 'ls biulds' 'results biulds' 'show biulds bad' 'wait biulds bad' 'rm biulds bad' \
+            'clear biulds' 'retry biulds' 'work biulds --until-empty -- cat' 'push biulds'; do
+        echo x | bts tasks $command 2>&1 | grep -c 'did you mean "builds"'; done | uniq"#;
+    step(&cluster, script, "1\n");
+    let script = "code bts tasks retry builds good; code bts tasks cancel builds good; bts tasks retry builds
+        code bts tasks rm builds good bad; code bts tasks wait builds good; bts tasks ls builds --state waiting";
+    let printed = "0 tasks retried\ncode 1\n0 tasks cancelled\ncode 1\n1 task retried
+1 task removed\ncode 1\ncode 2\nbad  \"bad\"\n";
+    step(&cluster, script, printed);
+    // The overview of a queue reads only its first tasks.
+    let script = r#"seq 13 | push many --attempts 1
+        start work many --claim-ttl 4 --grace 0 -- sh -c '[ $0 = 13 ] && echo busy >&2 && sleep 100' {}
+        eventually 'bts tasks ls many | grep "\"13\" .*alice@.* busy"'; eventually 'counts many | grep "1 0 12 1$"'
+        bts tasks ls many > shown; grep -c 'exit code' shown; grep -c ^alice@ shown; tail -n 1 shown; kill $w; wait $w"#;
+    step(
         &cluster,
-        "bob",
-        &["tasks", "work", "echo", "--", "cat"],
-    ));
-
-    let first = head_of_results(&cluster, "echo", "3");
-    let rest = end(start(&cluster, "alice", &["tasks", "results", "echo"]));
-    assert_eq!((first.lines().count(), rest.lines().count()), (3, 17));
-    assert!(
-        ids.lines()
-            .all(|id| first.contains(id) != rest.contains(id))
+        script,
+        "10\n1\nand 2 more; --state failed lists all\n",
     );
 }
 
-#[cfg(target_os = "linux")]
 #[test]
-fn shell_task_results_stop_waiting_when_their_reader_ends() {
-    assert_eq!(head_of_results(&Cluster::start(), "empty", "0"), "");
-}
-
-/// Returns the output of `bts tasks results QUEUE | head -n LINES`.
-#[cfg(target_os = "linux")]
-fn head_of_results(cluster: &Cluster, queue: &str, lines: &str) -> String {
-    let mut results = start(cluster, "alice", &["tasks", "results", queue]);
-    let head = Command::new("head")
-        .args(["-n", lines])
-        .stdin(results.stdout.take().expect("a pipe"))
-        .stdout(Stdio::piped())
-        .spawn();
-    let printed = end(head.expect("head is installed"));
-    let began = Instant::now();
-    while results.try_wait().expect("it is ours").is_none() {
-        if began.elapsed() > Duration::from_secs(30) {
-            results.kill().expect("it runs");
-        }
-        std::thread::sleep(Duration::from_millis(20));
-    }
-    end(results);
-    printed
-}
-
-/// Tasks that have left the queue count as finished, so a task would start too early after any other unknown id.
-#[test]
-fn shell_task_push_refuses_ids_of_other_queues_and_mistyped_ids() {
-    let after = |id: &str| format!("echo x | bts tasks push q --after {id} > /dev/null");
-    script::expect_script(&[
-        (
-            "echo x | bts tasks push q > own; echo x | bts tasks push other > other",
-            0,
-            "",
-        ),
-        ("echo x | bts --space far tasks push q > far", 0, ""),
-        (&after("$(cat other)"), 2, ""),
-        (&after("$(cat far)"), 2, ""),
-        (&after("019b52f0-7c00-7abc-8def-0123456789ab"), 2, ""),
-        (&after("first"), 2, ""),
-        (&after("$(cat own)"), 0, ""),
-        ("bts tasks ls q | cut -c 1-20", 0, "1 blocked, 1 waiting\n"),
-        ("bts tasks clear q", 0, "2 tasks removed\n"),
-        (&after("$(cat own)"), 0, ""),
-    ]);
-}
-
-/// Any client can write the tuple of a task.
-#[test]
-fn shell_task_that_is_forged_reaches_no_program_and_forges_no_line() {
-    let (id, max) = ("019b52f0-7c00-7abc-8def-0123456789ab", u64::MAX);
-    let out = |state: &str, id: &str, holder: &str, notes: &str| {
-        format!(
-            r#"bts out '("task", "q", "{state}", 1, "{id}", 0, "{holder}", "in", "", {notes:?})'"#
-        )
-    };
-    let times = format!(r#"{{"since_ms":{max},"lease_ms":{max},"progress":"\u001b[2J\r"}}"#);
-    let listed =
-        format!("running  {id}  \"in\"  a b, 0 s, last heartbeat 0 s ago: \\u{{1b}}[2J\\u{{d}}\n");
-    script::expect_script(&[
-        (
-            &out("running", r"a\n0 blocked: all is well", "w", "{}"),
-            0,
-            "",
-        ),
-        (&out("running", id, r"a\nb", &times), 0, ""),
-        ("bts tasks ls q | tail -n +2", 0, &listed),
-        ("bts tasks clear q", 0, "2 tasks removed\n"),
-        (&out("waiting", "../../etc/x", "", "{}"), 0, ""),
-        (
-            "bts tasks close q; bts tasks work q -- touch ran; test -e ran",
-            1,
-            "q: 0 tasks finished, 0 attempts failed\n",
-        ),
-        (
-            "bts tasks results q | grep -c 'malformed task.*etc/x'",
-            0,
-            "1\n",
-        ),
-    ]);
+fn shell_results_stay_in_the_queue() {
+    let cluster = Cluster::start();
+    let script = r#"echo 1 | push read --id a; work read -- cat > worked; bts tasks results read | true
+        start results read --follow; eventually 'test -s out'; echo 2 | push read --id b; work read -- cat > worked
+        eventually 'grep 2 out'; bts tasks results read | cmp - out; cat out; bts tasks results read -f | head -n 0"#;
+    let printed = r#"{"id":"a","task":"1","result":"1"}
+{"id":"b","task":"2","result":"2"}
+"#;
+    step(&cluster, script, printed);
+    let script = "echo x | push none --keep-results 0; work none -- cat > out; code bts tasks wait none $(cat ids)
+        echo x | push none; work none --keep-results 0 -- cat > out; bts tasks results none
+        seq 40 | push few; start work few --results-max 5 -- cat
+        eventually 'counts few | grep -E \"few 0 0 0 0 1?[0-9] \"'";
+    step(&cluster, script, "code 2\n");
+    // Any client can write the tuple of a task.
+    let script = r#"bts out '("task", "forged", "open", "waiting", "../x", 0, 0, "in", "", "", "{}", "{}")'
+        work forged -- touch ran > out; code test -e ran; bts tasks results forged | grep -c 'malformed task'
+        echo x | push "$(printf 'a\nb')"; bts tasks ls | grep -cF 'a\u{a}b'"#;
+    step(&cluster, script, "code 1\n1\n1\n");
 }

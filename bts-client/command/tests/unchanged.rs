@@ -10,7 +10,7 @@ use std::io::{Seek, Write};
 use std::time::Duration;
 
 use bts_client::seal::Protection;
-use bts_client::tasks::TaskInfo;
+use bts_client::tasks::Outcome::Done;
 use bts_client::template::Pattern;
 use bts_client::text::json::field_value;
 use bts_client::text::{parse_tuple, show_tuple};
@@ -63,18 +63,19 @@ async fn tasks_and_results_keep_their_bytes(cluster: &Cluster, client: &Client) 
     let queue = client.space("default")?.tasks::<Vec<u8>, Vec<u8>>("q");
     queue.push_all(sent.clone()).await?;
     run(cluster, "tasks push q", &lines.join(&b'\n'));
-    queue.close().await?;
-    run(cluster, "tasks work q -- cat", b"");
+    run(cluster, "tasks work q --until-empty -- cat", b"");
+    let mapped = run(cluster, "tasks map m -- cat", &lines.join(&b'\n'));
+    assert_eq!(mapped, lines.concat());
 
     let mut back = Vec::new();
-    for line in str::from_utf8(&run(cluster, "tasks results q --count 14", b""))?.lines() {
+    for line in str::from_utf8(&run(cluster, "tasks results q", b""))?.lines() {
         let line: Value = serde_json::from_str(line)?;
         let bytes = |name| parse_tuple(&format!("[{}]", line[name])).map(|it| bytes_of(&it.0[0]));
         back.push((bytes("task")?, bytes("result")?));
     }
-    let mut results = queue.results();
+    let (mut results, mut read) = (queue.results(), Vec::new());
     while let Some(finished) = results.next().await.transpose()? {
-        back.push((finished.task, finished.result?));
+        read.push((finished.task, finished.result?));
     }
     let mut expected: Vec<_> = sent
         .into_iter()
@@ -82,8 +83,9 @@ async fn tasks_and_results_keep_their_bytes(cluster: &Cluster, client: &Client) 
         .map(|it| (it.clone(), it))
         .collect();
     back.sort();
+    read.sort();
     expected.sort();
-    assert_eq!(back, expected);
+    assert_eq!((&back, &read), (&expected, &expected));
     Ok(())
 }
 
@@ -145,20 +147,17 @@ async fn data_that_a_client_passes_on_has_no_author() -> Outcome {
 
     let (of_alice, of_bob) = (alice.space("farm")?, bob.space("farm")?);
     let author = async || {
-        let task = TaskInfo::template("q", None).with_author();
+        let task = Template(vec![Pattern::Any; 12]).with_author();
         of_alice.rd(task).await.map(|it| it.author)
     };
-    let (producer, worker) = (of_alice.tasks::<u8, u8>("q"), of_bob.tasks::<u8, u8>("q"));
+    let producer = of_alice.tasks::<u8, u8>("q").backoff(Duration::ZERO);
+    let worker = of_bob.tasks::<u8, u8>("q").worker();
     producer.push(1).await?;
     assert_eq!(author().await?, Some(alice.public_key()));
     worker.claim().await?.fail("try again").await?;
     assert_eq!(author().await?, None, "Bob has not pushed the task");
-    worker.claim().await?.deliver(&2).await?;
+    worker.claim().await?.finish(vec![Done(2)]).await?;
     assert_eq!(author().await?, Some(bob.public_key()));
-    let (_, claim) = producer.claim_result().await?.ok_or("no result")?;
-    assert_eq!(author().await?, None, "Alice has not computed the result");
-    claim.abandon().await?;
-    assert_eq!(author().await?, None);
     Ok(())
 }
 

@@ -23,14 +23,17 @@ fn up_prints_commands_that_work_and_continues_with_its_data() {
     let commands = up
         .printed
         .lines()
-        .filter(|it| it.starts_with("  export") || it.starts_with("  bts"));
+        .filter(|it| it.starts_with("  export") || it.contains(" bts "));
     let script = commands.collect::<Vec<_>>().join("\n") + "\nbts out '(\"kept\")'";
     let shell = Command::new("sh")
         .args(["-c", &script])
         .output()
         .expect("a shell");
     let printed = String::from_utf8_lossy(&shell.stdout);
-    assert!(printed.starts_with("(\"hello\", 1)\nREPLICA"), "{shell:?}");
+    assert!(
+        printed.contains("task 5\n(\"hello\", 1)\nREPLICA"),
+        "{shell:?}"
+    );
     assert!(fails(home, &["up"], 2).contains("another `bts up` is using it"));
 
     kill_process(Pid::from_child(&up.process), Signal::INT).expect("it runs");
@@ -64,7 +67,14 @@ fn up_leaves_other_directories_alone() {
 fn up_console_needs_its_token_and_has_buttons_only_for_its_own_cluster() {
     let home = tempfile::tempdir().expect("a directory");
     let (up, stop) = (Running::start(home.path(), &["up"]), r#"{"stop":0}"#);
-    for path in ["GET /", "GET /events", "GET /evidence.txt", "POST /press"] {
+    for path in [
+        "GET /",
+        "GET /events",
+        "GET /queues",
+        "GET /evidence.txt",
+        "POST /press",
+        "POST /retry",
+    ] {
         for token in ["", &up.token[1..], &"0".repeat(32)] {
             assert_eq!(up.status(&format!("{path}?token={token}"), stop), 403);
         }
@@ -107,16 +117,11 @@ fn up_counter_notices_lost_and_duplicated_tasks() {
         });
     };
     counts(0, 0);
-    let result = succeeds(
-        home,
-        &["rd", r#"("result", "demo", _, _, _, _, _, _, _, _)"#],
-    );
+    let task = |state| format!(r#"("task", "demo", _, "{state}", _, _, _, _, _, _, _, _)"#);
+    let result = succeeds(home, &["rd", &task("done")]);
     succeeds(home, &["out", result.trim()]);
     counts(0, 1);
-    succeeds(
-        home,
-        &["in", r#"("task", "demo", "running", _, _, _, _, _, _, _)"#],
-    );
+    succeeds(home, &["in", &task("running")]);
     counts(1, 1);
 }
 
@@ -207,12 +212,13 @@ impl Drop for Running {
     }
 }
 
+/// Returns a command without settings, which must find those of `bts up`.
 fn bts(home: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_bts"));
     command
         .args(arguments)
         .current_dir(home)
-        .env("BTS_CONFIG", "bts-data/alice.toml");
+        .env_remove("BTS_CONFIG");
     command
 }
 

@@ -22,58 +22,32 @@ use crate::keys::{CounterCommand, KeyCommand, LogCommand, NamedValue};
 use crate::output::Output;
 use crate::seal::{self, SealCommand};
 use crate::tasks;
-use crate::up::{LIAR_COMMAND, Up, demo};
+use crate::up::{self, LIAR_COMMAND, Up, demo};
 use crate::value::Ttl;
 
 /// How long `status` and `evidence` wait for a replica. Exceeds the 5 s after which an attempt to connect fails with a reason.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(7);
 
-const SYNTAX: &str = r#"Tuples and templates (quote them for the shell):
-  ("task", 17, 0.5, true, x"00ff")   string, integer, float, bool, bytes
-  ("task", int, _)                   template: int matches any int (also uint float
-                                     bool string bytes), and _ matches anything
-  ["task", 17, 0.5]                  the same as JSON; also {"bytes": "00ff"} and,
-                                     in templates, {"type": "int"}, null
-
-Replicas:
-  Messages call the replicas s0, s1, ... in the order of the cluster file.
-  `bts status` shows their names: in a new cluster, s0 is usually replica-0.
-
-Exit codes:
-  0  success; status: all replicas answer, and none is full or faulty
-  1  nothing matches (rdp, inp, swapp); the key has no value; there is no leader;
-     --if-version does not match; tasks cancel: a task was not cancelled;
-     status: degraded, but with a quorum; evidence: none was found, or the
-     file proves nothing; backup, restore: done, but some data was left out
-  2  mistake in the arguments, the settings or a file
-  3  timeout; if a limit was reached, the message names it
-  4  refused: by the policy, by a closed queue, by a permanent or held key, by a
-     sealed space, or because of the certificate, the cluster file or too many
-     connected sessions
-  5  no quorum: too few replicas answer
-  6  another failure
-  130  interrupted; a tuple that was being taken is put back
-  lock, semaphore, hold and elect return their program's exit code, or 6 if the
-  lease is lost"#;
-
-/// A Byzantine fault-tolerant tuple space, from the shell.
+/// Byzantine fault-tolerant task queues, keys, locks and tuples, from the shell.
 #[derive(Debug, Parser)]
-#[command(name = "bts", version, after_help = SYNTAX, next_help_heading = "Global options")]
+#[command(name = "bts", version, next_help_heading = "Global options")]
 pub(crate) struct Args {
-    /// Settings of this client: cluster file, certificate, private key
+    /// Settings of this client: cluster file, certificate, private key [default: client.toml, or else the settings that
+    /// `bts up` has left in the current directory]
     #[arg(
         long,
         global = true,
         env = "BTS_CONFIG",
-        default_value = "client.toml",
+        default_value_os_t = default_settings(),
+        hide_default_value = true,
         value_name = "FILE"
     )]
     pub(crate) config: PathBuf,
     /// The space to use [default: `default`, or a new space for `bench`]
     #[arg(long, global = true, value_name = "NAME")]
     space: Option<String>,
-    /// Time limit for each operation, in seconds, or `none`. Without this option, `rd`, `in` and `swap` wait for a match
-    /// indefinitely. `tasks work` and `tasks results` always wait indefinitely
+    /// Time limit for each operation, in seconds, or `none`. Without this option, `rd`, `in`, `swap` and `tasks wait` wait
+    /// indefinitely. `tasks work` and `tasks map` always do
     #[arg(long, global = true, value_name = "SECONDS", value_parser = timeout)]
     timeout: Option<Timeout>,
     /// Seal and open tuples with the sealing key that the client FOUNDER has created (see `bts seal`)
@@ -106,7 +80,7 @@ pub(crate) enum Command {
     DemoLiar,
     #[command(flatten)]
     Tuples(TupleCommand),
-    /// Add tasks to a queue, run a program for each of them, and read the results
+    /// Run a program for many inputs, on any number of hosts: map, work, push, wait, ls, ...
     #[command(subcommand)]
     Tasks(tasks::Command),
     /// Read, write and watch named values
@@ -271,7 +245,11 @@ impl Command {
             Self::Tasks(command) => command.handles_interruption(),
             other => matches!(
                 other,
-                Self::Lock(_) | Self::Semaphore { .. } | Self::Hold(_) | Self::Elect(_)
+                Self::Lock(_)
+                    | Self::Semaphore { .. }
+                    | Self::Hold(_)
+                    | Self::Elect(_)
+                    | Self::Serve(_)
             ),
         }
     }
@@ -414,6 +392,12 @@ impl Args {
             Some(Timeout::Never) | None => default,
         }
     }
+}
+
+fn default_settings() -> PathBuf {
+    let own = PathBuf::from("client.toml");
+    let of_up = up::settings_here().filter(|_| !own.exists());
+    of_up.unwrap_or(own)
 }
 
 fn timeout(text: &str) -> Result<Timeout, String> {

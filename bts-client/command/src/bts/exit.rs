@@ -62,7 +62,8 @@ impl Failure {
     }
 
     pub(crate) fn of_config(error: ConfigError) -> Self {
-        let help = "name the settings of a client with --config or BTS_CONFIG; `bts-certs` makes them with its certificate";
+        let help = "name the settings of a client with --config or BTS_CONFIG; `bts-certs` makes them with its certificate\n\
+                    to try BTS, run `bts up` in this directory, in another terminal";
         Self::new(Exit::Usage, format!("{error}\n{help}"))
     }
 }

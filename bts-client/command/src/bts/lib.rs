@@ -9,6 +9,7 @@ mod console;
 mod dump;
 mod evidence;
 mod exit;
+mod help;
 mod hold;
 mod keys;
 mod load;
@@ -20,6 +21,7 @@ mod process_tree;
 mod progress;
 mod seal;
 mod serve;
+mod signals;
 mod status;
 mod tasks;
 mod tuples;
@@ -33,7 +35,7 @@ use std::process::ExitCode;
 
 use bts_bench::BenchError;
 use bts_client::{Client, Config, Space};
-use clap::Parser;
+use clap::FromArgMatches;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -54,7 +56,8 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
         Some("certs") => return bts_certs::command::main("bts certs", rest),
         _ => {}
     }
-    let args = match Args::try_parse_from(arguments) {
+    let matches = help::command().try_get_matches_from(arguments);
+    let args = match matches.and_then(|it| Args::from_arg_matches(&it)) {
         Ok(args) => args,
         Err(error) if error.use_stderr() => {
             // Nothing can be done if stderr is closed.
@@ -93,7 +96,7 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         Command::Man { directory } => return manual::pages(directory),
         _ => {}
     }
-    // The runtime's worker thread sends the heartbeats of tasks, even while a slow reader of stdout blocks the main thread.
+    // The runtime's worker thread runs tasks, even while a slow reader of stdout blocks the main thread.
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -113,27 +116,40 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     }
     let config = Config::load(&args.config).map_err(Failure::of_config)?;
     let config = args.apply_timeout()(config);
-    runtime.block_on(async {
-        if let Command::Admin(command) = &args.command {
-            return tokio::select! {
-                done = admin::run(&config, command, output) => done,
-                () = interrupted() => Err(Failure::new(Exit::Interrupted, "interrupted: run it again")),
-            };
+    let done = runtime.block_on(connect_and_execute(&args, config, output));
+    // A thread may still wait for a slow reader of stdout.
+    runtime.shutdown_background();
+    done
+}
+
+async fn connect_and_execute(
+    args: &Args,
+    config: Config,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    if let Command::Admin(command) = &args.command {
+        return tokio::select! {
+            done = admin::run(&config, command, output) => done,
+            () = interrupted() => Err(Failure::new(Exit::Interrupted, "interrupted: run it again")),
+        };
+    }
+    let client = match args.command {
+        Command::Status
+        | Command::Evidence(_)
+        | Command::Console(_)
+        | Command::DemoWorker
+        | Command::Tasks(tasks::Command::Work(_)) => Client::start(config)?,
+        _ => Client::connect(config).await?,
+    };
+    let done = tokio::select! {
+        done = execute(args, &client, output) => done,
+        () = interrupted(), if !args.command.handles_interruption() => {
+            Err(Failure::new(Exit::Interrupted, "interrupted"))
         }
-        let client = match args.command {
-            Command::Status | Command::Evidence(_) | Command::Console(_) | Command::DemoWorker => Client::start(config)?,
-            _ => Client::connect(config).await?,
-        };
-        let done = tokio::select! {
-            done = execute(&args, &client, output) => done,
-            () = interrupted(), if !args.command.handles_interruption() => {
-                Err(Failure::new(Exit::Interrupted, "interrupted"))
-            }
-        };
-        // Finishes interrupted operations. If one of them has taken a tuple, the client puts it back.
-        client.close().await;
-        done
-    })
+    };
+    // Finishes interrupted operations. If one of them has taken a tuple, the client puts it back.
+    client.close().await;
+    done
 }
 
 async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, Failure> {
@@ -148,7 +164,7 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         Command::Evidence(options) => {
             evidence::save(client, options, args.status_timeout(), output).await
         }
-        Command::Tasks(command) => tasks::run(&space, command, output).await,
+        Command::Tasks(command) => tasks::run(client, &space, command, output).await,
         Command::Key(command) => keys::key(client, &space, command, output).await,
         Command::Counter(command) => keys::counter(&space, command, output).await,
         Command::Log(command) => keys::log(client, &space, command, output).await,
@@ -227,17 +243,7 @@ async fn on_tuples(
 
 /// Waits for SIGTERM or Ctrl-C.
 async fn interrupted() {
-    #[cfg(unix)]
-    if let Ok(mut terminated) =
-        tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate())
-    {
-        tokio::select! {
-            _ = terminated.recv() => {}
-            _ = tokio::signal::ctrl_c() => {}
-        }
-        return;
-    }
-    let _ = tokio::signal::ctrl_c().await;
+    signals::Signals::listen().next().await;
 }
 
 fn log_to_stderr(level: &str) {

@@ -2,16 +2,15 @@
 
 use std::path::Path;
 
-use clap::CommandFactory;
 use clap_complete::Shell;
 
-use crate::args::Args;
 use crate::exit::{Exit, Failure};
+use crate::help;
 
 pub(crate) fn completions(shell: Shell) -> Result<Exit, Failure> {
     // `generate` would panic if stdout is closed.
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut Args::command(), "bts", &mut script);
+    clap_complete::generate(shell, &mut help::command(), "bts", &mut script);
     let printed = std::io::Write::write_all(&mut std::io::stdout(), &script);
     printed.map_err(|error| Failure::new(Exit::Failed, format!("cannot print: {error}")))?;
     Ok(Exit::Done)
@@ -19,7 +18,7 @@ pub(crate) fn completions(shell: Shell) -> Result<Exit, Failure> {
 
 pub(crate) fn pages(directory: &Path) -> Result<Exit, Failure> {
     let written = std::fs::create_dir_all(directory)
-        .and_then(|()| clap_mangen::generate_to(Args::command(), directory));
+        .and_then(|()| clap_mangen::generate_to(help::command(), directory));
     written.map_err(|error| {
         Failure::new(
             Exit::Usage,

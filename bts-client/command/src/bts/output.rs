@@ -1,5 +1,6 @@
 //! Output to stdout and stderr. Control characters, and others that could mislead readers of a terminal, are escaped.
-//! On stdout this includes line feeds, so data cannot forge a line. Only a single value goes to a file or pipe unchanged.
+//! On stdout this includes line feeds, so data cannot forge a line. Only a single value or the output of a task goes to a file or
+//! pipe unchanged.
 
 use std::io::{self, ErrorKind, IsTerminal, Write};
 
@@ -9,6 +10,7 @@ use bts_client::{Error, Field, ResultStream, Tuple};
 use crate::exit::{Exit, Failure};
 use crate::{pipe, value};
 
+#[derive(Clone, Copy)]
 pub(crate) struct Output {
     pub(crate) json: bool,
     /// Whether it is an error if the reader of stdout has closed the pipe.
@@ -52,6 +54,16 @@ impl Output {
             Field::Text(text) => Some(text.as_bytes()),
             Field::Bytes(bytes) => Some(bytes),
             Field::Int(_) | Field::Float(_) | Field::Bool(_) => None,
+        }
+    }
+
+    /// Returns the bytes that show the output of a task. Text and bytes stay unchanged, except on a terminal.
+    pub(crate) fn contents(&self, field: &Field) -> Vec<u8> {
+        match (self.unchanged(field), field) {
+            (Some(bytes), _) => bytes.into(),
+            (None, Field::Text(text)) => for_terminal(text).into(),
+            (None, Field::Bytes(bytes)) => for_terminal(&String::from_utf8_lossy(bytes)).into(),
+            (None, other) => self.escaped(&value::show(other)).into(),
         }
     }
 
@@ -115,7 +127,8 @@ impl Output {
         }
     }
 
-    fn write(&self, bytes: &[u8]) -> Result<bool, Failure> {
+    /// Prints bytes without escapes. Returns false if the reader has closed the pipe.
+    pub(crate) fn write(&self, bytes: &[u8]) -> Result<bool, Failure> {
         let mut stdout = io::stdout().lock();
         match stdout.write_all(bytes).and_then(|()| stdout.flush()) {
             Err(error) if self.needs_reader || error.kind() != ErrorKind::BrokenPipe => {
@@ -131,6 +144,12 @@ impl Output {
     pub(crate) fn message(&self, message: &str) {
         let _ = writeln!(Stderr, "bts: {message}");
     }
+}
+
+/// Escapes the output of a program, except for line feeds and tabs, and ends its last line.
+pub(crate) fn for_terminal(text: &str) -> String {
+    let escaped = |line: &str| line.split('\t').map(escape).collect::<Vec<_>>().join("\t") + "\n";
+    text.lines().map(escaped).collect()
 }
 
 /// Standard error, with the same escapes as stdout, except for line feeds.

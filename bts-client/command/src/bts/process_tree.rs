@@ -7,10 +7,11 @@ pub(crate) use unix::ProcessTree;
 
 #[cfg(unix)]
 mod unix {
-    use std::fs::File;
-    use std::io::{self, IsTerminal};
-    use std::os::unix::process::ExitStatusExt;
-    use std::process::Stdio;
+    use std::fs::{self, File};
+    use std::io::{self, IsTerminal, Write};
+    use std::os::unix::process::{CommandExt, ExitStatusExt};
+    use std::process::{ChildStdin, Stdio};
+    use std::sync::LazyLock;
     use std::time::{Duration, Instant};
 
     use rustix::process::{
@@ -29,15 +30,16 @@ mod unix {
         /// The processes and groups that got a signal. After the program has exited, they cannot be found through their parent.
         signalled: Vec<Pid>,
         kill_on_drop: bool,
-        /// Holds the pipe to the [watchdog](start_watchdog) open.
-        _watchdog: Option<Child>,
     }
 
     impl Drop for ProcessTree {
         fn drop(&mut self) {
             if self.kill_on_drop {
-                // Fails if all processes have already exited.
-                let _ = kill_process_group(self.root, Signal::KILL);
+                for group in self.signalled.iter().chain([&self.root]) {
+                    // Fails if all processes have already exited.
+                    let _ = kill_process_group(*group, Signal::KILL);
+                }
+                tell_watchdog('-', self.root);
             }
         }
     }
@@ -54,9 +56,9 @@ mod unix {
 
         /// Starts a program in its own process group. The group is killed when the tree is dropped or this process dies.
         pub(crate) fn start_isolated(command: &mut Command) -> io::Result<Self> {
-            let mut tree = Self::spawn(command.process_group(0), true)?;
-            // A system without a shell must still be able to run the program.
-            tree._watchdog = start_watchdog(tree.root).ok();
+            LazyLock::force(&WATCHDOG);
+            let tree = Self::spawn(command.process_group(0), true)?;
+            tell_watchdog('+', tree.root);
             Ok(tree)
         }
 
@@ -68,7 +70,6 @@ mod unix {
                 root: root.expect("a new process has an id"),
                 signalled: Vec::new(),
                 kill_on_drop,
-                _watchdog: None,
             })
         }
 
@@ -107,6 +108,25 @@ mod unix {
                 .unwrap_or(u8::MAX))
         }
 
+        /// Sends SIGTERM to an isolated program and its descendants, and waits up to `within` until all have exited.
+        pub(crate) async fn terminate(&mut self, within: Duration) {
+            // Programs such as `timeout` start process groups of their own.
+            let (mut all, mut unvisited) = (Vec::new(), vec![self.root]);
+            while let Some(pid) = unvisited.pop() {
+                unvisited.extend(children(pid));
+                all.push(pid);
+            }
+            all.retain(|pid| kill_process_group(*pid, Signal::TERM).is_ok());
+            self.signalled = all;
+            let exited = async {
+                let _ = self.child.wait().await;
+                while self.has_survivors() {
+                    tokio::time::sleep(POLL_INTERVAL).await;
+                }
+            };
+            let _ = tokio::time::timeout(within, exited).await;
+        }
+
         /// Kills the program if it still runs, its descendants, and the processes that have survived an earlier signal.
         pub(crate) fn kill(&mut self) {
             let running = self.child.id().map(|_| self.root);
@@ -135,16 +155,7 @@ mod unix {
             }
             // A stopped process starts no further children. Signals fail if the process has ended, or belongs to another user.
             let _ = kill_process(pid, Signal::STOP);
-            let parent = pid.as_raw_nonzero().to_string();
-            let children = std::process::Command::new("pgrep")
-                .args(["-P", &parent])
-                .output();
-            let children = children.map(|output| output.stdout).unwrap_or_default();
-            for child in String::from_utf8_lossy(&children)
-                .lines()
-                .flat_map(str::parse)
-                .filter_map(Pid::from_raw)
-            {
+            for child in children(pid) {
                 self.signal(child, signal);
             }
             let _ = kill_process(pid, signal);
@@ -152,19 +163,51 @@ mod unix {
         }
     }
 
-    /// Adds a shell to a process group. The shell kills the group when its stdin closes, which happens even if `bts` gets SIGKILL.
+    fn children(parent: Pid) -> Vec<Pid> {
+        let parent = parent.as_raw_nonzero().to_string();
+        let of_threads = || {
+            let threads = fs::read_dir(format!("/proc/{parent}/task"))?;
+            let read = |thread: io::Result<fs::DirEntry>| {
+                fs::read_to_string(thread?.path().join("children"))
+            };
+            threads.map(read).collect::<io::Result<String>>()
+        };
+        let pids = of_threads().or_else(|_| {
+            let mut pgrep = std::process::Command::new("pgrep");
+            let found = pgrep.args(["-P", &parent]).output();
+            found.map(|it| String::from_utf8_lossy(&it.stdout).into_owned())
+        });
+        let pids = pids.unwrap_or_default();
+        let pids = pids.split_whitespace().flat_map(str::parse);
+        pids.filter_map(Pid::from_raw).collect()
+    }
+
+    /// The input of a shell that keeps a list of process groups. The shell kills them when its input closes, which happens even if
+    /// `bts` gets SIGKILL. `None` on a system without a shell, which must still be able to run programs.
     ///
-    /// `PR_SET_PDEATHSIG` would need `unsafe` code, and would not reach the descendants of the program.
-    fn start_watchdog(group: Pid) -> io::Result<Child> {
-        // The shell ignores the signals that a program may send to its own group.
-        let script = "trap '' HUP INT QUIT TERM; read -r line; kill -s KILL 0";
-        Command::new("/bin/sh")
-            .args(["-c", script])
-            .process_group(group.as_raw_nonzero().get())
-            .stdin(Stdio::piped())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
+    /// `PR_SET_PDEATHSIG` would need `unsafe` code, and would not reach the descendants of a program.
+    static WATCHDOG: LazyLock<Option<ChildStdin>> = LazyLock::new(|| {
+        let script = r#"trap '' HUP INT QUIT TERM
+            all=
+            while read -r change group; do
+                case $change in
+                +) all="$all -$group " ;;
+                -) all="${all%%" -$group "*}${all#*" -$group "}" ;;
+                esac
+            done
+            for group in $all; do kill -s KILL -- "$group"; done"#;
+        let mut shell = std::process::Command::new("/bin/sh");
+        shell.args(["-c", script]).process_group(0);
+        shell.stdin(Stdio::piped()).stdout(Stdio::null());
+        shell.stderr(Stdio::null()).spawn().ok()?.stdin
+    });
+
+    /// Adds a group to the watchdog's list with `+`, or removes it with `-`.
+    fn tell_watchdog(change: char, group: Pid) {
+        if let Some(mut input) = WATCHDOG.as_ref() {
+            // A single write, so that the shell never reads a part of a number.
+            let _ = input.write_all(format!("{change} {}\n", group.as_raw_nonzero()).as_bytes());
+        }
     }
 }
 
@@ -195,6 +238,10 @@ mod other {
             Ok(code
                 .and_then(|code| code.try_into().ok())
                 .unwrap_or(u8::MAX))
+        }
+
+        pub(crate) async fn terminate(&mut self, _within: std::time::Duration) {
+            self.kill();
         }
 
         pub(crate) fn kill(&mut self) {

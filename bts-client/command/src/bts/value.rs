@@ -54,6 +54,12 @@ pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
     time.ok_or_else(|| "expected seconds from 0.1 to 1e9".into())
 }
 
+pub(crate) fn seconds_or_zero(text: &str) -> Result<Duration, String> {
+    let seconds = text.parse().ok().filter(|it| (0.0..=1e9).contains(it));
+    let time = seconds.and_then(|it| Duration::try_from_secs_f64(it).ok());
+    time.ok_or_else(|| "expected seconds from 0 to 1e9".into())
+}
+
 fn without_brackets(list: &str) -> String {
     list[1..list.len() - 1].to_owned()
 }

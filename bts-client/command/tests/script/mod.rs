@@ -10,18 +10,22 @@ use crate::cluster::Cluster;
 /// Runs each line in a shell, and checks its exit code and its output.
 pub(crate) fn expect_script(lines: &[(&str, i32, &str)]) {
     let cluster = Cluster::start();
-    let program = Path::new(env!("CARGO_BIN_EXE_bts"));
     for &(line, code, printed) in lines {
         println!("{line}");
-        let mut shell = Command::new("sh");
-        shell
-            .args(["-c", &format!("PATH=$0:$PATH; {line}")])
-            .args(program.parent());
-        shell
-            .env("BTS_CONFIG", cluster.config_path("alice"))
-            .current_dir(cluster.file(""));
-        expect(&shell.output().expect("there is a shell"), code, printed);
+        expect(&shell(&cluster, line), code, printed);
     }
+}
+
+/// Runs a script in the directory of the cluster, with `bts` in its path.
+pub(crate) fn shell(cluster: &Cluster, script: &str) -> Output {
+    let program = Path::new(env!("CARGO_BIN_EXE_bts"));
+    Command::new("sh")
+        .args(["-c", &format!("PATH=$0:$PATH; {script}")])
+        .args(program.parent())
+        .env("BTS_CONFIG", cluster.config_path("alice"))
+        .current_dir(cluster.file(""))
+        .output()
+        .expect("there is a shell")
 }
 
 pub(crate) fn command(cluster: &Cluster, arguments: &[&str]) -> Command {
@@ -38,6 +42,7 @@ pub(crate) fn bts(cluster: &Cluster, arguments: &[&str]) -> Output {
         .expect("the command was built")
 }
 
+#[track_caller]
 pub(crate) fn expect(output: &Output, code: i32, printed: &str) {
     let found = (output.status.code(), stdout(output));
     assert_eq!(

@@ -1,118 +1,146 @@
-//! `bts tasks ls`: counts and lists the tasks of a queue.
+//! `bts tasks ls`: lists the queues, shows one queue, or lists its tasks in one state.
 
-use std::time::SystemTime;
+use bts_client::tasks::{QueueInfo, TaskError, TaskInfo, TaskState, WorkerInfo};
+use bts_client::{Client, Space};
+use futures_util::{StreamExt, TryStreamExt};
+use serde_json::{Value, json};
 
-use bts_client::tasks::{TaskInfo, TaskState};
-
-use super::Queue;
+use super::terminal::{self, table};
+use super::{Queue, print_hint, show};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::value;
 
-/// Maximum length of a task, a worker, a progress report or an error in the table, in characters.
-const WIDTH: usize = 60;
+/// Number of running tasks, and of failed ones, that the overview of a queue shows.
+const SHOWN: usize = 10;
 
-pub(super) async fn run(queue: &Queue, output: &Output) -> Result<Exit, Failure> {
-    let tasks = queue.list().await?;
+pub(super) async fn queues(space: &Space, output: &Output) -> Result<Exit, Failure> {
+    let queues = space.queues().await?;
     match output.json {
-        true => {
-            for task in &tasks {
-                output.line(&as_json(task))?;
-            }
+        true => output.lines(queues.iter().map(|it| counts_as_json(it).to_string()))?,
+        false if queues.is_empty() => {
+            let name = space.name();
+            output.message(&format!("the space {name} has no tasks and no workers"));
         }
-        false => output.lines(as_text(&tasks, SystemTime::now()))?,
+        false => output.lines(counts(&queues))?,
     }
     Ok(Exit::Done)
 }
 
-/// Formats the number of tasks in each state, and a line for each task that runs or has failed.
-fn as_text(tasks: &[TaskInfo], now: SystemTime) -> Vec<String> {
-    let count = |name: &str| tasks.iter().filter(|task| state(task) == name).count();
-    let counts = STATES.map(|name| format!("{} {name}", count(name)));
-    let mut lines =
-        vec![counts.join(", ") + "; tasks whose results were read are no longer in the queue"];
-    for task in tasks {
-        let details = match &task.state {
-            TaskState::Running {
-                worker,
-                since,
-                heartbeat,
-                progress,
-            } => {
-                let ago = |time| now.duration_since(time).unwrap_or_default().as_secs();
-                let progress = match progress.as_str() {
-                    "" => String::new(),
-                    text => format!(": {}", shortened(text)),
-                };
-                format!(
-                    "{}, {} s, last heartbeat {} s ago{progress}",
-                    shortened(worker),
-                    ago(*since),
-                    ago(*heartbeat)
-                )
-            }
-            TaskState::Failed => match task.errors.last() {
-                Some(error) => shortened(error),
-                None => "unknown error".into(),
-            },
-            _ => continue,
-        };
-        let shown = shortened(&value::show(&task.task));
-        lines.push(format!("{:8} {}  {shown}  {details}", state(task), task.id));
-    }
-    lines
-}
-
-const STATES: [&str; 5] = ["blocked", "waiting", "running", "finished", "failed"];
-
-fn state(task: &TaskInfo) -> &'static str {
-    STATES[match task.state {
-        TaskState::Blocked { .. } => 0,
-        TaskState::Waiting => 1,
-        TaskState::Running { .. } => 2,
-        TaskState::Finished => 3,
-        TaskState::Failed => 4,
-    }]
-}
-
-/// Shortens a text, and puts it on one line.
-fn shortened(text: &str) -> String {
-    let text = text.replace('\n', " ");
-    match text.chars().count() > WIDTH {
-        true => text.chars().take(WIDTH - 3).chain("...".chars()).collect(),
-        false => text,
-    }
-}
-
-fn as_json(task: &TaskInfo) -> String {
-    let text = |text: &str| value::json(&text.into());
-    let unix = |time: &SystemTime| {
-        let time = time.duration_since(SystemTime::UNIX_EPOCH);
-        time.unwrap_or_default().as_secs().to_string()
+pub(super) async fn queue(
+    client: &Client,
+    space: &Space,
+    queue: &Queue,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let first = |state| {
+        queue
+            .list(state)
+            .take(SHOWN)
+            .err_into::<TaskError>()
+            .try_collect::<Vec<_>>()
     };
-    let mut fields = vec![
-        ("id", text(&task.id)),
-        ("task", value::json(&task.task)),
-        ("state", text(state(task))),
-    ];
-    match &task.state {
-        TaskState::Blocked { by } => fields.push(("by", text(by))),
-        TaskState::Running {
-            worker,
-            since,
-            heartbeat,
-            progress,
-        } => fields.extend([
-            ("worker", text(worker)),
-            ("since", unix(since)),
-            ("heartbeat", unix(heartbeat)),
-            ("progress", text(progress)),
-        ]),
-        _ => {}
+    let (info, mut workers, running, failed) = tokio::try_join!(
+        queue.info(),
+        space.workers(),
+        first(TaskState::Running),
+        first(TaskState::Failed),
+    )?;
+    workers.retain(|it| it.queue == info.name);
+    if info.total() == 0 || info.workers == 0 {
+        print_hint(queue, output).await;
     }
-    if !task.errors.is_empty() {
-        let errors: Vec<String> = task.errors.iter().map(|error| text(error)).collect();
-        fields.push(("errors", format!("[{}]", errors.join(","))));
+    if output.json {
+        let all =
+            |tasks: &[TaskInfo]| Value::from_iter(tasks.iter().map(|it| show::as_json(client, it)));
+        let mut object = counts_as_json(&info);
+        object["details"] =
+            json!({ "workers": workers, "running": all(&running), "failed": all(&failed) });
+        output.line(&object.to_string())?;
+        return Ok(Exit::Done);
     }
-    value::json_object(&fields)
+    let mut lines = counts(std::slice::from_ref(&info));
+    let header = ["WORKER", "SLOTS", "DONE", "FAILED"];
+    lines.extend(section(&header, workers.iter().map(worker_row)));
+    for (state, tasks, header) in [
+        (
+            TaskState::Running,
+            running,
+            &["RUNNING", "TASK", "FOR", "WORKER", "REPORT"][..],
+        ),
+        (TaskState::Failed, failed, &["FAILED", "TASK", "ERROR"]),
+    ] {
+        lines.extend(section(header, tasks.iter().map(task_row)));
+        let (more, state) = (info.count(state).saturating_sub(SHOWN as u64), state.name());
+        if more > 0 && tasks.len() == SHOWN {
+            lines.push(format!("and {more} more; --state {state} lists all"));
+        }
+    }
+    output.lines(lines).map(|()| Exit::Done)
+}
+
+pub(super) async fn tasks(
+    client: &Client,
+    queue: &Queue,
+    state: TaskState,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    if queue.info().await?.total() == 0 {
+        print_hint(queue, output).await;
+    }
+    let line = |task: TaskInfo| match output.json {
+        true => show::as_json(client, &task).to_string(),
+        false => task_row(&task).join("  ").trim_end().into(),
+    };
+    output.stream(queue.list(state), line).await
+}
+
+fn counts(queues: &[QueueInfo]) -> Vec<String> {
+    let row = |queue: String, counts: [String; 6], workers: String| {
+        [queue].into_iter().chain(counts).chain([workers]).collect()
+    };
+    let names = TaskState::ALL.map(|it| it.name().to_uppercase());
+    let mut rows = vec![row("QUEUE".into(), names, "WORKERS".into())];
+    for queue in queues {
+        let counts = TaskState::ALL.map(|it| queue.count(it).to_string());
+        rows.push(row(queue.name.clone(), counts, queue.workers.to_string()));
+    }
+    table(&rows)
+}
+
+fn counts_as_json(queue: &QueueInfo) -> Value {
+    let mut object = json!({ "queue": queue.name });
+    for state in TaskState::ALL {
+        object[state.name()] = queue.count(state).into();
+    }
+    object["workers"] = queue.workers.into();
+    object
+}
+
+/// Formats a table below an empty line, if it has rows.
+fn section(header: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Vec<String> {
+    let header = header.iter().map(ToString::to_string).collect();
+    let rows: Vec<_> = [Vec::new(), header].into_iter().chain(rows).collect();
+    if rows.len() > 2 {
+        table(&rows)
+    } else {
+        Vec::new()
+    }
+}
+
+fn worker_row(worker: &WorkerInfo) -> Vec<String> {
+    let numbers = [worker.slots as u64, worker.finished, worker.failed].map(|it| it.to_string());
+    [worker.name.clone()].into_iter().chain(numbers).collect()
+}
+
+fn task_row(task: &TaskInfo) -> Vec<String> {
+    let mut row = vec![task.id.clone(), show::input(task, terminal::task)];
+    if matches!(task.state, TaskState::Running | TaskState::Done) {
+        row.push(terminal::duration(task.duration.unwrap_or_default()));
+        row.push(task.worker.clone().unwrap_or_default());
+    }
+    row.push(match (task.state, task.errors.last()) {
+        (TaskState::Failed | TaskState::Scheduled, Some(error)) => terminal::gist(error),
+        _ => terminal::gist(&task.report),
+    });
+    row
 }

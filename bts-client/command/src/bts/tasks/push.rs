@@ -1,78 +1,76 @@
 //! `bts tasks push`: adds a task for each non-empty line, and prints the task's id.
 
-use std::io::{BufRead, IsTerminal, stdin};
+use bts_client::Space;
+use bts_client::tasks::{Push, TaskError};
+use futures_util::{StreamExt, stream};
+use serde_json::json;
 
-use bts_client::Field;
-use bts_client::tasks::TaskError;
-use tokio::sync::mpsc;
-
-use super::{PushOptions, Queue};
+use super::args::PushOptions;
+use super::{lines, print_hint};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
-/// Maximum number of lines in a batch, and of lines that wait for the next batch.
+/// Maximum number of lines that are pushed before their ids are printed.
 const LINES: usize = 1000;
 
 pub(super) async fn run(
-    queue: &Queue,
-    push: &PushOptions,
+    space: &Space,
+    options: &PushOptions,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    if stdin().is_terminal() {
-        output.message("type a task on each line; Ctrl-D ends the input");
-    }
-    let mut lines = lines();
-    let mut read = Vec::new();
-    let mut pushed = 0;
-    while lines.recv_many(&mut read, LINES).await > 0 {
-        let tasks: Vec<Field> = read.drain(..).collect::<Result<_, _>>()?;
-        let options = bts_client::tasks::Push::default()
-            .priority(push.priority.into())
-            .after(push.after.clone());
-        let ids = queue.push_all_with(tasks, options).await.map_err(|error| {
-            let added = match error {
-                TaskError::InvalidId { .. } => return error.into(),
-                TaskError::Closed { .. } => format!("{pushed} tasks were added before that"),
-                _ => format!("{pushed} tasks were added before that, and perhaps some more"),
-            };
-            let failure = Failure::from(error);
-            Failure::new(failure.exit, format!("{}\n{added}", failure.message))
-        })?;
-        pushed += ids.len();
-        let lines = ids.into_iter().map(|id| match output.json {
-            true => format!(r#"{{"id":"{id}"}}"#),
-            false => id,
-        });
-        output.lines(lines)?;
-    }
-    Ok(Exit::Done)
-}
-
-/// Reads lines on a separate thread, because reading blocks. Skips empty lines.
-fn lines() -> mpsc::Receiver<Result<Field, Failure>> {
-    let (sender, receiver) = mpsc::channel(LINES);
-    std::thread::spawn(move || {
-        let lines = stdin().lock().split(b'\n');
-        let lines = lines.map(|line| match line {
-            Ok(line) => Ok(field(line)),
-            Err(error) => {
-                let message = format!("cannot read the standard input: {error}");
-                Err(Failure::new(Exit::Usage, message))
-            }
-        });
-        for line in lines.filter(|line| !matches!(line, Ok(Field::Text(text)) if text.is_empty())) {
-            if sender.blocking_send(line).is_err() {
-                break;
-            }
+    let queue = (options.limits).queue(space, &options.queue, options.keep.keep_results);
+    let push = push_of(options)?;
+    let (mut lines, reading) = lines::read(options.null, output);
+    print_hint(&queue, output).await;
+    if options.id.is_some() {
+        let first: Vec<_> = lines.take(2).collect().await;
+        reading.check()?;
+        if first.len() != 1 {
+            let message = "--id names one task, so the input must be one line; with --null, it may contain line feeds";
+            return Err(Failure::new(Exit::Usage, message));
         }
-    });
-    receiver
+        lines = stream::iter(first).boxed();
+    }
+    let (mut chunks, mut pushed) = (lines.ready_chunks(LINES), 0);
+    while let Some(tasks) = chunks.next().await {
+        let handles = queue.push_all_with(tasks, push.clone()).await;
+        let handles = handles.map_err(|error| with_count(error, pushed))?;
+        pushed += handles.len();
+        for old in handles.iter().filter(|it| !it.is_new()) {
+            let id = old.id();
+            output.message(&format!("task {id} exists already, so nothing was added"));
+        }
+        output.lines(handles.iter().map(|it| match output.json {
+            true => json!({ "id": it.id(), "new": it.is_new() }).to_string(),
+            false => it.id().into(),
+        }))?;
+    }
+    reading.check().map(|()| Exit::Done)
 }
 
-/// Converts a line or the output of a program to a field. All bytes stay.
-pub(super) fn field(bytes: Vec<u8>) -> Field {
-    match String::from_utf8(bytes) {
-        Ok(text) => Field::Text(text),
-        Err(error) => Field::Bytes(error.into_bytes()),
+fn push_of(options: &PushOptions) -> Result<Push, Failure> {
+    let mut push = Push::default()
+        .priority(options.priority.into())
+        .delay(options.delay.unwrap_or_default())
+        .after(&options.after);
+    if let Some(path) = &options.after_file {
+        let ids = std::fs::read_to_string(path).map_err(|error| {
+            let message = format!("cannot read {}: {error}", path.display());
+            Failure::new(Exit::Usage, message)
+        })?;
+        push = push.after(ids.split_whitespace());
     }
+    Ok(options.id.iter().fold(push, Push::id))
+}
+
+/// Adds to an error how many tasks are in the queue nevertheless.
+fn with_count(error: TaskError, pushed: usize) -> Failure {
+    let more = match error {
+        TaskError::Space(_) => ", and perhaps some more",
+        _ if pushed == 0 => return error.into(),
+        _ => "",
+    };
+    let Failure { exit, message } = error.into();
+    let message = format!("{message}\n{pushed} tasks were added before that{more}");
+    Failure { exit, message }
 }

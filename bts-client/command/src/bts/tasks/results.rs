@@ -1,84 +1,110 @@
-//! `bts tasks results`: prints results as JSON, and shows a count on the terminal.
+//! `bts tasks wait` and `bts tasks results`: print results, which stay in the queue.
 
 use std::pin::pin;
+use std::time::Duration;
 
-use bts_client::Field;
-use bts_client::tasks::Finished;
-use bts_client::text::{escape, escape_json};
+use bts_client::tasks::{Failed, Finished, TaskError};
+use bts_client::text::escape_json;
+use bts_client::{Error, Field};
+use futures_util::{FutureExt, StreamExt, stream};
 
-use super::Queue;
-use super::spinner::spinner;
+use super::{Queue, no_worker_note, print_hint, terminal};
 use crate::exit::{Exit, Failure};
-use crate::interrupted;
 use crate::output::Output;
 use crate::pipe;
 use crate::value::{json, json_object};
 
-pub(super) async fn run(
-    queue: &Queue,
-    count: Option<u64>,
-    output: &Output,
-) -> Result<Exit, Failure> {
-    let mut results = queue.results();
-    let mut printed = 0;
-    let bar = spinner();
-    let mut interrupted = pin!(interrupted());
-    let exit = loop {
-        bar.set_message(progress(queue.name(), printed, count));
-        if count == Some(printed) {
-            break Exit::Done;
+/// Number of tasks for which `wait` waits at the same time.
+const CONCURRENT: usize = 16;
+/// How long `wait` waits before it checks that the queue has a worker.
+const QUIET_TIME: Duration = Duration::from_secs(2);
+
+pub(super) async fn wait(queue: &Queue, ids: &[String], output: &Output) -> Result<Exit, Failure> {
+    let wait = |id| async move { (id, queue.task(id).wait().await) };
+    let mut results = stream::iter(ids).map(wait).buffered(CONCURRENT);
+    let note = async {
+        tokio::time::sleep(QUIET_TIME).await;
+        if queue.info().await.is_ok_and(|it| it.workers == 0) {
+            output.message(&no_worker_note(queue).await);
         }
-        let finished = tokio::select! {
-            finished = results.next() => finished,
-            () = pipe::closed() => break Exit::Done,
-            () = &mut interrupted => break Exit::Interrupted,
-        };
-        let Some(finished) = finished else {
-            return Ok(Exit::Done);
-        };
-        let line = line(&finished?);
-        // The spinner and the results may go to the same terminal.
-        let undelivered = match bar.suspend(|| output.try_line(&line)) {
-            Ok(true) => tokio::select! {
-                biased;
-                is_read = pipe::drain() => (!is_read).then_some(Ok(Exit::Done)),
-                () = &mut interrupted => Some(Ok(Exit::Interrupted)),
-            },
-            Ok(false) => Some(Ok(Exit::Done)),
-            Err(failure) => Some(Err(failure)),
-        };
-        if let Some(exit) = undelivered {
-            results.abandon().await?;
-            return exit;
-        }
-        printed += 1;
     };
-    results.finish().await?;
-    Ok(exit)
+    let (mut note, mut exit) = (pin!(note.fuse()), Exit::Done);
+    loop {
+        let next = tokio::select! {
+            biased;
+            next = results.next() => next,
+            () = &mut note => continue,
+            () = pipe::closed() => None,
+        };
+        let Some((id, result)) = next else {
+            return Ok(exit);
+        };
+        let result = match result {
+            Ok(result) => Ok(result),
+            Err(TaskError::Failed { failed, .. }) => {
+                let error = terminal::indented(&failed.to_string(), 4);
+                output.message(&format!("task {id} has failed: {error}"));
+                exit = Exit::NotFound;
+                Err(failed)
+            }
+            Err(error) => return Err(error.into()),
+        };
+        if !output.write(&printed(output, ("id", &id.as_str().into()), &result))? {
+            return Ok(exit);
+        }
+    }
 }
 
-fn progress(queue: &str, printed: u64, count: Option<u64>) -> String {
-    let of = count.map_or_else(String::new, |count| format!(" of {count}"));
-    format!("{}: {printed}{of} results", escape(queue))
+pub(super) async fn list(queue: &Queue, follow: bool, output: &Output) -> Result<Exit, Failure> {
+    let mut results = match follow {
+        true => queue.follow().await?,
+        false => queue.results(),
+    };
+    if queue.info().await?.total() == 0 {
+        print_hint(queue, output).await;
+    }
+    let mut exit = Exit::Done;
+    loop {
+        let next = tokio::select! {
+            biased;
+            next = results.next() => next,
+            () = pipe::closed() => None,
+        };
+        let Finished { id, task, result } = match next {
+            None => return Ok(exit),
+            Some(Ok(finished)) => finished,
+            // One result must not hide the others.
+            Some(Err(error @ (Error::BadValue { .. } | Error::Unreadable { .. }))) => {
+                output.message(&error.to_string());
+                exit = Exit::Failed;
+                continue;
+            }
+            Some(Err(error)) => return Err(error.into()),
+        };
+        if !output.write(&json_line(&[("id", &id.into()), ("task", &task)], &result))? {
+            return Ok(exit);
+        }
+    }
 }
 
-fn line(finished: &Finished<Field, Field>) -> String {
-    let outcome = match &finished.result {
+/// Returns what `wait` and `map` print for a task: its output, or with `--json` an object that begins with `name`.
+pub(super) fn printed(
+    output: &Output,
+    name: (&str, &Field),
+    result: &Result<Field, Failed>,
+) -> Vec<u8> {
+    match result {
+        _ if output.json => json_line(&[name], result),
+        Ok(result) => output.contents(result),
+        Err(_) => Vec::new(),
+    }
+}
+
+fn json_line(first: &[(&str, &Field)], result: &Result<Field, Failed>) -> Vec<u8> {
+    let mut fields: Vec<_> = first.iter().map(|(name, it)| (*name, json(it))).collect();
+    fields.push(match result {
         Ok(result) => ("result", json(result)),
         Err(failed) => ("error", json(&failed.to_string().into())),
-    };
-    let id = ("id", json(&finished.id.as_str().into()));
-    escape_json(&json_object(&[id, ("task", json(&finished.task)), outcome]))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn results_progress_names_the_total_if_it_is_known() {
-        assert_eq!(progress("numbers", 0, None), "numbers: 0 results");
-        let of_all = progress("numbers", 17, Some(1000));
-        assert_eq!(of_all, "numbers: 17 of 1000 results");
-    }
+    });
+    (escape_json(&json_object(&fields)) + "\n").into_bytes()
 }

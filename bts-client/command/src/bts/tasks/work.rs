@@ -1,247 +1,182 @@
 //! `bts tasks work`: runs a program for each task.
 
-use std::env;
-use std::io::{self, ErrorKind};
-use std::path::Path;
-use std::process::{ExitStatus, Stdio};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use bts_client::Field;
-use bts_client::text::escape;
-use indicatif::ProgressBar;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
-use tokio::process::{ChildStdin, Command};
-use tokio::sync::watch;
+use bts_client::tasks::{Job, Outcome, Worked, Worker};
+use bts_client::{Client, ConnectError, Field, Space};
+use serde_json::json;
 
-use super::push::field;
-use super::spinner::spinner;
-use super::{Queue, WorkOptions};
+use super::Queue;
+use super::args::WorkOptions;
+use super::program::Program;
+use super::terminal::{self, above, counted};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
-use crate::process_tree::ProcessTree;
+use crate::signals::Signals;
 
-/// If a program fails, the error contains up to this many bytes from the end of its standard error.
-const ERROR_BYTES: usize = 400;
-/// How long to keep reading after the program has exited. Daemons that it started may keep its output open forever.
-const DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the worker waits for the cluster before it says so.
+const QUIET_TIME: Duration = Duration::from_secs(3);
+
+/// Runs the program, and tells the user about it.
+struct Runner {
+    program: Program,
+    output: Output,
+    counts: Mutex<Counts>,
+}
+
+#[derive(Default)]
+struct Counts {
+    running: usize,
+    done: usize,
+    failed: usize,
+}
 
 pub(super) async fn run(
-    queue: Queue,
-    work: &WorkOptions,
-    size_limit: u64,
+    client: &Client,
+    space: &Space,
+    options: &WorkOptions,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let program: Arc<[String]> = work.program.clone().into();
-    check(&program)?;
-    let jobs = work.jobs.map_or_else(processors, usize::from);
-    let queue = queue
-        .heartbeat_timeout(work.heartbeat_timeout)
-        .attempts(work.attempts)
-        .order(work.order.into());
-    let tally = Arc::new(Mutex::new(AttemptCounts::new(queue.name())));
-    let (shared, name) = (Arc::clone(&tally), queue.name());
-    let worked = queue.work_with(jobs, move |task, progress| {
-        let (program, tally) = (Arc::clone(&program), Arc::clone(&shared));
-        async move {
-            lock(&tally).on_started();
-            let result = execute(&program, progress.task_id(), task, size_limit).await;
-            lock(&tally).on_ended(result.is_ok());
-            result
-        }
+    let mut signals = Signals::listen();
+    let queue = (options.limits).queue(space, &options.queue, options.keep.keep_results);
+    let bar = terminal::progress_bar(queue.name(), "{spinner} {prefix}: {wide_msg}");
+    let runner = Arc::new(Runner {
+        program: Program::new(&options.program, space.size_limit(), bar.clone())?,
+        output: *output,
+        counts: Mutex::default(),
     });
-    let worked = worked.await;
-    lock(&tally).spinner.finish_and_clear();
-    let worked = worked?;
-    output.line(&match output.json {
-        true => format!(
-            r#"{{"finished":{},"failed":{},"lost":{}}}"#,
-            worked.finished, worked.failed, worked.lost
-        ),
-        false => format!(
-            "{name}: {} tasks finished, {} attempts failed{}",
-            worked.finished,
-            worked.failed,
-            match worked.lost {
-                0 => String::new(),
-                lost => format!(", {lost} cancelled or given to other workers"),
+    let say = |message: &str| above(&bar, || output.message(message));
+    bar.set_message("connecting");
+    let ready = async {
+        wait_for_cluster(client, say).await?;
+        if let Some(hint) = super::hint(&queue).await {
+            say(&hint);
+        }
+        Ok::<_, Failure>(())
+    };
+    tokio::select! {
+        ready = ready => ready?,
+        () = signals.next() => return Ok(Exit::Done),
+    }
+    bar.set_message("waiting for tasks");
+    let worker = worker(&queue, options);
+    let stopper = worker.stopper();
+    let mut serving = pin!(worker.serve(move |inputs, job| Arc::clone(&runner).run(inputs, job)));
+    let worked = loop {
+        tokio::select! {
+            worked = &mut serving => break worked,
+            () = signals.next() => {}
+        }
+        let is_first = !stopper.is_stopping();
+        stopper.stop();
+        say(&match is_first {
+            true => format!(
+                "stopping: running tasks may finish within {} s; another Ctrl-C or SIGTERM returns them to the queue",
+                options.grace.as_secs_f64()
+            ),
+            false => "stopping now: running tasks return to the queue".into(),
+        });
+    };
+    bar.finish_and_clear();
+    output.line(&summary(queue.name(), worked?, output.json))?;
+    Ok(Exit::Done)
+}
+
+/// Waits until a quorum accepts the client. Fails only if the replicas refuse it.
+async fn wait_for_cluster(client: &Client, say: impl Fn(&str)) -> Result<(), ConnectError> {
+    let mut has_waited = false;
+    loop {
+        match client.connected(QUIET_TIME).await {
+            Err(ConnectError::NoQuorum(_)) if has_waited => {}
+            Err(error @ ConnectError::NoQuorum(_)) => {
+                say(&format!("waiting for the cluster: {error}"));
+                has_waited = true;
             }
-        ),
-    })?;
-    Ok(if worked.is_interrupted {
-        Exit::Interrupted
-    } else {
-        Exit::Done
-    })
-}
-
-fn processors() -> usize {
-    std::thread::available_parallelism().map_or(1, usize::from)
-}
-
-/// Fails if there is no such program, so that a typo does not make every task fail.
-fn check(program: &[String]) -> Result<(), Failure> {
-    let name = Path::new(&program[0]);
-    let path = env::var_os("PATH").unwrap_or_default();
-    let is_found = match name.components().count() {
-        1 => env::split_paths(&path).any(|directory| directory.join(name).is_file()),
-        _ => name.is_file(),
-    };
-    // Windows adds an extension to the name.
-    match is_found || cfg!(windows) {
-        true => Ok(()),
-        false => {
-            let message = format!("there is no program {:?}", program[0]);
-            Err(Failure::new(Exit::Usage, message))
+            Ok(()) if has_waited => break Ok(say("the cluster is up")),
+            ended => break ended,
         }
     }
 }
 
-/// Runs the program for one task. The error contains the program's exit status, and the end of its standard error.
-async fn execute(
-    program: &[String],
-    id: &str,
-    task: Field,
-    size_limit: u64,
-) -> Result<Field, String> {
-    let mut command = Command::new(&program[0]);
-    command
-        .args(&program[1..])
-        .env("BTS_TASK_ID", id)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped());
-    // Ctrl-C must reach only the worker, which returns the task to the queue.
-    let mut tree = ProcessTree::start_isolated(&mut command)
-        .map_err(|error| format!("cannot start {}: {error}", program[0]))?;
-    let child = tree.child();
-    let (input, output, errors) = (child.stdin.take(), child.stdout.take(), child.stderr.take());
-    let has_exited = watch::Sender::new(false);
-    let ended = tokio::try_join!(
-        write(input, task),
-        read(output, &has_exited, |bytes| bytes.len() as u64
-            <= size_limit),
-        read(errors, &has_exited, |bytes| {
-            let excess = bytes.len().saturating_sub(ERROR_BYTES);
-            bytes.drain(..excess);
-            true
-        }),
-        async {
-            let status = tree.child().wait().await;
-            // Background processes of the program could keep its output open.
-            drop(tree);
-            has_exited.send_replace(true);
-            status
-        },
-    );
-    let ((), output, errors, status) = ended.map_err(|error| error.to_string())?;
-    // Checked before the status: the program usually fails too, because nobody reads the rest of its output.
-    if output.len() as u64 > size_limit {
-        return Err(format!(
-            "the result is larger than {size_limit} bytes: raise --size-limit"
-        ));
+fn worker(queue: &Queue, options: &WorkOptions) -> Worker<Field, Field> {
+    let claim_ttl = Duration::from_secs(options.claim_ttl);
+    let mut worker = queue.worker().grace(options.grace).claim_ttl(claim_ttl);
+    if let Some(jobs) = options.jobs {
+        worker = worker.slots(jobs.get());
     }
-    match status.success() {
-        true => Ok(field(output)),
-        false => Err(describe(status, &errors)),
+    if let Some(results) = options.results_max {
+        worker = worker.results_max(results);
     }
-}
-
-fn describe(status: ExitStatus, errors: &[u8]) -> String {
-    match String::from_utf8_lossy(errors).trim() {
-        "" => status.to_string(),
-        words => format!("{status}: {words}"),
+    if options.until_empty {
+        worker = worker.until_empty();
     }
+    worker
 }
 
-async fn write(input: Option<ChildStdin>, task: Field) -> io::Result<()> {
-    let Some(mut input) = input else {
-        return Ok(());
-    };
-    let bytes = match task {
-        Field::Text(text) => text.into_bytes(),
-        Field::Bytes(bytes) => bytes,
-        other => crate::value::json(&other).into_bytes(),
-    };
-    match input.write_all(&bytes).await {
-        // The program need not read its task.
-        Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
-        written => written,
+fn summary(queue: &str, worked: Worked, as_json: bool) -> String {
+    let Worked {
+        finished,
+        failed,
+        lost,
+    } = worked;
+    if as_json {
+        return json!({ "finished": finished, "failed": failed, "lost": lost }).to_string();
     }
+    let (finished, failed) = (counted(finished, "task"), counted(failed, "attempt"));
+    let lost = match lost {
+        0 => String::new(),
+        lost => format!(", {lost} cancelled or given to other workers"),
+    };
+    format!("{queue}: {finished} finished, {failed} failed{lost}")
 }
 
-/// Reads the output of a program to its end. Stops early if `wants_more` returns false, or [`DRAIN_TIMEOUT`] after the program
-/// has exited.
-async fn read(
-    output: Option<impl AsyncRead + Unpin>,
-    has_exited: &watch::Sender<bool>,
-    mut wants_more: impl FnMut(&mut Vec<u8>) -> bool,
-) -> io::Result<Vec<u8>> {
-    let (mut bytes, mut has_exited) = (Vec::new(), has_exited.subscribe());
-    let reading = async {
-        let Some(mut output) = output else {
-            return Ok(());
-        };
-        while output.read_buf(&mut bytes).await? > 0 && wants_more(&mut bytes) {}
-        Ok(())
-    };
-    let late = async {
-        // The sender exists until all output is read, so this cannot fail.
-        let _ = has_exited.wait_for(|has_exited| *has_exited).await;
-        tokio::time::sleep(DRAIN_TIMEOUT).await;
-    };
-    let read = tokio::select! {
-        // Output that has arrived counts, even if this process was stalled until the timeout.
-        biased;
-        read = reading => read,
-        () = late => Ok(()),
-    };
-    read.map(|()| bytes)
-}
-
-/// The numbers of running and ended attempts, which a spinner shows on the terminal.
-struct AttemptCounts {
-    queue: String,
-    spinner: ProgressBar,
-    running: u64,
-    done: u64,
-    failed: u64,
-}
-
-impl AttemptCounts {
-    fn new(queue: &str) -> Self {
-        let queue = escape(queue);
-        Self {
-            spinner: spinner().with_message(format!("{queue}: waiting for tasks")),
-            queue,
-            running: 0,
-            done: 0,
-            failed: 0,
+impl Runner {
+    async fn run(
+        self: Arc<Self>,
+        inputs: Vec<Field>,
+        job: Job,
+    ) -> Result<Vec<Outcome<Field>>, String> {
+        self.count(|counts| counts.running += 1);
+        let outcomes = self.program.run_all(&inputs, &job).await;
+        self.count(|counts| counts.running -= 1);
+        let (id, attempt) = (job.id(), job.attempt());
+        let mut messages = Vec::new();
+        for (input, outcome) in inputs.iter().zip(&outcomes) {
+            match outcome {
+                Outcome::Done(_) => self.count(|counts| counts.done += 1),
+                Outcome::Failed(error) => {
+                    self.count(|counts| counts.failed += 1);
+                    let (task, error) = (terminal::task(input), terminal::gist(error));
+                    messages.push(format!("task {id} ({task}), attempt {attempt}: {error}"));
+                }
+                Outcome::Declined(_) => {}
+            }
         }
-    }
-
-    fn on_started(&mut self) {
-        self.running += 1;
-        self.show();
-    }
-
-    fn on_ended(&mut self, has_succeeded: bool) {
-        self.running -= 1;
-        match has_succeeded {
-            true => self.done += 1,
-            false => self.failed += 1,
+        if let Some(input) = inputs.get(outcomes.len()).filter(|_| job.is_stopped()) {
+            let task = terminal::task(input);
+            messages.push(format!("task {id} ({task}), attempt {attempt}: stopped"));
         }
-        self.show();
+        if !messages.is_empty() {
+            let print = move || {
+                let print = || messages.iter().for_each(|it| self.output.message(it));
+                above(&self.program.bar, print);
+            };
+            let _ = tokio::task::spawn_blocking(print).await;
+        }
+        Ok(outcomes)
     }
 
-    fn show(&self) {
-        self.spinner.set_message(format!(
-            "{}: {} running, {} done, {} failed",
-            self.queue, self.running, self.done, self.failed
-        ));
+    fn count(&self, change: impl FnOnce(&mut Counts)) {
+        let mut counts = self.counts.lock().unwrap_or_else(PoisonError::into_inner);
+        change(&mut counts);
+        let Counts {
+            running,
+            done,
+            failed,
+        } = *counts;
+        let message = format!("{running} running, {done} done, {failed} failed");
+        self.program.bar.set_message(message);
     }
-}
-
-fn lock(tally: &Mutex<AttemptCounts>) -> MutexGuard<'_, AttemptCounts> {
-    tally.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,4 +1,4 @@
-//! The demo of `bts up`: a producer pushes numbers to a task queue, and workers square them.
+//! The demo of `bts up`: a producer pushes tasks such as "square 17" to a queue, and workers answer them slowly.
 //!
 //! The producer is the only client that removes tasks, and it remembers which ones it has not removed yet. So it can count the
 //! tasks that the cluster loses or duplicates.
@@ -7,7 +7,8 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bts_client::tasks::{TaskError, TaskInfo, TaskState, Tasks};
-use bts_client::{Client, Config, Space, Template, Tuple};
+use bts_client::{Client, Config, Space};
+use futures_util::TryStreamExt;
 use futures_util::future::try_join_all;
 use serde::Serialize;
 use tokio::sync::watch;
@@ -22,7 +23,7 @@ pub(crate) const WORKER_COMMAND: &str = "demo-worker";
 /// The space that commands use without `--space`, so that the page shows the demo beside the user's tuples.
 const SPACE: &str = "default";
 const QUEUE: &str = "demo";
-const HEARTBEAT_TIMEOUT: Duration = Duration::from_secs(3);
+const CLAIM_TTL: Duration = Duration::from_secs(3);
 const TASKS_PER_WORKER: usize = 2;
 /// The duration of a task, long enough for people to follow it in the console.
 const TASK_MILLIS: std::ops::Range<u64> = 1000..2500;
@@ -55,11 +56,14 @@ pub(super) struct DemoCounts {
 /// Executes tasks until the process ends.
 pub(crate) async fn work(space: &Space) -> Result<Exit, Failure> {
     bts_replica::command::end_with_stdin();
-    let square = |number: u64| async move {
-        std::thread::sleep(Duration::from_millis(rand::random_range(TASK_MILLIS)));
-        number.saturating_mul(number)
+    let square = |task: String| async move {
+        sleep(Duration::from_millis(rand::random_range(TASK_MILLIS))).await;
+        let number = task.strip_prefix("square ").and_then(|it| it.parse().ok());
+        let square = number.and_then(|it: u64| it.checked_mul(it));
+        square.ok_or(r#"expected a task such as "square 17""#)
     };
-    queue(space).work(TASKS_PER_WORKER, square).await?;
+    let worker = queue(space).worker().claim_ttl(CLAIM_TTL);
+    worker.slots(TASKS_PER_WORKER).run(square).await?;
     Ok(Exit::Done)
 }
 
@@ -104,47 +108,43 @@ async fn produce(
     loop {
         let next = counter.borrow().written + 1;
         let numbers = (next..).take(TASKS - outstanding.len());
-        for id in queue.push_all(numbers).await? {
-            outstanding.insert(id);
+        let tasks = numbers.map(|number| format!("square {number}"));
+        for task in queue.push_all(tasks).await? {
+            outstanding.insert(task.id().to_owned());
             counter.send_modify(|it| it.written += 1);
         }
         sleep(PRODUCER_PAUSE).await;
-        let listed = list(space).await?;
-        // A listing can miss a task while a worker swaps its tuple, but `rdp` cannot.
+        let listed = list(&queue).await?;
+        // A listing can miss a task while a worker swaps its tuple, but a read of its id cannot.
         for id in outstanding.clone() {
-            let with_id = TaskInfo::template(QUEUE, Some(&id));
-            if listed.iter().all(|(task, _)| task.id != id) && space.rdp(with_id).await?.is_none() {
-                outstanding.remove(&id);
-                counter.send_modify(|it| it.lost += 1);
+            if listed.iter().any(|task| task.id == id) {
+                continue;
+            }
+            match queue.task(&id).info().await {
+                Err(TaskError::Gone { .. }) => {
+                    outstanding.remove(&id);
+                    counter.send_modify(|it| it.lost += 1);
+                }
+                found => drop(found?),
             }
         }
-        let is_done = |(task, _): &&(TaskInfo, _)| {
-            matches!(task.state, TaskState::Finished | TaskState::Failed)
-        };
-        let oldest = listed.iter().filter(is_done).rev().skip(DONE_TASKS);
-        let taken = try_join_all(oldest.map(|(_, tuple)| space.inp(Template::from(tuple.clone()))));
-        for task in taken
-            .await?
-            .iter()
-            .flatten()
-            .filter_map(TaskInfo::from_tuple)
-        {
-            if !outstanding.remove(&task.id) {
+        let finished = listed.iter().filter(|task| task.state.is_finished());
+        for task in finished.rev().skip(DONE_TASKS) {
+            if queue.task(&task.id).remove().await? && !outstanding.remove(&task.id) {
                 counter.send_modify(|it| it.duplicated += 1);
             }
         }
     }
 }
 
-/// Lists the tasks of the demo with their tuples, the oldest first.
-async fn list(space: &Space) -> Result<Vec<(TaskInfo, Tuple)>, TaskError> {
-    let tuples = space.raw().rd_all(TaskInfo::template(QUEUE, None)).await?;
-    let with_task = |tuple| Some((TaskInfo::from_tuple(&tuple)?, tuple));
-    let mut tasks: Vec<_> = tuples.into_iter().filter_map(with_task).collect();
-    tasks.sort_unstable_by(|one, other| one.0.id.cmp(&other.0.id));
+/// Lists the tasks of the demo, the oldest first.
+async fn list(queue: &Tasks<String, u64>) -> Result<Vec<TaskInfo>, TaskError> {
+    let lists = TaskState::ALL.map(|state| queue.list(state).try_collect::<Vec<_>>());
+    let mut tasks = try_join_all(lists).await?.concat();
+    tasks.sort_unstable_by(|one, other| one.id.cmp(&other.id));
     Ok(tasks)
 }
 
-fn queue(space: &Space) -> Tasks<u64, u64> {
-    space.tasks(QUEUE).heartbeat_timeout(HEARTBEAT_TIMEOUT)
+fn queue(space: &Space) -> Tasks<String, u64> {
+    space.tasks(QUEUE)
 }

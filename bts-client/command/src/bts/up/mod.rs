@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::pin::pin;
 use std::time::Duration;
 
+use bts_certs::deployment::settings_path;
 use bts_client::Client;
 use bts_replica::{Liar, Settings};
 use serde_json::json;
@@ -20,13 +21,14 @@ use directory::{Directory, USER};
 pub(crate) use playground::LIAR_COMMAND;
 use playground::Playground;
 
+const DIRECTORY: &str = "bts-data";
 /// Maximum time for finishing operations after Ctrl-C. Without a quorum they would never finish.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Up {
     /// Directory for certificates, settings, data and logs. A later run reuses its contents
-    #[arg(long, default_value = "bts-data")]
+    #[arg(long, default_value = DIRECTORY)]
     dir: PathBuf,
     /// Also start workers and give them tasks, so that there is activity to see
     #[arg(long)]
@@ -77,6 +79,11 @@ pub(crate) async fn run(
     ended
 }
 
+/// Returns the user's settings, if `bts up` has created its default directory in the current one.
+pub(crate) fn settings_here() -> Option<PathBuf> {
+    Some(settings_path(Path::new(DIRECTORY), USER)).filter(|it| directory::contains(it))
+}
+
 /// Runs a replica that lies. Its signatures become evidence against it, so it must belong to a cluster of `bts up`.
 pub(crate) fn lie(settings: &Path) -> Result<Exit, Failure> {
     if !directory::contains(settings) {
@@ -115,9 +122,10 @@ Open the console:
 Try these commands in another terminal:
 {add_to_path}
   export BTS_CONFIG={}
-  bts out '("hello", 1)'   # write a tuple
-  bts in '("hello", _)'    # take it, or wait for one
-  bts status               # show the replicas
+  seq 5 | bts tasks map echoes -- echo task {{}}   # run five tasks
+  bts out '("hello", 1)'                         # write a tuple
+  bts in '("hello", _)'                          # take it, or wait for one
+  bts status                                     # show the replicas
 
 Ctrl-C stops everything."#,
         if directory.is_new {

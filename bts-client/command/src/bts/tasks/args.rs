@@ -1,0 +1,252 @@
+//! The command line of `bts tasks`.
+
+use std::ffi::OsString;
+use std::num::{NonZeroU32, NonZeroUsize};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bts_client::tasks::{Priority, TaskState, Tasks};
+use bts_client::{Field, Lease, Space};
+use clap::builder::{PossibleValuesParser, TypedValueParser};
+use clap::{Args, Subcommand, ValueEnum, value_parser};
+
+use crate::value::{seconds, seconds_or_zero};
+
+#[derive(Debug, Subcommand)]
+pub(crate) enum Command {
+    /// Run a task for each line of the standard input, and print the outputs in the same order
+    ///
+    /// Example: find . -type f | bts tasks map hashes -- sha256sum {} > sums
+    ///
+    /// The workers of the queue run the tasks. With a PROGRAM, this command is also a worker of the queue (see `work`), so give
+    /// each program a queue of its own. Empty lines are skipped. Outputs reach a file or pipe byte for byte.
+    ///
+    /// Inputs that fail are reported on stderr, and the exit code is then 1. The tasks leave the queue when the command ends,
+    /// even if it is interrupted. With --json, each line is {"task", "result"} or {"task", "error"}.
+    Map(MapOptions),
+    /// Run a program for each task of a queue. Start this command on any number of hosts
+    ///
+    /// Example: bts tasks work hashes -- sha256sum {}
+    ///
+    /// The task replaces each {} in the arguments. No shell sees it, but the program may take a task that begins with - for an
+    /// option. Without {}, the program reads the task from its standard input. Its standard output is the result. Both arrive
+    /// byte for byte: no line feed is added or removed.
+    ///
+    /// An attempt fails if the program's exit code is not 0, or if its output exceeds --size-limit. The worker passes the
+    /// program's standard error on, and stores its end with the task.
+    ///
+    /// A task can run more than once, for example if its worker dies. The program gets the id of the task in BTS_TASK_ID, and the
+    /// number of the attempt in BTS_TASK_ATTEMPT. The inputs of `map` have no ids of their own.
+    ///
+    /// After the first Ctrl-C or SIGTERM, running tasks may finish within --grace. After that time or a second signal, they
+    /// return to the queue. To stop a program, the worker sends SIGTERM to it and its children, and SIGKILL 3 seconds later. If
+    /// the worker dies, even by SIGKILL, the process groups of its programs are killed too. This needs /bin/sh.
+    ///
+    /// The settings of a task take precedence over --attempts, --backoff and --keep-results. Of two time limits, the shorter one
+    /// applies.
+    Work(WorkOptions),
+    /// Add a task for each line of the standard input, and print the ids of the tasks
+    ///
+    /// A task has all bytes of its line, except for the line feed. Empty lines are skipped.
+    Push(PushOptions),
+    /// Wait until tasks have finished, and print their outputs
+    ///
+    /// The exit code is 1 if a task has failed, 2 if the queue has no such task, and 3 after --timeout. The results stay in the
+    /// queue. With --json, each line is {"id", "result"} or {"id", "error"}.
+    Wait {
+        queue: String,
+        #[arg(required = true, value_name = "ID")]
+        ids: Vec<String>,
+    },
+    /// Print a JSON object for each finished task: {"id", "task", "result"} or {"id", "task", "error"}
+    ///
+    /// The results stay in the queue. A task or result that is not UTF-8 is printed as {"bytes": "00ff"}. Failed tasks do not
+    /// change the exit code.
+    Results {
+        queue: String,
+        /// Also print the tasks that finish later
+        #[arg(long, short)]
+        follow: bool,
+    },
+    /// List the queues with their counts, or show one queue with its workers, and its first running and failed tasks
+    Ls {
+        queue: Option<String>,
+        /// List all tasks in this state instead
+        #[arg(long, requires = "queue", value_parser = states())]
+        state: Option<TaskState>,
+    },
+    /// Show the state, attempts, worker, duration and errors of a task
+    Show { queue: String, id: String },
+    /// Make tasks fail, and stop their programs
+    Cancel {
+        queue: String,
+        #[arg(required = true, value_name = "ID")]
+        ids: Vec<String>,
+    },
+    /// Return failed tasks to the queue, with all their attempts
+    Retry {
+        queue: String,
+        /// Ids of tasks [default: all that have failed]
+        #[arg(value_name = "ID")]
+        ids: Vec<String>,
+    },
+    /// Remove finished tasks with their results. Their ids are then free again
+    Rm {
+        queue: String,
+        #[arg(required = true, value_name = "ID")]
+        ids: Vec<String>,
+    },
+    /// Remove all tasks and results of a queue, and stop the running tasks
+    Clear { queue: String },
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct MapOptions {
+    pub(super) queue: String,
+    /// Number of programs to run here at the same time [default: the number of processors]
+    #[arg(long, short, value_name = "NUMBER", requires = "program")]
+    pub(super) jobs: Option<NonZeroUsize>,
+    /// Inputs end with a NUL byte instead of a line feed, as `find -print0` writes them
+    #[arg(long, short = '0')]
+    pub(super) null: bool,
+    #[command(flatten)]
+    pub(super) limits: Limits,
+    /// The program and its arguments, after `--`. The input replaces each {}
+    #[arg(last = true, value_name = "PROGRAM")]
+    pub(super) program: Vec<OsString>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct WorkOptions {
+    pub(super) queue: String,
+    /// Number of tasks to run at the same time [default: the number of processors]
+    #[arg(long, short, value_name = "NUMBER")]
+    pub(super) jobs: Option<NonZeroUsize>,
+    /// Exit when all tasks of the queue have finished
+    #[arg(long)]
+    pub(super) until_empty: bool,
+    /// How long running tasks may continue after Ctrl-C or SIGTERM
+    #[arg(long, value_name = "SECONDS", default_value = "25", value_parser = seconds_or_zero)]
+    pub(super) grace: Duration,
+    #[command(flatten)]
+    pub(super) limits: Limits,
+    #[command(flatten)]
+    pub(super) keep: Keep,
+    /// About how many finished tasks the queue keeps. The oldest ones are dropped first [default: 100000]
+    #[arg(long, value_name = "NUMBER")]
+    pub(super) results_max: Option<u64>,
+    /// Time after which other workers get the tasks if this one stops responding, in whole seconds. Tasks may run longer
+    #[arg(
+        long,
+        value_name = "SECONDS",
+        default_value_t = Lease::TTL_DEFAULT.as_secs(),
+        value_parser = value_parser!(u64).range(Lease::TTL_MIN.as_secs()..=Lease::TTL_MAX.as_secs())
+    )]
+    pub(super) claim_ttl: u64,
+    /// The program and its arguments, after `--`. The task replaces each {}
+    #[arg(last = true, required = true, value_name = "PROGRAM")]
+    pub(super) program: Vec<OsString>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct PushOptions {
+    pub(super) queue: String,
+    /// The id of the task; the input must be one line. While the queue has a task with this id, even a finished one, the push
+    /// adds nothing
+    #[arg(long)]
+    pub(super) id: Option<String>,
+    /// Let the tasks start only after this time
+    #[arg(long, value_name = "SECONDS", value_parser = seconds_or_zero)]
+    pub(super) delay: Option<Duration>,
+    /// Workers take tasks by priority, and then roughly the oldest first
+    #[arg(long, value_enum, default_value_t)]
+    pub(super) priority: PriorityArg,
+    /// Let the tasks wait until this task of the same queue is done, and fail if it fails. Repeat the option for several tasks
+    #[arg(long, value_name = "ID")]
+    pub(super) after: Vec<String>,
+    /// Like --after, for all ids in a file that has one on each line, as `push` prints them
+    #[arg(long, value_name = "FILE")]
+    pub(super) after_file: Option<PathBuf>,
+    /// Tasks end with a NUL byte instead of a line feed, as `find -print0` writes them
+    #[arg(long, short = '0')]
+    pub(super) null: bool,
+    #[command(flatten)]
+    pub(super) limits: Limits,
+    #[command(flatten)]
+    pub(super) keep: Keep,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Limits {
+    /// Attempts per task, including the first [default: 3]
+    #[arg(long, value_name = "NUMBER")]
+    attempts: Option<NonZeroU32>,
+    /// Delay after the first failed attempt. It doubles with each further one [default: 3]
+    #[arg(long, value_name = "SECONDS", value_parser = seconds_or_zero)]
+    backoff: Option<Duration>,
+    /// Time after which an attempt is stopped, and counts as failed [default: none]
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    time_limit: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+pub(super) struct Keep {
+    /// How long finished tasks stay. With 0, only failed ones stay, for a day [default: 86400]
+    #[arg(long, value_name = "SECONDS", value_parser = seconds_or_zero)]
+    pub(super) keep_results: Option<Duration>,
+}
+
+#[derive(Clone, Copy, Debug, Default, ValueEnum)]
+pub(super) enum PriorityArg {
+    Low,
+    #[default]
+    Normal,
+    High,
+}
+
+impl Command {
+    /// Returns whether the command handles Ctrl-C and SIGTERM itself.
+    pub(crate) fn handles_interruption(&self) -> bool {
+        matches!(self, Self::Work(_) | Self::Map(_))
+    }
+}
+
+impl Limits {
+    /// Returns the queue with these settings.
+    pub(super) fn queue(
+        &self,
+        space: &Space,
+        name: &str,
+        keep_results: Option<Duration>,
+    ) -> Tasks<Field, Field> {
+        let mut queue = space.tasks(name);
+        if let Some(attempts) = self.attempts {
+            queue = queue.attempts(attempts.get());
+        }
+        if let Some(delay) = self.backoff {
+            queue = queue.backoff(delay);
+        }
+        if let Some(limit) = self.time_limit {
+            queue = queue.time_limit(limit);
+        }
+        if let Some(time) = keep_results {
+            queue = queue.keep_results(time);
+        }
+        queue
+    }
+}
+
+impl From<PriorityArg> for Priority {
+    fn from(priority: PriorityArg) -> Self {
+        match priority {
+            PriorityArg::Low => Self::Low,
+            PriorityArg::Normal => Self::Normal,
+            PriorityArg::High => Self::High,
+        }
+    }
+}
+
+fn states() -> impl TypedValueParser<Value = TaskState> {
+    PossibleValuesParser::new(TaskState::ALL.map(TaskState::name))
+        .map(|name| TaskState::named(&name).expect("the parser has checked the name"))
+}

@@ -1,0 +1,99 @@
+//! `bts tasks cancel`, `retry`, `rm` and `clear`.
+
+use bts_client::tasks::TaskError;
+use futures_util::{StreamExt, stream};
+use serde_json::json;
+
+use super::terminal::counted;
+use super::{Queue, print_hint};
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+
+/// Number of tasks that are changed at the same time.
+const CONCURRENT: usize = 64;
+
+#[derive(Clone, Copy)]
+pub(super) enum Change {
+    Cancel,
+    Retry,
+    Remove,
+}
+
+impl Change {
+    /// Changes all tasks that qualify, and reports the others.
+    pub(super) async fn apply(
+        self,
+        queue: &Queue,
+        ids: &[String],
+        output: &Output,
+    ) -> Result<Exit, Failure> {
+        let changes = stream::iter(ids).map(|id| self.apply_to(queue, id));
+        let mut changes = changes.buffered(CONCURRENT);
+        let (mut changed, mut is_any_gone) = (0, false);
+        while let Some(change) = changes.next().await {
+            match change {
+                Ok(Ok(())) => changed += 1,
+                Ok(Err(why)) => output.message(&why),
+                Err(gone @ TaskError::Gone { .. }) => {
+                    output.message(&gone.to_string());
+                    is_any_gone = true;
+                }
+                Err(error) => return Err(error.into()),
+            }
+        }
+        self.print_count(changed, output)?;
+        Ok(match is_any_gone {
+            true => Exit::Usage,
+            false => Exit::found(changed == ids.len() as u64),
+        })
+    }
+
+    /// The inner error says why the task does not qualify.
+    async fn apply_to(self, queue: &Queue, id: &str) -> Result<Result<(), String>, TaskError> {
+        let task = queue.task(id);
+        let (is_changed, why) = match self {
+            Self::Cancel => (task.cancel().await?, "has finished already"),
+            Self::Retry => (task.retry().await?, "has not failed"),
+            Self::Remove => (task.remove().await?, "has not finished: cancel it first"),
+        };
+        if is_changed {
+            return Ok(Ok(()));
+        }
+        let state = task.info().await?.state.name();
+        Ok(Err(format!("task {id} ({state}) {why}")))
+    }
+
+    fn print_count(self, number: u64, output: &Output) -> Result<(), Failure> {
+        let verb = match self {
+            Self::Cancel => "cancelled",
+            Self::Retry => "retried",
+            Self::Remove => "removed",
+        };
+        output.line(&match output.json {
+            true => json!({ verb: number }).to_string(),
+            false => format!("{} {verb}", counted(number, "task")),
+        })
+    }
+
+    async fn report_all(
+        self,
+        queue: &Queue,
+        number: u64,
+        output: &Output,
+    ) -> Result<Exit, Failure> {
+        if number == 0 {
+            print_hint(queue, output).await;
+        }
+        self.print_count(number, output).map(|()| Exit::Done)
+    }
+}
+
+pub(super) async fn retry_all(queue: &Queue, output: &Output) -> Result<Exit, Failure> {
+    let retried = queue.retry_failed().await?;
+    Change::Retry.report_all(queue, retried, output).await
+}
+
+pub(super) async fn clear(queue: &Queue, output: &Output) -> Result<Exit, Failure> {
+    let removed = queue.clear().await?;
+    Change::Remove.report_all(queue, removed, output).await
+}

@@ -1,0 +1,206 @@
+//! `bts tasks map`: runs a task for each line, and prints the outputs in the order of the lines.
+
+use std::io::{IsTerminal, stdout};
+use std::pin::pin;
+use std::sync::{Arc, mpsc};
+use std::time::{Duration, Instant};
+
+use bts_client::tasks::{Failed, Map, MapProgress};
+use bts_client::{Field, Space};
+use futures_util::StreamExt;
+use futures_util::future::OptionFuture;
+use indicatif::ProgressBar;
+
+use super::args::MapOptions;
+use super::lines::{self, Reading};
+use super::program::Program;
+use super::terminal::{self, above, counted};
+use super::{Queue, no_worker_note, results};
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use crate::signals::Signals;
+use crate::{pipe, value};
+
+const TEMPLATE: &str = "{prefix} {bar:24} {wide_msg}";
+const UPDATE_EVERY: Duration = Duration::from_millis(200);
+/// Outputs that have arrived are written together, up to about this size.
+const WRITE_BYTES: usize = 64 << 10;
+
+struct Printer {
+    map: Map<Field>,
+    /// The inputs whose outputs are not printed yet.
+    inputs: mpsc::Receiver<Field>,
+    reading: Arc<Reading>,
+    queue: Queue,
+    bar: ProgressBar,
+    output: Output,
+    failed: u64,
+    /// Whether the user has been told that the queue has no worker.
+    has_warned: bool,
+    has_own_worker: bool,
+    updated: Instant,
+}
+
+pub(super) async fn run(
+    space: &Space,
+    options: &MapOptions,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let mut signals = Signals::listen();
+    let interrupted = || Failure::new(Exit::Interrupted, "interrupted");
+    let queue = options.limits.queue(space, &options.queue, None);
+    let (lines, reading) = lines::read(options.null, output);
+    let bar = terminal::progress_bar(queue.name(), TEMPLATE);
+    let program = (!options.program.is_empty())
+        .then(|| Program::new(&options.program, space.size_limit(), bar.clone()));
+    let program = program.transpose()?.map(Arc::new);
+    let (sender, inputs) = mpsc::channel();
+    let lines = lines.inspect(move |line| drop(sender.send(line.clone())));
+    let map = tokio::select! {
+        map = queue.map_stream(lines) => map?,
+        () = signals.next() => return Err(interrupted()),
+    };
+    let worker = queue.worker();
+    let slots = options.jobs.map_or(worker.slot_count(), usize::from);
+    let (stopper, has_own_worker) = (worker.stopper(), program.is_some());
+    let serve = |program: Arc<Program>| {
+        worker.slots(slots).serve(move |inputs: Vec<Field>, job| {
+            let program = Arc::clone(&program);
+            async move { Ok(program.run_all(&inputs, &job).await) }
+        })
+    };
+    let mut serving = pin!(OptionFuture::from(program.map(serve)));
+    let mut printer = Printer {
+        map,
+        inputs,
+        reading,
+        queue: queue.clone(),
+        bar: bar.clone(),
+        output: *output,
+        failed: 0,
+        has_warned: false,
+        has_own_worker,
+        updated: Instant::now(),
+    };
+    let mut is_serving = has_own_worker;
+    let ended = tokio::select! {
+        ended = printer.run() => ended,
+        Some(Err(error)) = &mut serving, if is_serving => (Err(error.into()), is_serving = false).0,
+        () = pipe::closed() => Ok(()),
+        () = signals.next() => Err(interrupted()),
+    };
+    // Nobody waits for the running tasks, so they get no grace period.
+    stopper.stop();
+    stopper.stop();
+    tokio::join!(
+        printer.map.close(),
+        OptionFuture::from(is_serving.then_some(serving))
+    );
+    bar.finish_and_clear();
+    ended?;
+    if printer.failed > 0 {
+        let (failed, all) = (printer.failed, counted(printer.reading.count().0, "input"));
+        output.message(&format!("{failed} of {all} failed"));
+    }
+    Ok(Exit::found(printer.failed == 0))
+}
+
+impl Printer {
+    /// Prints all outputs. Ends early if the reader closes the pipe.
+    async fn run(&mut self) -> Result<(), Failure> {
+        loop {
+            if self.updated.elapsed() >= UPDATE_EVERY {
+                self.update().await;
+            }
+            let Ok(next) = tokio::time::timeout(UPDATE_EVERY, self.map.next()).await else {
+                continue;
+            };
+            let Some(first) = next? else {
+                return self.reading.check();
+            };
+            let (mut bytes, mut next) = (Vec::new(), Some(first));
+            while let Some(result) = next {
+                bytes.extend(self.format(&result));
+                next = (bytes.len() < WRITE_BYTES)
+                    .then(|| self.map.try_next())
+                    .flatten();
+            }
+            let (output, bar) = (self.output, self.bar.clone());
+            let write = move || match stdout().is_terminal() {
+                true => above(&bar, || output.write(&bytes)),
+                false => output.write(&bytes),
+            };
+            // Ctrl-C must also work while a slow reader blocks the write.
+            let written = tokio::task::spawn_blocking(write).await;
+            if !written.map_err(|error| Failure::new(Exit::Failed, error))?? {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns the bytes for stdout. Reports a failure on stderr.
+    fn format(&mut self, result: &Result<Field, Failed>) -> Vec<u8> {
+        let input = self.inputs.try_recv().expect("each result has an input");
+        if let Err(failed) = result {
+            self.failed += 1;
+            let (input, error) = (
+                value::show(&input),
+                terminal::indented(&failed.to_string(), 4),
+            );
+            above(&self.bar, || {
+                self.output.message(&format!("{input} failed: {error}"))
+            });
+        }
+        results::printed(&self.output, ("task", &input), result)
+    }
+
+    async fn update(&mut self) {
+        let (progress, (total, is_all)) = (self.map.progress(), self.reading.count());
+        let finished = progress.done + progress.failed;
+        self.bar.set_length(total);
+        self.bar.set_position(finished);
+        self.bar
+            .set_message(describe(progress, total, is_all, self.bar.elapsed()));
+        let lacks_workers = progress.slots == Some(0) && !self.has_own_worker && finished < total;
+        if lacks_workers && !self.has_warned {
+            let note = no_worker_note(&self.queue).await;
+            above(&self.bar, || self.output.message(&note));
+        }
+        (self.has_warned, self.updated) = (lacks_workers, Instant::now());
+    }
+}
+
+/// Describes the progress. `is_all` says whether the input has ended.
+fn describe(progress: MapProgress, total: u64, is_all: bool, elapsed: Duration) -> String {
+    let finished = progress.done + progress.failed;
+    let mut text = format!("{finished}/{total}{}", if is_all { "" } else { "+" });
+    if progress.failed > 0 {
+        text += &format!(", {} failed", progress.failed);
+    }
+    let seconds = elapsed.as_secs_f64() * total.saturating_sub(finished) as f64 / finished as f64;
+    if let Ok(left) = Duration::try_from_secs_f64(seconds.ceil())
+        && is_all
+    {
+        text += &format!(", about {} left", terminal::duration(left));
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn map_progress_has_an_estimate_once_the_total_is_known() {
+        let progress = |done, failed| MapProgress {
+            done,
+            failed,
+            slots: None,
+        };
+        let minute = Duration::from_secs(60);
+        assert_eq!(describe(progress(0, 0), 50, true, minute), "0/50");
+        assert_eq!(describe(progress(10, 0), 50, false, minute), "10/50+");
+        let expected = "10/50, 1 failed, about 4 min left";
+        assert_eq!(describe(progress(9, 1), 50, true, minute), expected);
+    }
+}

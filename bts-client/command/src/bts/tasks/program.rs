@@ -1,0 +1,330 @@
+//! Runs the program of a worker for each input of a task.
+
+use std::ffi::OsString;
+use std::io::{self, ErrorKind, IsTerminal, Write};
+use std::path::Path;
+use std::process::{ExitStatus, Stdio};
+use std::time::Duration;
+
+use bts_client::Field;
+use bts_client::tasks::{Job, Outcome};
+use indicatif::ProgressBar;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, Take};
+use tokio::process::{ChildStderr, ChildStdin, ChildStdout, Command};
+use tokio::sync::watch;
+
+use super::{field, terminal};
+use crate::exit::{Exit, Failure};
+use crate::output::for_terminal;
+use crate::pipe::{self, Readable};
+use crate::process_tree::ProcessTree;
+use crate::value;
+
+const PLACEHOLDER: &[u8] = b"{}";
+/// A task stores up to this many bytes from the end of its program's standard error.
+const TAIL_BYTES: usize = 4000;
+/// The bytes that are read from a pipe at once. Longer lines of a standard error are passed on in parts.
+const CHUNK_BYTES: usize = 16 << 10;
+/// A batch ends once its outputs have this size.
+const BATCH_BYTES: u64 = 1 << 20;
+/// How long a program may clean up between SIGTERM and SIGKILL.
+const STOP_TIME: Duration = Duration::from_secs(3);
+
+pub(super) struct Program {
+    name: OsString,
+    arguments: Vec<OsString>,
+    /// Whether no argument has a placeholder.
+    reads_task: bool,
+    size_limit: u64,
+    pub(super) bar: ProgressBar,
+}
+
+impl Program {
+    /// Fails if the program is missing or not executable. `words` must not be empty.
+    pub(super) fn new(
+        words: &[OsString],
+        size_limit: u64,
+        bar: ProgressBar,
+    ) -> Result<Self, Failure> {
+        let (name, arguments) = (words[0].clone(), words[1..].to_vec());
+        check(Path::new(&name)).map_err(|why| Failure::new(Exit::Usage, why))?;
+        let has_placeholder = |it: &OsString| placeholder_in(it.as_encoded_bytes()).is_some();
+        Ok(Self {
+            reads_task: !arguments.iter().any(has_placeholder),
+            name,
+            arguments,
+            size_limit,
+            bar,
+        })
+    }
+
+    /// Returns the outcomes of the first inputs.
+    pub(super) async fn run_all(&self, inputs: &[Field], job: &Job) -> Vec<Outcome<Field>> {
+        let (mut outcomes, mut bytes) = (Vec::new(), 0);
+        for input in inputs {
+            let outcome = match self.run(&bytes_of(input), job).await {
+                _ if job.is_stopped() => break,
+                Ok(output) => {
+                    bytes += output.len() as u64;
+                    Outcome::Done(field(output))
+                }
+                Err(outcome) => outcome,
+            };
+            let is_declined = matches!(outcome, Outcome::Declined(_));
+            outcomes.push(outcome);
+            if is_declined || job.should_yield() || bytes > BATCH_BYTES.min(self.size_limit / 2) {
+                break;
+            }
+        }
+        outcomes
+    }
+
+    /// Returns the output of the program, or else the outcome that says why there is none.
+    async fn run(&self, task: &[u8], job: &Job) -> Result<Vec<u8>, Outcome<Field>> {
+        let mut tree = self.start(task, job).map_err(|error| {
+            let message = format!("cannot start {}: {error}", self.name.display());
+            match error.kind() {
+                // No worker could pass this task as an argument.
+                ErrorKind::InvalidInput | ErrorKind::ArgumentListTooLong => {
+                    Outcome::Failed(message)
+                }
+                _ => Outcome::Declined(message),
+            }
+        })?;
+        job.report("");
+        let (child, has_exited) = (tree.child(), watch::Sender::new(false));
+        let (input, output, errors) =
+            (child.stdin.take(), child.stdout.take(), child.stderr.take());
+        let (output, errors) = output.zip(errors).expect("both are pipes");
+        let exit = async {
+            let status = tokio::select! {
+                status = tree.child().wait() => status,
+                () = job.stopped() => {
+                    tree.terminate(STOP_TIME).await;
+                    Err(ErrorKind::Interrupted.into())
+                }
+            };
+            drop(tree);
+            has_exited.send_replace(true);
+            // The last lines of a stopped program must be passed on too.
+            Ok(status)
+        };
+        let ended = tokio::try_join!(
+            write(input, task, &has_exited),
+            self.read_output(Reader::new(output, &has_exited)),
+            self.pass_errors_on(Reader::new(errors, &has_exited), job),
+            exit,
+        );
+        let failed = |error: io::Error| Outcome::Failed(error.to_string());
+        let ((), output, errors, status) = ended.map_err(failed)?;
+        let status = status.map_err(failed)?;
+        if status.success() {
+            return Ok(output);
+        }
+        // The error contains the same text.
+        job.report("");
+        Err(Outcome::Failed(describe(status, &errors)))
+    }
+
+    fn start(&self, task: &[u8], job: &Job) -> io::Result<ProcessTree> {
+        let mut command = Command::new(&self.name);
+        for argument in &self.arguments {
+            command.arg(substituted(argument.as_encoded_bytes(), task)?);
+        }
+        command
+            .env("BTS_TASK_ID", job.id())
+            .env("BTS_TASK_ATTEMPT", job.attempt().to_string())
+            .stdin(if self.reads_task {
+                Stdio::piped()
+            } else {
+                Stdio::null()
+            })
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped());
+        // Ctrl-C must reach only the worker, which lets the program finish.
+        ProcessTree::start_isolated(&mut command)
+    }
+
+    async fn read_output(&self, mut pipe: Reader<ChildStdout>) -> io::Result<Vec<u8>> {
+        let (mut output, limit) = (Vec::new(), self.size_limit);
+        while pipe.read(&mut output).await? {
+            if output.len() as u64 > limit {
+                let message =
+                    format!("the result is larger than {limit} bytes: raise --size-limit");
+                return Err(io::Error::other(message));
+            }
+        }
+        Ok(output)
+    }
+
+    /// Copies whole lines to the worker's standard error, so that the lines of two programs do not mix. Returns the last ones.
+    async fn pass_errors_on(&self, mut pipe: Reader<ChildStderr>, job: &Job) -> io::Result<String> {
+        let (mut unprinted, mut tail) = (Vec::new(), Vec::new());
+        loop {
+            let known = unprinted.len();
+            let has_more = pipe.read(&mut unprinted).await?;
+            if has_more {
+                tail.extend_from_slice(&unprinted[known..]);
+                tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
+                job.report(whole_lines(&tail));
+            } else if known > 0 {
+                unprinted.push(b'\n');
+            }
+            let end = unprinted.iter().rposition(|it| matches!(it, b'\n' | b'\r'));
+            let all = (unprinted.len() >= CHUNK_BYTES).then_some(unprinted.len());
+            if let Some(length) = end.map(|end| end + 1).or(all) {
+                let (lines, bar) = (unprinted.drain(..length).collect(), self.bar.clone());
+                // A slow reader must delay only the programs that write, not the whole worker.
+                let _ = tokio::task::spawn_blocking(move || print_errors(lines, &bar)).await;
+            }
+            if !has_more {
+                return Ok(whole_lines(&tail));
+            }
+        }
+    }
+}
+
+/// Reads a pipe of a program. Once the program has exited, reads only the bytes that are in the pipe, because a daemon that the
+/// program has started may keep the pipe open forever.
+struct Reader<P> {
+    pipe: Take<P>,
+    /// `None` after the program has exited.
+    has_exited: Option<watch::Receiver<bool>>,
+}
+
+impl<P: AsyncRead + Readable + Unpin> Reader<P> {
+    fn new(pipe: P, has_exited: &watch::Sender<bool>) -> Self {
+        let (pipe, has_exited) = (pipe.take(u64::MAX), Some(has_exited.subscribe()));
+        Self { pipe, has_exited }
+    }
+
+    /// Appends some bytes. Returns false at the end.
+    async fn read(&mut self, bytes: &mut Vec<u8>) -> io::Result<bool> {
+        bytes.reserve(CHUNK_BYTES);
+        if let Some(has_exited) = &mut self.has_exited {
+            tokio::select! {
+                biased;
+                _ = has_exited.changed() => {}
+                read = self.pipe.read_buf(bytes) => return Ok(read? > 0),
+            }
+            self.pipe.set_limit(pipe::unread(self.pipe.get_ref())?);
+            self.has_exited = None;
+        }
+        Ok(self.pipe.read_buf(bytes).await? > 0)
+    }
+}
+
+async fn write(
+    input: Option<ChildStdin>,
+    task: &[u8],
+    has_exited: &watch::Sender<bool>,
+) -> io::Result<()> {
+    let Some(mut input) = input else {
+        return Ok(());
+    };
+    let mut has_exited = has_exited.subscribe();
+    let exited = async { drop(has_exited.wait_for(|it| *it).await) };
+    // The program need not read its task.
+    tokio::select! {
+        written = input.write_all(task) => match written {
+            Err(error) if error.kind() == ErrorKind::BrokenPipe => Ok(()),
+            written => written,
+        },
+        () = exited => Ok(()),
+    }
+}
+
+fn print_errors(mut lines: Vec<u8>, bar: &ProgressBar) {
+    if io::stderr().is_terminal() {
+        lines = for_terminal(&with_line_feeds(&lines)).into_bytes();
+    }
+    // Nothing can be done if stderr is closed.
+    let _ = terminal::above(bar, || io::stderr().write_all(&lines));
+}
+
+/// Returns the end of a standard error as text, without a first line that has lost its beginning.
+fn whole_lines(tail: &[u8]) -> String {
+    let text = with_line_feeds(tail);
+    let cut = text.trim_end().split_once('\n');
+    let cut = cut.filter(|_| tail.len() == TAIL_BYTES);
+    cut.map_or(text.trim_end(), |(_, rest)| rest).into()
+}
+
+/// Programs show progress by beginning their line again. Each state becomes a line of its own.
+fn with_line_feeds(bytes: &[u8]) -> String {
+    let text = String::from_utf8_lossy(bytes);
+    text.replace("\r\n", "\n").replace('\r', "\n")
+}
+
+fn describe(status: ExitStatus, errors: &str) -> String {
+    let status = match status.code() {
+        Some(code) => format!("exit code {code}"),
+        None => status
+            .to_string()
+            .replacen("signal:", "killed by signal", 1),
+    };
+    match errors {
+        "" => status,
+        lines if lines.contains('\n') => format!("{status}:\n{lines}"),
+        line => format!("{status}: {line}"),
+    }
+}
+
+/// Returns a task as its program gets it. Programs in other languages can also push numbers and booleans.
+fn bytes_of(task: &Field) -> Vec<u8> {
+    match task {
+        Field::Text(text) => text.as_str().into(),
+        Field::Bytes(bytes) => bytes.clone(),
+        other => value::json(other).into_bytes(),
+    }
+}
+
+fn placeholder_in(argument: &[u8]) -> Option<usize> {
+    (argument.windows(PLACEHOLDER.len())).position(|it| it == PLACEHOLDER)
+}
+
+fn substituted(mut argument: &[u8], task: &[u8]) -> io::Result<OsString> {
+    let mut bytes = Vec::new();
+    while let Some(at) = placeholder_in(argument) {
+        bytes.extend([&argument[..at], task].concat());
+        argument = &argument[at + PLACEHOLDER.len()..];
+    }
+    bytes.extend(argument);
+    #[cfg(unix)]
+    let argument = Some(std::os::unix::ffi::OsStringExt::from_vec(bytes));
+    #[cfg(not(unix))]
+    let argument = String::from_utf8(bytes).ok().map(OsString::from);
+    let is_valid = |it: &OsString| !it.as_encoded_bytes().contains(&0);
+    let why = "the task cannot be an argument, for example because it contains a NUL byte";
+    (argument.filter(is_valid)).ok_or_else(|| io::Error::new(ErrorKind::InvalidInput, why))
+}
+
+#[cfg(unix)]
+fn check(name: &Path) -> Result<(), String> {
+    use rustix::fs::{Access, access};
+
+    let path = std::env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
+    let mut files: Vec<_> = match name.as_os_str().as_encoded_bytes().contains(&b'/') {
+        true => vec![name.into()],
+        false => std::env::split_paths(&path)
+            .map(|it| it.join(name))
+            .collect(),
+    };
+    files.retain(|it| it.is_file());
+    if files.iter().any(|it| access(it, Access::EXEC_OK).is_ok()) {
+        return Ok(());
+    }
+    Err(match files.first() {
+        Some(file) => format!("{file:?} is not executable: `chmod +x` changes that"),
+        None if name.to_string_lossy().contains(' ') => {
+            format!("there is no program {name:?}: write its arguments as separate words")
+        }
+        None => format!("there is no program {name:?}"),
+    })
+}
+
+/// Other systems have their own rules for finding a program.
+#[cfg(not(unix))]
+fn check(_name: &Path) -> Result<(), String> {
+    Ok(())
+}

@@ -1,0 +1,118 @@
+//! `bts tasks show`: prints what is known about one task.
+
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use bts_client::Client;
+use bts_client::tasks::{Priority, TaskInfo};
+use bts_client::text::json::field_value;
+use serde_json::{Value, json};
+
+use super::Queue;
+use super::terminal::{counted, duration, indented};
+use crate::authors::{self, short_name};
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use crate::value;
+
+/// The width of the column of names.
+const NAMES_WIDTH: usize = 13;
+/// Number of dependencies that the text names.
+const AFTER_MAX: usize = 5;
+
+pub(super) async fn run(
+    client: &Client,
+    queue: &Queue,
+    id: &str,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let task = queue.task(id).info().await?;
+    if output.json {
+        output.line(&as_json(client, &task).to_string())?;
+        return Ok(Exit::Done);
+    }
+    for (name, text) in rows(client, &task, SystemTime::now()) {
+        let text = format!("{name:NAMES_WIDTH$}{}", indented(&text, NAMES_WIDTH));
+        output.lines(text.split('\n'))?;
+    }
+    Ok(Exit::Done)
+}
+
+/// Times are Unix seconds.
+pub(super) fn as_json(client: &Client, task: &TaskInfo) -> Value {
+    let unix = |time: SystemTime| {
+        time.duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs()
+    };
+    json!({
+        "id": task.id,
+        "task": task.input.as_ref().map(field_value),
+        "inputs": task.inputs,
+        "state": task.state,
+        "priority": task.priority,
+        "submitter": authors::json(client, task.submitter),
+        "pushed": unix(task.pushed),
+        "due": task.due.map(unix),
+        "after": task.after,
+        "attempts": task.attempts,
+        "lost_claims": task.lost_claims,
+        "worker": task.worker,
+        "author": task.author.map(|key| authors::json(client, key)),
+        "seconds": task.duration.map(|it| it.as_secs_f64()),
+        "errors": task.errors,
+        "report": task.report,
+    })
+}
+
+/// Formats the input of a task with `show`, and adds the number of further inputs of a batch.
+pub(super) fn input(task: &TaskInfo, show: fn(&bts_client::Field) -> String) -> String {
+    let first = task.input.as_ref().map_or("(a large value)".into(), show);
+    match task.inputs {
+        0 | 1 => first,
+        inputs => format!("{first} and {} more", inputs - 1),
+    }
+}
+
+fn rows(client: &Client, task: &TaskInfo, now: SystemTime) -> Vec<(&'static str, String)> {
+    let between = |from, to: SystemTime| duration(to.duration_since(from).unwrap_or_default());
+    let (age, submitter) = (
+        between(task.pushed, now),
+        short_name(client, task.submitter),
+    );
+    let priority = match task.priority {
+        Priority::Low => Some("low"),
+        Priority::Normal => None,
+        Priority::High => Some("high"),
+    };
+    let more = if task.after.len() > AFTER_MAX {
+        " ..."
+    } else {
+        ""
+    };
+    let after = task.after[..task.after.len().min(AFTER_MAX)].join(" ") + more;
+    let lost = counted(task.lost_claims.into(), "time");
+    let lost =
+        (task.lost_claims > 0).then(|| format!("{lost}, by workers that stopped responding"));
+    let rows = [
+        ("id", Some(task.id.clone())),
+        ("task", Some(input(task, value::show))),
+        ("state", Some(task.state.name().into())),
+        ("priority", priority.map(String::from)),
+        ("pushed", Some(format!("{age} ago by {submitter}"))),
+        (
+            "due",
+            task.due.map(|due| format!("in {}", between(now, due))),
+        ),
+        ("after", Some(after)),
+        ("attempts", Some(task.attempts.to_string())),
+        ("lost", lost),
+        ("worker", task.worker.clone()),
+        ("signed by", task.author.map(|key| short_name(client, key))),
+        ("duration", task.duration.map(duration)),
+    ];
+    let errors = task.errors.iter().map(|it| ("error", Some(it.clone())));
+    let all = rows.into_iter().chain(errors);
+    all.chain([("report", Some(task.report.clone()))])
+        .filter_map(|(name, text)| Some((name, text.filter(|it| !it.is_empty())?)))
+        .collect()
+}

@@ -1,0 +1,110 @@
+//! Formats tasks for people, and shows progress on the terminal.
+
+use std::time::Duration;
+
+use bts_client::Field;
+use bts_client::text::escape;
+use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
+
+use crate::value;
+
+/// Maximum length of a task, and of a line of its error, in a table or a message. In characters.
+const TASK_WIDTH: usize = 100;
+const LINE_WIDTH: usize = 200;
+
+/// Creates a line of progress that disappears when it is dropped. Without a terminal on stderr, nothing is shown.
+pub(super) fn progress_bar(queue: &str, template: &str) -> ProgressBar {
+    let style = ProgressStyle::with_template(template).expect("our templates are valid");
+    let bar = ProgressBar::new(0)
+        .with_style(style)
+        .with_prefix(escape(queue))
+        .with_finish(ProgressFinish::AndClear);
+    bar.enable_steady_tick(Duration::from_millis(200));
+    bar
+}
+
+/// Runs a function that prints, and keeps the line of progress below the printed lines.
+pub(super) fn above<V>(bar: &ProgressBar, print: impl FnOnce() -> V) -> V {
+    match bar.is_hidden() {
+        // Other threads must be able to update the bar while a full pipe blocks this one.
+        true => print(),
+        false => bar.suspend(print),
+    }
+}
+
+/// Formats the input of a task on one line.
+pub(super) fn task(input: &Field) -> String {
+    shortened(&value::show(input), TASK_WIDTH)
+}
+
+/// Returns the last line of an error or a log, which usually names the cause. Keeps an exit status in the first line.
+pub(super) fn gist(text: &str) -> String {
+    let mut lines = text.trim().lines();
+    let last = lines.next_back().unwrap_or_default().trim();
+    let is_status = |it: &&str| it.starts_with("exit code ") || it.starts_with("killed by ");
+    let status = lines.next().filter(is_status).unwrap_or_default();
+    shortened(format!("{status} {last}").trim(), LINE_WIDTH)
+}
+
+/// Indents all lines but the first, so that a text from a worker cannot pass for a message of this command.
+pub(super) fn indented(text: &str, columns: usize) -> String {
+    let text = text.trim_end().replace('\t', "    ");
+    text.replace('\n', &format!("\n{:columns$}", ""))
+}
+
+pub(super) fn duration(time: Duration) -> String {
+    match time.as_secs() {
+        0 => format!("{} ms", time.as_millis()),
+        1..100 => format!("{:.1} s", time.as_secs_f64()),
+        seconds @ 100..6000 => format!("{} min", seconds / 60),
+        seconds => format!("{:.1} h", seconds as f64 / 3600.0),
+    }
+}
+
+/// Formats a number with a noun, such as "1 task" or "2 tasks".
+pub(super) fn counted(number: u64, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Formats rows with aligned columns.
+pub(super) fn table(rows: &[Vec<String>]) -> Vec<String> {
+    let width = |column: usize| {
+        let cells = rows.iter().filter_map(|row| row.get(column));
+        cells.map(|it| escape(it).chars().count()).max()
+    };
+    let widths: Vec<_> = (0..).map_while(width).collect();
+    let line = |row: &Vec<String>| {
+        let padded = |(cell, width): (&String, &usize)| format!("{:width$}  ", escape(cell));
+        let line: String = row.iter().zip(&widths).map(padded).collect();
+        line.trim_end().to_owned()
+    };
+    rows.iter().map(line).collect()
+}
+
+/// Cuts out the middle of a long text, because paths and URLs differ at their ends.
+fn shortened(text: &str, width: usize) -> String {
+    let length = text.chars().count();
+    if length <= width {
+        return text.into();
+    }
+    let head = text.chars().take(width / 2 - 3);
+    let tail = text.chars().skip(length - width / 2);
+    head.chain("...".chars()).chain(tail).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn terminal_table_aligns_escaped_cells() {
+        let rows = [["A", "B"], ["x\n", "1"]].map(|row| row.map(String::from).to_vec());
+        assert_eq!(table(&rows), ["A       B", "x\\u{a}  1"]);
+    }
+
+    #[test]
+    fn terminal_keeps_both_ends_of_a_long_text() {
+        assert_eq!(shortened("ä234567890", 10), "ä234567890");
+        assert_eq!(shortened("ä234567890ö", 10), "ä2...7890ö");
+    }
+}
