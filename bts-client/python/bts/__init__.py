@@ -11,10 +11,11 @@
 Operations release the GIL while they wait, and Ctrl-C cancels them. Values travel as plain data, never as pickles.
 """
 
-from ._blocking import Claim, Client, Key, Lease, Log, Queue, Results, Space, SealingKey, Stream, connect
+from ._blocking import Client, Handle, Key, Lease, Log, Map, Queue, Space, SealingKey, Stream, connect
 from ._executor import Executor
 from ._tasks import Tasks
-from ._values import Field, Finished, Pattern, TaskInfo, Tuple, Versioned
+from ._values import Field, Finished, Pattern, QueueInfo, TaskInfo, Tuple, Versioned, Worked, WorkerInfo
+from ._workers import Stopper
 from .errors import (
     ClosedError,
     ConfigError,
@@ -24,17 +25,18 @@ from .errors import (
     MalformedError,
     MissedEventsError,
     NoQuorumError,
-    QueueClosedError,
     RefusedError,
     SealingKeyError,
     TaskError,
+    TaskGoneError,
     TimeoutError,
+    UnfinishedError,
     UnreadableError,
 )
 
 __all__ = [
-    "Claim", "Client", "ClosedError", "ConfigError", "Error", "Executor", "Field", "Finished", "ForkedError", "Key", "Lease",
-    "LeaseLostError", "Log", "MalformedError", "MissedEventsError", "NoQuorumError", "Pattern", "Queue", "QueueClosedError",
-    "RefusedError", "Results", "Space", "SealingKey", "SealingKeyError", "Stream", "TaskError", "TaskInfo", "Tasks", "TimeoutError",
-    "Tuple", "UnreadableError", "Versioned", "connect",
+    "Client", "ClosedError", "ConfigError", "Error", "Executor", "Field", "Finished", "ForkedError", "Handle", "Key", "Lease",
+    "LeaseLostError", "Log", "MalformedError", "Map", "MissedEventsError", "NoQuorumError", "Pattern", "Queue", "QueueInfo",
+    "RefusedError", "Space", "SealingKey", "SealingKeyError", "Stopper", "Stream", "TaskError", "TaskGoneError", "TaskInfo", "Tasks",
+    "TimeoutError", "Tuple", "UnfinishedError", "UnreadableError", "Versioned", "Worked", "WorkerInfo", "connect",
 ]  # fmt: skip

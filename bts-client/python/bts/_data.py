@@ -14,18 +14,27 @@ from typing import Any
 # JSON writes these two code points like the one character that they stand for in UTF-16.
 _SURROGATE_PAIR = re.compile("[\ud800-\udbff][\udc00-\udfff]")
 _NAMED_FLOATS = {struct.pack(">d", float(name)): name for name in ("inf", "-inf", "nan")}
+TYPES = frozenset([type(None), bool, int, float, str, bytes, list, tuple, set, dict])
 
 
 def dumps(value: Any) -> str:
-    return json.dumps(_to_json(value), separators=(",", ":"))
+    # `map` calls this for each input and result, and the encoder takes a microsecond to start.
+    kind = type(value)
+    if kind is int or (kind is float and math.isfinite(value)):
+        return repr(value)
+    return "null" if value is None else _encode(_to_json(value))
 
 
 def loads(text: Any) -> Any:
     """Return the value in a JSON text, or raise `ValueError`. Other clients can write any field instead of the text."""
     try:
-        return json.loads(_expect(str, text), object_pairs_hook=_from_json, parse_float=_read_finite)
+        text = _expect(str, text).strip(" \t\n\r")
+        value, end = _decode(text)
     except (TypeError, RecursionError) as error:
         raise ValueError(str(error)) from error
+    if end < len(text):
+        raise json.JSONDecodeError("Extra data", text, end)
+    return value
 
 
 def _to_json(value: Any) -> Any:
@@ -34,7 +43,7 @@ def _to_json(value: Any) -> Any:
     if value is None or kind is bool or kind is int:
         return value
     if kind is str:
-        if _SURROGATE_PAIR.search(value):
+        if not value.isascii() and _SURROGATE_PAIR.search(value):
             raise ValueError("cannot send a str with a surrogate pair: replace the pair by its character, or send bytes")
         return value
     if kind is float:
@@ -95,3 +104,5 @@ _READERS: dict[str, Callable[[Any], Any]] = {
     "$dict": lambda it: _without_duplicates(dict, [_expect(list, pair) for pair in _expect(list, it)]),
     "$float": _read_not_finite,
 }
+_encode = json.JSONEncoder(separators=(",", ":"), check_circular=False).encode
+_decode = json.JSONDecoder(object_pairs_hook=_from_json, parse_float=_read_finite).raw_decode

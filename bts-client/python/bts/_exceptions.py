@@ -11,11 +11,6 @@ from . import _data
 from .errors import TaskError
 
 
-def describe(error: BaseException) -> str:
-    """Return a text for people."""
-    return f"{type(error).__name__}: {error}".encode(errors="backslashreplace").decode()
-
-
 def dumps(error: BaseException) -> str:
     """Return a text for `loads`."""
     kind = type(error)
@@ -28,7 +23,7 @@ def dumps(error: BaseException) -> str:
                 case parts:
                     return f"{kind.__name__}{_data.dumps(list(parts))}"
     # `loads` never takes a name with a module for a built-in exception.
-    return f"{kind.__module__}.{describe(error)}"
+    return f"{kind.__module__}.{kind.__name__}: {error}".encode(errors="backslashreplace").decode()
 
 
 def loads(text: str) -> Exception:

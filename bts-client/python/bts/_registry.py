@@ -6,6 +6,8 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from ._child import Declined
+
 
 class Registry:
     """The functions of a `Tasks`."""
@@ -32,7 +34,7 @@ class Registry:
 
     def find(self, name: str) -> Callable[..., Any]:
         if name not in self.functions:
-            raise LookupError(f"the function {name!r} is not registered on {socket.gethostname()}: decorate it with @tasks.register")
+            raise Declined(f"the function {name!r} is not registered on {socket.gethostname()}: decorate it with @tasks.register")
         return self.functions[name]
 
     def name_of(self, function: Callable[..., Any]) -> str:

@@ -1,39 +1,51 @@
 """Functions that run as tasks."""
 
+import copy
 import functools
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, ParamSpec, TypeVar, overload
 
-from ._blocking import Client, Queue, connect
+from . import _blocking, _functions, aio
 from ._registry import Registry
-from ._values import Finished
-from ._workers import Config, Pool, Worker, decode, task_of
+from ._values import Config, Finished, Priority, Worked, at_least, items
+from ._workers import Processes, Stopper, Supervisor, Threads
 
 _P = ParamSpec("_P")
 _F = TypeVar("_F", bound=Callable[..., Any])
+_CALLS = _functions.Calls()
 
 
 class Tasks:
     """A queue of calls of registered functions. The tasks of a dead worker return to the queue, so a task may run more than once.
 
-        tasks = bts.Tasks("rebuild", heartbeat_timeout=60, retries=3)
+        tasks = bts.Tasks("rebuild", attempts=5, time_limit=600)
 
         @tasks.register
         def rebuild(package: str, version: str) -> str: ...
 
-        tasks.work("bts-data/alice.toml", processes=4)      # on each worker machine
-        tasks.push(client, rebuild, "curl", "8.11")    # anywhere
+        tasks.work("bts-data/alice.toml")                          # on each worker machine
+        tasks.push(client, rebuild, "curl", "8.11").result()       # anywhere
 
     Arguments and results are plain data: None, bool, int, float, str, bytes, and lists, tuples, sets and dicts of them.
     Their subclasses are refused, because they would arrive as the base type.
     A task is the JSON text ``{"function": NAME, "args": [...], "kwargs": {...}}``, and its result is JSON too.
 
-    heartbeat_timeout: the seconds without a heartbeat after which a task goes to another worker. Tasks may take longer.
-    retries: the maximum number of retries of a task that raises. A task that kills its worker fails after ten runs.
+    `Space.queue` explains the settings. With a client of `bts.aio`, the methods return the objects of `bts.aio`.
     """
 
-    def __init__(self, name: str, *, heartbeat_timeout: float = 30, retries: int = 2, space: str = "default") -> None:
-        self.name, self.heartbeat_timeout, self.retries, self.space = name, heartbeat_timeout, retries, space
+    def __init__(
+        self,
+        name: str,
+        *,
+        space: str = "default",
+        attempts: int | None = None,
+        backoff: float | None = None,
+        time_limit: float | None = None,
+        keep_results: float | None = None,
+    ) -> None:
+        self.name, self.space = name, space
+        self._settings: dict[str, Any] = {"attempts": attempts, "backoff": backoff, "time_limit": time_limit, "keep_results": keep_results}
+        self._options: dict[str, Any] = {}
         self._registry = Registry()
 
     @overload
@@ -41,7 +53,7 @@ class Tasks:
     @overload
     def register(self, *, name: str) -> Callable[[_F], _F]: ...
     def register(self, function: Any = None, *, name: str | None = None) -> Any:
-        """Let tasks call this function, under `name` or its own name. Workers run no other functions.
+        """Let tasks call this function, under `name` or its own name. It may be ``async def``. Workers run no other functions.
 
         Raise `ValueError` if another function has this name. Running a notebook's cell again, or reloading a module,
         replaces the earlier definition.
@@ -51,40 +63,117 @@ class Tasks:
         self._registry.add(function, name)
         return function
 
-    def push(self, client: Client, function: Callable[_P, Any], /, *args: _P.args, **kwargs: _P.kwargs) -> str:
-        """Add the task ``function(*args, **kwargs)``, and return its id."""
-        return self.queue(client).push(task_of(self._registry.name_of(function), args, kwargs))
+    def options(
+        self,
+        *,
+        id: str | None = None,
+        delay: float | None = None,
+        priority: Priority | None = None,
+        after: Iterable[str | _blocking.Handle | aio.Handle] | None = None,
+        attempts: int | None = None,
+        backoff: float | None = None,
+        time_limit: float | None = None,
+        keep_results: float | None = None,
+    ) -> "Tasks":
+        """Return the same queue with other options for the tasks that it pushes. See `Queue.push` and `Space.queue`.
 
-    def push_all(self, client: Client, function: Callable[..., Any], arguments: Iterable[Sequence[Any]]) -> list[str]:
-        """Add the task ``function(*args)`` for each list or tuple in `arguments`, and return their ids."""
-        name = self._registry.name_of(function)
-        return self.queue(client).push_all(task_of(name, args, {}) for args in arguments)
-
-    def results(self, client: Client) -> Iterator[Finished]:
-        """Iterate over the results like `Queue.results`. If you stop early, the last result is delivered again."""
-        with self.queue(client).results() as results:
-            for finished in results:
-                yield decode(finished)
-
-    def queue(self, client: Client) -> Queue:
-        """Return the underlying queue, for example to close it or to list its tasks."""
-        return client.space(self.space).queue(self.name, heartbeat_timeout=self.heartbeat_timeout, retries=self.retries)
-
-    def work(self, config: Config = None, processes: int | None = None, *, mp_context: Any = None) -> None:
-        """Run tasks until the queue is closed and all are done, or until Ctrl-C.
-
-        This starts a process for each processor, or `processes` of them, and replaces those that die. With
-        ``processes=0``, the tasks run in this process. As with `multiprocessing`, a script must call this below
-        ``if __name__ == "__main__":``.
+        For example: ``tasks.options(id="curl", delay=60).push(client, rebuild, "curl", "8.11")``
         """
-        worker = Worker(config, self.space, self.name, self.heartbeat_timeout, self.retries, self._registry.find)
-        if processes == 0:
-            return worker.run()
-        # Wrong settings raise once here, instead of in each restarted worker.
-        with connect(config) as client:
-            self.queue(client)
-        pool = Pool(worker, processes, mp_context)
-        try:
-            pool.wait()
-        finally:
-            pool.stop()
+        other = copy.copy(self)
+        after = None if after is None else items(after, is_ordered=False)
+        other._options = self._options | _given(id=id, delay=delay, priority=priority, after=after)
+        other._settings = self._settings | _given(attempts=attempts, backoff=backoff, time_limit=time_limit, keep_results=keep_results)
+        return other
+
+    @overload
+    def push(self, client: _blocking.Client, function: Callable[_P, Any], /, *args: _P.args, **kwargs: _P.kwargs) -> _blocking.Handle: ...
+    @overload
+    def push(self, client: aio.Client, function: Callable[_P, Any], /, *args: _P.args, **kwargs: _P.kwargs) -> Awaitable[aio.Handle]: ...
+    def push(self, client: Any, function: Any, /, *args: Any, **kwargs: Any) -> Any:
+        """Add the task ``function(*args, **kwargs)``, and return its handle. All keywords go to the function; see `options`."""
+        return self.queue(client).push(_functions.task_of(self._registry.name_of(function), args, kwargs), **self._options)
+
+    @overload
+    def push_all(self, client: _blocking.Client, function: Callable[..., Any], arguments: Iterable[Sequence[Any]]) -> list[_blocking.Handle]: ...
+    @overload
+    def push_all(self, client: aio.Client, function: Callable[..., Any], arguments: Iterable[Sequence[Any]]) -> Awaitable[list[aio.Handle]]: ...
+    def push_all(self, client: Any, function: Any, arguments: Any) -> Any:
+        """Add the task ``function(*args)`` for each list or tuple in `arguments`, and return their handles."""
+        name = self._registry.name_of(function)
+        return self.queue(client).push_all([_functions.task_of(name, items(args), {}) for args in arguments], **self._options)
+
+    @overload
+    def map(self, client: _blocking.Client, function: Callable[..., Any], *iterables: Iterable[Any], return_exceptions: bool = False) -> _blocking.Map: ...
+    @overload
+    def map(self, client: aio.Client, function: Callable[..., Any], *iterables: Iterable[Any], return_exceptions: bool = False) -> aio.Map: ...
+    def map(self, client: Any, function: Any, *iterables: Any, return_exceptions: bool = False) -> Any:
+        """Iterate over the results like the built-in `map`, while workers run the calls. See `Queue.map`."""
+        if not iterables or self._options:
+            raise TypeError(f"map cannot use {', '.join(self._options)}: use push_all" if iterables else "map needs an iterable")
+        calls = map(_functions.tasks_of(self._registry.name_of(function)), zip(*iterables))
+        return self.queue(client).map(calls, return_exceptions=return_exceptions)
+
+    @overload
+    def task(self, client: _blocking.Client, id: str) -> _blocking.Handle: ...
+    @overload
+    def task(self, client: aio.Client, id: str) -> aio.Handle: ...
+    def task(self, client: Any, id: str) -> Any:
+        """Return the handle of the task with this id, which any process may have pushed."""
+        return self.queue(client).task(id)
+
+    @overload
+    def results(self, client: _blocking.Client, *, follow: bool = False) -> _blocking.Stream[Finished]: ...
+    @overload
+    def results(self, client: aio.Client, *, follow: bool = False) -> aio.Stream[Finished]: ...
+    def results(self, client: Any, *, follow: bool = False) -> Any:
+        """Iterate over the finished tasks like `Queue.results`."""
+        return self.queue(client).results(follow=follow)
+
+    @overload
+    def queue(self, client: _blocking.Client) -> _blocking.Queue: ...
+    @overload
+    def queue(self, client: aio.Client) -> aio.Queue: ...
+    def queue(self, client: Any) -> Any:
+        """Return the underlying queue, for example to count or list its tasks. It decodes the tasks and results that it reads."""
+        queue = client.space(self.space).queue(self.name, **self._settings)
+        queue._codec = _CALLS
+        return queue
+
+    def work(
+        self,
+        config: Config = None,
+        processes: int | None = None,
+        *,
+        until_empty: bool = False,
+        grace: float | None = None,
+        claim_ttl: float | None = None,
+        results_max: int | None = None,
+        stopper: Stopper | None = None,
+        max_tasks_per_child: int | None = None,
+        mp_context: Any = None,
+    ) -> Worked:
+        """Run tasks in child processes. Wait for a cluster that is not up yet. `Queue.work` explains the signals and most settings.
+
+        processes: by default, one for each processor that this process may use. With 0, tasks run in one thread of this process.
+        max_tasks_per_child: the number of calls after which a process is replaced.
+
+        When a task is cancelled, reaches its time limit or returns to the queue, it gets `SystemExit`. Within three seconds, its
+        process is killed with all its children. A process that dies during a task fails the attempt. A task whose function is not
+        registered here is left to other workers.
+
+        As with `multiprocessing`, a script must call this below ``if __name__ == "__main__":``.
+        """
+        at_least(0, processes=processes)
+        at_least(1, max_tasks_per_child=max_tasks_per_child, results_max=results_max)
+        if processes == 0 and max_tasks_per_child:
+            raise ValueError("max_tasks_per_child needs child processes: remove processes=0")
+        runner = _functions.Runner(self._registry.find)
+        children = Threads(runner) if processes == 0 else Processes(runner, mp_context)
+        with _blocking.Client(config, _waits=False) as client:
+            slots = 1 if processes == 0 else processes
+            worker = self.queue(client)._native.work(slots, until_empty, grace, claim_ttl, results_max, max_tasks_per_child)
+            return Supervisor(worker, children, stopper).run()
+
+
+def _given(**options: Any) -> dict[str, Any]:
+    return {name: it for name, it in options.items() if it is not None}

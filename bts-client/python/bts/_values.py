@@ -1,5 +1,6 @@
 """The plain values that blocking and asyncio code share."""
 
+import os
 from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
 from types import EllipsisType
@@ -14,6 +15,10 @@ Field = int | float | bool | str | bytes
 
 Pattern = Field | type[int] | type[float] | type[bool] | type[str] | type[bytes] | EllipsisType
 """A field of a template: a value, a type, or ``...`` for anything. ``int`` matches the integers below 2**63."""
+
+Config = str | os.PathLike[str] | None
+Priority = Literal["low", "normal", "high"]
+State = Literal["blocked", "scheduled", "waiting", "running", "done", "failed"]
 
 
 class Tuple(tuple[Any, ...]):
@@ -43,6 +48,13 @@ def items(values: Iterable[_T], *, is_ordered: bool = True) -> list[_T]:
     return list(values)
 
 
+def at_least(minimum: float, **settings: float | None) -> None:
+    """Refuse the settings that are below a minimum."""
+    for name, value in settings.items():
+        if value is not None and value < minimum:
+            raise ValueError(f"{name} must be at least {minimum}, not {value}")
+
+
 class Versioned(NamedTuple):
     """The value of a key, or None if it has none, and the number of changes so far."""
 
@@ -50,13 +62,69 @@ class Versioned(NamedTuple):
     version: int
 
 
-class TaskInfo(NamedTuple):
-    """A task in a queue, with its latest errors, at most 10."""
+class QueueInfo(NamedTuple):
+    """The number of a queue's workers, and of its tasks in each state."""
+
+    name: str
+    workers: int
+    blocked: int
+    scheduled: int
+    waiting: int
+    running: int
+    done: int
+    failed: int
+
+
+class WorkerInfo(NamedTuple):
+    """A worker as it describes itself, with the numbers of its successful calls and failed attempts."""
+
+    queue: str
+    name: str
+    host: str
+    slots: int
+    finished: int
+    failed: int
+
+
+class Worked(NamedTuple):
+    """What a worker has done: its successful calls, its failed attempts, and the tasks that were cancelled or given to others."""
+
+    finished: int
+    failed: int
+    lost: int
+
+
+@dataclass(frozen=True)
+class TaskInfo:
+    """What the submitter and the workers of a task have written about it. Times are in seconds, dates as in `time.time`."""
 
     id: str
     task: Any
-    state: Literal["blocked", "waiting", "running", "finished", "failed"]
+    """The value that was pushed, or None if it is large. For a batch of `map`, its first input."""
+    state: State
+    priority: Priority
+    inputs: int
+    """1, except for a batch of `map`."""
+    submitter: str
+    attempts: int
+    """The attempts that have failed, have succeeded, or are running."""
+    lost_claims: int
+    """How often a worker stopped responding while it had the task."""
+    worker: str | None
+    """The name that the latest worker gave itself: CLIENT@HOST:PID/NUMBER."""
+    author: str | None
+    """The client that runs the task, or has delivered its result. Nobody can forge this."""
+    pushed: float
+    due: float | None
+    """When a scheduled task will wait for a worker."""
+    duration: float | None
+    """How long the latest attempt took, or has taken so far."""
     errors: list[str]
+    """The errors of the last ten attempts, the latest last."""
+    report: str
+    """The end of a program's error output, or why a worker has declined the task."""
+    after: list[str]
+    """The first of the dependencies that had not finished at the last check."""
 
 
 @dataclass(frozen=True)
@@ -64,7 +132,6 @@ class Finished:
     """A task that has ended."""
 
     id: str
-    """The id that `push` returned."""
     task: Any
     value: Any
     """The result, or None if the task has failed."""
@@ -74,5 +141,32 @@ class Finished:
     def result(self) -> Any:
         """Return the result, or raise `TaskError`."""
         if self.errors:
-            raise TaskError(f"task {self.id} has failed: {self.errors[-1]}")
+            raise failure(f"task {self.id}", self.errors)
         return self.value
+
+
+class Codec:
+    """Turns the fields of a queue into the values that the program sees. `result` may raise `ValueError`."""
+
+    def task(self, field: Any) -> Any:
+        return field
+
+    def result(self, field: Any) -> Any:
+        return field
+
+    def finished(self, id: str, task: Any, result: Field | None, errors: list[str]) -> Finished:
+        if result is not None:
+            try:
+                return Finished(id, task, self.result(result), [])
+            except ValueError as error:
+                errors = [str(error)]
+        return Finished(id, task, None, errors or ["no reason given"])
+
+    def info(self, native: dict[str, Any]) -> TaskInfo:
+        return TaskInfo(**native | {"task": self.task(native["task"])})
+
+
+def failure(name: str, errors: list[str]) -> TaskError:
+    error = TaskError(f"{name} has failed: {errors[-1] if errors else 'no reason given'}")
+    error.errors = errors
+    return error

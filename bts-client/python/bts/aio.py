@@ -13,19 +13,27 @@ A client connects when you await or enter it. A stream starts when you await, en
 
 from __future__ import annotations
 
+import asyncio  # asyncio only
 import os
+import time
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from collections.abc import Generator  # asyncio only
 from typing import Any, Literal, TypeVar, cast
 
 from . import _calls, _native
 from ._calls import wait_async
-from ._values import Field, Finished, Pattern, TaskInfo, Tuple, Versioned, found, items
+from ._values import Codec, Field, Finished, Pattern, Priority, QueueInfo, State, TaskInfo, Tuple, Versioned, Worked, WorkerInfo
+from ._values import at_least, failure, found, items
+from ._workers import Stopper, Supervisor, Threads
 from .errors import ClosedError, Error, MissedEventsError
 
-__all__ = ["Claim", "Client", "Key", "Lease", "Log", "Queue", "Results", "Space", "SealingKey", "Stream", "connect"]
+__all__ = ["Client", "Handle", "Key", "Lease", "Log", "Map", "Queue", "Space", "SealingKey", "Stream", "connect"]
 
 _T = TypeVar("_T")
+_FIELDS = Codec()
+# A map reads at most this many inputs at once, for at most this many seconds.
+_CHUNK, _CHUNK_TIME = 1024, 0.01
 
 
 def connect(config: str | os.PathLike[str] | None = None) -> Client:
@@ -39,8 +47,9 @@ def connect(config: str | os.PathLike[str] | None = None) -> Client:
 class Client:
     """A connection to all replicas of a cluster. Create it with `connect`."""
 
-    def __init__(self, config: str | os.PathLike[str] | None = None) -> None:
+    def __init__(self, config: str | os.PathLike[str] | None = None, *, _waits: bool = True) -> None:
         self._config = config or os.environ.get("BTS_CONFIG", "client.toml")
+        self._connect = _native.connect if _waits else _native.start
         self._native: _native.Client | None = None
 
     @property
@@ -60,7 +69,7 @@ class Client:
         """Return the space with this name. You need not create it.
 
         timeout: the seconds that each operation may take. By default, the wait for a match is unlimited.
-            It does not limit the waits for tasks and results.
+            It also applies to `Handle.result`, but not to workers and maps.
         ttl: the seconds after which the tuples and values of keys that this handle writes expire. `Key.once`, logs,
             barriers and leases ignore it.
         readers, takers: the only clients that may read or take the tuples that this handle writes, as names or public keys.
@@ -87,7 +96,7 @@ class Client:
 
     async def _start(self) -> Client:
         if not self._native:
-            self._native = _calls.open_clients[self] = await wait_async(_native.connect(_calls.runtime(), self._config))
+            self._native = _calls.open_clients[self] = await wait_async(self._connect(_calls.runtime(), self._config))
         return self
 
     def _connected(self) -> _native.Client:
@@ -174,21 +183,31 @@ class Space:
         self,
         name: str,
         *,
-        heartbeat_timeout: float = 30,
-        retries: int = 2,
-        order: Literal["any", "priority", "oldest"] = "any",
+        attempts: int | None = None,
+        backoff: float | None = None,
+        time_limit: float | None = None,
+        keep_results: float | None = None,
     ) -> Queue:
         """Return a task queue, which Rust programs and ``bts tasks`` can share. To run functions, see `bts.Tasks`.
 
-        heartbeat_timeout: the seconds without a heartbeat after which a task goes to another worker.
-        retries: the maximum number of retries of a failed task.
-        order: which task this handle claims next.
+        A task carries the settings with which it was pushed. Those of the worker apply where the task has none.
+
+        attempts: how often a task may fail before it fails permanently. The default is 3.
+        backoff: the seconds after the first failed attempt. The default is 3. They double with each failure, and have jitter.
+        time_limit: the seconds after which an attempt fails. By default, there is no limit.
+        keep_results: the seconds for which finished tasks stay. The default is 24 hours. With 0, only failed tasks stay.
         """
-        if not 0.05 <= heartbeat_timeout <= 86400:
-            raise ValueError(f"heartbeat_timeout must be between 0.05 and 86400 seconds, not {heartbeat_timeout}")
-        if retries < 0:
-            raise ValueError(f"retries must be at least 0, not {retries}")
-        return Queue(self._native.queue(name, heartbeat_timeout, retries + 1, order))
+        at_least(1, attempts=attempts)
+        at_least(0.001, time_limit=time_limit)
+        return Queue(self._native.queue(name, attempts, backoff, time_limit, keep_results))
+
+    async def queues(self) -> list[QueueInfo]:
+        """Return the queues that have tasks or workers, sorted by name."""
+        return [QueueInfo(name, workers, *counts) for name, workers, counts in await wait_async(self._native.queues())]
+
+    async def workers(self) -> list[WorkerInfo]:
+        """Return the workers of all queues."""
+        return [WorkerInfo(*it) for it in await wait_async(self._native.workers())]
 
     def key(self, name: str) -> Key:
         """Return the key with this name. No template matches keys."""
@@ -277,23 +296,6 @@ class Stream(AsyncIterator[_T]):
         return self
 
 
-class Results(Stream[Finished]):
-    """The results of a queue, in no order. Ends when the queue is closed and all results are confirmed.
-
-    Reading a result confirms the previous one, and `close` confirms the last one. An unconfirmed result is delivered
-    again, so use ``async with`` if you stop early. An exception in its block leaves the last result unconfirmed.
-    """
-
-    async def close(self, confirm: bool = True) -> None:
-        """End the stream, and confirm the last result unless `confirm` is false."""
-        if self._native:
-            await wait_async(self._native.close(confirm))
-        await super().close()
-
-    async def __aexit__(self, *exception: object) -> None:
-        await self.close(confirm=exception[0] is None)
-
-
 class Queue:
     """A queue that loses no task. Get it from `Space.queue`.
 
@@ -302,69 +304,230 @@ class Queue:
     Tasks and results are fields. Rust programs store their structs as JSON text, so use the module `json` for those.
     """
 
-    def __init__(self, native: _native.Queue) -> None:
-        self._native = native
+    def __init__(self, native: _native.Queue, codec: Codec = _FIELDS) -> None:
+        self._native, self._codec = native, codec
 
-    async def push(self, task: Field, *, priority: Literal["low", "normal", "high"] = "normal", after: Sequence[str] = ()) -> str:
-        """Add a task, and return its id. It starts only when the tasks with the ids `after` have finished."""
-        return (await self.push_all([task], priority=priority, after=after))[0]
+    async def push(
+        self, task: Field, *, id: str | None = None, delay: float = 0, priority: Priority = "normal", after: Iterable[str | Handle] = ()
+    ) -> Handle:
+        """Add a task, and return its handle.
+
+        id: while the queue has a task with this id, even a finished one, the push adds nothing.
+        delay: the seconds before the task may start.
+        priority: workers take tasks by priority, and then roughly the oldest first.
+        after: the tasks of this queue that must be done first, as handles or ids. If one fails, this task fails too.
+        """
+        return (await self.push_all([task], id=id, delay=delay, priority=priority, after=after))[0]
 
     async def push_all(
-        self, tasks: Iterable[Field], *, priority: Literal["low", "normal", "high"] = "normal", after: Sequence[str] = ()
-    ) -> list[str]:
-        """Add many tasks like `push`, and return their ids."""
-        batch = items(tasks, is_ordered=False)
-        return cast("list[str]", await _write_all(self._native.push_all(batch, priority, after), len(batch)))
+        self, tasks: Iterable[Field], *, id: str | None = None, delay: float = 0, priority: Priority = "normal", after: Iterable[str | Handle] = ()
+    ) -> list[Handle]:
+        """Add many tasks like `push`, and return their handles. An id can name only one task."""
+        batch, ids = items(tasks, is_ordered=False), [getattr(it, "id", it) for it in items(after, is_ordered=False)]
+        pushed = await _write_all(self._native.push_all(batch, id, delay, priority, cast("list[str]", ids)), len(batch))
+        return [Handle(self, *it) for it in pushed]
 
-    async def claim(self) -> Claim | None:
-        """Wait for a task, without a timeout. Return None if the queue is closed and all tasks are done."""
-        claimed = await wait_async(self._native.claim())
-        return Claim(*claimed) if claimed else None
+    def map(self, inputs: Iterable[Field], *, return_exceptions: bool = False) -> Map:
+        """Run a task for each input, and iterate over the results in the order of the inputs.
 
-    def results(self) -> Results:
-        """Iterate over the results. Readers share them: each goes to one reader, which need not have pushed the task."""
-        return Results(lambda: self._native.results(), lambda it: Finished(*it))
+        For an input that has failed, the map raises `TaskError`, and you can read on. With `return_exceptions`, it yields the error.
+        """
+        return Map(self, inputs, return_exceptions)._begin()
 
-    async def tasks(self) -> list[TaskInfo]:
-        """Return all tasks whose results are not confirmed, and the failed ones. The oldest comes first."""
-        return [TaskInfo(*it) for it in await wait_async(self._native.list())]
+    def task(self, id: str) -> Handle:
+        """Return the handle of the task with this id, without checking that it exists."""
+        return Handle(self, id, False)
 
-    async def retry(self, *ids: str) -> int:
-        """Return these failed tasks to the queue, or all failed tasks if there are no ids. Return their number."""
-        return cast(int, await wait_async(self._native.retry(ids)))
+    async def owned(self) -> Queue:
+        """Return a queue whose tasks belong to this process. `results` omits them.
 
-    async def cancel(self, id: str) -> bool:
-        """Cancel a task, which then fails. Return False if the task is unknown, has ended, or kept changing during the call."""
-        return cast(bool, await wait_async(self._native.cancel(id)))
+        They disappear when that queue and its handles are deleted, or a minute after the client has closed or died.
+        """
+        return Queue(await wait_async(self._native.owned()), self._codec)
 
-    async def close(self) -> None:
-        """Accept no more tasks, so that workers and readers end when all are done."""
-        await wait_async(self._native.close())
+    def results(self, *, follow: bool = False) -> Stream[Finished]:
+        """Iterate over the finished tasks, roughly from the oldest. They stay in the queue. With `follow`, wait for further ones."""
+        codec = self._codec
+        return Stream(lambda: self._native.results(follow), lambda it: codec.finished(it[0], codec.task(it[1]), *it[2:]))._begin()
+
+    def tasks(self, state: State | None = None) -> Stream[TaskInfo]:
+        """Iterate over the tasks in a state, or in one state after the other. Waiting ones come in the order in which they will run."""
+        return Stream(lambda: self._native.list(state), self._codec.info)._begin()
+
+    async def info(self) -> QueueInfo:
+        """Count the tasks and workers. The time does not depend on their number."""
+        name, workers, counts = await wait_async(self._native.counts())
+        return QueueInfo(name, workers, *counts)
+
+    async def hint(self) -> str | None:
+        """Return a question such as ``did you mean "hashes"?``, if a queue with a similar name has the tasks or workers that this one lacks."""
+        return cast("str | None", await wait_async(self._native.hint()))
+
+    async def retry_failed(self) -> int:
+        """Return all failed tasks to the queue, and return their number."""
+        return cast(int, await wait_async(self._native.retry_failed()))
 
     async def clear(self) -> int:
-        """Remove all tasks and results, return their number, and open the queue again. Stop the workers first."""
+        """Remove all tasks and results, and return their number. Workers stop the running tasks."""
         return cast(int, await wait_async(self._native.clear()))
 
+    async def work(
+        self,
+        function: Callable[[Any], Any],
+        *,
+        slots: int | None = None,
+        until_empty: bool = False,
+        grace: float | None = None,
+        claim_ttl: float | None = None,
+        results_max: int | None = None,
+        stopper: Stopper | None = None,
+    ) -> Worked:
+        """Call ``function(task)`` for each task, in threads of this process. It returns a field, or None for an empty text.
 
-class Claim:
-    """A task that this process works on. A background thread sends heartbeats, even while your code holds the GIL."""
+        slots: how many tasks run at a time. The default is the number of processors that this process may use.
+        until_empty: return when all tasks of the queue have finished.
+        grace: the seconds for which running tasks may continue after the first stop. The default is 25.
+        claim_ttl: the seconds of silence after which this worker loses its tasks, from 1 to 600. The default is 15.
+            Tasks may take longer. The worker notices a cancellation within a quarter of this time.
+        results_max: about how many finished tasks the queue keeps. The default is 100,000.
 
-    def __init__(self, id: str, task: Any, native: _native.Claim) -> None:
-        self.id = id
-        self.task = task
-        self._native = native
+        An exception fails the attempt. If a task is stopped, a coroutine is cancelled. Another function runs on, without a slot.
 
-    async def deliver(self, result: Field) -> None:
-        """Deliver the result. Raise `LeaseLostError` if the task was cancelled, or given to another worker."""
-        await wait_async(self._native.deliver(result))
+        Coroutines run in the current event loop. Cancelling the call returns the running tasks to the queue.  # asyncio only
+        The worker handles no signals.  # blocking: In the main thread, SIGTERM and Ctrl-C act like `Stopper.stop`. After Ctrl-C, the call raises `KeyboardInterrupt`.
+        """
+        at_least(1, slots=slots, results_max=results_max)
+        if not callable(function):
+            raise TypeError(f"{function!r} is not a function")
+        threads = Threads(function, asyncio.get_running_loop())  # blocking: threads = Threads(function)
+        supervisor = Supervisor(self._native.work(slots, until_empty, grace, claim_ttl, results_max, None), threads, stopper)
+        return await supervisor.run_async()  # blocking: return supervisor.run()
 
-    async def fail(self, error: str) -> None:
-        """Report a failure. The task is tried again, unless it has no retries left."""
-        await wait_async(self._native.fail(error))
 
-    def abandon(self) -> None:
-        """Stop the heartbeats, so that another worker gets the task after at least `heartbeat_timeout` seconds."""
-        self._native.abandon()
+class Handle:
+    """A task in a queue. `result`, `info`, `cancel` and `retry` raise `TaskGoneError` if the queue does not have the task."""
+
+    id: str
+    """With this id, any process can get another handle from `Queue.task`."""
+    is_new: bool
+    """Whether the push that returned this handle added the task. Otherwise a task with this id existed already."""
+
+    def __init__(self, queue: Queue, id: str, is_new: bool) -> None:
+        self.id, self.is_new = id, is_new
+        self._native, self._codec = queue._native, queue._codec
+
+    async def result(self, timeout: float | None = None) -> Any:
+        """Wait until the task has finished, and return its result, which stays in the queue.
+
+        Raise `TaskError` if the task has failed, and `UnfinishedError` after `timeout` seconds.
+        """
+        return self._codec.finished(self.id, None, *await wait_async(self._native.result(self.id, timeout))).result()
+
+    async def info(self) -> TaskInfo:
+        """Return the state of the task, its attempts, its worker and its errors."""
+        return self._codec.info(await wait_async(self._native.info(self.id)))
+
+    async def cancel(self) -> bool:
+        """Make the task fail, unless it has finished. Return whether it did. Its worker stops it within a few seconds."""
+        return cast(bool, await wait_async(self._native.cancel(self.id)))
+
+    async def retry(self) -> bool:
+        """Return the task to the queue with all its attempts, if it has failed. Return whether it did."""
+        return cast(bool, await wait_async(self._native.retry(self.id)))
+
+    async def remove(self) -> bool:
+        """Remove the task if it has finished, which frees its id. Return whether it did."""
+        return cast(bool, await wait_async(self._native.remove(self.id)))
+
+    def __await__(self) -> Generator[Any, None, Any]:  # asyncio only
+        return self.result().__await__()  # asyncio only
+
+    def __repr__(self) -> str:
+        return f"<task {self.id}>"
+
+
+class Map(AsyncIterator[Any]):
+    """The results of `Queue.map`. While you read them, the map reads inputs, as fast as the workers need them, and packs short ones into batches.
+
+    `close`, an interrupted read and the garbage collector each end the map, and remove its tasks. If the inputs raise an exception,
+    the map raises it after the results of the earlier inputs.
+    """
+
+    def __init__(self, queue: Queue, inputs: Iterable[Field], return_exceptions: bool) -> None:
+        if isinstance(inputs, (str, bytes)):
+            raise TypeError(f"expected a list or tuple, or another iterable, not {type(inputs).__name__}")
+        self._queue: _native.Queue | None = queue._native
+        self._native: _native.Map | None = None
+        self._inputs, self._decode, self._returns_exceptions = iter(inputs), queue._codec.result, return_exceptions
+        self._results: deque[Any] = deque()
+        self._position = -1
+        self._error_of_inputs: Exception | None = None
+
+    async def close(self) -> None:
+        """End the map, and remove its tasks."""
+        native, self._native, self._queue = self._native, None, None
+        self._results.clear()
+        if native:
+            await wait_async(native.close())
+
+    async def __anext__(self) -> Any:
+        if not self._results and not await self._read():
+            error, self._error_of_inputs = self._error_of_inputs, None
+            raise error or StopAsyncIteration
+        self._position += 1
+        if type(result := self._results.popleft()) is not list:
+            try:
+                return self._decode(result)
+            except ValueError as invalid:
+                result = [str(invalid)]
+        failed = failure(f"input {self._position}", result)
+        if self._returns_exceptions:
+            return failed
+        raise failed
+
+    async def __aenter__(self) -> Map:
+        return await self._start()
+
+    async def __aexit__(self, *exception: object) -> None:
+        await self.close()
+
+    def _begin(self) -> Map:
+        return self  # blocking: return self._start()
+
+    async def _start(self) -> Map:
+        if self._queue:
+            self._native, self._queue = await wait_async(self._queue.map()), None
+        return self
+
+    async def _read(self) -> bool:
+        """Wait for results, and supply inputs meanwhile. Return False at the end."""
+        try:
+            await self._start()
+            while (native := self._native) and (step := await wait_async(native.next())):
+                results, wants_inputs = step
+                self._results.extend(results)
+                if wants_inputs:
+                    self._feed(native)
+                if results:
+                    return True
+                await asyncio.sleep(0)  # asyncio only
+        except BaseException:
+            await self.close()
+            raise
+        await self.close()
+        return False
+
+    def _feed(self, native: _native.Map) -> None:
+        chunk, end, is_last = [], time.monotonic() + _CHUNK_TIME, True
+        try:
+            for field in self._inputs:
+                chunk.append(field)
+                if len(chunk) == _CHUNK or time.monotonic() > end:
+                    is_last = False
+                    break
+        except Exception as error:
+            self._error_of_inputs = error
+        self._error_of_inputs = native.feed(chunk, is_last) or self._error_of_inputs
 
 
 class Key:

@@ -1,6 +1,7 @@
 """The exceptions of BTS. They mirror the errors of the Rust client, and are also available as ``bts.NAME``."""
 
 import builtins
+from collections.abc import Sequence
 
 
 class Error(Exception):
@@ -56,13 +57,7 @@ class SealingKeyError(Error):
 
 
 class LeaseLostError(Error):
-    """A lease or claim is lost, for example because it was not renewed in time or the claimed task was cancelled."""
-
-
-class QueueClosedError(Error):
-    """The queue accepts no more tasks."""
-
-    _advice = "Use another queue, or remove all tasks and open it again with `Queue.clear`."
+    """A lease is lost, for example because it was not renewed in time."""
 
 
 class ClosedError(Error):
@@ -82,4 +77,17 @@ class MissedEventsError(Error):
 
 
 class TaskError(Error):
-    """A task has failed permanently, or was cancelled."""
+    """A task has failed permanently, or was cancelled. The message ends with its latest error, which is usually a traceback."""
+
+    errors: Sequence[str] = ()
+    """The errors of the last ten attempts, the latest last. Long ones lack their middle."""
+
+
+class TaskGoneError(Error, LookupError):
+    """The queue has no task with this id: its result was dropped or removed, or it was never pushed."""
+
+
+class UnfinishedError(TimeoutError):
+    """The task has not finished in time. It stays in the queue."""
+
+    _advice = ""

@@ -11,7 +11,6 @@ As with joblib's default backend, nested calls run in threads, and deeper ones r
 
 import multiprocessing
 import os
-import signal
 import warnings
 from concurrent.futures import Future
 from typing import Any
@@ -62,16 +61,8 @@ class Backend(joblib.ParallelBackendBase):  # type: ignore[misc]
 def _start_worker(nested_backend: Any, n_jobs: int | None, initializer: Any, initargs: Any) -> None:
     # Without `with`, this holds for all calls that the worker runs.
     joblib.parallel_config(backend=nested_backend, n_jobs=n_jobs)
-    signal.signal(signal.SIGTERM, _end_worker)
     if initializer:
         initializer(*initargs)
-
-
-def _end_worker(*_: object) -> None:
-    # A nested call that chooses loky leaves idle processes, which would outlive this one by minutes.
-    for child in multiprocessing.active_children():
-        child.terminate()
-    os._exit(1)
 
 
 joblib.register_parallel_backend("bts", Backend)

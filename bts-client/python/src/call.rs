@@ -27,7 +27,7 @@ const SIGNAL_INTERVAL: Duration = Duration::from_millis(50);
 /// A result that is not yet converted to a Python object.
 pub(crate) struct Output(Box<dyn FnOnce(Python<'_>) -> PyResult<Py<PyAny>> + Send>);
 
-/// The thread that sends heartbeats and runs timers. Each process needs its own, because threads do not survive a fork.
+/// The thread that runs timers, workers and maps. Each process needs its own, because threads do not survive a fork.
 #[pyclass(frozen, from_py_object, module = "bts._native")]
 #[derive(Clone, Copy)]
 pub(crate) struct Runtime {
@@ -73,7 +73,7 @@ impl Runtime {
         let tokio = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .thread_name("bts-python")
-            .enable_time()
+            .enable_all()
             .build()?;
         // In a forked process, dropping the runtime would wait for a thread that does not exist.
         let tokio = Box::leak(Box::new(tokio));
@@ -98,6 +98,11 @@ impl Runtime {
             holds_gil: false,
             future: Mutex::new(Some(future)),
         }
+    }
+
+    /// Runs a future on the runtime's thread.
+    pub(crate) fn spawn(self, future: impl Future<Output = ()> + Send + 'static) {
+        self.tokio.spawn(future);
     }
 
     pub(crate) fn stream<T>(

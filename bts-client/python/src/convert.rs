@@ -26,6 +26,9 @@ pub(crate) struct Ttl(pub(crate) Duration);
 /// The TTL of a lease, in seconds.
 pub(crate) struct LeaseTtl(pub(crate) Duration);
 
+/// The TTL of a worker's claims, in seconds.
+pub(crate) struct ClaimTtl(pub(crate) Duration);
+
 /// Keeps deadlines from overflowing.
 const SECONDS_MAX: f64 = 1e9;
 
@@ -129,9 +132,21 @@ impl FromPyObject<'_, '_> for LeaseTtl {
     type Error = PyErr;
 
     fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
-        let range = Lease::TTL_MIN.as_secs_f64()..=Lease::TTL_MAX.as_secs_f64();
-        seconds(object, "lease", range).map(Self)
+        lease_ttl(object, "lease").map(Self)
     }
+}
+
+impl FromPyObject<'_, '_> for ClaimTtl {
+    type Error = PyErr;
+
+    fn extract(object: Borrowed<'_, '_, PyAny>) -> PyResult<Self> {
+        lease_ttl(object, "claim_ttl").map(Self)
+    }
+}
+
+fn lease_ttl(object: Borrowed<'_, '_, PyAny>, name: &str) -> PyResult<Duration> {
+    let range = Lease::TTL_MIN.as_secs_f64()..=Lease::TTL_MAX.as_secs_f64();
+    seconds(object, name, range)
 }
 
 fn seconds(

@@ -15,7 +15,7 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    fn new(class: &'static str, error: impl ToString, effect: Effect) -> Self {
+    pub(crate) fn new(class: &'static str, error: impl ToString, effect: Effect) -> Self {
         Self::Client {
             class,
             message: error.to_string(),
@@ -52,10 +52,9 @@ impl From<TaskError> for Failure {
     fn from(error: TaskError) -> Self {
         let class = match error {
             TaskError::Space(error) => return error.into(),
-            TaskError::Closed { .. } => "QueueClosedError",
-            TaskError::ClaimLost { .. } => "LeaseLostError",
-            TaskError::InvalidId { .. } | TaskError::Unstorable { .. } => "MalformedError",
-            TaskError::WrongType { .. } => "UnreadableError",
+            TaskError::Gone { .. } => "TaskGoneError",
+            TaskError::Unfinished { .. } => "UnfinishedError",
+            TaskError::Invalid { .. } => "MalformedError",
             _ => "Error",
         };
         Self::new(class, error, Effect::None)

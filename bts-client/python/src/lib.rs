@@ -2,9 +2,12 @@
 //! The public interface is written in Python, in `bts/`.
 
 mod call;
+mod child;
 mod convert;
 mod errors;
 mod keys;
+mod map;
+mod pool;
 mod space;
 mod tasks;
 
@@ -18,10 +21,13 @@ mod _native {
     #[pymodule_export]
     use super::{
         call::{Call, Runtime, Stream, Wakeups},
+        child::{Guard, pack_outcomes, unpack_inputs},
         command,
         keys::{Keys, Lease, Log},
-        space::{Client, SealingKey, Space, connect},
-        tasks::{Claim, Queue, Results},
+        map::Map,
+        pool::{Death, Vacancy, Worker},
+        space::{Client, SealingKey, Space, connect, start},
+        tasks::Queue,
     };
 }
 

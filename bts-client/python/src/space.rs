@@ -12,7 +12,7 @@ use pyo3::prelude::*;
 use crate::call::{Call, Runtime};
 use crate::convert::{Condition, Seconds, Ttl, Value, template, tuple};
 use crate::keys::Keys;
-use crate::tasks::Queue;
+use crate::tasks::{self, Queue};
 
 /// The fields of a tuple, the name of its author, and the author's public key. An anonymous tuple has neither.
 type Found = (Vec<Value>, Option<String>, Option<String>);
@@ -20,7 +20,7 @@ type Found = (Vec<Value>, Option<String>, Option<String>);
 #[pyclass(frozen, module = "bts._native")]
 #[derive(Clone)]
 pub(crate) struct Client {
-    runtime: Runtime,
+    pub(crate) runtime: Runtime,
     client: bts_client::Client,
 }
 
@@ -53,6 +53,15 @@ macro_rules! call {
 pub(crate) fn connect(runtime: Runtime, config: PathBuf) -> Call {
     runtime.call(async move {
         let client = bts_client::Client::connect(Config::load(config)?).await?;
+        Ok(Client { runtime, client })
+    })
+}
+
+/// Returns a client without waiting for any replica.
+#[pyfunction]
+pub(crate) fn start(runtime: Runtime, config: PathBuf) -> Call {
+    runtime.call(async move {
+        let client = bts_client::Client::start(Config::load(config)?)?;
         Ok(Client { runtime, client })
     })
 }
@@ -112,7 +121,7 @@ impl Client {
         )
     }
 
-    fn name_of(&self, key: PublicKey) -> String {
+    pub(crate) fn name_of(&self, key: PublicKey) -> String {
         let named = self.client.name_of(key);
         named.unwrap_or_else(|| hex(&key.0))
     }
@@ -288,18 +297,47 @@ impl Space {
     fn queue(
         &self,
         name: &str,
-        heartbeat_timeout: Seconds,
-        attempts: u32,
-        order: &str,
+        attempts: Option<u32>,
+        backoff: Option<Seconds>,
+        time_limit: Option<Seconds>,
+        keep_results: Option<Seconds>,
     ) -> PyResult<Queue> {
-        Queue::new(
-            self.client.runtime,
-            self.unsealed()?
-                .tasks(name)
-                .heartbeat_timeout(heartbeat_timeout.0)
-                .attempts(attempts),
-            order,
-        )
+        let space = self.unsealed()?.clone();
+        let mut tasks = space.tasks(name);
+        if let Some(attempts) = attempts {
+            tasks = tasks.attempts(attempts);
+        }
+        if let Some(backoff) = backoff {
+            tasks = tasks.backoff(backoff.0);
+        }
+        if let Some(limit) = time_limit {
+            tasks = tasks.time_limit(limit.0);
+        }
+        if let Some(time) = keep_results {
+            tasks = tasks.keep_results(time.0);
+        }
+        Ok(Queue {
+            client: self.client.clone(),
+            space,
+            tasks,
+        })
+    }
+
+    fn queues(&self) -> PyResult<Call> {
+        let space = self.unsealed()?.clone();
+        Ok(self.client.runtime.call(async move {
+            let all = space.queues().await?.into_iter();
+            Ok(all.map(tasks::counts).collect::<Vec<_>>())
+        }))
+    }
+
+    fn workers(&self) -> PyResult<Call> {
+        let space = self.unsealed()?.clone();
+        Ok(self.client.runtime.call(async move {
+            let all = space.workers().await?.into_iter();
+            let all = all.map(|it| (it.queue, it.name, it.host, it.slots, it.finished, it.failed));
+            Ok(all.collect::<Vec<_>>())
+        }))
     }
 }
 

@@ -1,201 +1,251 @@
-//! Task queues. Heartbeats run on the runtime's thread, so they continue while a task holds the GIL.
+//! Task queues. Python's handles consist of a queue and an id.
 
-use std::sync::{Arc, Mutex};
+use std::time::{SystemTime, UNIX_EPOCH};
 
-use bts_client::Field;
-use bts_client::tasks::{self, Order, Priority, Push, TaskState, Tasks};
-use pyo3::exceptions::{PyRuntimeError, PyValueError};
+use bts_client::tasks::{
+    Finished, Priority, Push, QueueInfo, TaskError, TaskInfo, TaskState, Tasks,
+};
+use bts_client::{Field, Space};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 
-use crate::call::{Call, Runtime, lock};
-use crate::convert::Value;
+use crate::call::Call;
+use crate::convert::{ClaimTtl, Seconds, Value};
+use crate::map::Map;
+use crate::pool::Worker;
+use crate::space::Client;
+
+const PRIORITIES: [(&str, Priority); 3] = [
+    ("low", Priority::Low),
+    ("normal", Priority::Normal),
+    ("high", Priority::High),
+];
 
 #[pyclass(frozen, module = "bts._native")]
+#[derive(Clone)]
 pub(crate) struct Queue {
-    runtime: Runtime,
-    tasks: Tasks<Field, Field>,
+    pub(crate) client: Client,
+    pub(crate) space: Space,
+    pub(crate) tasks: Tasks<Field, Field>,
 }
 
-#[pyclass(frozen, module = "bts._native")]
-pub(crate) struct Claim {
-    runtime: Runtime,
-    claim: Mutex<Option<tasks::Claim<Field, Field>>>,
+/// Becomes a dict with the fields of `bts.TaskInfo`.
+#[derive(IntoPyObject)]
+struct Info {
+    id: String,
+    task: Option<Value>,
+    state: &'static str,
+    priority: Option<&'static str>,
+    inputs: u32,
+    submitter: String,
+    attempts: u32,
+    lost_claims: u32,
+    worker: Option<String>,
+    author: Option<String>,
+    pushed: f64,
+    due: Option<f64>,
+    duration: Option<f64>,
+    errors: Vec<String>,
+    report: String,
+    after: Vec<String>,
 }
 
-#[pyclass(frozen, module = "bts._native")]
-pub(crate) struct Results {
-    runtime: Runtime,
-    results: Arc<tokio::sync::Mutex<Option<tasks::Results<Field, Field>>>>,
-}
-
-impl Queue {
-    pub(crate) fn new(runtime: Runtime, tasks: Tasks<Field, Field>, order: &str) -> PyResult<Self> {
-        let tasks = tasks.order(match order {
-            "any" => Order::Any,
-            "priority" => Order::Priority,
-            "oldest" => Order::Oldest,
-            _ => {
-                return Err(PyValueError::new_err(format!(
-                    "the order is \"any\", \"priority\" or \"oldest\", not {order:?}"
-                )));
-            }
-        });
-        Ok(Self { runtime, tasks })
-    }
+/// Returns a call that runs `$body` with a clone of the queue.
+macro_rules! call {
+    ($self:ident, |$queue:ident| $body:expr) => {{
+        let $queue = $self.clone();
+        $self.client.runtime.call(async move { Ok($body) })
+    }};
 }
 
 #[pymethods]
 impl Queue {
-    fn push_all(&self, values: Vec<Value>, priority: &str, after: Vec<String>) -> PyResult<Call> {
-        let options = Push::default().after(after).priority(match priority {
-            "low" => Priority::Low,
-            "normal" => Priority::Normal,
-            "high" => Priority::High,
-            _ => {
+    /// The call returns the id of each task, and whether the task is new.
+    fn push_all(
+        &self,
+        values: Vec<Value>,
+        id: Option<String>,
+        delay: Seconds,
+        priority: &str,
+        after: Vec<String>,
+    ) -> PyResult<Call> {
+        let Some((_, priority)) = PRIORITIES.into_iter().find(|it| it.0 == priority) else {
+            return Err(PyValueError::new_err(format!(
+                "the priority is \"low\", \"normal\" or \"high\", not {priority:?}"
+            )));
+        };
+        let mut options = Push::default().delay(delay.0).priority(priority);
+        if let Some(id) = id {
+            options = options.id(id);
+        }
+        let values: Vec<_> = values.into_iter().map(|it| it.0).collect();
+        Ok(call!(self, |queue| {
+            let handles = queue.tasks.push_all_with(values, options.after(after));
+            let handles = handles.await?.into_iter();
+            let ids = handles.map(|it| (it.id().to_owned(), it.is_new()));
+            ids.collect::<Vec<_>>()
+        }))
+    }
+
+    fn owned(&self) -> Call {
+        call!(self, |queue| Self {
+            tasks: queue.tasks.owned().await?,
+            ..queue
+        })
+    }
+
+    fn map(&self) -> Call {
+        call!(self, |queue| Map::start(queue.client.runtime, queue.tasks)
+            .await?)
+    }
+
+    /// Starts a worker. `calls_max` is the number of inputs after which a child is replaced.
+    fn work(
+        &self,
+        slots: Option<usize>,
+        until_empty: bool,
+        grace: Option<Seconds>,
+        claim_ttl: Option<ClaimTtl>,
+        results_max: Option<u64>,
+        calls_max: Option<usize>,
+    ) -> Worker {
+        let mut worker = self.tasks.worker();
+        if let Some(slots) = slots {
+            worker = worker.slots(slots);
+        }
+        if until_empty {
+            worker = worker.until_empty();
+        }
+        if let Some(grace) = grace {
+            worker = worker.grace(grace.0);
+        }
+        if let Some(ttl) = claim_ttl {
+            worker = worker.claim_ttl(ttl.0);
+        }
+        if let Some(results) = results_max {
+            worker = worker.results_max(results);
+        }
+        Worker::start(self.client.runtime, worker, calls_max.unwrap_or(usize::MAX))
+    }
+
+    /// Each item of the stream has an id, a task, and its result or its errors.
+    fn results(&self, follow: bool) -> Call {
+        let show = |it: Finished<Field, Field>| match it.result {
+            Ok(result) => (it.id, Value(it.task), Some(Value(result)), Vec::new()),
+            Err(failed) => (it.id, Value(it.task), None, failed.errors),
+        };
+        call!(self, |queue| {
+            let results = match follow {
+                true => queue.tasks.follow().await?,
+                false => queue.tasks.results(),
+            };
+            queue.client.runtime.stream(results.map_ok(show))
+        })
+    }
+
+    fn list(&self, state: Option<&str>) -> PyResult<Call> {
+        let states = match state.map(|name| (name, TaskState::named(name))) {
+            None => TaskState::ALL.to_vec(),
+            Some((_, Some(state))) => vec![state],
+            Some((name, None)) => {
+                let known = TaskState::ALL.map(TaskState::name);
                 return Err(PyValueError::new_err(format!(
-                    "the priority is \"low\", \"normal\" or \"high\", not {priority:?}"
+                    "the state is one of {known:?}, not {name:?}"
                 )));
             }
-        });
-        let (tasks, values): (_, Vec<_>) = (
-            self.tasks.clone(),
-            values.into_iter().map(|it| it.0).collect(),
-        );
-        Ok(self
-            .runtime
-            .call(async move { Ok(tasks.push_all_with(values, options).await?) }))
-    }
-
-    /// Claims a task. The call returns the id, the task and the claim, or `None` if the queue is closed and all tasks are done.
-    fn claim(&self) -> Call {
-        let (tasks, runtime) = (self.tasks.clone(), self.runtime);
-        runtime.call(async move {
-            let claim = tokio::select! {
-                biased;
-                claim = tasks.claim() => claim?,
-                done = tasks.wait_until_done() => return Ok(done.map(|()| None)?),
-            };
-            let (id, task) = (claim.id().to_owned(), Value(claim.task().clone()));
-            Ok(Some((
-                id,
-                task,
-                Claim {
-                    runtime,
-                    claim: Some(claim).into(),
-                },
-            )))
-        })
-    }
-
-    fn results(&self) -> Call {
-        let (tasks, runtime) = (self.tasks.clone(), self.runtime);
-        runtime.call(async move {
-            Ok(Results {
-                runtime,
-                results: Arc::new(Some(tasks.results()).into()),
-            })
-        })
-    }
-
-    fn list(&self) -> Call {
-        let tasks = self.tasks.clone();
-        let show = |it: tasks::TaskInfo| {
-            let state = match it.state {
-                TaskState::Blocked { .. } => "blocked",
-                TaskState::Waiting => "waiting",
-                TaskState::Running { .. } => "running",
-                TaskState::Finished => "finished",
-                TaskState::Failed => "failed",
-            };
-            (it.id, Value(it.task), state, it.errors)
         };
-        self.runtime.call(async move {
-            Ok(tasks
-                .list()
-                .await?
-                .into_iter()
-                .map(show)
-                .collect::<Vec<_>>())
-        })
+        Ok(call!(self, |queue| {
+            let Self { client, tasks, .. } = queue;
+            let all = stream::iter(states).flat_map(move |state| tasks.list(state));
+            (client.runtime).stream(all.map_ok(move |it| describe(&client, it)))
+        }))
     }
 
-    fn retry(&self, ids: Vec<String>) -> Call {
-        let tasks = self.tasks.clone();
-        self.runtime
-            .call(async move { Ok(tasks.retry(&ids).await?) })
+    fn counts(&self) -> Call {
+        call!(self, |queue| counts(queue.tasks.info().await?))
     }
 
-    fn cancel(&self, id: String) -> Call {
-        let tasks = self.tasks.clone();
-        self.runtime
-            .call(async move { Ok(tasks.cancel(&id).await?) })
+    fn hint(&self) -> Call {
+        call!(self, |queue| queue.tasks.hint().await)
     }
 
-    fn close(&self) -> Call {
-        let tasks = self.tasks.clone();
-        self.runtime.call(async move { Ok(tasks.close().await?) })
+    fn retry_failed(&self) -> Call {
+        call!(self, |queue| queue.tasks.retry_failed().await?)
     }
 
     fn clear(&self) -> Call {
-        let tasks = self.tasks.clone();
-        self.runtime.call(async move { Ok(tasks.clear().await?) })
-    }
-}
-
-#[pymethods]
-impl Claim {
-    fn deliver(&self, result: Value) -> PyResult<Call> {
-        let claim = self.end()?;
-        Ok(self
-            .runtime
-            .call(async move { Ok(claim.deliver(&result.0).await?) }))
+        call!(self, |queue| queue.tasks.clear().await?)
     }
 
-    fn fail(&self, error: String) -> PyResult<Call> {
-        let claim = self.end()?;
-        Ok(self
-            .runtime
-            .call(async move { Ok(claim.fail(&error).await?) }))
-    }
-
-    fn abandon(&self) {
-        lock(&self.claim).take();
-    }
-}
-
-impl Claim {
-    fn end(&self) -> PyResult<tasks::Claim<Field, Field>> {
-        let claim = lock(&self.claim).take();
-        claim.ok_or_else(|| PyRuntimeError::new_err("this claim has ended: claim another task"))
-    }
-}
-
-#[pymethods]
-impl Results {
-    /// Reads the next result. The call returns the id, the task, its result and its errors, or `None` at the end.
-    fn next(&self) -> Call {
-        let results = self.results.clone();
-        self.runtime.call(async move {
-            let finished = match results.lock().await.as_mut() {
-                Some(results) => results.next().await.transpose()?,
-                None => None,
-            };
-            Ok(finished.map(|it| match it.result {
-                Ok(result) => (it.id, Value(it.task), Some(Value(result)), Vec::new()),
-                Err(failed) => (it.id, Value(it.task), None, failed.errors),
-            }))
-        })
-    }
-
-    fn close(&self, confirm: bool) -> Call {
-        let results = self.results.clone();
-        self.runtime.call(async move {
-            let results = results.lock().await.take();
-            match results {
-                Some(results) if confirm => Ok(results.finish().await?),
-                Some(results) => Ok(results.abandon().await?),
-                None => Ok(()),
+    /// The call returns the result or `None`, and the errors of a task that has failed.
+    fn result(&self, id: String, timeout: Option<Seconds>) -> Call {
+        let handle = match timeout {
+            Some(it) => (self
+                .space
+                .with_timeout(it.0)
+                .tasks::<Field, _>(self.tasks.name()))
+            .task(id),
+            None => self.tasks.task(id),
+        };
+        self.client.runtime.call(async move {
+            match handle.wait().await {
+                Ok(result) => Ok((Some(Value(result)), Vec::new())),
+                Err(TaskError::Failed { failed, .. }) => Ok((None, failed.errors)),
+                Err(error) => Err(error.into()),
             }
         })
+    }
+
+    fn info(&self, id: String) -> Call {
+        call!(self, |queue| {
+            let info = queue.tasks.task(id).info().await?;
+            describe(&queue.client, info)
+        })
+    }
+
+    fn cancel(&self, id: String) -> Call {
+        call!(self, |queue| queue.tasks.task(id).cancel().await?)
+    }
+
+    fn retry(&self, id: String) -> Call {
+        call!(self, |queue| queue.tasks.task(id).retry().await?)
+    }
+
+    fn remove(&self, id: String) -> Call {
+        call!(self, |queue| queue.tasks.task(id).remove().await?)
+    }
+}
+
+/// Returns the name of a queue, its number of workers, and its number of tasks in each state.
+pub(crate) fn counts(info: QueueInfo) -> (String, u64, Vec<u64>) {
+    let tasks = TaskState::ALL.map(|state| info.count(state));
+    (info.name, info.workers, tasks.into())
+}
+
+fn describe(client: &Client, info: TaskInfo) -> Info {
+    let seconds = |it: SystemTime| {
+        it.duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs_f64()
+    };
+    let priority = PRIORITIES.into_iter().find(|it| it.1 == info.priority);
+    Info {
+        id: info.id,
+        task: info.input.map(Value),
+        state: info.state.name(),
+        priority: priority.map(|it| it.0),
+        inputs: info.inputs,
+        submitter: client.name_of(info.submitter),
+        attempts: info.attempts,
+        lost_claims: info.lost_claims,
+        worker: info.worker,
+        author: info.author.map(|key| client.name_of(key)),
+        pushed: seconds(info.pushed),
+        due: info.due.map(seconds),
+        duration: info.duration.map(|it| it.as_secs_f64()),
+        errors: info.errors,
+        report: info.report,
+        after: info.after,
     }
 }

@@ -8,6 +8,7 @@ import struct
 import subprocess
 import sys
 import textwrap
+import threading
 import time
 from pathlib import Path
 
@@ -69,7 +70,7 @@ def space(client, name):
 
 @pytest.fixture
 def script(config, tmp_path):
-    """Starts a Python script. After the test, kills it and its children."""
+    """Starts a Python script. After the test, kills its process group."""
     processes = []
 
     def start(text, *arguments):
@@ -85,6 +86,20 @@ def script(config, tmp_path):
             os.killpg(process.pid, signal.SIGKILL)
         process.wait()
         process.stdout.close()
+
+
+@contextlib.contextmanager
+def working(work, *arguments, **settings):
+    """Runs a worker in a thread."""
+    stopper = bts.Stopper()
+    thread = threading.Thread(target=work, args=arguments, kwargs={"stopper": stopper, **settings})
+    thread.start()
+    try:
+        yield
+    finally:
+        stopper.stop()
+        stopper.stop()
+        thread.join()
 
 
 def eventually(condition):

@@ -62,3 +62,37 @@ def test_stream_survives_the_cancellation_of_its_first_read(config, space, name)
             assert await anext(watch) == ("x",)
 
     asyncio.run(main())
+
+
+def test_handles_are_awaitable_and_a_worker_shares_the_event_loop(config, name):
+    async def main():
+        loop, started, cancelled = asyncio.get_running_loop(), asyncio.Event(), asyncio.Event()
+
+        async def double(number):
+            assert asyncio.get_running_loop() is loop
+            if number < 0:
+                try:
+                    started.set()
+                    await asyncio.Future()
+                finally:
+                    cancelled.set()
+            return 2 * number
+
+        async with bts.aio.connect(config) as client:
+            queue = client.space(name).queue("q")
+            worker = asyncio.create_task(queue.work(double, slots=2))
+            assert await (await queue.push(4)) == 8
+            assert [it async for it in queue.map(range(50))] == list(range(0, 100, 2))
+            endless = await queue.push(-1)
+            await started.wait()
+            worker.cancel()
+            await asyncio.wait([worker])
+            await cancelled.wait()
+            assert ((info := await endless.info()).state, info.attempts) == ("waiting", 0)
+
+            tasks = bts.Tasks("calls", space=name)
+            handle = await tasks.push(client, tasks.register(divmod), 7, 2)
+            await asyncio.to_thread(tasks.work, config, 0, until_empty=True)
+            assert await handle == (3, 1)
+
+    asyncio.run(main())

@@ -65,10 +65,9 @@ def test_names_can_be_chosen(client, name):
         assert tasks.register(name=f"f{number}")(function) is tasks.register(function, name=f"f{number}") is function
     with pytest.raises(ValueError, match="already registered"):
         tasks.register(times(4), name="f0")
-    ids = [tasks.push(client, it, 5) for it in functions]
-    tasks.queue(client).close()
-    tasks.work(processes=0)
-    assert {it.id: it.result() for it in tasks.results(client)} == dict(zip(ids, [10, 15, -5, 32, 12]))
+    handles = [tasks.push(client, it, 5) for it in functions]
+    tasks.work(processes=0, until_empty=True)
+    assert [it.result() for it in handles] == [10, 15, -5, 32, 12]
 
 
 def test_unregistered_function_with_a_registered_name_is_refused(client, name):
@@ -95,8 +94,7 @@ def test_functions_can_be_defined_again(client, name, tmp_path, monkeypatch):
     del sys.modules["reloaded"]
     for function in variables["f"], variables["g"], module.h:
         tasks.push(client, function, 5)
-    tasks.queue(client).close()
-    tasks.work(processes=0)
+    tasks.work(processes=0, until_empty=True)
     assert sorted(it.result() for it in tasks.results(client)) == [2, 5, 10]
 
 

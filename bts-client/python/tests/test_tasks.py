@@ -1,204 +1,174 @@
-"""Queues, `Tasks`, `Executor`, and workers in Rust."""
+"""Queues, handles, `map`, and programs in Rust."""
 
 import asyncio
-import concurrent.futures
+import itertools
 import json
-import math
-import os
 import signal
 import subprocess
+import threading
+import time
 
 import pytest
-from conftest import PROGRAMS
+from conftest import PROGRAMS, eventually, working
 
 import bts
 
-WORKER = """
-    import bts, multiprocessing, os, sys, time
 
-    tasks = bts.Tasks("rebuild", heartbeat_timeout=1, retries=1, space=sys.argv[1])
-
-    @tasks.register
-    def rebuild(package, version="1"):
-        if package == "crash" and not os.path.exists("crashed"):
-            open("crashed", "w").close()
-            os._exit(9)
-        if package == "broken":
-            raise ValueError("no compiler")
-        if package == "slow":
-            print("started")
-            time.sleep(1000)
-        return {"name": f"{package}-{version}", "hash": b"\\xff"}
-
-    if __name__ == "__main__":
-        try:
-            tasks.work(processes=2, mp_context=multiprocessing.get_context(sys.argv[2]))
-        except KeyboardInterrupt:
-            print("interrupted")
-"""
+def echo(*args, **kwargs):
+    return args, kwargs
 
 
-def rebuild(package, version="1"): ...
+def lookup(key):
+    return {"known": 1}[key]
 
 
-def identity(value):
-    return value
-
-
-def crash_once(path):
-    if not os.path.exists(path):
-        open(path, "w").close()
-        os._exit(0)
-    return "survived"
-
-
-def fail():
-    raise asyncio.CancelledError("not built in")
+async def fetch(key):
+    await asyncio.sleep(0)
+    return lookup(key)
 
 
 @pytest.fixture
 def tasks(name):
-    tasks = bts.Tasks("rebuild", heartbeat_timeout=2, space=name)
-    tasks.register(rebuild)
+    tasks = bts.Tasks("q", backoff=0, space=name)
+    for function in echo, lookup, fetch, divmod:
+        tasks.register(function)
     return tasks
 
 
-def test_queue_by_hand(space):
-    queue = space.queue("q", retries=0, order="priority")
-    low, high = queue.push(1, priority="low"), queue.push(b"x", priority="high")
-    claim = queue.claim()
-    assert (claim.id, claim.task) == (high, b"x")
-    claim.fail("no")
-    assert [(it.state, it.errors) for it in queue.tasks()] == [("waiting", []), ("failed", ["no"])]
-    assert queue.retry() == 1 and queue.cancel(low)
-    queue.claim().deliver(0.5)
-    queue.close()
-    assert queue.claim() is None
-    assert {it.id: (it.value, it.errors) for it in queue.results()} == {high: (0.5, []), low: (None, ["cancelled"])}
-    with pytest.raises(bts.QueueClosedError):
-        queue.push(2)
-    assert queue.clear() == 1
-
-
-@pytest.mark.parametrize("method", ["fork", "spawn"])
-def test_tasks_of_a_dead_worker_come_back(method, client, name, script, tasks):
-    tasks.push_all(client, rebuild, [["crash"], ["broken"]])
-    tasks.push(client, rebuild, "curl", version="8")
-    tasks.queue(client).push_all(['{"function": "os:system", "args": ["touch owned"]}', b"\x80\x04."])
-    tasks.queue(client).close()
-    worker = script(WORKER, name, method)
-    finished = sorted(tasks.results(client), key=lambda it: it.id)
-    assert [it.value for it in finished] == [{"name": "crash-1", "hash": b"\xff"}, None, {"name": "curl-8", "hash": b"\xff"}, None, None]
-    assert finished[1].errors == ["ValueError: no compiler"] * 2
-    with pytest.raises(bts.TaskError, match="not registered"):
-        finished[3].result()
-    assert worker.wait() == 0
-
-
-def test_ctrl_c_stops_all_workers(client, name, script, tasks):
-    tasks.push(client, rebuild, "slow")
-    worker = script(WORKER, name, "spawn")
-    assert worker.stdout.readline() == "started\n"
-    os.killpg(worker.pid, signal.SIGINT)
-    assert worker.communicate()[0].endswith("interrupted\n")
-    assert "slow" in tasks.queue(client).claim().task
-
-
-def test_executor_has_the_interface_of_concurrent_futures(config):
-    values = [None, True, 2**80, -math.inf, "\ud800", b"\0", (1, [2]), {3}, {1: 2}, {"$bytes": "x"}, "x" * 100_000]
-    with bts.Executor(2) as executor:
-        assert isinstance(executor, concurrent.futures.Executor)
-        assert list(executor.map(identity, values)) == values
-        futures = [executor.submit(pow, 2, exp=n) for n in range(10)]
-        assert sum(it.result() for it in concurrent.futures.as_completed(futures)) == 1023
-        with pytest.raises(ZeroDivisionError, match="zero"):
-            executor.submit(divmod, 1, 0).result()
-        with pytest.raises(bts.TaskError, match="CancelledError: not built in"):
-            executor.submit(fail).result()
-        with pytest.raises(TypeError, match="top level"):
-            executor.submit(lambda: 1)
-        with pytest.raises(TypeError, match="no pickles"):
-            executor.submit(identity, object())
-        last = executor.submit(abs, -1)
-    assert last.done() and last.result() == 1
-    with pytest.raises(RuntimeError, match="shutdown"):
-        executor.submit(abs, 1)
-
-
-def test_executor_runs_only_its_own_tasks(client, tmp_path):
-    with bts.Executor(1) as executor, client.space().watch(*["result", ...] + [...] * 8) as results:
-        hostile = {"hmac": "0" * 64, "function": "posix:mkdir", "args": [str(tmp_path / "owned")]}
-        executor.submit(os.mkdir, str(tmp_path / "own")).result()
-        executor._tasks.queue(client).push(json.dumps(hostile))
-        assert any("has not submitted" in it[-1] for it in results)
-    assert not (tmp_path / "owned").exists()
-
-
-def test_executor_survives_the_death_of_its_worker(config, name, tmp_path):
-    tasks = bts.Tasks("q", heartbeat_timeout=1, space=name)
-    tasks.register(crash_once)
-    with bts.Executor(1, tasks=tasks) as executor:
-        assert executor.submit(crash_once, str(tmp_path / "crashed")).result() == "survived"
-
-
-def test_executor_uses_other_machines(name, script, tasks):
-    script(WORKER, name, "spawn")
-    with bts.Executor(0, tasks=tasks) as executor:
-        assert executor.submit(rebuild, "curl").result()["name"] == "curl-1"
-
-
-def test_script_without_shutdown_waits_for_its_calls(script):
-    process = script("""
-        import bts
-        def square(n): return n * n
-        if __name__ == "__main__":
-            bts.Executor(1).submit(square, 3).add_done_callback(lambda it: print(it.result()))
-    """)
-    assert process.communicate()[0] == "9\n"
-
-
-def test_executor_breaks_if_its_workers_cannot_start(config):
-    with bts.Executor(1, initializer=os._exit, initargs=(1,)) as executor:
-        with pytest.raises(concurrent.futures.BrokenExecutor, match="__main__"):
-            executor.submit(abs, 1).result()
-
-
-def test_joblib(config):
-    import joblib
-
-    import bts.joblib
-
-    with joblib.parallel_config(backend="bts", n_jobs=2, config=config):
-        assert joblib.Parallel()(joblib.delayed(math.sqrt)(n * n) for n in range(8)) == list(range(8))
+def test_handle_shows_cancels_retries_and_removes_its_task(space):
+    queue = space.queue("hashes", attempts=1)
+    handle = queue.push(b"x", id="a", priority="high")
+    assert handle.is_new and not queue.push(b"y", id="a").is_new
+    info = handle.info()
+    assert (info.id, info.task, info.state, info.priority, info.submitter) == ("a", b"x", "waiting", "high", "alice")
+    with pytest.raises(bts.UnfinishedError) as unfinished:
+        handle.result(timeout=0)
+    assert isinstance(unfinished.value, TimeoutError) and not handle.remove()
+    assert handle.cancel() and not handle.cancel()
+    with pytest.raises(bts.TaskError, match="cancelled") as failed:
+        handle.result()
+    assert failed.value.errors == ["cancelled"] and [it.id for it in queue.tasks("failed")] == ["a"]
+    assert handle.retry() and queue.work(lambda _: [], until_empty=True) == (0, 1, 0)
+    assert "cannot be stored" in handle.info().errors[0]
+    assert queue.retry_failed() == 1 and queue.work(len, until_empty=True) == (1, 0, 0)
+    assert handle.result() == queue.task("a").result() == 1 and handle.info().duration >= 0
+    with pytest.raises(bts.TaskGoneError, match='did you mean "hashes"'):
+        space.queue("hashs").task("a").result()
+    assert space.queue("hashs").hint() and handle.remove()
+    with pytest.raises(bts.TaskGoneError):
+        handle.result()
+    for wrong in lambda: queue.push(1, id="a b"), lambda: queue.push(1, priority="top"), lambda: queue.tasks("finished"):
         with pytest.raises(ValueError):
-            joblib.Parallel()(joblib.delayed(math.sqrt)(n) for n in [1, -1])
+            wrong()
 
 
-def test_nested_joblib_calls_run_as_under_loky(script):
-    process = script("""
-        import bts.joblib, os, warnings
-        from joblib import Parallel, delayed, parallel_config
-        from joblib.parallel import get_active_backend
+def test_each_client_gets_its_own_result(client, config, tasks):
+    with bts.connect(config) as second:
+        ann, bob = tasks.push(client, echo, "ann"), tasks.push(second, echo, "bob")
+        with tasks.results(client, follow=True) as followed:
+            tasks.work(processes=0, until_empty=True)
+            assert {it.id for it in itertools.islice(followed, 2)} == {ann.id, bob.id}
+        assert (bob.result(), ann.result(), tasks.task(second, ann.id).result()) == ((("bob",), {}), (("ann",), {}), (("ann",), {}))
+        for reader in client, second:
+            assert sorted(it.task["args"] for it in tasks.results(reader)) == [["ann"], ["bob"]]
 
-        def backends(depth):
-            name = type(get_active_backend()[0]).__name__
-            return [name] + (Parallel(n_jobs=2)(delayed(backends)(depth - 1) for _ in range(2))[0] if depth else [])
 
-        def is_in_this_process(backend):
-            warnings.simplefilter("ignore")
-            return Parallel(n_jobs=2, backend=backend)([delayed(os.getpid)()]) == [os.getpid()]
+def test_options_do_not_collide_with_keywords(client, space, tasks):
+    handle = tasks.options(id="mine", priority="low").push(client, echo, id=1, priority=2, client=3, function=4)
+    unkept = tasks.options(keep_results=0).push(client, echo)
+    failing = tasks.options(attempts=2).push(client, lookup, "user")
+    tasks.work(processes=0, until_empty=True)
+    assert (handle.id, handle.info().priority) == ("mine", "low")
+    assert handle.result() == ((), {"id": 1, "priority": 2, "client": 3, "function": 4})
+    assert failing.info().attempts == 2
+    with pytest.raises(bts.TaskGoneError):
+        unkept.result()
+    delayed, waiting = tasks.options(delay=1000).push(client, echo), tasks.options(backoff=1000).push(client, lookup, "user")
+    with working(tasks.work, processes=0):
+        eventually(lambda: waiting.info().state == "scheduled")
+        assert eventually(lambda: [it.slots for it in space.workers() if it.failed]) == [1]
+    assert delayed.info().due > time.time() + 500 < waiting.info().due
+    assert [it._replace(workers=0) for it in space.queues()] == [("q", 0, 0, 2, 0, 0, 1, 1)]
+    assert tasks.queue(client).clear() == 4
 
-        def below_threads(backend):
-            return Parallel(n_jobs=2)([delayed(is_in_this_process)(backend)])[0]
 
-        if __name__ == "__main__":
-            # loky comes first, so that forked workers inherit its pool.
-            for backend in "loky", "bts":
-                with parallel_config(backend=backend, n_jobs=2):
-                    print(Parallel()([delayed(backends)(2), delayed(is_in_this_process)("loky"), delayed(below_threads)(backend)]))
-    """)
-    expected = [["ThreadingBackend", "SequentialBackend", "SequentialBackend"], False, True]
-    assert process.communicate()[0] == f"{expected}\n" * 2
+def test_async_functions_run_and_errors_have_tracebacks(client, tasks):
+    once = tasks.options(attempts=1)
+    fetched, *failing = once.push(client, fetch, "known"), once.push(client, fetch, "user"), once.push(client, lookup, "user")
+    tasks.work(processes=0, until_empty=True)
+    assert fetched.result() == 1
+    for handle in failing:
+        with pytest.raises(bts.TaskError, match=r"(?s)Traceback.*line \d+, in lookup.*KeyError: 'user'$") as failed:
+            handle.result()
+        assert "_child.py" not in str(failed.value)
+
+
+def test_tasks_run_by_priority_and_then_by_age(space):
+    queue, order = space.queue("q"), []
+    for number, priority in enumerate(["low", "normal", "high", "normal", "high"]):
+        queue.push(number, priority=priority)
+    assert [it.task for it in queue.tasks("waiting")] == [2, 4, 1, 3, 0]
+    queue.work(order.append, slots=1, until_empty=True)
+    assert [set(order[:2]), set(order[2:4]), order[4:]] == [{2, 4}, {1, 3}, [0]]
+
+
+def test_task_waits_for_many_others(space):
+    """The ids do not fit into the task's tuple."""
+    queue, order = space.queue("q"), []
+    parts = queue.push_all(range(200), priority="low")
+    total = queue.push("sum", priority="high", after=[*parts, parts[0].id])
+    assert total.info().state == "blocked"
+    queue.work(order.append, slots=4, until_empty=True)
+    assert order[200:] == ["sum"]
+
+
+def test_owned_tasks_end_with_their_queue(space):
+    queue = space.queue("q")
+    owned = queue.owned()
+    owned.push(1)
+    assert queue.info().waiting == 1
+    del owned
+    eventually(lambda: not queue.info().waiting)
+
+
+def test_map_gives_each_input_its_own_result_in_order(client, tasks):
+    divisors = [n % 1000 for n in range(1, 2500)]
+    with working(tasks.work, processes=2):
+        results = list(tasks.map(client, divmod, itertools.count(), divisors, return_exceptions=True))
+        assert [type(it) if not n else it for it, n in zip(results, divisors, strict=True)] == [
+            divmod(index, n) if n else bts.TaskError for index, n in enumerate(divisors)
+        ]
+        assert "ZeroDivisionError" in str(results[999]) and len(results[999].errors) == 3
+        looked_up = tasks.map(client, lookup, ["user", "known", object(), "known"])
+        with pytest.raises(bts.TaskError, match="input 0 has failed"):
+            next(looked_up)
+        assert next(looked_up) == 1
+        with pytest.raises(TypeError, match="no pickles"):
+            next(looked_up)
+        assert list(looked_up) == list(tasks.map(client, echo, [])) == []
+    assert not list(tasks.queue(client).tasks())
+    with pytest.raises(TypeError, match="cannot use priority"):
+        tasks.options(priority="high").map(client, echo, [1])
+
+
+def test_map_is_lazy_and_removes_its_tasks_when_closed(space):
+    queue, never = space.queue("q"), threading.Event()
+    with working(queue.work, lambda it: it if it < 3 else never.wait(), slots=4):
+        with queue.map(itertools.count()) as results:
+            assert list(itertools.islice(results, 3)) == [0, 1, 2]
+        assert list(results) == []
+        # A push that was under way ends with the lease.
+        eventually(lambda: not list(queue.tasks()))
+    never.set()
+    with pytest.raises(TypeError, match="exactly"):
+        next(queue.map([None]))
+
+
+def test_interrupted_map_leaves_nothing(name, script, space):
+    process = script("import bts, sys; list(bts.connect().space(sys.argv[1]).queue('q').map(range(10)))", name)
+    eventually(lambda: space.queue("q").info().waiting == 10)
+    process.send_signal(signal.SIGINT)
+    assert process.wait() == -signal.SIGINT and not list(space.queue("q").tasks())
 
 
 def test_rust_and_python_share_tuples(space, name):
@@ -214,12 +184,10 @@ def test_rust_and_python_share_tuples(space, name):
 def test_rust_and_python_share_tasks(client):
     """`factors` is the Rust program of the README."""
     queue = client.space("farm").queue("factors")
-    with subprocess.Popen([PROGRAMS / "factors", "6"], stdout=subprocess.PIPE, text=True) as producer:
-        claim = queue.claim()
-        assert json.loads(claim.task) == {"number": 6}
-        claim.deliver(json.dumps({"primes": [2, 3]}))
-        assert producer.stdout.read() == "6: [2, 3]\n"
-    queue.push(json.dumps({"number": 91}))
-    queue.close()
-    subprocess.run([PROGRAMS / "factors"], check=True)
-    assert [json.loads(it.result()) for it in queue.results()] == [{"primes": [7, 13]}]
+    with working(queue.work, lambda task: json.dumps({"primes": [2, json.loads(task)["number"] // 2]})):
+        assert subprocess.check_output([PROGRAMS / "factors", "6"], text=True) == "6: [2, 3]\n"
+    with subprocess.Popen([PROGRAMS / "factors"]) as worker:
+        try:
+            assert json.loads(queue.push(json.dumps({"number": 91})).result()) == {"primes": [7, 13]}
+        finally:
+            worker.kill()

@@ -73,12 +73,11 @@ def test_fields_arrive_unchanged(space, fields):
     key.set(value)
     assert exact(key.get().value) == exact(value)
     assert exact([it for _, it in log.read(log.append(value))]) == exact([value])
-    queue.push(value)
-    claim = queue.claim()
-    claim.deliver(fields[-1])
-    with queue.results() as results:
-        finished = next(results)
-    assert exact([claim.task, finished.task, finished.value]) == exact([value, value, fields[-1]])
+    handle, seen = queue.push(value), []
+    queue.work(lambda it: seen.append(it) or fields[-1], slots=1, until_empty=True)
+    [finished] = queue.results()
+    assert exact([*seen, finished.task, finished.value, handle.result()]) == exact([value, value, fields[-1], fields[-1]])
+    handle.remove()
 
 
 @few_examples
@@ -142,21 +141,18 @@ def test_exceptions_arrive_unchanged_or_as_task_errors(executor, tmp_path):
     error = executor.submit(open, str(tmp_path / "missing")).exception()
     assert (type(error), error.errno, error.filename) == (FileNotFoundError, 2, str(tmp_path / "missing"))
     assert executor.submit(__import__, "missing").exception().name == "missing"
-    assert type(executor.submit(throw, "value", "x" * 1000).exception()) is ValueError
-    for arguments in ["own", "text"], ["value", "x" * 1000, 1]:
-        assert type(executor.submit(throw, *arguments).exception()) is bts.TaskError
+    error = executor.submit(throw, "value", "x" * 100_000, "\0").exception()
+    assert (type(error), error.args) == (ValueError, ("x" * 100_000, "\0")) and "in throw" in str(error.__cause__)
+    assert type(executor.submit(throw, "own", "text").exception()) is bts.TaskError
 
 
 def test_invalid_results_are_failures_and_block_no_reader(client, name):
     tasks = bts.Tasks("q", space=name)
     tasks.register(identity)
     invalid = ["text", b"17", "1e999", "1e-999", '{"a": 1, "a": 2}', '{"$bytes": "A!A=="}', '{"$tuple": "ab"}', '{"$set": [1, true]}']
-    invalid += ['{"$dict": ["ab"]}', '{"$float": 1' + "0" * 400 + "}", "[" * 5000]
+    invalid += ['{"$dict": ["ab"]}', '{"$float": 1' + "0" * 400 + "}", "[" * 5000, "1 2"]
     tasks.push_all(client, identity, [[it] for it in invalid])
-    queue = tasks.queue(client)
-    queue.close()
-    while claim := queue.claim():
-        claim.deliver(bts._data.loads(claim.task)["args"][0])
+    tasks.queue(client).work(lambda it: bts._data.loads(it)["args"][0], until_empty=True)
     results = list(tasks.results(client))
     assert len(results) == len(invalid)
     for finished in results:
@@ -166,13 +162,12 @@ def test_invalid_results_are_failures_and_block_no_reader(client, name):
 
 
 def test_invalid_tasks_do_not_run(client, name):
-    tasks = bts.Tasks("q", retries=0, space=name)
+    tasks = bts.Tasks("q", attempts=1, space=name)
     tasks.register(dict)
     tasks.register(identity)
     invalid = [json.dumps(it) for it in [{"function": "identity", "args": "a"}, {"function": "dict", "kwarg": {"a": 1}}, 17]]
     tasks.queue(client).push_all(invalid)
-    tasks.queue(client).close()
-    tasks.work(processes=0)
+    tasks.work(processes=0, until_empty=True)
     assert {it.task: bool(it.errors) for it in tasks.results(client)} == dict.fromkeys(invalid, True)
 
 
@@ -181,9 +176,13 @@ def test_settings_are_not_replaced_by_their_limits(client, space):
         lambda: client.space(ttl=0.0009),
         lambda: space.lock("l", lease=601).__enter__(),
         lambda: space.hold("t", lease=0.5).__enter__(),
-        lambda: space.queue("q", heartbeat_timeout=0.01),
-        lambda: space.queue("q", heartbeat_timeout=1e6),
-        lambda: space.queue("q", retries=-1),
+        lambda: space.queue("q").work(abs, claim_ttl=0.5),
+        lambda: space.queue("q").work(abs, slots=0),
+        lambda: space.queue("q", attempts=0),
+        lambda: space.queue("q", backoff=-1),
+        lambda: space.queue("q", time_limit=0),
+        lambda: bts.Tasks("q").work(processes=-1),
+        lambda: bts.Tasks("q").work(max_tasks_per_child=0),
         lambda: space.barrier("b", 0),
     ]:
         with pytest.raises(ValueError, match="must be"):

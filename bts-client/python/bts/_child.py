@@ -1,0 +1,193 @@
+"""A child of a worker: a process or a thread that reads inputs, calls a function, and writes the outcomes. It has no client.
+
+src/child.rs has the other end of its socket.
+"""
+
+import asyncio
+import contextlib
+import inspect
+import logging
+import os
+import signal
+import socket
+import sys
+import time
+import traceback
+from collections.abc import Awaitable, Callable
+from typing import Any
+
+from . import _native
+
+Function = Callable[[Any], Any]
+"""Gets the input of a task. Returns the result as a field, or an awaitable of it."""
+
+_log = logging.getLogger("bts")
+# A batch ends after this many seconds, so that other workers can share its remaining inputs.
+_BATCH_TIME = 1.0
+
+
+class Declined(Exception):
+    """This worker cannot run the input. That counts as no attempt."""
+
+
+class Failed(Exception):
+    """The attempt has failed, and this text is its whole error."""
+
+
+class Stopped(SystemExit):
+    """The process has received SIGTERM. asyncio lets only `SystemExit` and `KeyboardInterrupt` pass."""
+
+
+def run_process(connection: socket.socket, function: Function, initializer: Callable[[], object] | None, worker: int, is_parent: bool) -> None:
+    """Serve a worker until SIGTERM. `is_parent` is false if a fork server has started this process."""
+    # The worker ends this process with its group. A new session also keeps the terminal's signals away.
+    os.setsid()
+    child = _Child(connection, function)
+    # After a fork, the worker's event loop would take this process's signals for its own.
+    signal.set_wakeup_fd(-1)
+    signal.signal(signal.SIGINT, signal.default_int_handler)
+    signal.signal(signal.SIGTERM, child.on_sigterm)
+    guard = _native.Guard(worker, is_parent)
+    # The worker notices the end of this process when the last copy of the socket is closed.
+    connection.set_inheritable(False)
+    os.register_at_fork(after_in_child=child.on_fork)
+    with open(os.devnull, "rb") as nothing:
+        os.dup2(nothing.fileno(), 0)
+    # A forked process has joblib's pool of processes without its threads, so a call that used the pool would hang.
+    # The variable keeps the pool alive, because its finalizer uses locks and pipes of the parent.
+    if loky := sys.modules.get("joblib.externals.loky.reusable_executor"):
+        _inherited, vars(loky)["_executor"] = vars(loky).get("_executor"), None
+    try:
+        if initializer:
+            initializer()
+        child.serve()
+    finally:
+        child.is_stopped = True
+        connection.detach()
+        _flush()
+        guard.check()
+
+
+def run_thread(connection: socket.socket, function: Function, loop: asyncio.AbstractEventLoop | None) -> None:
+    """Serve a worker until it closes the socket. Coroutines run in `loop`, or else in this thread."""
+    with connection:
+        _Child(connection, function, loop).serve()
+
+
+class _Child:
+    def __init__(self, connection: socket.socket, function: Function, loop: asyncio.AbstractEventLoop | None = None) -> None:
+        self.is_stopped = False
+        self._connection, self._function, self._shared_loop = connection, function, loop
+        self._own_loop: asyncio.AbstractEventLoop | None = None
+        self._declined = ""
+
+    def serve(self) -> None:
+        self._connection.setblocking(True)
+        try:
+            with contextlib.suppress(ConnectionError, EOFError):
+                self._connection.sendall(b"\0")
+                while True:
+                    reply = self._run(_native.unpack_inputs(self._read(int.from_bytes(self._read(8), "little"))))
+                    _flush()
+                    if self.is_stopped:
+                        return
+                    self._connection.sendall(reply)
+        finally:
+            if self._own_loop:
+                self._own_loop.close()
+
+    def on_sigterm(self, number: int, frame: object) -> None:
+        # A second signal must not interrupt the `finally` blocks.
+        if not self.is_stopped:
+            self.is_stopped = True
+            raise Stopped(128 + number)
+
+    def on_fork(self) -> None:
+        if self._connection.fileno() >= 0:
+            self._connection.close()
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+
+    def _read(self, size: int) -> bytes:
+        data = b""
+        while len(data) < size:
+            if not (part := self._connection.recv(size - len(data), socket.MSG_WAITALL)):
+                raise EOFError
+            data += part
+        return data
+
+    def _run(self, inputs: list[Any]) -> bytes:
+        results: list[Any] = []
+        errors: dict[int, str] = {}
+        function, end = self._function, time.monotonic() + _BATCH_TIME
+        for field in inputs:
+            try:
+                result = function(field)
+                if type(result) is not str and inspect.isawaitable(result):
+                    result = self._wait(result)
+            except Declined as declined:
+                if self._declined != (reason := _storable(str(declined))):
+                    _log.warning("leaving a task to other workers: %s", reason)
+                self._declined = reason
+                return _native.pack_outcomes(results, errors, reason)
+            except BaseException as error:
+                if self.is_stopped:
+                    if type(error) is Stopped:
+                        raise
+                    break
+                result = errors[len(results)] = str(error) if type(error) is Failed else traceback_of(error)
+                _log.warning("a task has failed:\n%s", traceback_of(error.__cause__ or error) if type(error) is Failed else result)
+            results.append("" if result is None else result)
+            if self.is_stopped or time.monotonic() > end:
+                break
+        return _native.pack_outcomes(results, errors, None)
+
+    def _wait(self, awaitable: Awaitable[Any]) -> Any:
+        running = self._until_closed(awaitable)
+        if self._shared_loop:
+            return asyncio.run_coroutine_threadsafe(running, self._shared_loop).result()
+        # All tasks share one loop, so that they can share connections.
+        loop = self._own_loop = self._own_loop or asyncio.new_event_loop()
+        task = loop.create_task(running)
+        try:
+            return loop.run_until_complete(task)
+        finally:
+            # SIGTERM has interrupted the loop.
+            if task.cancel():
+                loop.run_until_complete(asyncio.wait([task]))
+
+    async def _until_closed(self, awaitable: Awaitable[Any]) -> Any:
+        loop, task = asyncio.get_running_loop(), asyncio.current_task()
+
+        def cancel() -> None:
+            loop.remove_reader(self._connection)
+            self.is_stopped = True
+            if task:
+                task.cancel()
+
+        # The worker sends nothing while a task runs.
+        loop.add_reader(self._connection, cancel)
+        try:
+            return await awaitable
+        finally:
+            loop.remove_reader(self._connection)
+
+
+def traceback_of(error: BaseException) -> str:
+    """Return the traceback of an exception, without the frames that have called the task."""
+    frames = error.__traceback__
+    while frames and frames.tb_frame.f_globals.get("__name__", "").startswith(("bts.", "asyncio.", "concurrent.")):
+        frames = frames.tb_next
+    return _storable("".join(traceback.format_exception(type(error), error, frames)).rstrip())
+
+
+def _storable(text: str) -> str:
+    return text.encode(errors="backslashreplace").decode()
+
+
+def _flush() -> None:
+    # SIGKILL would lose what the buffers hold.
+    for stream in sys.stdout, sys.stderr:
+        try:
+            stream.flush()
+        except (AttributeError, OSError, ValueError):
+            pass

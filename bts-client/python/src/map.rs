@@ -1,0 +1,104 @@
+//! `map`. The thread that reads the results also supplies the inputs. Both cross the boundary to Python in chunks.
+
+use std::sync::{Arc, Mutex};
+
+use bts_client::Field;
+use bts_client::tasks::{self, Failed, TaskError, Tasks};
+use futures_util::{StreamExt, stream};
+use pyo3::prelude::*;
+use tokio::sync::mpsc;
+
+use crate::call::{Call, Runtime, lock};
+use crate::convert::Value;
+
+/// Maximum number of results that one call returns.
+const CHUNK: usize = 1024;
+
+#[pyclass(frozen, module = "bts._native")]
+pub(crate) struct Map {
+    runtime: Runtime,
+    map: Arc<tokio::sync::Mutex<Option<tasks::Map<Field>>>>,
+    /// `None` after the last input.
+    inputs: Mutex<Option<mpsc::Sender<Vec<Value>>>>,
+}
+
+/// The result of one input, or the list of its errors.
+#[derive(IntoPyObject)]
+enum Item {
+    Done(Value),
+    Failed(Vec<String>),
+}
+
+impl Map {
+    pub(crate) async fn start(
+        runtime: Runtime,
+        tasks: Tasks<Field, Field>,
+    ) -> Result<Self, TaskError> {
+        let (sender, mut chunks) = mpsc::channel::<Vec<Value>>(1);
+        let chunks = stream::poll_fn(move |context| chunks.poll_recv(context));
+        let inputs = chunks.flat_map(stream::iter).map(|it| it.0);
+        Ok(Self {
+            runtime,
+            map: Arc::new(Some(tasks.map_stream(inputs).await?).into()),
+            inputs: Some(sender).into(),
+        })
+    }
+}
+
+#[pymethods]
+impl Map {
+    /// Waits until there are results, or room for inputs. The call returns the results and whether to call `feed`, or `None` after
+    /// the last result.
+    fn next(&self) -> Call {
+        let (map, inputs) = (self.map.clone(), lock(&self.inputs).clone());
+        self.runtime.call(async move {
+            let mut map = map.lock().await;
+            let Some(map) = map.as_mut() else {
+                return Ok(None);
+            };
+            let room = async { inputs.as_ref()?.reserve().await.ok().map(drop) };
+            let first = tokio::select! {
+                biased;
+                first = map.next() => match first? {
+                    None => return Ok(None),
+                    first => first,
+                },
+                Some(()) = room => None,
+            };
+            let more = std::iter::from_fn(|| map.try_next());
+            let items: Vec<_> = first
+                .into_iter()
+                .chain(more)
+                .take(CHUNK)
+                .map(item)
+                .collect();
+            Ok(Some((items, inputs.is_some_and(|it| it.capacity() > 0))))
+        })
+    }
+
+    /// Adds inputs, after `next` has asked for them. The inputs end before one that is no field; the method returns its error.
+    fn feed(&self, chunk: Vec<Bound<'_, PyAny>>, is_last: bool) -> Option<PyErr> {
+        let mut error = None;
+        let field = |it: &Bound<'_, PyAny>| it.extract().map_err(|it| error = Some(it)).ok();
+        let fields = chunk.iter().map_while(field).collect();
+        let mut inputs = lock(&self.inputs);
+        // This fails only if the map has ended, which `next` reports.
+        let _ = inputs.as_ref().map(|it| it.try_send(fields));
+        inputs.take_if(|_| is_last || error.is_some());
+        error
+    }
+
+    fn close(&self) -> Call {
+        let map = self.map.clone();
+        self.runtime.call(async move {
+            if let Some(map) = map.lock().await.take() {
+                map.close().await;
+            }
+            Ok(())
+        })
+    }
+}
+
+fn item(result: Result<Field, Failed>) -> Item {
+    result.map_or_else(|it| Item::Failed(it.errors), |it| Item::Done(Value(it)))
+}
