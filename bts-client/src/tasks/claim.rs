@@ -16,6 +16,8 @@ use super::push::OWNER;
 use super::queue::Stored;
 use super::task::{LOST_BEFORE_ALONE, Limits, OUTPUT_BYTES_MAX, Task};
 use super::worker::{Shared, Turn};
+use crate::access::now_ms;
+use crate::access::{millis, now_ms};
 use crate::error::Error;
 use crate::tuple::{Field, Tuple};
 use crate::value::{shortened, to_field};
@@ -125,7 +127,9 @@ impl<T, R: Serialize> Claim<T, R> {
 
 impl Held {
     /// Begins to renew a claim.
-    pub(super) fn new(worker: &Arc<Shared>, claimed: Stored) -> Self {
+    pub(super) fn new(worker: &Arc<Shared>, mut claimed: Stored) -> Self {
+        // The time that the take needed would make `map` take short tasks for long ones.
+        claimed.task.notes.started = Some(now_ms());
         let (id, failures) = (claimed.task.id.clone(), claimed.task.notes.failures);
         let state = Arc::new(HeldState {
             job: Job::new(id, failures.saturating_add(1), worker.stopper.clone()),
@@ -290,6 +294,7 @@ impl HeldState {
 
     async fn deliver(&self, mut output: Field) -> Result<(), TaskError> {
         let (queue, limits, report) = (self.worker.queue(), self.limits(), self.job.reported());
+        let took_ms = millis(self.job.elapsed());
         let is_kept = limits.keep_ms != Some(0) || self.claimed.task.spec.owner.is_some();
         if !is_kept {
             output = false.into();
@@ -316,6 +321,8 @@ impl HeldState {
         let done = |mut task: Task| {
             // `map` needs the settings of the worker for the inputs that have failed.
             task.spec.limits = task.spec.batch.map_or(task.spec.limits, |_| limits);
+            // `map` sizes its batches by this duration, so it must not include the round trips of the claim and the upload.
+            task.notes.started = Some(now_ms().saturating_sub(took_ms));
             task.done(output.clone(), &report, limits)
         };
         let delivered = self.apply(true, done).await;
