@@ -1,5 +1,6 @@
 """Tests `bts serve` with curl, and against its OpenAPI file with schemathesis."""
 
+import itertools
 import json
 import math
 import os
@@ -12,7 +13,7 @@ from pathlib import Path
 import hypothesis
 import pytest
 import schemathesis
-from conftest import DIFFICULT, FIELDS, exact, few_examples
+from conftest import DIFFICULT, FIELDS, eventually, exact, few_examples
 from schemathesis.specs.openapi import checks
 
 GUIDE = Path(__file__).parents[3] / "docs/guide/http.md"
@@ -38,6 +39,13 @@ class Server:
         self.process.terminate()
         self.process.communicate(timeout=TIMEOUT)
 
+    def end(self, claim, how, **body):
+        return self.ok(f"claims/{claim['claim']}/{how}", **body)
+
+    def show(self, queue, task, *names):
+        shown = self.ok(f"{queue}/tasks/{task}", "GET")
+        return [shown[name] for name in names]
+
     def start(self, path, method="POST", token=None, raw=None, **body):
         """Starts curl, which prints the answer and then the status. `raw` is the text of the body."""
         command = ["curl", "-sSN", "--noproxy", "*", "-m", str(TIMEOUT), "-w", "%{http_code}", "-X", method]
@@ -62,7 +70,7 @@ class Server:
 
 @pytest.fixture(scope="module")
 def server(bts_command, config):
-    with Server(bts_command, config, TOKEN) as server:
+    with Server(bts_command, config, TOKEN, "--grace", "0") as server:
         yield server
 
 
@@ -127,13 +135,11 @@ def test_fields_arrive_unchanged_between_http_and_python(server, space, name, fi
     assert exact(space.key("k").get().value) == exact(fields[0])
     assert exact(server.ok(f"{path}/keys/k", "GET")["value"]) == exact(sent[0])
 
-    server.ok(f"{path}/queues/q/push", task=sent[0])
+    task = server.ok(f"{path}/queues/q/push", task=sent[0])["id"]
     claim = server.ok(f"{path}/queues/q/claim")
-    server.ok(f"claims/{claim['claim']}/deliver", result=sent[-1])
-    assert exact([it.task for it in space.queue("q").tasks()]) == exact(fields[:1])
-    finished = server.ok(f"{path}/queues/q/result")
-    server.ok(f"claims/{finished['claim']}/confirm")
-    assert exact([claim["task"], finished["task"], finished["result"]]) == exact([sent[0], sent[0], sent[-1]])
+    server.end(claim, "deliver", result=sent[-1])
+    result = server.ok(f"{path}/queues/q/tasks/{task}/wait")["result"]
+    assert exact([claim["task"], result]) == exact([sent[0], sent[-1]])
 
 
 @pytest.mark.parametrize("field", [str(2**64), str(-(2**63) - 1), "1e999", '{"bytes": "00", "bytes": "01"}', r'"\ud800"', '"\udcff"'])
@@ -144,6 +150,7 @@ def test_fields_that_would_change_are_refused(server, field):
         ("swapp", "POST", '{"template": [], "tuple": [%s]}'),
         ("keys/k", "PUT", '{"value": %s}'),
         ("queues/q/push", "POST", '{"task": %s}'),
+        ("queues/q/map", "POST", '{"tasks": [1, %s]}'),
     ]:
         assert server.error(f"spaces/serve-changed/{path}", method, raw=body % field) == (400, "invalid")
 
@@ -159,9 +166,9 @@ def test_no_part_of_a_request_is_ignored(server):
         (f"{space}/keys/k?if_version=0", "PUT", '{"value": 2}'),
         (f"{space}/keys/k", "DELETE", '{"if_version": 0}'),
         (f"{space}/keys/k", "GET", '{"value": 2}'),
-        (f"{space}/queues/q/close", "POST", '{"timeout": 1}'),
+        (f"{space}/queues/q/retry", "POST", '{"timeout": 1}'),
         ("claims/c/renew", "POST", '{"lease": 600}'),
-        ("claims/c/confirm", "POST", '{"result": 1}'),
+        ("claims/c/release", "POST", '{"result": 1}'),
     ]:
         assert server.error(path, method, raw=body) == (400, "invalid"), (path, body)
     assert server.ok(f"{space}/keys/k", "GET", raw="{}")["value"] == 1
@@ -218,32 +225,147 @@ def test_keys(server):
     assert [server.ok(key, "DELETE")["deleted"] for _ in range(2)] == [True, False]
 
 
-def test_claims_of_dead_callers_return(server):
-    queue = "spaces/serve-tasks/queues/dead"
-    task = server.ok(f"{queue}/push", task="work")["id"]
-    server.ok(f"{queue}/close")
-    assert server.error(f"{queue}/push", task="late") == (409, "queue_closed")
-    for operation, end, body in [("claim", "deliver", {"result": 7}), ("result", "confirm", {})]:
-        dead = server.ok(f"{queue}/{operation}", lease=0.1)
-        alive = server.ok(f"{queue}/{operation}", timeout=25)
-        assert dead["id"] == alive["id"] == task
-        assert server.error(f"claims/{dead['claim']}/{end}", **body) == (410, "claim_lost")
-        server.ok(f"claims/{alive['claim']}/{end}", **body)
-        assert server.call(f"{queue}/{operation}") == (204, None)
-    assert (alive["task"], alive["result"]) == ("work", 7)
+def test_results_by_id(server):
+    queue = "spaces/serve-results/queues/results"
+    pushed = [server.ok(f"{queue}/push", task=task, id="a") for task in [1, 2]]
+    assert pushed == [{"id": "a", "is_new": True}, {"id": "a", "is_new": False}]
+    assert server.error(f"{queue}/push", task=1, id="../a") == (400, "invalid")
+    assert server.error(f"{queue}/tasks/a/wait", timeout=0.1) == (504, "unfinished")
+    assert server.ok(f"{queue}/tasks/a", "DELETE") == {"changed": False}
+    server.end(server.ok(f"{queue}/claim"), "deliver", result=7)
+    assert [server.ok(f"{queue}/tasks/a/wait") for _ in range(2)] == [{"result": 7}] * 2
+
+    with server.start(f"{queue}/results", follow=True) as follower:
+        lines = [json.loads(follower.stdout.readline()) for _ in range(2)]
+        server.ok(f"{queue}/push", task=2, id="b", attempts=1)
+        server.end(server.ok(f"{queue}/claim"), "fail", error="too hard")
+        lines.append(json.loads(follower.stdout.readline()))
+        follower.kill()
+    assert lines[1:] == [
+        {"event": "done", "id": "a", "task": 1, "result": 7},
+        {"event": "failed", "id": "b", "task": 2, "error": "too hard"},
+    ]
+    assert [json.loads(it) for it in server.start(f"{queue}/results").communicate()[0].splitlines()[:-1]] == lines
+    assert server.error(f"{queue}/tasks/b/wait") == (424, "task_failed")
+    assert server.ok(f"{queue}/tasks/a", "DELETE") == {"changed": True}
+    assert server.error(f"{queue}/tasks/a/wait") == (404, "no_such_task")
+
+    server.ok(f"{queue}/push", task=3, id="c", keep_results=0)
+    server.end(server.ok(f"{queue}/claim"), "deliver", result=7)
+    assert server.error(f"{queue}/tasks/c/wait") == (404, "no_such_task")
 
 
-def test_renewed_claim_outlives_its_lease_and_can_fail(server):
+def test_options_of_a_push_and_lists(server):
+    space = "spaces/serve-options"
+    queue = f"{space}/queues/options"
+    server.ok(f"{queue}/push", task="late", id="late", delay=3600, priority="high")
+    server.ok(f"{queue}/push", task="low", id="low", priority="low", backoff=3600)
+    server.ok(f"{queue}/push", task="high", id="high", priority="high")
+    assert [it["task"] for it in server.ok(f"{queue}/list", state="waiting")["tasks"]] == ["high", "low"]
+    assert len(server.ok(f"{queue}/list", state="waiting", limit=1)["tasks"]) == 1
+    server.ok(f"{queue}/push", task="next", id="next", after=["high"])
+    high, low = [server.ok(f"{queue}/claim", worker=name) for name in "ab"]
+    assert (high["id"], low["id"]) == ("high", "low")
+    server.end(low, "fail", error="later")
+    assert server.show(queue, "low", "state", "attempts", "errors") == ["scheduled", 1, ["later"]]
+    assert server.show(queue, "low", "due")[0] > time.time() + 3000
+    counts = {"name": "options", "workers": 2, "blocked": 1, "scheduled": 2, "waiting": 0, "running": 1, "done": 0, "failed": 0}
+    eventually(lambda: server.ok(f"{space}/queues", "GET") == {"queues": [counts]})
+    assert len(server.ok(f"{space}/workers", "GET")["workers"]) == 2
+    assert server.ok(f"{space}/queues/optoins", "GET")["hint"] == 'did you mean "options"?'
+    server.end(high, "deliver", result=0)
+    assert server.ok(f"{queue}/claim")["id"] == "next"
+    assert server.ok(queue, "DELETE") == {"count": 4}
+
+
+def test_silent_workers_lose_claims_until_the_task_fails(server):
+    queue = "spaces/serve-tasks/queues/deadly"
+    server.ok(f"{queue}/push", task="work", id="a")
+    claims = [server.ok(f"{queue}/claim", lease=0.1) for _ in range(6)]
+    assert [it["attempt"] for it in claims] == [1] * 6
+    assert server.error(f"claims/{claims[0]['claim']}/deliver", result=7) == (410, "claim_lost")
+    with server.start(f"{queue}/claim") as last:
+        assert server.error(f"{queue}/tasks/a/wait") == (424, "task_failed")
+        last.kill()
+    assert server.show(queue, "a", "lost_claims") == [6]
+
+
+def test_release_and_decline_count_no_attempt(server):
+    queue = "spaces/serve-tasks/queues/returned"
+    server.ok(f"{queue}/push", task=1, id="a", attempts=1)
+    for how, body in [("release", {}), ("decline", {"reason": "too old"})]:
+        server.end(server.ok(f"{queue}/claim"), how, **body)
+        assert server.show(queue, "a", "state", "attempts", "lost_claims") == ["waiting", 0, 0]
+    assert server.show(queue, "a", "report") == ["declined: too old"]
+
+
+def test_renewal_passes_a_report_on_and_tells_the_worker_to_stop(server):
     queue = "spaces/serve-tasks/queues/slow"
-    server.ok(f"{queue}/push", task=1)
-    claim = "claims/" + server.ok(f"{queue}/claim", lease=2, attempts=1)["claim"]
-    assert server.error(f"{claim}/confirm") == (400, "invalid")
-    end = time.monotonic() + 2.5
-    while time.monotonic() < end:
-        server.ok(f"{claim}/renew")
-        time.sleep(0.1)
-    server.ok(f"{claim}/fail", error="too hard")
-    assert server.ok(f"{queue}/result")["error"] == "too hard"
+    server.ok(f"{queue}/push", task=1, id="a")
+    claim = server.ok(f"{queue}/claim", lease=3)
+    renew = lambda: server.call(f"claims/{claim['claim']}/renew", report="half")[0]
+    # The first report arrives after more than the lease.
+    while server.show(queue, "a", "report") != ["half"]:
+        assert renew() == 200
+    assert server.ok(f"{queue}/tasks/a/cancel") == {"changed": True}
+    eventually(lambda: renew() == 410)
+    assert [server.ok(f"{queue}/tasks/a/retry")["changed"] for _ in range(2)] == [True, False]
+
+    server.ok(f"{queue}/push", task=2, id="b", priority="high", time_limit=0.5, attempts=1)
+    claim = server.ok(f"{queue}/claim", worker="another")
+    assert "time limit" in server.call(f"{queue}/tasks/b/wait")[1]["message"]
+    assert renew() == 410
+    assert server.ok(f"{queue}/retry") == {"count": 1}
+
+
+def test_claims_that_time_out_strand_no_task(server):
+    """The tasks become due at different moments of the polls. A stranded one would return with a lost claim."""
+    queue, done = "spaces/serve-tasks/queues/polled", 0
+    for number in range(20):
+        server.ok(f"{queue}/push", task=number, delay=number * 0.13)
+    for poll in itertools.count():
+        if done == 20:
+            break
+        # On a slow machine, only a long poll may succeed.
+        status, claim = server.call(f"{queue}/claim", timeout=0.1 if poll < 50 else 30)
+        if status == 200:
+            server.end(claim, "deliver", result=0)
+            done += 1
+    assert [(it["attempts"], it["lost_claims"]) for it in server.ok(f"{queue}/list", state="done")["tasks"]] == [(1, 0)] * 20
+
+
+def test_map_reports_each_input_and_ends_with_its_connection(server):
+    queue, inputs = "spaces/serve-tasks/queues/mapped", list(range(40))
+    with server.start(f"{queue}/map", tasks=inputs, attempts=1) as mapping:
+        for _ in inputs:
+            claim = server.ok(f"{queue}/claim")
+            if claim["task"] % 9:
+                server.end(claim, "deliver", result=-claim["task"])
+            else:
+                server.end(claim, "fail", error="nine")
+        results = json.loads(mapping.stdout.readline())["results"]
+    assert results == [{"result": -it} if it % 9 else {"error": "nine"} for it in inputs]
+
+    waiting = lambda: server.ok(queue, "GET")["waiting"]
+    with server.start(f"{queue}/map", tasks=[1, 2]) as mapping:
+        eventually(lambda: waiting() == 2)
+        mapping.kill()
+    eventually(lambda: waiting() == 0)
+    assert server.error(f"{queue}/map", tasks=[1], timeout=0.1) == (504, "timeout")
+    assert server.ok(f"{queue}/map", tasks=[]) == {"results": []}
+
+
+def test_first_signal_lets_tasks_finish_and_the_second_returns_them(server, bts_command, config):
+    queue = "spaces/serve-tasks/queues/stopped"
+    for task in "ab":
+        server.ok(f"{queue}/push", task=task, id=task)
+    with Server(bts_command, config, TOKEN, "--grace", "3600") as other:
+        first, second = [other.ok(f"{queue}/claim") for _ in range(2)]
+        other.process.terminate()
+        assert other.error(f"{queue}/claim") == (503, "stopping")
+        other.end(first, "deliver", result=1)
+    assert server.show(queue, first["id"], "state") == ["done"]
+    assert server.show(queue, second["id"], "state", "attempts", "lost_claims") == ["waiting", 0, 0]
 
 
 def test_commands_of_the_guide(server):
@@ -262,9 +384,9 @@ def test_answers_match_the_openapi_file(server):
     conformance = [checks.content_type_conformance, checks.response_schema_conformance]
     for operation in (it.ok() for it in schema.get_all_operations()):
         for mode in schemathesis.GenerationMode:
-            # A watch never ends. Only requests with a body have an invalid form.
+            # A stream may never end. Only requests with a body have an invalid form.
             is_valid = mode == schemathesis.GenerationMode.POSITIVE
-            if operation.path.endswith("/watch") or not (is_valid or operation.body):
+            if operation.path.endswith(("/watch", "/results")) or not (is_valid or operation.body):
                 continue
 
             @hypothesis.given(operation.as_strategy(generation_mode=mode))
@@ -278,7 +400,7 @@ def test_answers_match_the_openapi_file(server):
             def check(case):
                 if "space" in case.path_parameters:
                     case.path_parameters["space"] = "serve-generated"
-                if case.path.endswith(("/rd", "/in", "/swap", "/claim", "/result")):
+                if case.path.endswith(("/rd", "/in", "/swap", "/claim", "/wait", "/map")):
                     if not isinstance(case.body, dict) and is_valid:
                         case.body, case.media_type = {}, "application/json"
                     hypothesis.assume(isinstance(case.body, dict))

@@ -1,13 +1,10 @@
 //! The requests for tuples and keys.
 
-use std::convert::Infallible;
 use std::sync::Arc;
 
 use axum::Router;
-use axum::body::{Body, Bytes};
+use axum::body::Bytes;
 use axum::extract::{Path, State};
-use axum::http::header;
-use axum::response::IntoResponse;
 use axum::routing::{get, post};
 use bts_client::text::json::{field_value, tuple_values};
 use bts_client::text::{parse_replacement, parse_template, parse_tuple};
@@ -17,7 +14,9 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use super::json::{Answer, Empty, Kind, List, Problem, Seconds, answer, field_of, parse};
+use super::json::{
+    Answer, Empty, Kind, List, Problem, Seconds, answer, answer_lines, field_of, parse,
+};
 use super::{Server, Shared};
 use crate::authors;
 use crate::seal::check_not_sealed;
@@ -171,9 +170,7 @@ async fn watch(State(server): Shared, Path(space): Path<String>, body: Bytes) ->
         line["event"] = name.into();
         line
     });
-    let lines = stream::iter([json!({ "event": "started" })]).chain(events);
-    let body = Body::from_stream(lines.map(|line| Ok::<_, Infallible>(format!("{line}\n"))));
-    Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], body).into_response())
+    answer_lines(stream::iter([json!({ "event": "started" })]).chain(events))
 }
 
 async fn get_key(

@@ -1,14 +1,16 @@
 //! The bodies of requests, answers and errors.
 
+use std::convert::Infallible;
 use std::fmt::Display;
 use std::time::Duration;
 
-use axum::body::Bytes;
+use axum::body::{Body, Bytes};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bts_client::tasks::TaskError;
 use bts_client::text::{ParseError, parse_tuple};
 use bts_client::{Effect, Error, Field};
+use futures_util::{Stream, StreamExt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
@@ -20,6 +22,12 @@ pub(super) type Answer = Result<Response, Problem>;
 
 pub(super) fn answer(body: Value) -> Answer {
     Ok(([(header::CONTENT_TYPE, JSON)], format!("{body}\n")).into_response())
+}
+
+/// Sends each value on a line of its own, as soon as it exists.
+pub(super) fn answer_lines(lines: impl Stream<Item = Value> + Send + 'static) -> Answer {
+    let body = Body::from_stream(lines.map(|line| Ok::<_, Infallible>(format!("{line}\n"))));
+    Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], body).into_response())
 }
 
 /// Parses a JSON object, whatever the content type is. An empty body means `{}`.
@@ -73,6 +81,21 @@ impl TryFrom<f64> for Seconds {
     }
 }
 
+#[derive(Clone, Copy, Deserialize)]
+#[serde(try_from = "f64")]
+pub(super) struct SecondsOrZero(pub(super) Duration);
+
+impl TryFrom<f64> for SecondsOrZero {
+    type Error = &'static str;
+
+    fn try_from(seconds: f64) -> Result<Self, Self::Error> {
+        match (0.0..=1e9).contains(&seconds) {
+            true => Ok(Self(Duration::from_secs_f64(seconds))),
+            false => Err("expected seconds from 0 to 1e9"),
+        }
+    }
+}
+
 #[derive(Clone, Copy, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum Kind {
@@ -80,15 +103,18 @@ pub(super) enum Kind {
     Unauthorized,
     Refused,
     NoSuchPath,
+    NoSuchTask,
     WrongMethod,
     Conflict,
-    QueueClosed,
     ClaimLost,
     TooLarge,
     Unreadable,
+    TaskFailed,
     Failed,
     NoQuorum,
+    Stopping,
     Timeout,
+    Unfinished,
 }
 
 /// The error of a request.
@@ -109,21 +135,32 @@ impl Kind {
     }
 }
 
+impl Problem {
+    /// Notes that an operation that has timed out may have had an effect.
+    pub(super) fn with_possible_effect(self) -> Self {
+        Self {
+            may_take_effect: self.may_take_effect || matches!(self.kind, Kind::Timeout),
+            ..self
+        }
+    }
+}
+
 impl IntoResponse for Problem {
     fn into_response(self) -> Response {
         let status = match self.kind {
             Kind::Invalid => StatusCode::BAD_REQUEST,
             Kind::Unauthorized => StatusCode::UNAUTHORIZED,
             Kind::Refused => StatusCode::FORBIDDEN,
-            Kind::NoSuchPath => StatusCode::NOT_FOUND,
+            Kind::NoSuchPath | Kind::NoSuchTask => StatusCode::NOT_FOUND,
             Kind::WrongMethod => StatusCode::METHOD_NOT_ALLOWED,
-            Kind::Conflict | Kind::QueueClosed => StatusCode::CONFLICT,
+            Kind::Conflict => StatusCode::CONFLICT,
             Kind::ClaimLost => StatusCode::GONE,
             Kind::TooLarge => StatusCode::PAYLOAD_TOO_LARGE,
             Kind::Unreadable => StatusCode::UNPROCESSABLE_ENTITY,
+            Kind::TaskFailed => StatusCode::FAILED_DEPENDENCY,
             Kind::Failed => StatusCode::INTERNAL_SERVER_ERROR,
-            Kind::NoQuorum => StatusCode::SERVICE_UNAVAILABLE,
-            Kind::Timeout => StatusCode::GATEWAY_TIMEOUT,
+            Kind::NoQuorum | Kind::Stopping => StatusCode::SERVICE_UNAVAILABLE,
+            Kind::Timeout | Kind::Unfinished => StatusCode::GATEWAY_TIMEOUT,
         };
         (status, answer(json!(self))).into_response()
     }
@@ -162,10 +199,11 @@ impl From<TaskError> for Problem {
     fn from(error: TaskError) -> Self {
         let kind = match error {
             TaskError::Space(error) => return error.into(),
-            TaskError::Closed { .. } => Kind::QueueClosed,
+            TaskError::Failed { .. } => Kind::TaskFailed,
+            TaskError::Gone { .. } => Kind::NoSuchTask,
+            TaskError::Unfinished { .. } => Kind::Unfinished,
             TaskError::ClaimLost { .. } => Kind::ClaimLost,
-            TaskError::InvalidId { .. } | TaskError::Unstorable { .. } => Kind::Invalid,
-            TaskError::WrongType { .. } => Kind::Unreadable,
+            TaskError::Invalid { .. } => Kind::Invalid,
             _ => Kind::Failed,
         };
         kind.because(error)

@@ -3,12 +3,14 @@
 //! If a caller disconnects, the HTTP server drops the future of its request. This cancels the operation. If a cancelled take wins,
 //! the client puts the tuple back.
 
+mod claims;
 mod data;
 mod json;
 mod tasks;
 
 use std::env::{self, VarError};
 use std::sync::Arc;
+use std::time::Duration;
 
 use axum::extract::{DefaultBodyLimit, Request, State};
 use axum::http::{StatusCode, header};
@@ -19,8 +21,9 @@ use bts_client::{Client, Space};
 use serde_json::json;
 
 use crate::exit::{Exit, Failure};
-use crate::loopback;
 use crate::output::Output;
+use crate::signals::Signals;
+use crate::{loopback, value};
 use json::{JSON, Kind, Problem, Seconds};
 
 const OPENAPI: &str = include_str!("openapi.yaml");
@@ -35,6 +38,9 @@ pub(crate) struct Serve {
     /// TCP port on 127.0.0.1 [default: a free one]
     #[arg(long)]
     port: Option<u16>,
+    /// After the first Ctrl-C or SIGTERM, workers may finish their tasks for this time. Then the tasks return to their queues
+    #[arg(long, value_name = "SECONDS", value_parser = value::seconds_or_zero, default_value = "25")]
+    grace: Duration,
 }
 
 /// The state that all requests share.
@@ -42,7 +48,7 @@ struct Server {
     client: Client,
     token: String,
     size_limit: u64,
-    claims: tasks::Claims,
+    claims: claims::Claims,
 }
 
 type Shared = State<Arc<Server>>;
@@ -54,7 +60,7 @@ impl Serve {
         size_limit: u64,
         output: &Output,
     ) -> Result<Exit, Failure> {
-        let given = given_token()?;
+        let (given, mut signals) = (given_token()?, Signals::listen());
         let new = given.is_none().then(loopback::random_text);
         let (listener, url) = loopback::listen("the server", self.port).await?;
         output.line(&match (output.json, &new) {
@@ -66,10 +72,11 @@ impl Serve {
             client: client.clone(),
             token: given.or(new).expect("one of them exists"),
             size_limit,
-            claims: tasks::Claims::default(),
+            claims: claims::Claims::default(),
         });
         let routes = data::routes()
             .merge(tasks::routes())
+            .merge(claims::routes())
             .layer(DefaultBodyLimit::max(
                 size_limit.try_into().unwrap_or(usize::MAX),
             ))
@@ -81,7 +88,16 @@ impl Serve {
             )
             .layer(middleware::map_response(errors_as_json))
             .with_state(server.clone());
+        let stopped = async {
+            signals.next().await;
+            let grace = async {
+                output.message("waiting for claimed tasks; Ctrl-C returns them to their queues");
+                let _ = tokio::time::timeout(self.grace, signals.next()).await;
+            };
+            server.claims.stop(grace).await;
+        };
         tokio::select! {
+            () = stopped => Err(Failure::new(Exit::Interrupted, "interrupted")),
             never = server.claims.expire() => match never {},
             Err(error) = axum::serve(listener, routes) => Err(Failure::new(Exit::Failed, error)),
         }

@@ -117,6 +117,36 @@ paths:
       responses:
         '200': { $ref: '#/components/responses/Deleted' }
         default: { $ref: '#/components/responses/Error' }
+  /spaces/{space}/queues:
+    parameters: [{ $ref: '#/components/parameters/space' }]
+    get:
+      operationId: listQueues
+      summary: List the queues that have tasks or workers
+      responses:
+        '200': { $ref: '#/components/responses/Queues' }
+        default: { $ref: '#/components/responses/Error' }
+  /spaces/{space}/workers:
+    parameters: [{ $ref: '#/components/parameters/space' }]
+    get:
+      operationId: listWorkers
+      summary: List the workers of all queues
+      responses:
+        '200': { $ref: '#/components/responses/Workers' }
+        default: { $ref: '#/components/responses/Error' }
+  /spaces/{space}/queues/{queue}:
+    parameters: [{ $ref: '#/components/parameters/space' }, { $ref: '#/components/parameters/queue' }]
+    get:
+      operationId: getQueue
+      summary: Count the tasks and workers of a queue
+      responses:
+        '200': { $ref: '#/components/responses/Queue' }
+        default: { $ref: '#/components/responses/Error' }
+    delete:
+      operationId: clear
+      summary: Remove all tasks, whatever their state
+      responses:
+        '200': { $ref: '#/components/responses/Count' }
+        default: { $ref: '#/components/responses/Error' }
   /spaces/{space}/queues/{queue}/push:
     parameters: [{ $ref: '#/components/parameters/space' }, { $ref: '#/components/parameters/queue' }]
     post:
@@ -126,41 +156,99 @@ paths:
       responses:
         '200': { $ref: '#/components/responses/Pushed' }
         default: { $ref: '#/components/responses/Error' }
-  /spaces/{space}/queues/{queue}/close:
+  /spaces/{space}/queues/{queue}/map:
     parameters: [{ $ref: '#/components/parameters/space' }, { $ref: '#/components/parameters/queue' }]
     post:
-      operationId: close
-      summary: Refuse new tasks, so that workers and readers end when nothing is left
+      operationId: map
+      summary: Run a task for each input, and return the results in the same order
+      description: A timeout or a closed connection cancels and removes the tasks.
+      requestBody: { $ref: '#/components/requestBodies/Map' }
       responses:
-        '200': { $ref: '#/components/responses/Done' }
+        '200': { $ref: '#/components/responses/Mapped' }
+        default: { $ref: '#/components/responses/Error' }
+  /spaces/{space}/queues/{queue}/list:
+    parameters: [{ $ref: '#/components/parameters/space' }, { $ref: '#/components/parameters/queue' }]
+    post:
+      operationId: listTasks
+      summary: List the first tasks in a state
+      requestBody: { $ref: '#/components/requestBodies/List' }
+      responses:
+        '200': { $ref: '#/components/responses/Tasks' }
+        default: { $ref: '#/components/responses/Error' }
+  /spaces/{space}/queues/{queue}/results:
+    parameters: [{ $ref: '#/components/parameters/space' }, { $ref: '#/components/parameters/queue' }]
+    post:
+      operationId: results
+      summary: Stream the finished tasks, which stay in the queue
+      requestBody: { $ref: '#/components/requestBodies/Results' }
+      responses:
+        '200': { $ref: '#/components/responses/Finished' }
+        default: { $ref: '#/components/responses/Error' }
+  /spaces/{space}/queues/{queue}/retry:
+    parameters: [{ $ref: '#/components/parameters/space' }, { $ref: '#/components/parameters/queue' }]
+    post:
+      operationId: retryFailed
+      summary: Retry all failed tasks
+      responses:
+        '200': { $ref: '#/components/responses/Count' }
+        default: { $ref: '#/components/responses/Error' }
+  /spaces/{space}/queues/{queue}/tasks/{id}:
+    parameters: [{ $ref: '#/components/parameters/space' }, { $ref: '#/components/parameters/queue' }, { $ref: '#/components/parameters/id' }]
+    get:
+      operationId: getTask
+      summary: Show a task
+      responses:
+        '200': { $ref: '#/components/responses/Task' }
+        default: { $ref: '#/components/responses/Error' }
+    delete:
+      operationId: remove
+      summary: Remove a task if it has finished
+      responses:
+        '200': { $ref: '#/components/responses/Changed' }
+        default: { $ref: '#/components/responses/Error' }
+  /spaces/{space}/queues/{queue}/tasks/{id}/wait:
+    parameters: [{ $ref: '#/components/parameters/space' }, { $ref: '#/components/parameters/queue' }, { $ref: '#/components/parameters/id' }]
+    post:
+      operationId: wait
+      summary: Wait for the result of a task, which stays in the queue
+      description: Fails with `unfinished` after the timeout, with `task_failed` if the task has failed, and with `no_such_task` if its result was dropped or removed, or if it was never pushed.
+      requestBody: { $ref: '#/components/requestBodies/Wait' }
+      responses:
+        '200': { $ref: '#/components/responses/Result' }
+        default: { $ref: '#/components/responses/Error' }
+  /spaces/{space}/queues/{queue}/tasks/{id}/cancel:
+    parameters: [{ $ref: '#/components/parameters/space' }, { $ref: '#/components/parameters/queue' }, { $ref: '#/components/parameters/id' }]
+    post:
+      operationId: cancel
+      summary: Make a task fail, unless it has finished
+      responses:
+        '200': { $ref: '#/components/responses/Changed' }
+        default: { $ref: '#/components/responses/Error' }
+  /spaces/{space}/queues/{queue}/tasks/{id}/retry:
+    parameters: [{ $ref: '#/components/parameters/space' }, { $ref: '#/components/parameters/queue' }, { $ref: '#/components/parameters/id' }]
+    post:
+      operationId: retry
+      summary: Return a task to the queue with all its attempts, if it has failed
+      responses:
+        '200': { $ref: '#/components/responses/Changed' }
         default: { $ref: '#/components/responses/Error' }
   /spaces/{space}/queues/{queue}/claim:
     parameters: [{ $ref: '#/components/parameters/space' }, { $ref: '#/components/parameters/queue' }]
     post:
       operationId: claim
       summary: Claim a task, waiting for one
-      description: End the claim with `deliver` or `fail`. An expired claim counts as a failed attempt.
+      description: End the claim with `deliver`, `fail`, `decline` or `release`. After a timeout or a closed connection, the task stays in the queue. A claim needs up to two round trips to the replicas, so the timeout must be longer than that.
       requestBody: { $ref: '#/components/requestBodies/Work' }
       responses:
-        '200': { $ref: '#/components/responses/Task' }
-        '204': { description: The queue is closed and has no unfinished task. }
-        default: { $ref: '#/components/responses/Error' }
-  /spaces/{space}/queues/{queue}/result:
-    parameters: [{ $ref: '#/components/parameters/space' }, { $ref: '#/components/parameters/queue' }]
-    post:
-      operationId: result
-      summary: Claim a result, waiting for one
-      description: End the claim with `confirm`. If the claim expires, the result is delivered again.
-      requestBody: { $ref: '#/components/requestBodies/Wait' }
-      responses:
-        '200': { $ref: '#/components/responses/Result' }
-        '204': { description: The queue is closed and all results are confirmed. }
+        '200': { $ref: '#/components/responses/Claimed' }
         default: { $ref: '#/components/responses/Error' }
   /claims/{claim}/renew:
     parameters: [{ $ref: '#/components/parameters/claim' }]
     post:
       operationId: renew
       summary: Renew a claim
+      description: Fails with `claim_lost` if the task was cancelled, reached its time limit, or returned to the queue. Stop working on it then.
+      requestBody: { $ref: '#/components/requestBodies/Renew' }
       responses:
         '200': { $ref: '#/components/responses/Done' }
         default: { $ref: '#/components/responses/Error' }
@@ -182,12 +270,20 @@ paths:
       responses:
         '200': { $ref: '#/components/responses/Done' }
         default: { $ref: '#/components/responses/Error' }
-  /claims/{claim}/confirm:
+  /claims/{claim}/decline:
     parameters: [{ $ref: '#/components/parameters/claim' }]
     post:
-      operationId: confirm
-      summary: Remove a claimed result from the queue
-      description: A failed task stays in the queue, so that it can be retried.
+      operationId: decline
+      summary: Leave a task that this worker cannot run to other workers, without counting an attempt
+      requestBody: { $ref: '#/components/requestBodies/Decline' }
+      responses:
+        '200': { $ref: '#/components/responses/Done' }
+        default: { $ref: '#/components/responses/Error' }
+  /claims/{claim}/release:
+    parameters: [{ $ref: '#/components/parameters/claim' }]
+    post:
+      operationId: release
+      summary: Return a task to the queue, without counting an attempt
       responses:
         '200': { $ref: '#/components/responses/Done' }
         default: { $ref: '#/components/responses/Error' }
@@ -198,6 +294,7 @@ components:
     space: { name: space, in: path, required: true, schema: { type: string, minLength: 1 } }
     key: { name: key, in: path, required: true, schema: { type: string, minLength: 1 } }
     queue: { name: queue, in: path, required: true, schema: { type: string, minLength: 1 } }
+    id: { name: id, in: path, required: true, schema: { type: string, minLength: 1 } }
     claim: { name: claim, in: path, required: true, schema: { type: string, minLength: 1 } }
   requestBodies:
     Out:
@@ -271,7 +368,55 @@ components:
             required: [task]
             properties:
               task: { $ref: '#/components/schemas/Field' }
-              after: { type: array, items: { type: string }, description: Ids of tasks of the same queue that must finish first. }
+              id: { type: [string, 'null'], pattern: '^[A-Za-z0-9][A-Za-z0-9._:@+=,-]{0,199}$', description: 'While the queue has a task with this id, a push adds nothing.' }
+              priority: { $ref: '#/components/schemas/Priority' }
+              delay: { type: [number, 'null'], minimum: 0, maximum: 1000000000, description: 'Seconds until the task may start.' }
+              after: { type: array, items: { type: string }, description: Ids of tasks of the same queue that must be done first. }
+              attempts: { $ref: '#/components/schemas/Attempts' }
+              backoff: { $ref: '#/components/schemas/Backoff' }
+              time_limit: { $ref: '#/components/schemas/TimeLimit' }
+              keep_results: { type: [number, 'null'], minimum: 0, maximum: 1000000000, description: 'Seconds for which the result stays. The default is 24 hours.' }
+              timeout: { $ref: '#/components/schemas/Timeout' }
+    Map:
+      required: true
+      content:
+        application/json:
+          schema:
+            type: object
+            additionalProperties: false
+            required: [tasks]
+            properties:
+              tasks: { type: array, items: { $ref: '#/components/schemas/Field' } }
+              attempts: { $ref: '#/components/schemas/Attempts' }
+              backoff: { $ref: '#/components/schemas/Backoff' }
+              time_limit: { $ref: '#/components/schemas/TimeLimit' }
+              timeout: { $ref: '#/components/schemas/Timeout' }
+    List:
+      required: true
+      content:
+        application/json:
+          schema:
+            type: object
+            additionalProperties: false
+            required: [state]
+            properties:
+              state: { $ref: '#/components/schemas/State' }
+              limit: { type: [integer, 'null'], minimum: 0, default: 100 }
+    Results:
+      content:
+        application/json:
+          schema:
+            type: object
+            additionalProperties: false
+            properties:
+              follow: { type: boolean, description: Also report the tasks that finish later. }
+    Wait:
+      content:
+        application/json:
+          schema:
+            type: object
+            additionalProperties: false
+            properties:
               timeout: { $ref: '#/components/schemas/Timeout' }
     Work:
       content:
@@ -280,18 +425,17 @@ components:
             type: object
             additionalProperties: false
             properties:
+              worker: { type: string, description: 'Any text that differs between workers. The queue can then tell a broken worker from the others.' }
               lease: { $ref: '#/components/schemas/Lease' }
-              attempts: { type: [integer, 'null'], minimum: 1, maximum: 4294967295, default: 3, description: Attempts per task. }
               timeout: { $ref: '#/components/schemas/Timeout' }
-    Wait:
+    Renew:
       content:
         application/json:
           schema:
             type: object
             additionalProperties: false
             properties:
-              lease: { $ref: '#/components/schemas/Lease' }
-              timeout: { $ref: '#/components/schemas/Timeout' }
+              report: { type: [string, 'null'], description: 'A text for people, such as the progress or the end of a log.' }
     Deliver:
       required: true
       content:
@@ -312,6 +456,16 @@ components:
             required: [error]
             properties:
               error: { type: string }
+    Decline:
+      required: true
+      content:
+        application/json:
+          schema:
+            type: object
+            additionalProperties: false
+            required: [reason]
+            properties:
+              reason: { type: string }
   responses:
     Done:
       description: The operation is done.
@@ -334,7 +488,7 @@ components:
             properties:
               tuples: { type: array, items: { $ref: '#/components/schemas/Found' } }
     Count:
-      description: The number of matching tuples.
+      description: The number of tuples or tasks.
       content:
         application/json:
           schema:
@@ -384,43 +538,110 @@ components:
             required: [deleted]
             properties:
               deleted: { type: boolean }
+    Queues:
+      description: The queues, sorted by name.
+      content:
+        application/json:
+          schema:
+            type: object
+            required: [queues]
+            properties:
+              queues: { type: array, items: { $ref: '#/components/schemas/Queue' } }
+    Queue:
+      description: The numbers of the queue.
+      content:
+        application/json:
+          schema: { $ref: '#/components/schemas/Queue' }
+    Workers:
+      description: The workers, as they describe themselves.
+      content:
+        application/json:
+          schema:
+            type: object
+            required: [workers]
+            properties:
+              workers: { type: array, items: { $ref: '#/components/schemas/Worker' } }
     Pushed:
-      description: The id of the task.
+      description: The id of the task, and whether this push has added it.
       content:
         application/json:
           schema:
             type: object
-            required: [id]
+            required: [id, is_new]
             properties:
               id: { type: string }
+              is_new: { type: boolean }
+    Mapped:
+      description: The outcome of each input.
+      content:
+        application/json:
+          schema:
+            type: object
+            required: [results]
+            properties:
+              results: { type: array, items: { $ref: '#/components/schemas/Outcome' } }
+    Tasks:
+      description: Waiting and scheduled tasks in the order in which they will run, and finished ones from the oldest.
+      content:
+        application/json:
+          schema:
+            type: object
+            required: [tasks]
+            properties:
+              tasks: { type: array, items: { $ref: '#/components/schemas/Task' } }
     Task:
-      description: A claimed task.
+      description: What is known about the task.
       content:
         application/json:
-          schema:
-            type: object
-            required: [id, task, claim]
-            properties:
-              id: { type: string }
-              task: { $ref: '#/components/schemas/Field' }
-              claim: { type: string }
-    Result:
-      description: A finished task with its `result`, or a failed one with its last `error`.
+          schema: { $ref: '#/components/schemas/Task' }
+    Finished:
+      description: One JSON object on each line, beginning with `started`. The event `error` has the fields of an error, and ends the stream unless it concerns only one task.
       content:
-        application/json:
+        application/x-ndjson:
           schema:
             type: object
-            required: [id, task, claim]
+            required: [event]
             properties:
+              event: { enum: [started, done, failed, error] }
               id: { type: string }
               task: { $ref: '#/components/schemas/Field' }
               result: { $ref: '#/components/schemas/Field' }
               error: { type: string }
+    Result:
+      description: The result of the task.
+      content:
+        application/json:
+          schema:
+            type: object
+            required: [result]
+            properties:
+              result: { $ref: '#/components/schemas/Field' }
+    Changed:
+      description: Whether the state of the task allowed the change.
+      content:
+        application/json:
+          schema:
+            type: object
+            required: [changed]
+            properties:
+              changed: { type: boolean }
+    Claimed:
+      description: A claimed task. Attempts are counted from 1.
+      content:
+        application/json:
+          schema:
+            type: object
+            required: [id, task, attempt, claim]
+            properties:
+              id: { type: string }
+              task: { $ref: '#/components/schemas/Field' }
+              attempt: { type: integer }
               claim: { type: string }
     Error:
       description: >-
-        The kinds and their statuses are invalid 400, unauthorized 401, refused 403, no_such_path 404, wrong_method 405,
-        conflict 409, queue_closed 409, claim_lost 410, too_large 413, unreadable 422, failed 500, no_quorum 503, timeout 504.
+        The kinds and their statuses are invalid 400, unauthorized 401, refused 403, no_such_path 404, no_such_task 404,
+        wrong_method 405, conflict 409, claim_lost 410, too_large 413, unreadable 422, task_failed 424, failed 500,
+        no_quorum 503, stopping 503, timeout 504, unfinished 504.
       content:
         application/json:
           schema:
@@ -428,8 +649,8 @@ components:
             required: [kind, message, may_take_effect]
             properties:
               kind:
-                enum: [invalid, unauthorized, refused, no_such_path, wrong_method, conflict, queue_closed, claim_lost,
-                       too_large, unreadable, failed, no_quorum, timeout]
+                enum: [invalid, unauthorized, refused, no_such_path, no_such_task, wrong_method, conflict, claim_lost,
+                       too_large, unreadable, task_failed, failed, no_quorum, stopping, timeout, unfinished]
               message: { type: string }
               may_take_effect: { type: boolean, description: Whether the operation may have taken effect or may still do so. }
   schemas:
@@ -470,6 +691,75 @@ components:
       properties:
         tuple: { anyOf: [{ $ref: '#/components/schemas/Tuple' }, { type: 'null' }] }
         author: { anyOf: [{ $ref: '#/components/schemas/Author' }, { type: 'null' }] }
+    State: { enum: [blocked, scheduled, waiting, running, done, failed] }
+    Priority: { enum: [low, normal, high] }
+    Queue:
+      description: The numbers of workers, and of tasks in each state.
+      type: object
+      required: [name, workers, blocked, scheduled, waiting, running, done, failed]
+      properties:
+        name: { type: string }
+        workers: { type: integer }
+        blocked: { type: integer }
+        scheduled: { type: integer }
+        waiting: { type: integer }
+        running: { type: integer }
+        done: { type: integer }
+        failed: { type: integer }
+        hint: { type: [string, 'null'], description: 'Names a similar queue, if this name may be mistyped.' }
+    Worker:
+      description: A worker, with its numbers of finished inputs and of failed attempts.
+      type: object
+      required: [queue, name, host, slots, finished, failed]
+      properties:
+        queue: { type: string }
+        name: { type: string }
+        host: { type: string }
+        slots: { type: integer }
+        finished: { type: integer }
+        failed: { type: integer }
+    Outcome:
+      description: A `result`, or the last `error` of a failed task.
+      type: object
+      properties:
+        result: { $ref: '#/components/schemas/Field' }
+        error: { type: string }
+    Task:
+      description: Times are Unix seconds, by the clocks of the submitter and the workers.
+      type: object
+      required: [id, state, priority, task, inputs, submitter, attempts, lost_claims, worker, author, pushed, due, duration, errors, report, after]
+      properties:
+        id: { type: string }
+        state: { $ref: '#/components/schemas/State' }
+        priority: { $ref: '#/components/schemas/Priority' }
+        task: { anyOf: [{ $ref: '#/components/schemas/Field' }, { type: 'null' }], description: 'The input, unless it is large.' }
+        inputs: { type: integer, description: 'More than 1 for a batch of `map`.' }
+        submitter: { $ref: '#/components/schemas/Author' }
+        attempts: { type: integer }
+        lost_claims: { type: integer, description: How often a worker stopped responding. }
+        worker: { type: [string, 'null'] }
+        author: { anyOf: [{ $ref: '#/components/schemas/Author' }, { type: 'null' }], description: 'The client that holds the claim or has delivered the result.' }
+        pushed: { type: number }
+        due: { type: [number, 'null'] }
+        duration: { type: [number, 'null'], description: Seconds of the latest attempt. }
+        errors: { type: array, items: { type: string }, description: 'The errors of the last ten attempts, the latest last.' }
+        report: { type: string }
+        after: { type: array, items: { type: string }, description: 'The first of the unfinished dependencies.' }
+    Attempts:
+      description: How often the task may fail. The default is 3.
+      type: [integer, 'null']
+      minimum: 1
+      maximum: 4294967295
+    Backoff:
+      description: Seconds between the first two attempts. The default is 3. The delay doubles with each further failure.
+      type: [number, 'null']
+      minimum: 0
+      maximum: 1000000000
+    TimeLimit:
+      description: Seconds after which an attempt fails.
+      type: [number, 'null']
+      minimum: 0.1
+      maximum: 1000000000
     Timeout:
       description: Seconds, including the wait for a match or a task. By default, that wait is unlimited.
       type: [number, 'null']
@@ -481,7 +771,7 @@ components:
       minimum: 0.1
       maximum: 1000000000
     Lease:
-      description: Seconds until the claim ends, unless the caller renews it. The default is 60.
+      description: Seconds until the claim is lost, unless the caller renews it. The default is 60.
       type: [number, 'null']
       minimum: 0.1
       maximum: 1000000000

@@ -1,311 +1,309 @@
-//! The requests for task queues. This process sends the heartbeats of a claim. It cannot see whether the caller is alive, so the
-//! caller must renew each claim.
+//! The requests that add, show and manage tasks, and read their results.
 
-use std::collections::HashMap;
-use std::convert::Infallible;
+use std::future::ready;
 use std::num::NonZeroU32;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::sync::Arc;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
-use axum::http::StatusCode;
-use axum::response::IntoResponse;
-use axum::routing::post;
-use bts_client::Field;
-use bts_client::tasks::{Claim, ResultClaim, TaskError, Tasks};
+use axum::routing::{get, post};
+use bts_client::tasks::{
+    self, Failed, Finished, Handle, Priority, QueueInfo, TaskError, TaskInfo, TaskState, Tasks,
+};
 use bts_client::text::json::field_value;
+use bts_client::{Error, Field};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use super::json::{Answer, Empty, Kind, Problem, Seconds, answer, field_of, parse};
+use super::json::{
+    Answer, Empty, Kind, Problem, Seconds, SecondsOrZero, answer, answer_lines, field_of, parse,
+};
 use super::{Server, Shared};
-use crate::loopback::random_text;
+use crate::authors;
 
-/// The default time within which the caller must renew a claim.
-const CLAIM_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time between two checks for expired claims.
-const TICK: Duration = Duration::from_millis(200);
-/// The server drops a cached queue handle after this time without a request for a claim.
-const QUEUE_IDLE_MAX: Duration = Duration::from_secs(600);
+/// The number of tasks in a list, unless the caller names another.
+const LISTED: usize = 100;
+/// The search for a similar queue name delays the answer to a request that has timed out by at most this time.
+const HINT_TIME: Duration = Duration::from_secs(1);
 
-type Queue = Tasks<Field, Field>;
+pub(super) type Queue = Tasks<Field, Field>;
 /// The names of a space and of a queue in it.
-type Names = (String, String);
-
-#[derive(Default)]
-pub(super) struct Claims {
-    by_name: Mutex<HashMap<String, CallerClaim>>,
-    /// Cached queue handles, with the time of last use. Each handle has a background task that requeues the tasks of crashed
-    /// workers. The cache keeps it running between requests.
-    queues: Mutex<HashMap<Names, (Queue, Instant)>>,
-}
-
-struct CallerClaim {
-    held: Held,
-    duration: Duration,
-    renewed: Instant,
-}
-
-enum Held {
-    Task(Claim<Field, Field>),
-    Result(ResultClaim),
-}
+pub(super) type Names = (String, String);
+/// The names of a space and of a queue, and the id of a task.
+type TaskPath = Path<(String, String, String)>;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Push {
     task: Box<RawValue>,
+    id: Option<String>,
+    #[serde(default)]
+    priority: Priority,
+    delay: Option<SecondsOrZero>,
     #[serde(default)]
     after: Vec<String>,
+    attempts: Option<NonZeroU32>,
+    backoff: Option<SecondsOrZero>,
+    time_limit: Option<Seconds>,
+    keep_results: Option<SecondsOrZero>,
+    timeout: Option<Seconds>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Map {
+    tasks: Vec<Box<RawValue>>,
+    attempts: Option<NonZeroU32>,
+    backoff: Option<SecondsOrZero>,
+    time_limit: Option<Seconds>,
     timeout: Option<Seconds>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Wait {
-    #[serde(rename = "lease")]
-    claim_timeout: Option<Seconds>,
     timeout: Option<Seconds>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Work {
-    #[serde(rename = "lease")]
-    claim_timeout: Option<Seconds>,
-    timeout: Option<Seconds>,
-    attempts: Option<NonZeroU32>,
+struct List {
+    state: TaskState,
+    limit: Option<usize>,
 }
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Deliver {
-    result: Box<RawValue>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Fail {
-    error: String,
+struct Results {
+    #[serde(default)]
+    follow: bool,
 }
 
 pub(super) fn routes() -> Router<Arc<Server>> {
+    let queue = |rest: &str| format!("/spaces/{{space}}/queues/{{queue}}{rest}");
     Router::new()
-        .route("/spaces/{space}/queues/{queue}/push", post(push))
-        .route("/spaces/{space}/queues/{queue}/close", post(close))
-        .route("/spaces/{space}/queues/{queue}/claim", post(claim))
-        .route("/spaces/{space}/queues/{queue}/result", post(result))
-        .route("/claims/{claim}/renew", post(renew))
-        .route("/claims/{claim}/deliver", post(deliver))
-        .route("/claims/{claim}/fail", post(fail))
-        .route("/claims/{claim}/confirm", post(confirm))
+        .route("/spaces/{space}/queues", get(queues))
+        .route("/spaces/{space}/workers", get(workers))
+        .route(&queue(""), get(counts).delete(clear))
+        .route(&queue("/push"), post(push))
+        .route(&queue("/map"), post(map))
+        .route(&queue("/list"), post(list))
+        .route(&queue("/results"), post(results))
+        .route(&queue("/retry"), post(retry_failed))
+        .route(&queue("/tasks/{id}"), get(show).delete(remove))
+        .route(&queue("/tasks/{id}/wait"), post(wait))
+        .route(&queue("/tasks/{id}/cancel"), post(cancel))
+        .route(&queue("/tasks/{id}/retry"), post(retry))
 }
 
-async fn push(State(server): Shared, Path((space, queue)): Path<Names>, body: Bytes) -> Answer {
-    let Push {
-        task,
-        after,
-        timeout,
-    } = parse(&body)?;
-    let queue: Queue = server.space(&space, timeout, None)?.tasks(&queue);
-    let options = bts_client::tasks::Push::default().after(after);
-    answer(json!({ "id": queue.push_with(field_of(&task)?, options).await? }))
+/// Waits for workers or tasks. After the timeout, drops the future, and fails with a message that begins with `what`.
+pub(super) async fn within<T>(
+    queue: &Queue,
+    timeout: Option<Seconds>,
+    what: &str,
+    future: impl Future<Output = Result<T, TaskError>>,
+) -> Result<T, Problem> {
+    let after = timeout.map_or(Duration::MAX, |it| it.0);
+    if let Ok(ended) = tokio::time::timeout(after, future).await {
+        return Ok(ended?);
+    }
+    let hint = tokio::time::timeout(after.min(HINT_TIME), queue.hint()).await;
+    let advice = hint.ok().flatten().unwrap_or("try again".into());
+    Err(Kind::Timeout.because(format!("{what} within {after:?}: {advice}")))
 }
 
-async fn close(State(server): Shared, Path((space, queue)): Path<Names>, body: Bytes) -> Answer {
+async fn queues(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
     let Empty {} = parse(&body)?;
-    let queue: Queue = server.space(&space, None, None)?.tasks(&queue);
-    queue.close().await?;
-    answer(json!({}))
+    let queues = server.space(&space, None, None)?.queues().await?;
+    answer(json!({ "queues": queues.iter().map(show_queue).collect::<Value>() }))
 }
 
-async fn claim(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
-    let Work {
-        claim_timeout,
-        timeout,
-        attempts,
-    } = parse(&body)?;
-    let mut queue = shared_queue(&server, names)?;
+async fn workers(State(server): Shared, Path(space): Path<String>, body: Bytes) -> Answer {
+    let Empty {} = parse(&body)?;
+    answer(json!({ "workers": server.space(&space, None, None)?.workers().await? }))
+}
+
+async fn counts(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
+    let Empty {} = parse(&body)?;
+    let queue = server.queue(&names, None)?;
+    let mut shown = show_queue(&queue.info().await?);
+    shown["hint"] = queue.hint().await.into();
+    answer(shown)
+}
+
+async fn clear(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
+    let Empty {} = parse(&body)?;
+    answer(json!({ "count": server.queue(&names, None)?.clear().await? }))
+}
+
+async fn retry_failed(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
+    let Empty {} = parse(&body)?;
+    answer(json!({ "count": server.queue(&names, None)?.retry_failed().await? }))
+}
+
+async fn push(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
+    let push: Push = parse(&body)?;
+    let queue = server.queue(&names, push.timeout)?;
+    let mut queue = with_limits(queue, push.attempts, push.backoff, push.time_limit);
+    if let Some(time) = push.keep_results {
+        queue = queue.keep_results(time.0);
+    }
+    let mut options = tasks::Push::default()
+        .priority(push.priority)
+        .delay(push.delay.map_or(Duration::ZERO, |it| it.0))
+        .after(push.after);
+    if let Some(id) = push.id {
+        options = options.id(id);
+    }
+    let task = queue.push_with(field_of(&push.task)?, options).await?;
+    answer(json!({ "id": task.id(), "is_new": task.is_new() }))
+}
+
+async fn map(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
+    let map: Map = parse(&body)?;
+    let queue = server.queue(&names, None)?;
+    let queue = with_limits(queue, map.attempts, map.backoff, map.time_limit);
+    let inputs = map.tasks.iter().map(|it| field_of(it));
+    let inputs = inputs.collect::<Result<Vec<_>, _>>()?;
+    let all = async {
+        let (mut running, mut results) = (queue.map(inputs).await?, Vec::new());
+        while let Some(result) = running.next().await? {
+            results.push(show_result(result));
+        }
+        Ok(results)
+    };
+    let what = "the map was cancelled, because it has not finished";
+    let results = within(&queue, map.timeout, what, all).await;
+    answer(json!({ "results": results.map_err(Problem::with_possible_effect)? }))
+}
+
+async fn list(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
+    let List { state, limit } = parse(&body)?;
+    let listed = server.queue(&names, None)?.list(state);
+    let listed = listed.take(limit.unwrap_or(LISTED));
+    let shown = listed.map_ok(|task| show_task(&server, &task));
+    answer(json!({ "tasks": shown.try_collect::<Vec<_>>().await? }))
+}
+
+async fn results(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
+    let Results { follow } = parse(&body)?;
+    let queue = server.queue(&names, None)?;
+    let results = match follow {
+        true => queue.follow().await?,
+        false => queue.results(),
+    };
+    let line = |finished: Result<Finished<Field, Field>, Error>| {
+        let (event, mut line) = match finished {
+            Ok(Finished { id, task, result }) => {
+                let event = if result.is_ok() { "done" } else { "failed" };
+                let mut line = show_result(result);
+                (line["id"], line["task"]) = (id.into(), field_value(&task));
+                (event, line)
+            }
+            Err(error) => ("error", json!(Problem::from(error))),
+        };
+        line["event"] = event.into();
+        line
+    };
+    let started = stream::once(ready(json!({ "event": "started" })));
+    answer_lines(started.chain(results.map(line)))
+}
+
+async fn show(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
+    let Empty {} = parse(&body)?;
+    answer(show_task(&server, &server.task(path, None)?.info().await?))
+}
+
+async fn wait(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
+    let Wait { timeout } = parse(&body)?;
+    answer(show_result(Ok(server.task(path, timeout)?.wait().await?)))
+}
+
+async fn remove(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
+    let Empty {} = parse(&body)?;
+    answer(json!({ "changed": server.task(path, None)?.remove().await? }))
+}
+
+async fn cancel(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
+    let Empty {} = parse(&body)?;
+    answer(json!({ "changed": server.task(path, None)?.cancel().await? }))
+}
+
+async fn retry(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
+    let Empty {} = parse(&body)?;
+    answer(json!({ "changed": server.task(path, None)?.retry().await? }))
+}
+
+impl Server {
+    pub(super) fn queue(&self, names: &Names, timeout: Option<Seconds>) -> Result<Queue, Problem> {
+        Ok(self.space(&names.0, timeout, None)?.tasks(&names.1))
+    }
+
+    fn task(&self, path: TaskPath, timeout: Option<Seconds>) -> Result<Handle<Field>, Problem> {
+        let Path((space, queue, id)) = path;
+        Ok(self.queue(&(space, queue), timeout)?.task(id))
+    }
+}
+
+fn with_limits(
+    mut queue: Queue,
+    attempts: Option<NonZeroU32>,
+    backoff: Option<SecondsOrZero>,
+    time_limit: Option<Seconds>,
+) -> Queue {
     if let Some(attempts) = attempts {
         queue = queue.attempts(attempts.get());
     }
-    let next = async {
-        tokio::select! {
-            claim = queue.claim() => claim.map(Some),
-            done = queue.wait_until_done() => done.map(|()| None),
-        }
+    if let Some(delay) = backoff {
+        queue = queue.backoff(delay.0);
+    }
+    if let Some(limit) = time_limit {
+        queue = queue.time_limit(limit.0);
+    }
+    queue
+}
+
+fn show_result(result: Result<Field, Failed>) -> Value {
+    match result {
+        Ok(result) => json!({ "result": field_value(&result) }),
+        Err(failed) => json!({ "error": failed.to_string() }),
+    }
+}
+
+fn show_queue(queue: &QueueInfo) -> Value {
+    let mut shown = json!({ "name": queue.name, "workers": queue.workers });
+    for state in TaskState::ALL {
+        shown[state.name()] = queue.count(state).into();
+    }
+    shown
+}
+
+fn show_task(server: &Server, task: &TaskInfo) -> Value {
+    let unix = |time: SystemTime| {
+        time.duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs_f64()
     };
-    let Some(claim) = within(timeout, next).await? else {
-        return Ok(StatusCode::NO_CONTENT.into_response());
-    };
-    let shown = json!({ "id": claim.id(), "task": field_value(claim.task()) });
-    server
-        .claims
-        .register(Held::Task(claim), claim_timeout, shown)
-}
-
-async fn result(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
-    let Wait {
-        claim_timeout,
-        timeout,
-    } = parse(&body)?;
-    let queue = shared_queue(&server, names)?;
-    let Some((finished, claim)) = within(timeout, queue.claim_result()).await? else {
-        return Ok(StatusCode::NO_CONTENT.into_response());
-    };
-    let mut shown = json!({ "id": finished.id, "task": field_value(&finished.task) });
-    match finished.result {
-        Ok(result) => shown["result"] = field_value(&result),
-        Err(failed) => shown["error"] = failed.to_string().into(),
-    }
-    server
-        .claims
-        .register(Held::Result(claim), claim_timeout, shown)
-}
-
-async fn renew(State(server): Shared, Path(claim): Path<String>, body: Bytes) -> Answer {
-    let Empty {} = parse(&body)?;
-    let mut by_name = lock(&server.claims.by_name);
-    by_name.get_mut(&claim).ok_or_else(lost)?.renewed = Instant::now();
-    answer(json!({}))
-}
-
-async fn deliver(State(server): Shared, Path(claim): Path<String>, body: Bytes) -> Answer {
-    let result = field_of(&parse::<Deliver>(&body)?.result)?;
-    let claim = server.claims.remove(claim, Held::task)?;
-    complete(async move { claim.deliver(&result).await }).await
-}
-
-async fn fail(State(server): Shared, Path(claim): Path<String>, body: Bytes) -> Answer {
-    let Fail { error } = parse(&body)?;
-    let claim = server.claims.remove(claim, Held::task)?;
-    complete(async move { claim.fail(&error).await }).await
-}
-
-async fn confirm(State(server): Shared, Path(claim): Path<String>, body: Bytes) -> Answer {
-    let Empty {} = parse(&body)?;
-    let claim = server.claims.remove(claim, Held::result)?;
-    complete(claim.confirm()).await
-}
-
-impl Held {
-    fn task(self) -> Result<Claim<Field, Field>, Box<Self>> {
-        match self {
-            Self::Task(claim) => Ok(claim),
-            other => Err(other.into()),
-        }
-    }
-
-    fn result(self) -> Result<ResultClaim, Box<Self>> {
-        match self {
-            Self::Result(claim) => Ok(claim),
-            other => Err(other.into()),
-        }
-    }
-
-    /// Records a failed attempt for a task, or returns a result to its queue.
-    async fn fail_or_abandon(self) {
-        // If this fails, the claim is already lost, or it will expire after the heartbeat timeout.
-        let _ = match self {
-            Self::Task(claim) => claim.fail("the worker did not renew its lease").await,
-            Self::Result(claim) => claim.abandon().await,
-        };
-    }
-}
-
-impl Claims {
-    /// Registers a claim, and adds its name to the answer.
-    fn register(&self, held: Held, claim_timeout: Option<Seconds>, mut shown: Value) -> Answer {
-        let (name, duration) = (
-            random_text(),
-            claim_timeout.map_or(CLAIM_TIMEOUT, |it| it.0),
-        );
-        shown["claim"] = name.as_str().into();
-        lock(&self.by_name).insert(
-            name,
-            CallerClaim {
-                held,
-                duration,
-                renewed: Instant::now(),
-            },
-        );
-        answer(shown)
-    }
-
-    /// Removes a claim and returns it. If `pick` refuses the claim because it is of the other kind, the claim stays registered.
-    fn remove<T>(
-        &self,
-        name: String,
-        pick: fn(Held) -> Result<T, Box<Held>>,
-    ) -> Result<T, Problem> {
-        let mut by_name = lock(&self.by_name);
-        let CallerClaim {
-            held,
-            duration,
-            renewed,
-        } = by_name.remove(&name).ok_or_else(lost)?;
-        pick(held).map_err(|held| {
-            by_name.insert(
-                name,
-                CallerClaim {
-                    held: *held,
-                    duration,
-                    renewed,
-                },
-            );
-            Kind::Invalid.because("use `deliver` or `fail` for a task, and `confirm` for a result")
-        })
-    }
-
-    /// Ends the claims that were not renewed in time, and drops idle queue handles.
-    pub(super) async fn expire(&self) -> Infallible {
-        loop {
-            tokio::time::sleep(TICK).await;
-            for (_, expired) in
-                lock(&self.by_name).extract_if(|_, it| it.renewed.elapsed() > it.duration)
-            {
-                tokio::spawn(expired.held.fail_or_abandon());
-            }
-            lock(&self.queues).retain(|_, (_, used)| used.elapsed() < QUEUE_IDLE_MAX);
-        }
-    }
-}
-
-fn shared_queue(server: &Server, names: Names) -> Result<Queue, Problem> {
-    let new = server.space(&names.0, None, None)?.tasks(&names.1);
-    let mut queues = lock(&server.claims.queues);
-    let (queue, used) = queues.entry(names).or_insert((new, Instant::now()));
-    *used = Instant::now();
-    Ok(queue.clone())
-}
-
-async fn within<T>(
-    timeout: Option<Seconds>,
-    next: impl Future<Output = Result<T, TaskError>>,
-) -> Result<T, Problem> {
-    let after = timeout.map_or(Duration::MAX, |it| it.0);
-    let ended = tokio::time::timeout(after, next).await;
-    Ok(ended.map_err(|_| {
-        Kind::Timeout.because(format!("nothing was claimed within {after:?}: try again"))
-    })??)
-}
-
-/// Ends a claim, even if the caller disconnects meanwhile.
-async fn complete(end: impl Future<Output = Result<(), TaskError>> + Send + 'static) -> Answer {
-    tokio::spawn(end)
-        .await
-        .map_err(|error| Kind::Failed.because(error))??;
-    answer(json!({}))
-}
-
-fn lost() -> Problem {
-    Kind::ClaimLost
-        .because("the claim is unknown, has ended, or was not renewed in time: claim again")
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+    json!({
+        "id": task.id,
+        "state": task.state,
+        "priority": task.priority,
+        "task": task.input.as_ref().map(field_value),
+        "inputs": task.inputs,
+        "submitter": authors::json(&server.client, task.submitter),
+        "attempts": task.attempts,
+        "lost_claims": task.lost_claims,
+        "worker": task.worker,
+        "author": task.author.map(|key| authors::json(&server.client, key)),
+        "pushed": unix(task.pushed),
+        "due": task.due.map(unix),
+        "duration": task.duration.map(|it| it.as_secs_f64()),
+        "errors": task.errors,
+        "report": task.report,
+        "after": task.after,
+    })
 }
