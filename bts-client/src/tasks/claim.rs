@@ -17,7 +17,6 @@ use super::queue::Stored;
 use super::task::{LOST_BEFORE_ALONE, Limits, OUTPUT_BYTES_MAX, Task};
 use super::worker::{Shared, Turn};
 use crate::access::now_ms;
-use crate::access::{millis, now_ms};
 use crate::error::Error;
 use crate::tuple::{Field, Tuple};
 use crate::value::{shortened, to_field};
@@ -294,7 +293,6 @@ impl HeldState {
 
     async fn deliver(&self, mut output: Field) -> Result<(), TaskError> {
         let (queue, limits, report) = (self.worker.queue(), self.limits(), self.job.reported());
-        let took_ms = millis(self.job.elapsed());
         let is_kept = limits.keep_ms != Some(0) || self.claimed.task.spec.owner.is_some();
         if !is_kept {
             output = false.into();
@@ -321,8 +319,6 @@ impl HeldState {
         let done = |mut task: Task| {
             // `map` needs the settings of the worker for the inputs that have failed.
             task.spec.limits = task.spec.batch.map_or(task.spec.limits, |_| limits);
-            // `map` sizes its batches by this duration, so it must not include the round trips of the claim and the upload.
-            task.notes.started = Some(now_ms().saturating_sub(took_ms));
             task.done(output.clone(), &report, limits)
         };
         let delivered = self.apply(true, done).await;

@@ -66,16 +66,12 @@ impl Job {
 
     /// Returns whether a function that runs a batch should return the outcomes that it has, instead of beginning the next input.
     pub fn should_yield(&self) -> bool {
-        self.is_stopped() || self.0.worker.is_stopping() || self.elapsed() > BATCH_TIME
+        self.is_stopped() || self.0.worker.is_stopping() || self.0.claimed.elapsed() > BATCH_TIME
     }
 
     /// Ends the attempt. Returns false if it had ended before.
     pub(super) fn stop(&self) -> bool {
         !self.0.is_stopped.send_replace(true)
-    }
-
-    pub(super) fn elapsed(&self) -> Duration {
-        self.0.claimed.elapsed()
     }
 
     pub(super) fn reported(&self) -> String {
