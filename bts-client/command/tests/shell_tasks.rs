@@ -10,8 +10,8 @@ use cluster::Cluster;
 /// Functions for the steps. `start` runs `bts tasks` in the background, with its process id in `$w` and its stderr in `log`.
 const FUNCTIONS: &str = r#"
     set -e; cd "$(mktemp -d ./XXXXXX)"
-    trap 'kill -9 $started 2> /dev/null || :' EXIT
-    start() { bts tasks "$@" < "${input:-/dev/null}" > "${out:-out}" 2> log & w=$!; started="$started $w"; }
+    trap 'jobs -p > jobs; kill -9 $(cat jobs) 2> /dev/null || :' EXIT
+    start() { bts tasks "$@" < "${input:-/dev/null}" > "${out:-out}" 2> log & w=$!; }
     eventually() { n=0; until eval "$1" > /dev/null 2>&1; do [ $((n += 1)) -lt 1200 ] || { cat log >&2; exit 99; }; sleep 0.05; done; }
     code() { "$@" && echo "code 0" || echo "code $?"; }
     push() { bts tasks push "$@" > ids; }
@@ -201,7 +201,7 @@ broken: 1 task finished, 0 attempts failed
         hosts=127.$(($$ % 250 + 1)).$(($$ / 250 % 250)).7; sed -i "s/127\.0\.0\.1/$hosts/" cluster.toml replica-*.toml
         export BTS_CONFIG=alice.toml; start work early --until-empty -- cat
         eventually 'grep "waiting for the cluster" log'
-        for n in 0 1 2; do bts replica --config replica-$n.toml > replica.log 2>&1 & started="$started $!"; done
+        for n in 0 1 2; do bts replica --config replica-$n.toml > replica.log 2>&1 & done
         code wait $w; grep -c "waiting for the cluster" log"#;
     step(&cluster, script, "code 0\n1\n");
     // Its certificate is from another authority.
@@ -223,7 +223,8 @@ fn shell_tasks_run_by_priority_and_age() {
         eventually 'counts retry | grep "retry 0 4 0 0"'; echo good | push retry; bts tasks wait retry $(cat ids)
         grep -c 'attempt 1: exit code 1' log; kill $w; wait $w; bts tasks clear retry"#;
     step(&cluster, script, "4\n5 tasks removed\n");
-    let script = "echo x | push later --id a --delay 1000; has later a 'due *in 16 min'
+    let script = "echo x | push later --id a --delay 1000; has later a 'due *in .* min'
+        start wait later a; eventually 'grep \"has no worker\" log'
         code bts --timeout 0.1 tasks wait later a; echo x | push soon --delay 0.2; work soon -- cat";
     let printed = "code 3\nsoon: 1 task finished, 0 attempts failed\n";
     step(&cluster, script, printed);

@@ -3,7 +3,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use bts_client::tasks::{Failed, Finished, TaskError};
+use bts_client::tasks::{Failed, Finished, QueueInfo, TaskError, TaskState};
 use bts_client::text::escape_json;
 use bts_client::{Error, Field};
 use futures_util::{FutureExt, StreamExt, stream};
@@ -24,7 +24,9 @@ pub(super) async fn wait(queue: &Queue, ids: &[String], output: &Output) -> Resu
     let mut results = stream::iter(ids).map(wait).buffered(CONCURRENT);
     let note = async {
         tokio::time::sleep(QUIET_TIME).await;
-        if queue.info().await.is_ok_and(|it| it.workers == 0) {
+        let finished = |it: &QueueInfo| it.count(TaskState::Done) + it.count(TaskState::Failed);
+        let is_stuck = |it: QueueInfo| it.workers == 0 && finished(&it) < it.total();
+        if queue.info().await.is_ok_and(is_stuck) {
             output.message(&no_worker_note(queue).await);
         }
     };
