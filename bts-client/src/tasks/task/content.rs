@@ -3,6 +3,7 @@
 use bts_core::codec::encoded_len;
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::expiry::{Expiry, Patch};
+use bts_core::limits::PATCH_OVERHEAD_BYTES;
 use bts_core::rank::Rank;
 use bts_core::template::{Pattern, Template};
 
@@ -27,8 +28,9 @@ pub(in crate::tasks) const OUTPUT_BYTES_MAX: usize = 16 * 1024;
 pub(in crate::tasks) const WINDOW_BYTES_MAX: usize = 6 * 1024;
 const SHORT_BYTES_MAX: usize = 1024;
 /// The parts that change from state to state are padded to this length. So the steps of a task with a short result do not lengthen
-/// it, and a queue can be emptied even if quotas or disks are full.
-const PADDED_BYTES: usize = 400;
+/// it, and a queue can be emptied even if quotas or disks are full. An expiry drops the patch, so the claim that follows it
+/// needs about 200 free bytes.
+const PADDED_BYTES: usize = 544;
 /// The bytes of a quota that a finished task uses besides its fields: the overhead of a content, and the decision that wrote it.
 const OVERHEAD_BYTES: u64 = 3 * 1024;
 
@@ -126,7 +128,9 @@ impl Task {
         let mut notes = json(&self.notes);
         let size = Field::from(self.size(notes.len()));
         let timers = (&attributes.expiry, &attributes.patch, attributes.rank);
-        let used = encoded_len(&(&phase, &state, &size, &self.output, timers)) + notes.len();
+        let used = encoded_len(&(&phase, &state, &size, &self.output, timers))
+            + notes.len()
+            + patch_overhead(&attributes);
         let padded = PADDED_BYTES + encoded_len(&self.end_with_owner());
         // The notes of a task without a worker are so long that their length takes the most bytes, so no step adds to these.
         notes.extend(std::iter::repeat_n(' ', padded.saturating_sub(used)));
@@ -243,6 +247,15 @@ impl Notes {
             && json(&self.window).len() <= WINDOW_BYTES_MAX + 2
             && json(&(&self.errors, &self.report)).len() <= texts + super::REPORT_BYTES
     }
+}
+
+/// Returns the bytes that replicas charge for a patch besides its encoding.
+pub(super) fn patch_overhead(attributes: &Attributes) -> usize {
+    let parts = attributes
+        .patch
+        .as_ref()
+        .map_or(0, |it| 1 + it.fields.len());
+    parts * PATCH_OVERHEAD_BYTES as usize
 }
 
 fn rank(tier: u8, place: u64) -> Rank {
