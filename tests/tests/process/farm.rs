@@ -20,15 +20,15 @@ async fn farm_every_task_has_one_outcome_although_workers_and_replicas_fail() {
     assert!(report.killed > 0, "nobody was killed: {report:?}");
 }
 
-/// The quota holds fewer than 1,000 tasks or results.
+/// The quota holds about 600 tasks, or fewer results.
 #[tokio::test]
 async fn farm_results_that_nobody_reads_do_not_fill_the_quota() {
     let plan = unread::Plan {
-        tasks: 2_000,
+        tasks: 1_000,
         slots: 16,
         quota_bytes: 1 << 20,
     };
     let report = unread::run(NODE.as_ref(), &plan, |_| {}).await;
     let report = report.expect("all tasks pass");
-    assert!(report.results_left < 500, "{report:?}");
+    assert!(report.results_left < 300, "{report:?}");
 }

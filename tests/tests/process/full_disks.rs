@@ -58,9 +58,7 @@ async fn push_tasks(space: &Space) -> Vec<Handle<u64>> {
 
 /// Runs the tasks, of which one fails at first. Then reads and removes their results.
 async fn empty_queue(space: &Space, tasks: Vec<Handle<u64>>) {
-    let queue = space
-        .tasks::<u64, u64>("squares")
-        .backoff(Duration::from_millis(50));
+    let queue = space.tasks::<u64, u64>("squares").backoff(Duration::ZERO);
     let square = async |number: u64, job: Job| match (number, job.attempt()) {
         (7, 1) => Err("not yet"),
         _ => Ok(number * number),
