@@ -7,6 +7,7 @@ import json
 import os
 import re
 import shutil
+import socket
 import subprocess
 import sys
 import tempfile
@@ -26,6 +27,8 @@ def bts(*arguments):
 
 def picture(page, name):
     if PICTURES:
+        page.mouse.move(0, 0)
+        page.evaluate("scrollTo(0, 0)")
         page.screenshot(path=PICTURES / name, full_page=True, animations="disabled")
 
 
@@ -37,11 +40,12 @@ def expect_progress(page):
     """Waits until more tasks were written, and checks that none was lost or duplicated."""
     read = "+document.getElementById('counter').textContent.match(/written ([\\d,]+)/)[1].replaceAll(',', '')"
     page.wait_for_function(f"goal => {read} >= goal", arg=page.evaluate(read) + 8)
-    expect(page.locator("#counter")).to_have_text(re.compile(r"^written [\d,]+, lost 0, duplicated 0$"))
+    expect(page.locator("#counter")).to_have_text(re.compile(r"^Demo: written [\d,]+, lost 0, duplicated 0$"))
 
 
 def tuples_authors_and_blocked_operations(page):
-    expect(page.locator("#counter")).to_have_text("written 0, lost 0, duplicated 0")
+    expect(page.locator("#queues")).to_contain_text("This space has no tasks")
+    expect(page.locator("#counter")).to_be_hidden()
     bts("--space", "notes", "out", '("note", 1)', '("note", 2, true)', f'("{ATTACK}")')
     press(page, "#spaces", "notes · 3")
     expect(page.locator("#tuples td code")).to_have_text(bts("--space", "notes", "dump").splitlines())
@@ -55,8 +59,54 @@ def tuples_authors_and_blocked_operations(page):
     expect(page.locator("#blocked td")).to_have_count(0)
 
 
+def job_of_files_with_failures(page):
+    """Hashes 300 files, of which 4 are missing at first."""
+    directory = Path("photos/2026/a-directory-with-a-rather-long-name/and-another-one").resolve()
+    directory.mkdir(parents=True)
+    files = [directory / f"IMG_{number:04}.jpg" for number in range(299)] + [directory / ATTACK]
+    missing = [files[7], files[99], files[200], files[-1]]
+    for file in set(files) - set(missing):
+        file.write_text(file.name)
+    space = [BTS, "--space", "photos"]
+    subprocess.run([*space, "tasks", "push", "hashes"], input="".join(f"{it}\n" for it in files), text=True, check=True, stdout=subprocess.DEVNULL)
+    # This tuple is as long as that of a task.
+    bts("--space", "photos", "out", str(tuple(range(12))))
+    page.locator("[data-space=photos]").click()
+    figure = lambda name: page.locator(f"#queues [data-figure={name}]")
+    expect(figure("waiting")).to_have_text("300")
+    expect(figure("workers")).to_have_text("none")
+    expect(page.locator(".task.waiting .name")).to_have_text([str(it) for it in files[:6]])
+
+    program = ["sh", "-c", 'sleep 0.05; sha256sum "$0"', "{}"]
+    worker = subprocess.Popen([*space, "tasks", "work", "hashes", "--attempts", "1", "--", *program], stderr=subprocess.DEVNULL)
+    try:
+        expect(page.locator("#workers td:nth-child(2)")).to_have_text([socket.gethostname()])
+        expect(figure("rate")).to_have_text(re.compile("[1-9]"))
+        picture(page, "job-running.png")
+        expect(figure("done")).to_have_text("296")
+        expect(page.locator("#failed .error")).to_contain_text(["No such file"] * 4)
+        expect(page.locator("#failed")).to_contain_text(ATTACK)
+        expect(page.locator("#tuples td code")).to_have_text([str(tuple(range(12)))])
+        expect(page.locator("#blocked td")).to_have_count(0)
+        picture(page, "job.png")
+        for file in missing:
+            file.write_text("found")
+        page.locator(".task.failed", has_text=missing[0].name).get_by_role("button").click()
+        expect(figure("done")).to_have_text("297")
+        expect(figure("failed")).to_have_text("3")
+        press(page, "#queue", "Retry all")
+        expect(figure("done")).to_have_text("300")
+
+        subprocess.run([*space, "tasks", "push", "hashes", "--attempts", "2", "--backoff", "3600"], input=b"absent", check=True, stdout=subprocess.DEVNULL)
+        expect(page.locator("#failed .task.scheduled")).to_contain_text(re.compile("next in .*No such file"))
+    finally:
+        worker.terminate()
+        worker.wait()
+    page.locator("[data-space=default]").click()
+
+
 def tasks_survive_a_killed_worker(page):
-    press(page, "#demo", "Start workers and tasks")
+    press(page, "#demo", "Start the demo")
     for state in ["waiting", "running", "done"]:
         expect(page.locator(f".task.{state}").first).to_be_visible()
     expect(page.locator(".task.running", has_text="worker-1").first).to_be_visible()
@@ -71,9 +121,13 @@ def tasks_wait_without_a_quorum(page):
     expect(page.locator("#replica-0 [data-chart=latency]")).to_have_text("–")
     press(page, "#replica-1", "Stop")
     expect(page.locator("#health")).to_contain_text("No quorum")
+    expect(page.locator("#alarm")).to_contain_text("not current")
+    expect(page.locator("#job")).to_have_css("opacity", "0.45")
+    picture(page, "no-quorum.png")
     for replica in ["#replica-0", "#replica-1"]:
         press(page, replica, "Start")
     expect(page.locator(".state")).to_have_text(["up to date"] * 4)
+    expect(page.locator("#alarm")).to_be_hidden()
     expect_progress(page)
     for chart in ["latency", "throughput", "disk", "memory"]:
         expect(page.locator(f"#replica-0 [data-chart={chart}]")).to_have_text(re.compile("[1-9]"))
@@ -95,11 +149,17 @@ def liar_is_caught(page):
     expect_progress(page)
 
 
+def liar_and_stopped_replica_are_too_many(page):
+    press(page, "#replica-0", "Stop")
+    expect(page.locator("#alarm")).to_contain_text(re.compile("2 of 4 .*replica-0.*replica-3: caught lying.*may be wrong"))
+
+
 def phone_in_dark_mode(page):
     waiting = subprocess.Popen([BTS, "in", '("approval", "release-2", _)'], stderr=subprocess.DEVNULL)
     try:
         expect(page.locator("#blocked")).to_contain_text("release-2")
         expect(page.locator("#notice")).to_be_hidden()
+        expect(page.locator("#alarm")).to_be_hidden()
         picture(page, "console.png")
     finally:
         waiting.terminate()
@@ -129,14 +189,16 @@ def main():
             page.goto(started["console"])
             for test in [
                 tuples_authors_and_blocked_operations,
+                job_of_files_with_failures,
                 tasks_survive_a_killed_worker,
                 tasks_wait_without_a_quorum,
                 liar_is_caught,
                 phone_in_dark_mode,
+                liar_and_stopped_replica_are_too_many,
             ]:
                 test(page)
                 assert not problems, problems
-                print(f"{test.__name__}: ok ({page.locator('#counter').inner_text()})", flush=True)
+                print(f"{test.__name__}: ok", flush=True)
             up.terminate()
             expect(page.locator("#health")).to_contain_text("The console has stopped")
     finally:

@@ -4,7 +4,9 @@
 //! reach loopback too, so every request must contain a random token.
 
 mod overview;
+mod queues;
 mod space;
+mod text;
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -16,7 +18,7 @@ use axum::middleware::{self, Next};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{Html, IntoResponse, Response};
 use axum::routing::{get, post};
-use bts_client::Client;
+use bts_client::{Client, Space};
 use futures_util::{Stream, StreamExt, stream};
 use serde::Deserialize;
 use serde_json::Value;
@@ -80,7 +82,13 @@ struct Parameters {
     token: String,
     #[serde(default)]
     space: String,
+    #[serde(default)]
+    queue: String,
+    id: Option<String>,
 }
+
+/// The status and the text of an error.
+type Refusal = (StatusCode, String);
 
 pub(crate) async fn run(
     client: &Client,
@@ -118,6 +126,8 @@ impl Console {
         let routes = Router::new()
             .route("/", get(page))
             .route("/events", get(events))
+            .route("/queues", get(queues))
+            .route("/retry", post(retry))
             .route("/evidence.txt", get(evidence))
             .route("/press", post(press))
             .layer(middleware::from_fn_with_state(site.clone(), guard))
@@ -126,6 +136,13 @@ impl Console {
             error = overview::keep_current(&client, sender) => error.into(),
             Err(error) = axum::serve(self.listener, routes) => Failure::new(Exit::Failed, error),
         }
+    }
+}
+
+impl Site {
+    fn space(&self, given: &Parameters) -> Result<Space, Refusal> {
+        let space = self.client.space(&given.space);
+        space.map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))
     }
 }
 
@@ -160,9 +177,9 @@ async fn page(State(site): State<Arc<Site>>) -> Html<String> {
 
 /// Sends the events `overview`, `space` and `controls`. Each contains a whole state, so the page can miss any of them.
 async fn events(State(site): State<Arc<Site>>, Query(given): Query<Parameters>) -> Response {
-    let space = match site.client.space(&given.space) {
+    let space = match site.space(&given) {
         Ok(space) => space,
-        Err(error) => return (StatusCode::BAD_REQUEST, error.to_string()).into_response(),
+        Err(refusal) => return refusal.into_response(),
     };
     let event = |name| {
         move |state: Value| {
@@ -185,6 +202,26 @@ async fn events(State(site): State<Arc<Site>>, Query(given): Query<Parameters>) 
         .into_response()
 }
 
+async fn queues(
+    State(site): State<Arc<Site>>,
+    Query(given): Query<Parameters>,
+) -> Result<impl IntoResponse, Refusal> {
+    let read = queues::read(&site.client, &site.space(&given)?, &given.queue).await;
+    let read = read.map_err(|error| (StatusCode::SERVICE_UNAVAILABLE, error.to_string()))?;
+    Ok((
+        [(header::CONTENT_TYPE, "application/json")],
+        read.to_string(),
+    ))
+}
+
+async fn retry(
+    State(site): State<Arc<Site>>,
+    Query(given): Query<Parameters>,
+) -> Result<(), Refusal> {
+    let retried = queues::retry(&site.space(&given)?, &given.queue, given.id).await;
+    retried.map_err(|error| (StatusCode::CONFLICT, error.to_string()))
+}
+
 async fn evidence(State(site): State<Arc<Site>>) -> impl IntoResponse {
     let text: String = site
         .overview
@@ -197,7 +234,7 @@ async fn evidence(State(site): State<Arc<Site>>) -> impl IntoResponse {
     ([(header::CONTENT_DISPOSITION, download)], text)
 }
 
-async fn press(State(site): State<Arc<Site>>, body: String) -> Result<(), (StatusCode, String)> {
+async fn press(State(site): State<Arc<Site>>, body: String) -> Result<(), Refusal> {
     let refused = |why: String| (StatusCode::CONFLICT, why);
     let button = serde_json::from_str(&body)
         .map_err(|error| (StatusCode::BAD_REQUEST, error.to_string()))?;

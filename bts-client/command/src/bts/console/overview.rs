@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use bts_client::evidence::VerifiedEvidence;
+use bts_client::tasks::is_internal;
+use bts_client::template::Pattern;
 use bts_client::text::{escape, show_template};
 use bts_client::{
     Client, Error, PublicKey, ReplicaStatus, ReportedWaiter, SpaceName, StatusReport,
@@ -161,16 +163,21 @@ impl Charts {
     }
 }
 
-/// Returns each distinct waiter of each session, with its number of copies.
+/// Returns each distinct waiter of each session, with its number of copies. Leaves out the waiters of task queues.
 fn blocked(size: ClusterSize, reports: &[&StatusReport]) -> BTreeMap<ReportedWaiter, u64> {
     let count = |report: &&StatusReport| {
         let mut counts = BTreeMap::new();
-        for blocked in &report.blocked {
+        for blocked in report.blocked.iter().filter(|it| !is_of_a_queue(it)) {
             *counts.entry(blocked.clone()).or_default() += 1;
         }
         counts
     };
     agreed(size, reports.iter().map(count))
+}
+
+fn is_of_a_queue(waiter: &ReportedWaiter) -> bool {
+    let patterns = waiter.template.as_ref().map_or(&[][..], |it| it.patterns());
+    matches!(patterns, [Pattern::Exact(first), ..] if is_internal(first, patterns.len()))
 }
 
 /// Combines the counts that each replica reports. Leaves out the items whose agreed count is 0.

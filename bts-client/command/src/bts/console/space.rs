@@ -1,11 +1,10 @@
-//! The tuples and tasks of the space that the page shows. The client lists and verifies the tuples as `rd_all` does.
+//! The tuples of the space that the page shows, without those of task queues. The client lists and verifies them as `rd_all` does.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use bts_client::tasks::{TaskInfo, TaskState};
-use bts_client::template::Pattern;
-use bts_client::text::{escape, show_tuple};
+use bts_client::tasks::is_internal;
+use bts_client::text::show_tuple;
 use bts_client::{Authored, Client, Error, Query, Space, Template, Tuple};
 use bts_core::codec;
 use bts_core::limits::FIELDS_MAX;
@@ -14,8 +13,8 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use super::overview::Overview;
+use super::text::shorten;
 use crate::authors::short_name;
-use crate::value;
 
 /// Minimum pause between two listings.
 const PAUSE: Duration = Duration::from_millis(300);
@@ -27,8 +26,6 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(10);
 /// A listing ends after this many tuples or bytes.
 const TUPLES_MAX: usize = 1000;
 const BYTES_MAX: usize = 4 << 20;
-/// The page gets only this many leading characters of a tuple, and of a task's value, id and queue name.
-const SHOWN_CHARS_MAX: usize = 300;
 const CONCURRENT_LISTINGS: usize = 8;
 
 /// Lists a space again and again.
@@ -42,6 +39,16 @@ struct Lister {
     lengths: BTreeSet<usize>,
     next_search: Instant,
     pause: Duration,
+}
+
+#[derive(Default)]
+struct Listing {
+    tuples: Vec<Authored<Tuple>>,
+    /// The number of tuples that belong to task queues.
+    hidden: u64,
+    /// The lengths of all tuples, including the hidden ones.
+    lengths: BTreeSet<usize>,
+    is_complete: bool,
 }
 
 /// Returns the data of the events `space`: one for each listing.
@@ -76,80 +83,67 @@ impl Lister {
             true => (0..=FIELDS_MAX).collect(),
             false => self.lengths.iter().copied().collect(),
         };
-        let (tuples, is_complete) = list(&self.space, lengths).await?;
+        let listing = list(&self.space, lengths).await?;
         if is_search {
             self.next_search = Instant::now() + SEARCH_INTERVAL;
             // Always lists tuples with zero fields, so that the console notices a lost quorum even in an empty space.
             self.lengths = [0].into();
         }
-        self.lengths
-            .extend(tuples.iter().map(|it| it.value.arity()));
+        self.lengths.extend(&listing.lengths);
         if self.overview.has_changed().unwrap_or(false) {
             let overview = self.overview.borrow_and_update();
             let reported = overview
                 .spaces
                 .iter()
                 .find(|it| it.0.as_str() == self.space.name());
-            if is_complete && reported.is_some_and(|(_, count)| *count > tuples.len() as u64) {
+            let found = listing.hidden.saturating_add(listing.tuples.len() as u64);
+            if listing.is_complete && reported.is_some_and(|(_, count)| *count > found) {
                 self.next_search = Instant::now();
             }
         }
-        Ok(show(&self.client, tuples, is_complete))
+        Ok(show(&self.client, listing))
     }
 }
 
-/// Lists the tuples with these lengths. Also returns whether it has listed all of them.
-async fn list(space: &Space, lengths: Vec<usize>) -> Result<(Vec<Authored<Tuple>>, bool), Error> {
-    let of_length =
-        |length| space.rd_all_stream(Template(vec![Pattern::Any; length]).with_author());
-    let mut listed = stream::iter(lengths).flat_map_unordered(CONCURRENT_LISTINGS, of_length);
-    let (mut tuples, mut bytes) = (Vec::new(), 0);
+/// Lists the tuples with these lengths.
+async fn list(space: &Space, lengths: Vec<usize>) -> Result<Listing, Error> {
+    let (mut listing, mut templates, mut bytes) = (Listing::default(), Vec::new(), 0);
+    for length in lengths {
+        let (without_tasks, hidden) = space.templates_without_tasks(length).await?;
+        templates.extend(without_tasks);
+        listing.hidden = listing.hidden.saturating_add(hidden);
+        listing.lengths.extend((hidden > 0).then_some(length));
+    }
+    let matches = |template: Template| space.rd_all_stream(template.with_author());
+    let mut listed = stream::iter(templates).flat_map_unordered(CONCURRENT_LISTINGS, matches);
+    let mut seen = 0;
     while let Some(tuple) = listed.next().await.transpose()? {
-        if tuples.len() == TUPLES_MAX || bytes > BYTES_MAX {
-            return Ok((tuples, false));
+        if seen == TUPLES_MAX || bytes > BYTES_MAX {
+            return Ok(listing);
         }
+        seen += 1;
         bytes += codec::encoded_len(&tuple.value);
-        tuples.push(tuple);
+        let fields = tuple.value.fields();
+        listing.lengths.insert(fields.len());
+        match fields
+            .first()
+            .is_some_and(|it| is_internal(it, fields.len()))
+        {
+            true => listing.hidden = listing.hidden.saturating_add(1),
+            false => listing.tuples.push(tuple),
+        }
     }
-    Ok((tuples, true))
+    listing.is_complete = true;
+    Ok(listing)
 }
 
-fn show(client: &Client, mut listed: Vec<Authored<Tuple>>, is_complete: bool) -> Value {
-    listed
+fn show(client: &Client, mut listing: Listing) -> Value {
+    let tuples = &mut listing.tuples;
+    tuples
         .sort_unstable_by(|one, other| (&one.value, one.author).cmp(&(&other.value, other.author)));
-    let (mut tuples, mut tasks) = (Vec::new(), Vec::new());
-    for Authored { author, value } in listed {
-        let author = author.map(|key| short_name(client, key));
-        let Some(task) = TaskInfo::from_tuple(&value) else {
-            tuples.push(json!({ "text": shorten(&show_tuple(&value)), "author": author }));
-            continue;
-        };
-        let state = match task.state {
-            TaskState::Blocked { .. } | TaskState::Waiting => "waiting",
-            TaskState::Running { .. } => "running",
-            TaskState::Finished => "done",
-            TaskState::Failed => "failed",
-        };
-        let shown = json!({
-            "id": shorten(&task.id),
-            "queue": shorten(&task.queue),
-            "text": shorten(&value::show(&task.task)),
-            "state": state,
-            "restarts": task.lost_claims,
-            "author": author,
-        });
-        tasks.push((task.id, shown));
-    }
-    // Ids begin with the time, so the oldest task comes first. Two tuples with one id both stay, because one may be forged.
-    tasks.sort_by(|one, other| one.0.cmp(&other.0));
-    let tasks: Value = tasks.into_iter().map(|(_, shown)| shown).collect();
-    json!({ "tuples": tuples, "tasks": tasks, "complete": is_complete })
-}
-
-/// Returns the beginning of a text, without characters that could mislead a reader.
-fn shorten(text: &str) -> String {
-    match text.char_indices().nth(SHOWN_CHARS_MAX) {
-        Some((end, _)) => escape(&text[..end]) + "…",
-        None => escape(text),
-    }
+    let show = |tuple: &Authored<Tuple>| {
+        let author = tuple.author.map(|key| short_name(client, key));
+        json!({ "text": shorten(&show_tuple(&tuple.value)), "author": author })
+    };
+    json!({ "tuples": tuples.iter().map(show).collect::<Value>(), "complete": listing.is_complete })
 }

@@ -1,0 +1,113 @@
+//! The queues and workers of a space, and the first tasks of one queue. The cost does not depend on the number of tasks.
+
+use std::time::{Duration, SystemTime};
+
+use bts_client::tasks::{QueueInfo, TaskError, TaskInfo, TaskState, WorkerInfo};
+use bts_client::{Client, Field, Space};
+use futures_util::future::try_join_all;
+use futures_util::{StreamExt, TryStreamExt};
+use serde_json::{Value, json};
+
+use super::text::{shorten, shorten_lines};
+use crate::authors::short_name;
+use crate::value;
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+/// The page gets at most this many queues, workers, failed tasks, and tasks in each other state.
+const QUEUES_MAX: usize = 100;
+const WORKERS_MAX: usize = 1000;
+const FAILED_MAX: usize = 50;
+const TASKS_MAX: usize = 6;
+
+/// Returns the answer to `/queues`. If the space lacks the queue `wanted`, lists the tasks of the queue with the most tasks.
+pub(super) async fn read(client: &Client, space: &Space, wanted: &str) -> Result<Value, TaskError> {
+    let space = space.with_timeout(TIMEOUT);
+    let (queues, workers) = tokio::try_join!(space.queues(), space.workers())?;
+    let shown = &queues[..queues.len().min(QUEUES_MAX)];
+    let selected = shown
+        .iter()
+        .max_by_key(|it| (it.name == wanted, it.total()));
+    let mut listings = Vec::new();
+    if let Some(queue) = selected {
+        let tasks = space.tasks::<Field, Field>(&queue.name);
+        for state in TaskState::ALL.into_iter().filter(|it| queue.count(*it) > 0) {
+            let limit = if state == TaskState::Failed {
+                FAILED_MAX
+            } else {
+                TASKS_MAX
+            };
+            listings.push(tasks.list(state).take(limit).try_collect::<Vec<_>>());
+        }
+    }
+    let tasks = try_join_all(listings).await?;
+    let show_worker = |worker: &WorkerInfo| {
+        let queue = shown.iter().position(|it| it.name == worker.queue)?;
+        Some(json!({
+            "queue": queue,
+            "name": shorten(&worker.name),
+            "host": shorten(&worker.host),
+            "slots": worker.slots,
+            "finished": worker.finished,
+            "failed": worker.failed,
+        }))
+    };
+    Ok(json!({
+        "queues": shown.iter().map(show_queue).collect::<Value>(),
+        "more_queues": queues.len() - shown.len(),
+        "workers": workers.iter().filter_map(show_worker).take(WORKERS_MAX).collect::<Value>(),
+        "selected": selected.map(|it| &it.name),
+        "tasks": tasks.iter().flatten().map(|it| show_task(client, it)).collect::<Value>(),
+    }))
+}
+
+/// Retries a failed task, or without an id all failed tasks of the queue.
+pub(super) async fn retry(space: &Space, queue: &str, id: Option<String>) -> Result<(), TaskError> {
+    let tasks = space.with_timeout(TIMEOUT).tasks::<Field, Field>(queue);
+    match id {
+        Some(id) => tasks.task(id).retry().await.map(drop),
+        None => tasks.retry_failed().await.map(drop),
+    }
+}
+
+fn show_queue(queue: &QueueInfo) -> Value {
+    let label = shorten(&queue.name);
+    let mut shown = json!({ "name": queue.name, "label": label, "workers": queue.workers });
+    for state in TaskState::ALL {
+        shown[state.name()] = queue.count(state).into();
+    }
+    shown
+}
+
+fn show_task(client: &Client, task: &TaskInfo) -> Value {
+    let left = |due: SystemTime| due.duration_since(SystemTime::now()).unwrap_or_default();
+    json!({
+        "id": task.id,
+        "name": shorten(&name_of(task)),
+        "inputs": task.inputs,
+        "state": task.state,
+        "attempts": task.attempts,
+        "lost_claims": task.lost_claims,
+        "worker": task.worker.as_deref().map(shorten),
+        "author": task.author.map(|key| short_name(client, key)),
+        "duration": task.duration.map(|it| it.as_secs_f64()),
+        "due_in": task.due.map(|due| left(due).as_secs_f64()),
+        "error": task.errors.last().map(|it| shorten_lines(it)),
+        "report": shorten_lines(&task.report),
+    })
+}
+
+/// Returns the input as people would write it, or else the id.
+fn name_of(task: &TaskInfo) -> String {
+    let text = match &task.input {
+        Some(Field::Text(text)) => text.clone(),
+        Some(field @ Field::Bytes(bytes)) => {
+            str::from_utf8(bytes).map_or_else(|_| value::show(field), String::from)
+        }
+        Some(field) => value::show(field),
+        None => String::new(),
+    };
+    match text.trim_end() {
+        "" => format!("task {}", task.id),
+        text => text.into(),
+    }
+}
