@@ -141,8 +141,11 @@ class Supervisor:
         self._worker.stop()
         self._worker.stop()
 
-    def _handle(self, event: _native.Vacancy | _native.Death | tuple[int, int, int] | None) -> bool:
+    def _handle(self, event: _native.Vacancy | _native.Death | str | tuple[int, int, int] | None) -> bool:
         """Return whether the worker still runs."""
+        if isinstance(event, str):
+            _log.warning("%s", event)
+            return True
         if isinstance(event, _native.Death):
             event.reaped(self._children.reap(event.process))
             return True

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bts_client::tasks::{self, Job, Outcome, Stopper};
-use bts_client::{Effect, Field};
+use bts_client::{Client, ConnectError, Effect, Field};
 use pyo3::prelude::*;
 use rustix::process::Pid;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -21,6 +21,8 @@ use crate::errors::Failure;
 /// The worker stops if a child fails to start this often in a row.
 const FAILED_STARTS_MAX: u32 = 3;
 const FAILED_START_PAUSE: Duration = Duration::from_millis(300);
+/// How long a worker waits for the cluster before it says so.
+const QUIET_TIME: Duration = Duration::from_secs(3);
 
 /// A running worker.
 #[pyclass(frozen, module = "bts._native")]
@@ -51,6 +53,7 @@ pub(crate) struct Death {
 enum Event {
     Vacancy(Vacancy),
     Death(Death),
+    Warning(String),
     /// The numbers of [`tasks::Worked`].
     Ended((u64, u64, u64)),
 }
@@ -73,13 +76,14 @@ struct Request {
 impl Worker {
     pub(crate) fn start(
         runtime: Runtime,
+        client: Client,
         worker: tasks::Worker<Field, Field>,
         calls_max: usize,
     ) -> Self {
         let (sender, events) = mpsc::unbounded_channel();
         let (slots, stopper) = (worker.slot_count(), worker.stopper());
         runtime.spawn(async move {
-            let ended = serve(worker, sender.clone(), calls_max).await;
+            let ended = serve(client, worker, sender.clone(), calls_max).await;
             let _ = sender.send(ended.map(|it| Event::Ended((it.finished, it.failed, it.lost))));
         });
         Self {
@@ -93,7 +97,7 @@ impl Worker {
 
 #[pymethods]
 impl Worker {
-    /// The call returns a request, or what the worker has done once all children have ended. Later calls return `None`.
+    /// The call returns a request, a warning, or what the worker has done once all children have ended. Later calls return `None`.
     fn next(&self) -> Call {
         let events = self.events.clone();
         self.runtime
@@ -134,6 +138,7 @@ impl Death {
 }
 
 async fn serve(
+    client: Client,
     worker: tasks::Worker<Field, Field>,
     events: mpsc::UnboundedSender<Result<Event, Failure>>,
     calls_max: usize,
@@ -147,7 +152,8 @@ async fn serve(
         calls_max,
     });
     let keepers = (0..worker.slot_count()).map(|_| Arc::clone(&pool).keep_child());
-    let keepers: JoinSet<_> = keepers.collect();
+    let mut keepers: JoinSet<_> = keepers.collect();
+    keepers.spawn(Arc::clone(&pool).check_admission(client));
     let offers = Arc::new(tokio::sync::Mutex::new(offers));
     let ready = move || {
         let offers = Arc::clone(&offers);
@@ -166,6 +172,26 @@ async fn serve(
 }
 
 impl Pool {
+    /// Stops the worker if the cluster refuses its client. The worker waits only for a cluster that is not up.
+    async fn check_admission(self: Arc<Self>, client: Client) -> Result<(), Failure> {
+        let mut has_warned = false;
+        loop {
+            match self.unless_over(client.connected(QUIET_TIME)).await {
+                None | Some(Ok(())) => return Ok(()),
+                Some(Err(error @ ConnectError::NoQuorum(_))) => {
+                    if !std::mem::replace(&mut has_warned, true) {
+                        let warning = format!("waiting for the cluster: {error}");
+                        let _ = self.events.send(Ok(Event::Warning(warning)));
+                    }
+                }
+                Some(Err(error)) => {
+                    self.stopper.stop();
+                    return Err(error.into());
+                }
+            }
+        }
+    }
+
     /// Keeps one child running until the worker has ended.
     async fn keep_child(self: Arc<Self>) -> Result<(), Failure> {
         let mut failed_starts = 0;

@@ -21,7 +21,7 @@ type Found = (Vec<Value>, Option<String>, Option<String>);
 #[derive(Clone)]
 pub(crate) struct Client {
     pub(crate) runtime: Runtime,
-    client: bts_client::Client,
+    pub(crate) client: bts_client::Client,
 }
 
 #[pyclass(frozen, module = "bts._native")]

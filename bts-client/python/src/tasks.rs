@@ -126,7 +126,8 @@ impl Queue {
         if let Some(results) = results_max {
             worker = worker.results_max(results);
         }
-        Worker::start(self.client.runtime, worker, calls_max.unwrap_or(usize::MAX))
+        let Client { runtime, client } = self.client.clone();
+        Worker::start(runtime, client, worker, calls_max.unwrap_or(usize::MAX))
     }
 
     /// Each item of the stream has an id, a task, and its result or its errors.

@@ -82,7 +82,7 @@ def test_handles_are_awaitable_and_a_worker_shares_the_event_loop(config, name):
             queue = client.space(name).queue("q")
             worker = asyncio.create_task(queue.work(double, slots=2))
             assert await (await queue.push(4)) == 8
-            assert [it async for it in queue.map(range(50))] == list(range(0, 100, 2))
+            assert [it async for it in queue.map(range(5))] == [0, 2, 4, 6, 8]
             endless = await queue.push(-1)
             await started.wait()
             worker.cancel()

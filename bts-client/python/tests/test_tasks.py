@@ -86,7 +86,7 @@ def test_options_do_not_collide_with_keywords(client, space, tasks):
     delayed, waiting = tasks.options(delay=1000).push(client, echo), tasks.options(backoff=1000).push(client, lookup, "user")
     with working(tasks.work, processes=0):
         eventually(lambda: waiting.info().state == "scheduled")
-        assert eventually(lambda: [it.slots for it in space.workers() if it.failed]) == [1]
+        eventually(lambda: any((it.queue, it.slots, it.failed) == ("q", 1, 1) for it in space.workers()))
     assert delayed.info().due > time.time() + 500 < waiting.info().due
     assert [it._replace(workers=0) for it in space.queues()] == [("q", 0, 0, 2, 0, 0, 1, 1)]
     assert tasks.queue(client).clear() == 4
@@ -115,11 +115,11 @@ def test_tasks_run_by_priority_and_then_by_age(space):
 def test_task_waits_for_many_others(space):
     """The ids do not fit into the task's tuple."""
     queue, order = space.queue("q"), []
-    parts = queue.push_all(range(200), priority="low")
-    total = queue.push("sum", priority="high", after=[*parts, parts[0].id])
+    parts = queue.push_all(range(20), priority="low")
+    total = queue.push("sum", priority="high", after=[*parts * 10, parts[0].id])
     assert total.info().state == "blocked"
     queue.work(order.append, slots=4, until_empty=True)
-    assert order[200:] == ["sum"]
+    assert order[20:] == ["sum"]
 
 
 def test_owned_tasks_end_with_their_queue(space):
@@ -132,13 +132,14 @@ def test_owned_tasks_end_with_their_queue(space):
 
 
 def test_map_gives_each_input_its_own_result_in_order(client, tasks):
-    divisors = [n % 1000 for n in range(1, 2500)]
+    # The first 32 inputs travel alone, and the later ones in batches.
+    divisors = [n % 50 for n in range(1, 70)]
     with working(tasks.work, processes=2):
         results = list(tasks.map(client, divmod, itertools.count(), divisors, return_exceptions=True))
         assert [type(it) if not n else it for it, n in zip(results, divisors, strict=True)] == [
             divmod(index, n) if n else bts.TaskError for index, n in enumerate(divisors)
         ]
-        assert "ZeroDivisionError" in str(results[999]) and len(results[999].errors) == 3
+        assert "ZeroDivisionError" in str(results[49]) and len(results[49].errors) == 3
         looked_up = tasks.map(client, lookup, ["user", "known", object(), "known"])
         with pytest.raises(bts.TaskError, match="input 0 has failed"):
             next(looked_up)

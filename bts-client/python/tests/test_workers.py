@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import multiprocessing
 import os
 import signal
 import subprocess
@@ -183,7 +182,7 @@ def test_outdated_worker_leaves_tasks_to_others(client, name):
             assert [it.result() for it in handles] == [0, 1, 4, 9, 16]
 
 
-def test_worker_waits_for_a_cluster_that_is_not_up(bts_command, tmp_path):
+def test_worker_waits_for_a_cluster_that_is_not_up(bts_command, caplog, tmp_path):
     @contextlib.contextmanager
     def up():
         with subprocess.Popen([*bts_command, "--json", "up"], stdout=subprocess.PIPE, cwd=tmp_path) as cluster:
@@ -196,11 +195,19 @@ def test_worker_waits_for_a_cluster_that_is_not_up(bts_command, tmp_path):
         tasks = bts.Tasks("q")
         tasks.register(abs)
     with contextlib.ExitStack() as later, working(tasks.work, config, 1):
-        # A worker that waited to connect would not have started its child.
-        eventually(multiprocessing.active_children)
+        eventually(lambda: "waiting for the cluster" in caplog.text)
         later.enter_context(up())
         with bts.connect(config) as client:
             assert tasks.push(client, abs, -2).result() == 2
+
+
+def test_worker_does_not_wait_for_a_cluster_that_refuses_it(bts_command, config, tmp_path):
+    with subprocess.Popen([*bts_command, "--json", "up"], stdout=subprocess.PIPE, cwd=tmp_path) as other:
+        stranger = Path(json.loads(other.stdout.readline())["config"])
+        other.send_signal(signal.SIGINT)
+    stranger.with_name("cluster.toml").write_bytes(Path(config).with_name("cluster.toml").read_bytes())
+    with pytest.raises(bts.RefusedError):
+        bts.Tasks("q").work(stranger, 0)
 
 
 def test_program_can_exit_while_a_daemon_thread_works(name, script):
