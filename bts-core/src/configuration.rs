@@ -9,55 +9,9 @@ use thiserror::Error;
 
 use crate::codec;
 use crate::crypto::sign::SigningContext;
-use crate::expiry::{Expiry, Patch};
 use crate::hash::{Digest, Domain, FileId, Hasher};
 use crate::ids::{ClusterId, PublicKey, ReplicaId, SpaceName};
 use crate::quorum::{ClusterSize, ClusterSizeError};
-use crate::rank::Rank;
-
-/// The access lists and the expiry of a content. A list that is `None` excludes nobody. Clients also need the rights that the
-/// policy gives for the space.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Attributes {
-    pub read: Option<Vec<PublicKey>>,
-    pub take: Option<Vec<PublicKey>>,
-    /// When the replicas remove the content, regardless of `take`.
-    pub expiry: Option<Expiry>,
-    /// Whether the signer only passes on a tuple that another client may have chosen. Readers then get no author (R-4.3b).
-    pub is_anonymous: bool,
-    /// What replaces the content when it expires. Without a patch, the content is removed.
-    pub patch: Option<Box<Patch>>,
-    /// Where the content stands among the matches of a template.
-    pub rank: Option<Rank>,
-}
-
-impl Attributes {
-    /// The attributes of a version that everybody may read, and that nobody can ever remove or replace.
-    pub const PERMANENT: Self = Self {
-        read: None,
-        take: Some(Vec::new()),
-        expiry: None,
-        is_anonymous: false,
-        patch: None,
-        rank: None,
-    };
-
-    pub(crate) fn rank_of(attributes: Option<&Self>) -> Option<Rank> {
-        attributes?.rank
-    }
-
-    pub(crate) fn expires(attributes: Option<&Self>) -> bool {
-        attributes.is_some_and(|attributes| attributes.expiry.is_some())
-    }
-
-    pub(crate) fn are_anonymous(attributes: Option<&Self>) -> bool {
-        attributes.is_some_and(|attributes| attributes.is_anonymous)
-    }
-
-    pub fn is_permanent(&self) -> bool {
-        self.read.is_none() && self.take == Self::PERMANENT.take && self.expiry.is_none()
-    }
-}
 
 /// The clients that have a right.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,7 +23,7 @@ pub enum Allow {
 }
 
 impl Allow {
-    fn includes(&self, key: &PublicKey) -> bool {
+    pub(crate) fn includes(&self, key: &PublicKey) -> bool {
         match self {
             Self::All => true,
             Self::Keys(keys) => keys.contains(key),
@@ -136,46 +90,6 @@ impl Policy {
         self.admits(client) && self.of(space).insert.includes(client)
     }
 
-    /// Returns whether this client may read a version of the space with these attributes.
-    pub fn may_read(
-        &self,
-        client: &PublicKey,
-        space: &SpaceName,
-        attributes: Option<&Attributes>,
-    ) -> bool {
-        let listed = attributes.and_then(|attributes| attributes.read.as_ref());
-        self.admits(client)
-            && self.of(space).read.includes(client)
-            && listed.is_none_or(|keys| keys.contains(client))
-    }
-
-    /// Returns whether this client may take such a version. This requires the right to read it.
-    pub fn may_take(
-        &self,
-        client: &PublicKey,
-        space: &SpaceName,
-        attributes: Option<&Attributes>,
-    ) -> bool {
-        let listed = attributes.and_then(|attributes| attributes.take.as_ref());
-        self.may_read(client, space, attributes)
-            && self.of(space).take.includes(client)
-            && listed.is_none_or(|keys| keys.contains(client))
-    }
-
-    /// Returns whether this client may take such a version if `to_take` is true, and otherwise whether it may read the version.
-    pub fn may(
-        &self,
-        client: &PublicKey,
-        space: &SpaceName,
-        attributes: Option<&Attributes>,
-        to_take: bool,
-    ) -> bool {
-        match to_take {
-            true => self.may_take(client, space, attributes),
-            false => self.may_read(client, space, attributes),
-        }
-    }
-
     /// Returns whether this client lacks the right to read in the space. With `to_take`, also checks the right to take. Replicas
     /// refuse the requests of such a client, instead of replying that nothing matches.
     pub fn forbids_space(&self, client: &PublicKey, space: &SpaceName, to_take: bool) -> bool {
@@ -192,7 +106,7 @@ impl Policy {
             .finish()
     }
 
-    fn of(&self, space: &SpaceName) -> &SpacePolicy {
+    pub(crate) fn of(&self, space: &SpaceName) -> &SpacePolicy {
         // The spaces `s#keys` and `s#pieces` have the rights of `s`, unless the policy gives them their own.
         let own = self.spaces.get(space);
         own.or_else(|| self.spaces.get(space.base()))

@@ -1,7 +1,7 @@
 //! Keys and logs. A key is an entry whose id follows from its name. Its version 0 exists before anybody writes
 //! it, and every write is a swap. So the first write needs consensus, like all later ones.
 
-use crate::configuration::Attributes;
+use crate::attributes::Attributes;
 use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::{ContentHash, EntryKind, KeyId, SpaceName, VersionId};
 use crate::invalid::Malformed;

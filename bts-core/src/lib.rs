@@ -1,5 +1,6 @@
 //! The protocol of BTS, a Byzantine fault-tolerant tuple space: deterministic state machines for the client and the replica.
 
+mod attributes;
 pub mod client;
 pub mod codec;
 pub mod configuration;

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::configuration::Attributes;
+pub use crate::attributes::Attributes;
 use crate::configuration::Policy;
 use crate::consensus::certificate::{
     CertificateKind, QuorumCertificate, ValidQuorumCertificate, VoteKind,
