@@ -8,6 +8,7 @@ use super::collections::remove_from;
 use super::context::Context;
 use super::instances::Instances;
 use super::kernel::ExpiryStep;
+use super::quota::weight_of_expiry;
 use super::timers::Timer;
 use crate::content::{HeldContent, TakeRequest};
 use crate::counters;
@@ -19,7 +20,7 @@ use crate::verified::Verified;
 /// Time after which a replica repeats that a content has expired, if the content is still present.
 const REPEAT_AFTER: Span = Span::from_millis(1_000);
 /// Maximum number of one author's contents that a replica announces at once. Each undecided take request of the author reduces the
-/// number, down to 1, so that expiries slow down when the cluster is busy.
+/// number, down to 1, so that expiries slow down when the cluster is busy. A long request counts as several.
 const BATCH_MAX: usize = 128;
 /// Pause after a batch, if the author has more expired contents.
 const BATCH_PAUSE: Span = Span::from_millis(20);
@@ -40,6 +41,8 @@ pub(super) struct Expiries {
 struct ExpiryState {
     hash: ContentHash,
     author: PublicKey,
+    /// How many undecided take requests its expiry request counts as.
+    weight: usize,
     /// When the replica next tells its peers that the content has expired. `None` until the parent is removed.
     due: Option<Time>,
     expiry: Expiry,
@@ -67,6 +70,7 @@ impl Expiries {
         contents.push(ExpiryState {
             hash,
             author: content.author(),
+            weight: weight_of_expiry(content),
             due: None,
             expiry: expiry.clone(),
         });
@@ -104,12 +108,15 @@ impl Expiries {
         instances: &mut Instances,
         author: PublicKey,
     ) {
-        let batch = BATCH_MAX.saturating_sub(instances.open_votes_of(&author));
-        for _ in 0..batch.max(1) {
-            match self.next_of(&author) {
-                Some((due, id, hash)) if due <= ctx.now => self.announce(ctx, instances, &id, hash),
-                _ => break,
-            }
+        let mut left = BATCH_MAX
+            .saturating_sub(instances.open_votes_of(&author))
+            .max(1);
+        while left > 0
+            && let Some((due, id, hash)) = self.next_of(&author)
+            && due <= ctx.now
+        {
+            left = left.saturating_sub(self.get_mut(&id, hash).map_or(1, |it| it.weight));
+            self.announce(ctx, instances, &id, hash);
         }
         if let Some((due, ..)) = self.next_of(&author) {
             let at = due.max(ctx.now + BATCH_PAUSE);

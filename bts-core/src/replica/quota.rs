@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::codec;
-use crate::content::{Attributes, DecidedTake, EntryPayload, TakeRequest};
+use crate::content::{Attributes, DecidedTake, EntryPayload, HeldContent, TakeRequest};
 use crate::ids::{ContentHash, PublicKey};
 use crate::limits::{
     ACCESS_KEY_OVERHEAD_BYTES, CONTENT_OVERHEAD_BYTES, DECISION_BYTES, FURTHER_CONTENT_BYTES,
@@ -186,6 +186,13 @@ pub(super) fn charge_of_reply(reply: &ReplyBody) -> usize {
 /// Returns how many undecided take requests a request counts as.
 pub(super) fn weight_of(take: &Verified<TakeRequest>) -> usize {
     1 + take.signed().payload.len() / OPEN_VOTE_BYTES
+}
+
+/// Estimates [`weight_of`] the expiry request of a content, without computing the request.
+pub(super) fn weight_of_expiry(content: &HeldContent) -> usize {
+    let patched = content.attributes.as_ref().filter(|it| it.patch.is_some());
+    let bytes = patched.map_or(0, |it| codec::encoded_len(&(&content.tuple, it)));
+    1 + bytes / OPEN_VOTE_BYTES
 }
 
 /// Returns the bytes that are charged for the replacement of a take request, or 0 if there is none.
