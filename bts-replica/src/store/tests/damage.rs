@@ -227,14 +227,14 @@ fn files_of_another_version_are_not_reported_as_damage() {
     fs::write(dir.path().join("store.redb"), "redb").expect("written");
     let error = open(dir.path()).expect_err("an old store").to_string();
     assert!(error.contains("\"bts store 1\""), "{error}");
-    assert!(error.contains("\"bts log 9\""), "{error}");
+    assert!(error.contains("\"bts log 10\""), "{error}");
     let dir = directory();
     drop(open(dir.path()).expect("a new store"));
     let mut changed = files(dir.path());
     let bytes = changed.values_mut().next().expect("a file");
-    bytes[..9].copy_from_slice(b"bts log 8");
+    bytes[..10].copy_from_slice(b"bts log 9\0");
     let dir = restore(&changed, None);
     let error = open(dir.path()).expect_err("an older one").to_string();
-    assert!(error.contains("\"bts log 8\""), "{error}");
+    assert!(error.contains("\"bts log 9\""), "{error}");
     assert_eq!(files(dir.path()), changed);
 }
