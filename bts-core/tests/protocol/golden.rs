@@ -113,6 +113,7 @@ fn wire_hashes_golden_vectors() {
     let policy = cluster.configuration.policy().hash();
     let configuration = cluster.configuration.signing_context().configuration;
     let (key_take, expiry) = (samples.key_take(), samples.expiry_take());
+    let (patched, patch) = crate::patches::sample(cluster);
     compare([
         ("payload.entry", entry.signed().payload.clone()),
         ("payload.take", take.signed().payload.clone()),
@@ -125,6 +126,8 @@ fn wire_hashes_golden_vectors() {
         ("payload.take-key", key_take.signed().payload.clone()),
         ("payload.take-expiry", expiry.signed().payload.clone()),
         ("leaf.take-expiry", digest(expiry.leaf())),
+        ("payload.entry-patch", patched.signed().payload.clone()),
+        ("payload.take-patch", patch.signed().payload.clone()),
         ("hash.configuration", digest(configuration)),
         ("hash.policy", digest(policy)),
         (

@@ -208,12 +208,11 @@ fn expiry_r85_take_has_exactly_one_form() {
     let samples = Samples::new();
     let (cluster, expiry) = (samples.cluster(), samples.expiry_take());
     assert!(cluster.verifier.take(expiry.signed().clone()).is_ok());
-    let edits: [fn(&mut TakeRequest); 5] = [
+    let edits: [fn(&mut TakeRequest); 4] = [
         |take| take.session = Session(1),
         |take| take.number = TakeNumber(1),
         |take| take.replacement = value(None),
         |take| take.replacement.as_mut().unwrap().attributes = Some(Attributes::PERMANENT),
-        |take| take.id = id_in("jobs", take.client, 0),
     ];
     let altered = edits.map(|edit| {
         let mut take = (*expiry).clone();

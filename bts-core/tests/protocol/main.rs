@@ -9,6 +9,7 @@ mod contents;
 mod golden;
 mod keys;
 mod malformed;
+mod patches;
 mod promises;
 mod reference;
 mod samples;

@@ -42,7 +42,7 @@ fn expiring(real: &[u16], ttl_ms: u64) -> (World, Client, Target) {
     (world, client, target)
 }
 
-fn say_expired(world: &mut World, by: &[u16], to: u16, target: &Target) {
+pub(crate) fn say_expired(world: &mut World, by: &[u16], to: u16, target: &Target) {
     for i in by {
         world.peer(*i, to, PeerMessage::Expired(target.id.clone(), target.hash));
     }

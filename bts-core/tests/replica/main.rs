@@ -17,6 +17,7 @@ mod keys;
 mod limits;
 mod merge;
 mod merge_random;
+mod patches;
 mod peers;
 mod promises;
 mod proposals;
