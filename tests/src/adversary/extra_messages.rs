@@ -13,7 +13,7 @@ use bts_core::replica::{Input, Outgoing};
 use super::counterfeit::{decide_alone, spread_invented};
 use super::edit::invent;
 use super::forge;
-use super::keys::{expire_early, false_version};
+use super::keys::{expire_early, false_version, forge_replacement};
 use super::liar_context::{LiarContext, answer};
 use super::misbehavior::Misbehavior;
 use super::random_messages::RandomMessages;
@@ -47,6 +47,9 @@ pub fn extra_messages(
         (Misbehavior::Forge, Input::Peer(to, _)) => forge_to_peer(context, *to),
         (Misbehavior::Forge, Input::Client(to, request)) => forge_to_client(context, *to, request),
         (Misbehavior::ExpireEarly, Input::Client(..)) => expire_early(context).unwrap_or_default(),
+        (Misbehavior::ForgePatch, Input::Peer(_, PeerMessage::Expired(id, hash))) => {
+            forge_replacement(context, id, *hash).unwrap_or_default()
+        }
         (Misbehavior::FalseVersion, Input::Client(to, request)) => match &request.body {
             ClientBody::Get { id } => vec![answer(
                 *to,

@@ -1,12 +1,14 @@
-//! Attacks on named keys, logs, expiry and watches, by [malicious clients](super::client) and
+//! Attacks on named keys, logs, expiry and watches, by [malicious clients](super::client) and
 //! [liars](super::liar).
 
 use bts_core::codec;
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{Attributes, Content, Decision, NewTuple, TakeRequest};
+use bts_core::content::{Attributes, Content, Decision, EntryPayload, NewTuple, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Ballot, ContentHash, Lsn, Session, TakeNumber, VersionId};
+use bts_core::ids::{
+    Ballot, ContentHash, Lsn, PublicKey, Session, TakeHash, TakeNumber, VersionId,
+};
 use bts_core::key;
 use bts_core::message::{ClientBody, Cursor, Disclosed, JournalPage, PeerMessage, WatchRequest};
 use bts_core::replica::Outgoing;
@@ -87,11 +89,76 @@ pub(super) fn false_version(
     Some((latest.version(), Disclosed(content)))
 }
 
-/// Sends random peers an `Expired` for a content, and a vote and a promise for its expiry take request. Other misbehaviors
-/// learn the take request, and may propose it.
+/// Sends random peers an `Expired` for a content, and a vote and a promise for its expiry take request.
 pub(super) fn expire_early(context: &mut LiarContext) -> Option<Vec<Outgoing>> {
     let expiry = some_expiry(&context.adversaries, &mut context.rng)?;
-    let take = unsigned(&expiry);
+    let mut messages = vec![PeerMessage::Expired(expiry.id.clone(), expiry.content)];
+    messages.extend(support(context, &expiry)?);
+    let mut sent: Vec<_> = messages
+        .iter()
+        .flat_map(|it| context.to_peers(it))
+        .collect();
+    sent.retain(|_| context.rng.chance(600));
+    Some(sent)
+}
+
+/// Sends all peers a vote and a promise for an expiry take request with a forged replacement. The content is about to
+/// expire, because a peer has announced that.
+pub(super) fn forge_replacement(
+    context: &mut LiarContext,
+    id: &VersionId,
+    content: ContentHash,
+) -> Option<Vec<Outgoing>> {
+    let (client, old) = known_content(&context.adversaries, id, content)?;
+    let patched = old.patched();
+    let mut new = patched.clone().unwrap_or(old);
+    let attributes = new.attributes.get_or_insert_default();
+    attributes.patch = None;
+    match context.rng.below(4) {
+        0 => attributes.read = None,
+        1 => attributes.expiry = Some(keys::draw_expiry(&mut context.rng)),
+        _ => *new.tuple.0.last_mut()? = context.rng.number().into(),
+    }
+    let forged = TakeRequest {
+        client,
+        session: Session(0),
+        number: TakeNumber::EXPIRY,
+        id: id.clone(),
+        content,
+        replacement: (patched.is_none() || context.rng.chance(800)).then_some(new),
+    };
+    let messages = support(context, &forged)?;
+    Some(
+        messages
+            .iter()
+            .flat_map(|it| context.to_peers(it))
+            .collect(),
+    )
+}
+
+/// Returns the author and the tuple of a content, if the adversaries know it.
+fn known_content(
+    adversaries: &Adversaries,
+    id: &VersionId,
+    hash: ContentHash,
+) -> Option<(PublicKey, NewTuple)> {
+    let knowledge = adversaries.knowledge();
+    if let Some((_, swap)) = knowledge.takes.get(&TakeHash(hash.0)) {
+        return Some((swap.client, swap.replacement.clone()?));
+    }
+    let mut contents = knowledge.contents.get(id)?.iter();
+    let (_, Content::Signed(signed)) = contents.find(|(known, _)| *known == hash)? else {
+        return None;
+    };
+    let EntryPayload {
+        tuple, attributes, ..
+    } = codec::decode_payload(&signed.payload).ok()?;
+    Some((signed.signer, NewTuple { tuple, attributes }))
+}
+
+/// Returns a vote and a promise for an expiry take request. Other misbehaviors learn the take request, and may propose it.
+fn support(context: &mut LiarContext, expiry: &TakeRequest) -> Option<[PeerMessage; 2]> {
+    let take = unsigned(expiry);
     let statement = forge::first_statement(context.adversaries.configuration(), &take)?;
     let promise = context.forge.promise(&PromisePayload {
         id: statement.id.clone(),
@@ -106,17 +173,7 @@ pub(super) fn expire_early(context: &mut LiarContext) -> Option<Vec<Outgoing>> {
     };
     context.adversaries.learn_from(context.me, &promise);
     let vote = PeerMessage::Votes(context.forge.votes(vec![(VoteKind::First, statement)]));
-    let messages = [
-        PeerMessage::Expired(expiry.id, expiry.content),
-        vote,
-        promise,
-    ];
-    let mut sent: Vec<_> = messages
-        .iter()
-        .flat_map(|it| context.to_peers(it))
-        .collect();
-    sent.retain(|_| context.rng.chance(600));
-    Some(sent)
+    Some([vote, promise])
 }
 
 /// Withholds, reorders, invents or repeats the events of a journal page, or claims a gap.

@@ -28,6 +28,8 @@ pub enum Misbehavior {
     Equivocate,
     /// Claims that contents have expired, and supports their expiry take requests.
     ExpireEarly,
+    /// Supports expiry take requests with other replacements than the patches give.
+    ForgePatch,
     /// Falsifies the pages of its journal.
     FalseJournal,
     /// Answers reads of keys with stale or forged versions.

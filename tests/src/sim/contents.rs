@@ -1,10 +1,10 @@
 //! The contents that correct replicas have stored and removed, according to their logs. Checks that no content expires before its
-//! TTL is over.
+//! TTL is over, and that an expiry writes only the replacement that the author has named.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bts_core::codec;
-use bts_core::content::{EntryPayload, NewTuple, TakeRequest};
+use bts_core::content::{Attributes, EntryPayload, NewTuple, TakeRequest};
 use bts_core::crypto::sign::{Kind, SignedBytes, SigningContext};
 use bts_core::ids::{ContentHash, PublicKey, VersionId};
 use bts_core::replica::Record;
@@ -36,6 +36,28 @@ impl Stored {
             .attributes
             .as_ref()
             .is_some_and(|it| it.is_anonymous)
+    }
+
+    /// Returns whether an expiry request of this content has the right author and replacement. Applies the patch without the code of
+    /// bts-core, so that errors there show. `key_check` checks the replacements of keys.
+    fn permits(&self, expiry: &TakeRequest) -> bool {
+        let NewTuple {
+            mut tuple,
+            attributes,
+        } = self.new.clone();
+        let mut attributes = attributes.unwrap_or_default();
+        let replacement = attributes.patch.take().map(|patch| {
+            for (position, value) in patch.fields {
+                tuple.0[usize::from(position)] = value;
+            }
+            let attributes = Some(Attributes {
+                expiry: patch.expiry,
+                rank: patch.rank,
+                ..attributes
+            });
+            NewTuple { tuple, attributes }
+        });
+        expiry.client == self.author && (self.id.is_key() || expiry.replacement == replacement)
     }
 }
 
@@ -86,6 +108,11 @@ impl Contents {
                     .or_insert((take.content, now_us));
             }
             Record::FirstVote(take) => _ = self.check_take(now_us, take)?,
+            Record::Promise(_, takes) => {
+                for take in takes {
+                    self.check_take(now_us, take)?;
+                }
+            }
             _ => {}
         }
         Ok(())
@@ -120,18 +147,20 @@ impl Contents {
         });
     }
 
-    /// Decodes a take request. Fails if the take request is an expiry, and the TTL is not over even by the fastest clock.
+    /// Decodes a take request. Fails if the take request is an expiry that is forged, or whose TTL is not over even by the fastest
+    /// clock.
     fn check_take(&self, now_us: u64, signed: &SignedBytes) -> Result<TakeRequest, String> {
         let take: TakeRequest =
             codec::decode_payload(&signed.payload).expect("a logged take request");
         let is_over = |(began_us, ttl_ms): (u64, u64)| {
             ttl_ms <= (now_us + 1 - began_us) * (1000 + self.skew_per_mille) / 1_000_000
         };
-        let ttl = self
-            .stored
-            .get(&take.content)
-            .and_then(|it| self.ttl_of(it));
+        let stored = self.stored.get(&take.content);
+        let ttl = stored.and_then(|it| self.ttl_of(it));
         let is_expiry = take.is_expiry() || signed.signer == SignedBytes::NOBODY;
+        if is_expiry && stored.is_some_and(|it| !it.permits(&take)) {
+            return Err(format!("logs a forged expiry request: {take:?}"));
+        }
         match is_expiry && !ttl.is_some_and(is_over) {
             true => Err(format!("lets {} expire before its TTL is over", take.id)),
             false => Ok(take),

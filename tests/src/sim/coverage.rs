@@ -133,6 +133,8 @@ pub const REQUIRED: &[&str] = &[
     "written key read",
     "expiry recovered",
     "expired after its parent",
+    "patch applied",
+    "forged patch offered",
 ];
 
 impl Coverage {
@@ -257,6 +259,9 @@ impl Coverage {
         let has_parent = attributes
             .and_then(|it| it.expiry.as_ref()?.parent.as_ref())
             .is_some();
+        if take.is_expiry() && attributes.is_some_and(|it| it.patch.is_some()) {
+            self.mark("patch applied");
+        }
         self.mark(match (take.is_expiry(), take.id.is_key()) {
             (true, _) if has_parent => "expired after its parent",
             (true, _) if ballot > Ballot::ZERO => "expiry recovered",

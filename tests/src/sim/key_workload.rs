@@ -57,6 +57,21 @@ impl Run {
 
     /// Checks that contents with short TTLs expire and that watches are complete. Then `reader` reads all keys that were used.
     pub(super) fn end_keys(&mut self, reader: usize) {
+        // The second round is for the replacements that patches have written.
+        for _ in 0..2 {
+            self.await_expiries();
+        }
+        self.world.end_watches();
+        let calls = self.world.invocations.iter().flat_map(|it| &it.key);
+        for id in calls.map(|it| it.id.at(0)).collect::<BTreeSet<_>>() {
+            self.world.invoke(reader, Op::Get { id });
+        }
+        self.require("keys can be read", |world| {
+            world.unfinished().next().is_none()
+        });
+    }
+
+    fn await_expiries(&mut self) {
         let connected_replicas = self.await_restarts();
         let stored = self.world.contents.stored.iter();
         let expiring = stored.filter(|(_, it)| {
@@ -79,14 +94,6 @@ impl Run {
                 self.require(&format!("{} expires", content.0), is_removed);
             }
         }
-        self.world.end_watches();
-        let calls = self.world.invocations.iter().flat_map(|it| &it.key);
-        for id in calls.map(|it| it.id.at(0)).collect::<BTreeSet<_>>() {
-            self.world.invoke(reader, Op::Get { id });
-        }
-        self.require("keys can be read", |world| {
-            world.unfinished().next().is_none()
-        });
     }
 }
 

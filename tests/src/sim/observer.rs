@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use bts_core::codec;
 use bts_core::configuration::{Configuration, Policy};
 use bts_core::consensus::certificate::{Statement, VoteBatch, VoteKind};
-use bts_core::content::{Attributes, Decision, EntryPayload, TakeRequest};
+use bts_core::content::{Attributes, Decision, EntryPayload, NewTuple, TakeRequest};
 use bts_core::crypto::sign::{Kind, SignedBytes, SigningContext};
 use bts_core::ids::{
     Ballot, ClientId, ContentHash, Lsn, PublicKey, ReplicaId, TakeHash, VersionId,
@@ -348,12 +348,27 @@ impl Observer {
         );
         if let Ok(payload) = codec::decode_payload::<TakeRequest>(&signed.payload) {
             self.secrets.note_take(&payload);
+            if self.is_forged_patch(&payload) {
+                self.coverage.mark("forged patch offered");
+            }
             let seen = SeenTake {
                 payload,
                 since: moment,
             };
             self.takes.entry(hash).or_insert(seen);
         }
+    }
+
+    /// Returns whether this is an expiry request that gives an entry with a patch another replacement.
+    fn is_forged_patch(&self, take: &TakeRequest) -> bool {
+        let content = self
+            .contents
+            .get(&take.content)
+            .filter(|_| take.is_expiry());
+        let patched = content
+            .cloned()
+            .and_then(|(tuple, attributes)| NewTuple { tuple, attributes }.patched());
+        patched.is_some() && take.replacement.is_some() && take.replacement != patched
     }
 
     fn on_decision(&mut self, from: Node, decision: &Decision) {

@@ -201,6 +201,7 @@ impl RunParams {
                     (Misbehavior::ExpireEarly, 200),
                     (Misbehavior::FalseJournal, 700),
                     (Misbehavior::FalseVersion, 1000),
+                    (Misbehavior::ForgePatch, 700),
                 ];
                 misbehaviors.extend(more.into_iter().filter(|_| rng.chance(700)));
             }

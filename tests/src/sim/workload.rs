@@ -3,7 +3,9 @@
 
 use bts_core::client::{Op, TakeCallback};
 use bts_core::content::{Attributes, NewTuple};
+use bts_core::expiry::Patch;
 use bts_core::ids::SpaceName;
+use bts_core::limits::PATCH_BYTES_MAX;
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{Field, FieldType, Tuple};
 
@@ -36,7 +38,7 @@ pub struct Workload {
     pub restricted: bool,
     /// The access lists of entries.
     pub lists: AccessLists,
-    /// How many of a thousand tuples have a TTL.
+    /// How many of a thousand tuples have a TTL. Half of these have a patch.
     pub expiring_per_mille: u64,
     /// Fields of each tuple, at least two.
     pub fields: usize,
@@ -114,7 +116,7 @@ impl Workload {
         let wait = rng.chance(waiting_per_mille);
         let drawn = rng.below(out + read + take + swap + list);
         if drawn < out {
-            let attributes = self.attributes(rng);
+            let attributes = self.attributes(rng, number);
             return self.write(rng, space, number, attributes);
         }
         let template = self.template(rng);
@@ -214,12 +216,25 @@ impl Workload {
         }
     }
 
-    fn attributes(&self, rng: &mut Rng) -> Option<Attributes> {
+    fn attributes(&self, rng: &mut Rng, number: u64) -> Option<Attributes> {
         let mut attributes = self.lists.draw(rng);
         if self.expiring_per_mille > 0 && rng.chance(self.expiring_per_mille) {
-            attributes.get_or_insert_default().expiry = Some(draw_expiry(rng));
+            let attributes = attributes.get_or_insert_default();
+            attributes.expiry = Some(draw_expiry(rng));
+            attributes.patch = rng.chance(500).then(|| Box::new(self.patch(rng, number)));
         }
         attributes
+    }
+
+    /// Draws a patch that changes the number, and often the label.
+    fn patch(&self, rng: &mut Rng, number: u64) -> Patch {
+        let fields = (0..2).zip(self.tuple(rng, number + 2_000_000).0);
+        let keeps_label = self.padding > PATCH_BYTES_MAX / 2 || rng.chance(300);
+        Patch {
+            fields: fields.skip(keeps_label.into()).collect(),
+            expiry: rng.chance(500).then(|| draw_expiry(rng)),
+            rank: None,
+        }
     }
 
     fn tuple(&self, rng: &mut Rng, number: u64) -> Tuple {
@@ -240,7 +255,7 @@ impl Workload {
     fn swap(&self, rng: &mut Rng, number: u64) -> TakeCallback {
         let tuple = self.tuple(rng, number + 1_000_000);
         let declines = rng.chance(150);
-        let attributes = self.attributes(rng);
+        let attributes = self.attributes(rng, number);
         let new = NewTuple { tuple, attributes };
         TakeCallback::Swap(Box::new(move |old| {
             let odd = matches!(old.tuple.fields().get(1), Some(Field::Int(number)) if i128::from(*number) % 2 == 1);

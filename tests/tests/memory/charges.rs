@@ -82,6 +82,7 @@ struct Bounds {
     limits: Limits,
     /// The memory of a replica without entries.
     empty: i64,
+    has_patches: bool,
 }
 
 impl Run {
@@ -113,11 +114,16 @@ impl Run {
         let (honest, hostile) = (connect(HONEST), HOSTILE.map(connect));
         let empty = cluster.replicas[0].bytes;
         let (style, cleaner) = (Style::draw(&mut rng), honest.id().key);
+        let has_patches = style.patch.is_some() && style.ttl_ms.is_some();
         Self {
             cluster,
             honest,
             attack: Attack::new(style, hostile.into(), cleaner, rng.fork()),
-            bounds: Bounds { limits, empty },
+            bounds: Bounds {
+                limits,
+                empty,
+                has_patches,
+            },
             rng,
         }
     }
@@ -268,8 +274,11 @@ impl Bounds {
         let open_votes = usize::from(REPLICAS) * (limits.open_votes_per_client + 17);
         let undecided = (open_votes * OPEN_VOTE_BYTES) as u64;
         let deferred = 2 * CLIENT_FRAME_BYTES_MAX + UNSYNCED_BYTES_PER_CLIENT_MAX;
+        // Replicas cannot refuse expiry requests, whose replacements are no longer than the stored contents.
+        let patched =
+            usize::from(self.has_patches) * charges.stored_bytes as usize / OPEN_VOTE_BYTES;
         assert!(
-            charges.open_votes <= open_votes
+            charges.open_votes <= open_votes + patched
                 && charges.stored_bytes <= 5 * limits.stored_bytes_per_client + undecided
                 && charges.waiting_bytes <= 2 * limits.waiting_bytes_per_client + deferred,
             "{charges:?} exceed the limits"

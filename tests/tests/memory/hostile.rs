@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bts_core::content::{Attributes, Content, EntryPayload, NewTuple};
 use bts_core::crypto::sign::{Kind, SignedBytes};
-use bts_core::expiry::Expiry;
+use bts_core::expiry::{Expiry, Patch};
 use bts_core::ids::{
     AbsenceCheckId, ClientId, ContentHash, Lsn, PublicKey, ReplicaId, RequestId, Session,
     SpaceName, TakeNumber, VersionId,
@@ -59,8 +59,10 @@ pub(crate) struct Style {
     pub(crate) bytes: usize,
     /// The length of access lists.
     listed: usize,
-    ttl_ms: Option<u64>,
+    pub(crate) ttl_ms: Option<u64>,
     has_parents: bool,
+    /// The number of fields that patches change, and the TTL of their replacements.
+    pub(crate) patch: Option<(usize, Option<u64>)>,
     spaces: u64,
     /// The number of messages that share a signature.
     batch: usize,
@@ -95,6 +97,10 @@ impl Style {
             cancel_per_mille: rng.one_of([0, 0, 500, 1000]),
             churn_per_mille: rng.one_of([0, 0, 50, 1000]),
             settles: rng.chance(500),
+            patch: rng.chance(600).then(|| {
+                let fields = rng.one_of([0, 1, 33, FIELDS_MAX]);
+                (fields, rng.one_of([None, Some(0), Some(u64::MAX)]))
+            }),
         }
     }
 }
@@ -345,7 +351,8 @@ impl Attack {
         let mut new = self.content();
         if action == Action::WriteKey {
             new.tuple = key::tuple(&name, Some(Field::Bytes(vec![0; self.style.bytes])));
-            new.attributes.iter_mut().for_each(|it| it.read = None);
+            let attributes = new.attributes.get_or_insert_default();
+            (attributes.read, attributes.patch) = (None, None);
         }
         let id = if self.rng.chance(100) { id.next() } else { id };
         let Client { forge, counter } = &self.clients[who];
@@ -410,6 +417,18 @@ impl Attack {
             written_at_ms: 0,
             parent: self.style.has_parents.then(|| Box::new(parent)),
         });
+        let patch = self.style.patch.zip(expiry.clone());
+        let patch = patch.map(|((changed, ttl_ms), expiry)| {
+            let mut fields: Vec<_> = (0..).zip(fields.clone()).take(changed).collect();
+            if let Some((_, last)) = fields.last_mut() {
+                *last = Field::Bytes(vec![1; self.style.bytes.min(3_000)]);
+            }
+            Box::new(Patch {
+                fields,
+                expiry: ttl_ms.map(|ttl_ms| Expiry { ttl_ms, ..expiry }),
+                rank: None,
+            })
+        });
         let invented = std::iter::repeat_with(|| PublicKey(self.rng.bytes()));
         let keys = self.clients.iter().map(|it| it.forge.public());
         let keys = [self.cleaner].into_iter().chain(keys);
@@ -423,7 +442,7 @@ impl Attack {
                 take,
                 expiry,
                 is_anonymous: false,
-                patch: None,
+                patch,
                 rank: None,
             }),
         }

@@ -199,7 +199,10 @@ impl RandomMessages<'_> {
             true => keys::unsigned(&TakeRequest {
                 session: Session(0),
                 number: TakeNumber::EXPIRY,
-                replacement: id.is_key().then(|| key::tuple(NAME, None).into()),
+                replacement: match id.is_key() {
+                    true => Some(key::tuple(NAME, None).into()),
+                    false => payload.replacement,
+                },
                 ..payload
             }),
         };
