@@ -3,6 +3,7 @@
 //! The client repeats its requests until they are answered or no longer needed. `step.rs` has the methods that operations use for
 //! this.
 
+mod blocked_takes;
 mod candidates;
 mod contents;
 mod op;
@@ -22,8 +23,8 @@ use std::sync::Arc;
 use ed25519_dalek::SigningKey;
 
 use crate::configuration::Configuration;
-use crate::ids::{ReplicaId, ReplicaSet, RequestId, Session};
-use crate::message::{ClientRequest, Refused, Reply};
+use crate::ids::{ReplicaId, ReplicaSet, RequestId, Session, VersionId};
+use crate::message::{ClientRequest, Refused, Reply, ReplyBody};
 use crate::time::{Span, Time};
 use crate::verified::VerifiedRoots;
 
@@ -283,6 +284,18 @@ impl Client {
     }
 
     fn on_reply(&mut self, now: Time, from: ReplicaId, reply: Reply, out: &mut Outputs) {
+        let (read, blocked) = (reply.request, &mut self.shared.blocked_takes);
+        let offered = match &reply.body {
+            ReplyBody::NewMatch(it) if blocked.note_offer(from, read, it) => Some(it.id.clone()),
+            _ => None,
+        };
+        self.pass_on_reply(now, from, reply, out);
+        if let Some(id) = offered {
+            self.share_offers(now, read, &id, out);
+        }
+    }
+
+    fn pass_on_reply(&mut self, now: Time, from: ReplicaId, reply: Reply, out: &mut Outputs) {
         let Some((op_id, asked)) = self.shared.requests.on_answer(from, &reply) else {
             return;
         };
@@ -297,6 +310,28 @@ impl Client {
         self.step(now, op_id, out, |operation, step| {
             operation.on_reply(step, from, reply)
         });
+    }
+
+    /// Passes the offers of a version to an idle `in` with the template of this read, unless an operation has chosen the version.
+    fn share_offers(&mut self, now: Time, read: RequestId, id: &VersionId, out: &mut Outputs) {
+        if self.shared.taken_versions.is_used(id) {
+            return;
+        }
+        let quorum = self.shared.options.configuration.size().quorum();
+        let blocked = &self.shared.blocked_takes;
+        let is_idle = |op_id: &_| {
+            self.running
+                .get(op_id)
+                .is_some_and(|it| it.operation.is_choosing())
+        };
+        if let Some(offers) = blocked.complete_offers(id, quorum)
+            && let Some(op_id) = { blocked.like(read).find(is_idle) }
+        {
+            self.step(now, op_id, out, |operation, step| {
+                operation.on_offers(step, offers);
+                None
+            });
+        }
     }
 
     /// Repeats the requests that are due, and wakes the operations whose timers have expired.

@@ -6,6 +6,7 @@
 use std::fmt::Display;
 use std::sync::Arc;
 
+use super::blocked_takes::BlockedTakes;
 use super::op::Op;
 use super::optimizations::batcher::{self, Batcher};
 use super::optimizations::prefetch::Prefetch;
@@ -39,6 +40,7 @@ pub(super) struct Shared {
     /// The replicas that are slow to vote: their first votes are often late. `rtt` tracks those that are slow to answer reads.
     pub(super) slow_voters: SlowReplicas,
     pub(super) taken_versions: TakenVersions,
+    pub(super) blocked_takes: BlockedTakes,
     pub(super) prefetch: Prefetch,
     /// Operations to begin in the background.
     pub(super) background: Vec<Op>,
@@ -67,6 +69,7 @@ impl Shared {
             rtt: RttEstimates::default(),
             slow_voters: SlowReplicas::default(),
             taken_versions: TakenVersions::default(),
+            blocked_takes: BlockedTakes::default(),
             prefetch: Prefetch::default(),
             background: Vec::new(),
             is_ending_sessions: false,

@@ -247,7 +247,7 @@ impl Replica {
             ClientBody::RemovalHint { id } => fetch::on_removal_hint(ctx, from, &id),
             ClientBody::Cancel { waiter } => {
                 self.deferred_for_index.cancel(from, waiter);
-                self.readers.cancel((from, waiter));
+                self.readers.cancel(ctx, (from, waiter));
             }
             ClientBody::Inspect => {
                 let report = Box::new(self.report(&from));

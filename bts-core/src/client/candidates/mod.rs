@@ -15,7 +15,7 @@ use crate::content::Attributes;
 use crate::hash::Digest;
 use crate::ids::{ReplicaSet, RequestId, SpaceName, VersionId};
 use crate::message::{ClientBody, FoundVersion, Refused};
-use crate::rank::ReadOrder;
+use crate::rank::{ReadOrder, UNRANKED};
 use crate::template::Template;
 use crate::time::{Span, Time};
 use view::VersionView;
@@ -63,8 +63,8 @@ impl Candidates {
         }
     }
 
-    /// Returns the versions that a take can use at once, and closes all requests about candidates. They come in the order of
-    /// the read, and ranked ones without gaps.
+    /// Returns the versions that a take can use at once, and closes all requests about candidates. Ranked ones come first,
+    /// in the order of the read and without gaps.
     pub(super) fn into_ready(mut self, step: &mut Step<'_>) -> Vec<ReadyVersion> {
         let is_preceded = |view: &&VersionView| self.preceded_since(step, view).is_some();
         let preceded = self.views.values().filter(is_preceded);
@@ -72,7 +72,7 @@ impl Candidates {
         let views = std::mem::take(&mut self.views).into_values();
         let mut ready: Vec<_> = views.filter_map(|view| view.into_ready(step)).collect();
         ready.retain(|it| !preceded.contains(&it.id));
-        ready.sort_by_key(|it| self.order.key(it.head));
+        ready.sort_by_key(|it| self.order.key(it.head.min(UNRANKED)));
         ready
     }
 

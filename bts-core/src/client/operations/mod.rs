@@ -24,7 +24,7 @@ use crate::client::timer::Wake;
 use crate::crypto::sign::SignedBytes;
 use crate::ids::ReplicaId;
 use crate::invalid::Malformed;
-use crate::message::{CountRequest, Reply, WatchRequest};
+use crate::message::{Candidate, CountRequest, Reply, WatchRequest};
 use compare_and_swap::CompareAndSwap;
 use count::Count;
 use end::EndSessions;
@@ -52,6 +52,14 @@ pub(super) trait Operation: Debug + Send {
     fn restart(&mut self, step: &mut Step<'_>);
 
     fn cancel(&mut self, step: &mut Step<'_>) -> Cancelled;
+
+    /// Returns whether this is a take that looks for a version.
+    fn is_choosing(&self) -> bool {
+        false
+    }
+
+    /// Handles offers that replicas have made to blocked `in`s of the same template.
+    fn on_offers(&mut self, _: &mut Step<'_>, _: Vec<(ReplicaId, Candidate)>) {}
 
     /// Returns the new events for the caller. Only watches have events.
     fn take_events(&mut self) -> Vec<WatchEvent> {

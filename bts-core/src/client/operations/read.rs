@@ -117,17 +117,29 @@ impl Reading {
     fn ask(&mut self, step: &mut Step<'_>) {
         self.is_asked = true;
         let start = read_start(step, self.request);
-        let (space, template) = (&self.candidates.space, &self.candidates.template);
+        let query = (
+            self.candidates.space.clone(),
+            self.candidates.template.clone(),
+        );
         let window = match self.mode.is_take() {
-            true => step
-                .shared
-                .prefetch
-                .window(&(space.clone(), template.clone()), step.now),
+            true => step.shared.prefetch.window(&query, step.now),
             false => 1,
         };
         self.candidates.order = ReadOrder { start, window };
         let asked = self.timing.begin(step, self.mode);
-        let full = step.shared.rtt.pick(asked.iter().copied(), step.now);
+        let mut full = step
+            .shared
+            .rtt
+            .pick(asked.iter().copied(), step.now)
+            .unwrap_or_default();
+        if self.mode == ReadMode::In {
+            let (blocked, rtt) = (&mut step.shared.blocked_takes, &step.shared.rtt);
+            let of_others = blocked
+                .full(&query)
+                .filter(|it| !rtt.is_slow(*it, step.now));
+            full = of_others.unwrap_or(full);
+            blocked.add(query, self.request, (step.op_id, full));
+        }
         let body = ClientBody::Read(ReadRequest {
             space: self.candidates.space.clone(),
             template: self.candidates.template.clone(),
@@ -135,7 +147,7 @@ impl Reading {
             start,
             window,
             candidates: self.count.min(CANDIDATES_MAX) as u8,
-            full: full.unwrap_or_default(),
+            full,
         });
         let body = Arc::new(body);
         let bodies = asked.into_iter().map(|to| (to, Arc::clone(&body)));
@@ -244,6 +256,7 @@ impl Reading {
         if self.mode.waits() && self.is_asked {
             let waiter = self.request;
             step.tell(step.everyone(), ClientBody::Cancel { waiter });
+            step.shared.blocked_takes.cancel(waiter);
         }
         step.close(self.request);
         self.absence.close(step);
@@ -280,7 +293,12 @@ impl Reading {
     }
 
     /// Records a version that a replica has reported as a new match.
-    fn on_new_match(&mut self, step: &mut Step<'_>, from: ReplicaId, candidate: Candidate) {
+    pub(super) fn on_new_match(
+        &mut self,
+        step: &mut Step<'_>,
+        from: ReplicaId,
+        candidate: Candidate,
+    ) {
         if self.candidates.has_too_many_from(from) {
             return;
         }

@@ -15,7 +15,7 @@ use crate::content::{Attributes, TakeRequest};
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{ReplicaId, SpaceName, VersionId};
 use crate::limits::CANDIDATES_MAX;
-use crate::message::{FoundVersion, ReadMode, Refused, Reply};
+use crate::message::{Candidate, FoundVersion, ReadMode, Refused, Reply};
 use crate::template::Template;
 
 /// An `inp`, `in` or swap.
@@ -260,6 +260,16 @@ impl Operation for Take {
                     }
                 }
             }
+        }
+    }
+
+    fn is_choosing(&self) -> bool {
+        matches!(self.stage, Stage::Choosing)
+    }
+
+    fn on_offers(&mut self, step: &mut Step<'_>, offers: Vec<(ReplicaId, Candidate)>) {
+        for (from, offer) in offers {
+            self.reading.on_new_match(step, from, offer);
         }
     }
 

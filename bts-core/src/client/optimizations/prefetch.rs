@@ -29,6 +29,10 @@ const TEMPLATES_MAX: usize = 512;
 /// Maximum number of candidates for one template.
 const CANDIDATES_KEPT_MAX: usize = 4 * CANDIDATES_MAX;
 
+/// Number of ranked candidates that a competing client requests. It keeps only the first, because competitors choose within the same
+/// window, and the others are not reserved. But it needs several to find one that `q` replicas report.
+const COMPETING_DEPTH: usize = 4;
+
 /// The space and the template of a take.
 pub(in crate::client) type Query = (SpaceName, Template);
 
@@ -130,9 +134,10 @@ impl Prefetch {
             return None;
         }
         prefetched.asking_until = now + FRESH_FOR.max(timeout);
-        // Competitors choose within the same window, and only the first candidate is reserved.
-        let is_alone = prefetched.window.size(now) == 1;
-        Some(if is_alone { prefetched.depth } else { 1 })
+        Some(match prefetched.window.size(now) {
+            1 => prefetched.depth,
+            _ => COMPETING_DEPTH,
+        })
     }
 
     /// Removes and returns a candidate that is recent enough and that no operation of this client uses.
@@ -221,14 +226,19 @@ impl Prefetch {
         let Some(prefetched) = self.by_query.get_mut(query) else {
             return;
         };
+        // With ranks, concurrent takes find the same versions, so the client must look further ahead.
+        let is_used =
+            |it: &&ReadyVersion| tier_of(it.head).is_some() && taken_versions.is_used(&it.id);
+        if entries.iter().filter(is_used).count() > 1 {
+            prefetched.is_exhausted = false;
+            prefetched.depth = (prefetched.depth * 2).min(CANDIDATES_MAX);
+        }
         entries.retain(|entry| !taken_versions.is_used(&entry.id));
         if origin == Origin::Reported {
             prefetched.asking_until = Time::ZERO;
             prefetched.is_exhausted &= entries.is_empty();
         }
-        let is_alone = prefetched.window.size(asked_at) == 1;
-        if !is_alone {
-            // Only the first one is reserved.
+        if prefetched.window.size(asked_at) > 1 {
             let mut ranked = 0;
             entries.retain(|entry| {
                 ranked += usize::from(tier_of(entry.head).is_some());

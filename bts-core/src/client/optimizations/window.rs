@@ -5,9 +5,9 @@ use crate::limits::WINDOW_MAX;
 use crate::time::{Span, Time};
 
 /// The factor by which a lost take widens the window.
-const GROWTH: u16 = 4;
+const GROWTH: u16 = 8;
 /// The window halves after this many wins.
-const HALVES_AFTER_WINS: u32 = 32;
+const HALVES_AFTER_WINS: u32 = 64;
 /// The window also halves after this time, so that a client with slow work soon returns to the exact order.
 const HALVES_AFTER: Span = Span::from_millis(1000);
 

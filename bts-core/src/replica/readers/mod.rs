@@ -105,9 +105,9 @@ impl Readers {
     }
 
     /// Registers a waiter, or renews it.
-    fn add_waiter(&mut self, ctx: &Context, key: WaiterKey, waiter: Waiter) {
+    fn add_waiter(&mut self, ctx: &mut Context, key: WaiterKey, waiter: Waiter) {
         if self.sessions.contains_key(&key.0) {
-            self.cancel(key);
+            self.cancel(ctx, key);
             self.memory.add(key.0.key, waiter.bytes());
             self.waiters.insert(key, waiter);
             let room = self.room_for_checks(ctx, &key.0.key);
@@ -115,7 +115,8 @@ impl Readers {
         }
     }
 
-    pub(super) fn cancel(&mut self, key: WaiterKey) {
+    pub(super) fn cancel(&mut self, ctx: &mut Context, key: WaiterKey) {
+        self.flush_offers(ctx, key);
         if let Some(waiter) = self.waiters.remove(&key) {
             self.notifications.remove(&key);
             self.memory.release(&key.0.key, waiter.bytes());

@@ -6,7 +6,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
 
 use super::Readers;
-use super::waiters::{WaiterKey, WaiterKind};
+use super::waiters::{Waiter, WaiterKey, WaiterKind};
 use crate::codec;
 use crate::counters;
 use crate::ids::{ClientId, ContentHash, PublicKey, RequestId, Session, VersionId};
@@ -93,6 +93,18 @@ impl Readers {
             bytes += self.notify(ctx, waiter, &named);
         }
         self.notifications.was_full = !self.notifications.pending.is_empty();
+    }
+
+    /// Sends the pending offers to an `in` that ends or is renewed, if other waiters of its session may use them. Its credit
+    /// limits their number.
+    pub(super) fn flush_offers(&mut self, ctx: &mut Context, waiter: WaiterKey) {
+        let is_in = |it: &Waiter| it.kind == WaiterKind::In;
+        if self.waiters.get(&waiter).is_some_and(is_in) && self.waiters.has_several(waiter.0) {
+            let pending = self.notifications.pending.remove(&waiter);
+            for named in pending.into_iter().flatten() {
+                self.notify(ctx, waiter, &named);
+            }
+        }
     }
 
     /// Tells a waiter of a content, if both still exist, and returns the size of the candidate. A watch gets only `NewEvents`,

@@ -79,6 +79,11 @@ impl Waiters {
         self.all.get(key)
     }
 
+    pub(super) fn has_several(&self, client: ClientId) -> bool {
+        let of_session = (client, RequestId(0))..=(client, RequestId(u64::MAX));
+        self.all.range(of_session).nth(1).is_some()
+    }
+
     /// Lists some blocked `rd` and `in` in the spaces that `is_shown` accepts: those of one client key, or of all.
     pub(super) fn list(
         &self,
