@@ -110,6 +110,7 @@ fn hide_data(reply: &mut ReplyBody) {
         ReplyBody::Found { candidates, .. } | ReplyBody::Page { candidates, .. } => {
             candidates.clear();
         }
+        ReplyBody::Counts(page) => page.groups.clear(),
         ReplyBody::Current(version) => *version = None,
         ReplyBody::Journal(page) => page.events.clear(),
         _ => {}

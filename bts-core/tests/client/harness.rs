@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bts_core::client::{Client, Handle, Input, Op, Options, Outcome, Outputs, WatchEvent};
 use bts_core::codec;
 use bts_core::consensus::certificate::VoteKind;
-use bts_core::content::{Content, Decision, NewTuple, TakeRequest};
+use bts_core::content::{Attributes, Content, Decision, NewTuple, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{
     ContentHash, PublicKey, ReplicaId, RequestId, Session, SpaceName, TakeNumber, VersionId,
@@ -14,6 +14,7 @@ use bts_core::ids::{
 use bts_core::message::{
     ClientBody, ClientRequest, ReadMode, ReadRequest, Reply, ReplyBody, TakeMessage,
 };
+use bts_core::rank::Rank;
 use bts_core::template::{Pattern, Template};
 use bts_core::time::Time;
 use bts_core::tuple::Tuple;
@@ -276,8 +277,23 @@ impl Harness {
     }
 
     pub(crate) fn entry_of(&self, seq: u64, tuple: Tuple) -> Entry {
+        self.entry_with(seq, tuple, None)
+    }
+
+    /// Returns an entry with this place in tier 0.
+    pub(crate) fn ranked(&self, seq: u64, place: u64) -> Entry {
+        let attributes = Attributes {
+            rank: rank(place),
+            ..Attributes::default()
+        };
+        self.entry_with(seq, tuple(seq), Some(attributes))
+    }
+
+    fn entry_with(&self, seq: u64, tuple: Tuple, attributes: Option<Attributes>) -> Entry {
         let id = self.other_client.id(&space(), seq);
-        let signed = self.other_client.entry(id.clone(), tuple.clone());
+        let signed = self
+            .other_client
+            .entry_with(id.clone(), tuple.clone(), attributes);
         Entry {
             id,
             hash: self.other_client.content_hash(&signed),
@@ -342,6 +358,10 @@ pub(crate) fn space() -> SpaceName {
 /// Returns a template that matches all tuples of these tests. They have one field.
 pub(crate) fn any() -> Template {
     Template(vec![Pattern::Any])
+}
+
+pub(crate) fn rank(place: u64) -> Option<Rank> {
+    Some(Rank { tier: 0, place })
 }
 
 pub(crate) fn tuple(number: u64) -> Tuple {

@@ -3,14 +3,14 @@
 use std::collections::BTreeSet;
 
 use bts_core::client::{Op, Outcome};
-use bts_core::codec;
 use bts_core::content::{Attributes, NewTuple};
-use bts_core::hash::{Digest, Domain, Hasher};
+use bts_core::hash::Digest;
 use bts_core::ids::{ContentHash, RequestId, VersionId};
 use bts_core::message::{Candidate, ClientBody, Refused, ReplyBody};
+use bts_core::rank::position;
 
-use crate::harness::{Harness, any, receivers, space, tuple};
-use crate::reports::{by_hash, content_of, contested, in_full, removed};
+use crate::harness::{Harness, any, rank, receivers, space, tuple};
+use crate::reports::{by_hash, contested, in_full, removed};
 
 fn list(harness: &mut Harness) -> Vec<(u16, RequestId)> {
     harness.invoke(Op::List {
@@ -63,12 +63,11 @@ fn listed(outcome: Outcome) -> Vec<VersionId> {
     }
 }
 
-/// Returns entries in the order in which replicas list them, each with the hash of its id.
+/// Returns entries in the order in which replicas list them, each with its position.
 fn in_order<const N: usize>(harness: &mut Harness) -> [(Digest, Candidate); N] {
     let mut all: [_; N] = std::array::from_fn(|number| {
         let entry = harness.entry(number as u64);
-        let hash = Hasher::new(Domain::IdHash).part(&codec::encode(&entry.id));
-        (hash.finish(), in_full(&entry))
+        (position(&entry.id, None), in_full(&entry))
     });
     all.sort_by_key(|(hash, _)| *hash);
     all
@@ -132,18 +131,32 @@ fn list_empty_space() {
     assert!(listed(harness.outcome()).is_empty());
 }
 
-/// Replicas name an entry by its hash only. The client requests the content, and does not leave the entry out.
+/// the part is sorted, and ranks tell what belongs to it. A faulty creator has signed two contents for entry 0. Replicas name
+/// both, although only one is in this part.
 #[test]
-fn list_requests_missing_content() {
-    let (mut harness, asked) = listing();
-    let entry = harness.entry(1);
-    last_pages(&mut harness, &asked[..3], vec![by_hash(&entry)]);
-    harness.pass_ms(25);
-    harness.assert_pending();
-    let fetch = harness.sent_where(|body| matches!(body, ClientBody::Fetch { .. }));
-    let (to, request) = *fetch.first().expect("it is asked for");
-    harness.reply(to, request, content_of(&entry));
-    assert_eq!(listed(harness.outcome()), [entry.id]);
+fn list_r47_part_has_the_ranks_in_its_range() {
+    let mut harness = Harness::of_four();
+    let [earlier, first, second, third] =
+        [(0, 5), (2, 6), (0, 7), (1, 8)].map(|(seq, place)| harness.ranked(seq, place));
+    let plain = harness.entry(3);
+    harness.invoke(Op::List {
+        space: space(),
+        template: any(),
+        after: Some(position(&earlier.id, rank(5))),
+    });
+    for (replica, request, _) in pages(&mut harness) {
+        let mut listed = [&first, &second, &third, &plain].map(in_full).to_vec();
+        listed[1].status.contents.push(earlier.hash);
+        if replica == 3 {
+            listed.extend([in_full(&earlier), in_full(&harness.ranked(4, 4))]);
+        }
+        harness.reply(replica, request, page(listed, None));
+    }
+    let Outcome::Listed(found, None) = harness.outcome() else {
+        panic!("it is the last part");
+    };
+    let expected = [first, second, third, plain].map(|entry| entry.hash);
+    assert_eq!(Vec::from_iter(found.iter().map(|it| it.hash)), expected);
 }
 
 /// all replicas have given a vote for a take request, so the entry may be taken already. It is written back, and the

@@ -4,11 +4,14 @@
 mod absent;
 mod batch;
 mod cancel;
+mod count;
 mod harness;
 mod keys;
 mod list;
+mod offers;
 mod out;
 mod prefetch;
+mod ranks;
 mod read;
 mod reconfigure;
 mod reports;

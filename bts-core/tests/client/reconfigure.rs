@@ -11,7 +11,7 @@ use crate::harness::{Harness, tuple};
 use crate::steps::out;
 
 /// Moves the client to a configuration of four other replicas, and connects it to them.
-fn reconfigure(harness: &mut Harness, policy: Policy) {
+pub(crate) fn reconfigure(harness: &mut Harness, policy: Policy) {
     let next = Keys::of(10..14, 1, CLUSTER, 2, policy, None);
     harness.input(Input::Reconfigured(next.configuration));
     harness.sent();

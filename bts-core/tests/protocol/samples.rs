@@ -12,9 +12,9 @@ use bts_core::ids::{
     SpaceName, TakeHash, TakeNumber, VersionId,
 };
 use bts_core::message::{
-    Candidate, ClientBody, ClientRequest, Disclosed, FetchReply, FetchTarget, Hello, HelloReply,
-    HelloRole, PeerMessage, Proposal, ReadMode, ReadRequest, Refused, Reply, ReplyBody,
-    ReportedWaiter, Since, StatusReport, TakeMessage, VersionStatus,
+    Candidate, ClientBody, ClientRequest, CountPage, CountRequest, Disclosed, FetchReply,
+    FetchTarget, Hello, HelloReply, HelloRole, PeerMessage, Proposal, ReadMode, ReadRequest,
+    Refused, Reply, ReplyBody, ReportedWaiter, Since, StatusReport, TakeMessage, VersionStatus,
 };
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{FieldType, Tuple};
@@ -255,6 +255,12 @@ impl Samples {
             template: self.template(),
             after: Some(Digest([3; 32])),
         };
+        let count = CountRequest {
+            space: self.id().space().clone(),
+            template: self.template(),
+            by: vec![1, 2],
+            from: 300,
+        };
         let waiter = RequestId(1);
         vec![
             ("request.read", ClientBody::Read(self.read(ReadMode::Rdp))),
@@ -264,6 +270,7 @@ impl Samples {
             ("request.cancel", ClientBody::Cancel { waiter }),
             ("request.inspect", ClientBody::Inspect),
             ("request.list", list),
+            ("request.count", ClientBody::Count(count)),
         ]
     }
 
@@ -294,6 +301,7 @@ impl Samples {
             template: self.template(),
             mode,
             start: u64::MAX,
+            window: 1024,
             candidates: 16,
             full: ReplicaId(2),
         }
@@ -331,6 +339,11 @@ impl Samples {
             candidates: vec![self.candidate()],
             next: Some(Digest([3; 32])),
         };
+        let counts = CountPage {
+            groups: vec![(Tuple(vec!["ready".into(), 7u64.into()]), 1000)],
+            next: Some(300),
+            quota_bytes: 4 << 30,
+        };
         vec![
             ("reply.found", found),
             ("reply.empty", empty),
@@ -340,6 +353,7 @@ impl Samples {
                 ReplyBody::NewMatch(Box::new(self.candidate())),
             ),
             ("reply.page", page),
+            ("reply.counts", ReplyBody::Counts(counts)),
         ]
     }
 

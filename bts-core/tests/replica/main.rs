@@ -4,6 +4,7 @@
 mod anti_entropy;
 mod catch_up;
 mod compaction;
+mod counts;
 mod durability;
 mod evidence;
 mod expiry;
@@ -24,6 +25,7 @@ mod proposals;
 mod queries;
 mod quotas;
 mod random_history;
+mod ranks;
 mod reads;
 mod reconfigurer;
 mod recover;

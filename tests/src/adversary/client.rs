@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use bts_core::client::{Input, Outputs};
 use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
-use bts_core::content::{Content, Decision, NewTuple};
+use bts_core::content::{Attributes, Content, Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
 use bts_core::ids::{AbsenceCheckId, ContentHash, ReplicaId, RequestId, Session, VersionId};
@@ -24,7 +24,7 @@ use crate::kit::messages::client_request;
 use crate::kit::messages::take_message;
 use crate::kit::node::Message;
 use crate::kit::rng::Rng;
-use crate::kit::tuples::{self, anything};
+use crate::kit::tuples::{self, anything, draw_rank};
 
 /// Number of requests in attacks that send many.
 const MANY: usize = 12;
@@ -39,6 +39,7 @@ pub struct MaliciousClient {
     next: Time,
     counter: u64,
     attacks_keys: bool,
+    is_ranking: bool,
 }
 
 type Sent = Vec<(ReplicaId, ClientBody)>;
@@ -56,6 +57,7 @@ impl MaliciousClient {
             next: Time::ZERO,
             counter: 0,
             attacks_keys: false,
+            is_ranking: false,
         }
     }
 
@@ -66,6 +68,12 @@ impl MaliciousClient {
             attacks_keys: true,
             ..self
         }
+    }
+
+    /// Sets whether the client gives ranks to the two contents that it signs for one id.
+    #[must_use]
+    pub fn with_ranks(self, is_ranking: bool) -> Self {
+        Self { is_ranking, ..self }
     }
 
     fn act(&mut self) -> Sent {
@@ -105,6 +113,7 @@ impl MaliciousClient {
             template: anything(self.adversaries.fields()),
             mode: self.rng.one_of(modes),
             start: self.rng.number(),
+            window: 1,
             candidates: self.rng.between(0, 20) as u8,
             full: self.some_replica(),
         };
@@ -121,7 +130,13 @@ impl MaliciousClient {
 
     fn two_contents(&mut self) -> Sent {
         let id = self.new_id();
-        let entries = [self.tuple(), self.tuple()].map(|tuple| self.forge.entry(id.clone(), tuple));
+        let entries = [self.tuple(), self.tuple()].map(|tuple| {
+            let attributes = self.is_ranking.then(|| Attributes {
+                rank: draw_rank(&mut self.rng),
+                ..Attributes::default()
+            });
+            self.forge.entry_with(id.clone(), tuple, attributes)
+        });
         let replicas: Vec<_> = self.connected.iter().copied().collect();
         let split = |to: ReplicaId| {
             let entry = self.rng.pick(&entries).expect("two").clone();
@@ -259,6 +274,7 @@ impl MaliciousClient {
                 template: anything(self.adversaries.fields()),
                 mode,
                 start: self.rng.number(),
+                window: 1,
                 candidates: u8::MAX,
                 full: self.some_replica(),
             };

@@ -4,8 +4,11 @@
 use bts_core::codec;
 use bts_core::content::{Content, EntryPayload};
 use bts_core::ids::{AbsenceCheckId, ContentHash, TakeHash, VersionId};
-use bts_core::message::{Candidate, Disclosed, PeerMessage, Reply, ReplyBody, VersionStatus};
+use bts_core::message::{
+    Candidate, CountPage, Disclosed, PeerMessage, Reply, ReplyBody, VersionStatus,
+};
 use bts_core::replica::Outgoing;
+use bts_core::tuple::Tuple;
 
 use super::counterfeit::{add_invented, falsify_certificates};
 use super::keys::falsify_page;
@@ -61,6 +64,7 @@ fn edit_reply(misbehavior: &Misbehavior, context: &mut LiarContext, mut reply: R
     }
     match (misbehavior, &mut reply.body) {
         (Misbehavior::FalseJournal, ReplyBody::Journal(page)) => falsify_page(context, page),
+        (_, ReplyBody::Counts(page)) => falsify_counts(context, page),
         // Remembers the version, to send it later when it is stale.
         (Misbehavior::FalseVersion, ReplyBody::Current(_)) => {
             context.adversaries.learn(&Message::Reply(reply.clone()))
@@ -122,6 +126,17 @@ fn falsify(context: &mut LiarContext, id: &VersionId, status: &mut VersionStatus
             status.contents = known.map(|(hash, _)| *hash).collect();
         }
         _ => status.is_contested = !status.is_contested,
+    }
+}
+
+/// Hides groups, inflates them, invents one, or never ends.
+fn falsify_counts(context: &mut LiarContext, page: &mut CountPage) {
+    page.quota_bytes = context.rng.one_of([0, u64::MAX]);
+    match context.rng.below(4) {
+        0 => page.groups.clear(),
+        1 => page.groups.iter_mut().for_each(|it| it.1 = u64::MAX),
+        2 => page.groups.push((Tuple(vec!["invented".into()]), 1)),
+        _ => page.next = Some(context.rng.number()),
     }
 }
 

@@ -79,10 +79,10 @@ impl Faulty {
         self.random(rng).peer_message().expect(HAS_KEYS)
     }
 
-    /// Returns an operation for a correct client. Listings, watches and operations on keys occur only if `of_any_kind` is true.
+    /// Returns an operation for a correct client. Listings, counts, watches and operations on keys occur only if `of_any_kind` is true.
     pub(super) fn operation(&self, of_any_kind: bool, rng: &mut Rng) -> Op {
         let mut random = self.random(rng);
-        match random.rng.below(if of_any_kind { 10 } else { 6 }) {
+        match random.rng.below(if of_any_kind { 11 } else { 6 }) {
             0 => out(random.tuple()),
             kind @ (1 | 2) => read(random.template(), kind == 2),
             kind @ (3 | 4) => take(random.template(), kind == 4),
@@ -101,6 +101,14 @@ impl Faulty {
                     hash: random.hash(&id).expect(HAS_KEYS),
                     replacement: random.replacement(&id, SignedBytes::NOBODY),
                     id,
+                }
+            }
+            10 => {
+                let count = random.count();
+                Op::Count {
+                    space: count.space,
+                    template: count.template,
+                    by: count.by,
                 }
             }
             _ => {

@@ -77,6 +77,7 @@ impl HasParts for ClientRequest {
             | ClientBody::Get { .. }
             | ClientBody::Watch(_)
             | ClientBody::List { .. }
+            | ClientBody::Count(_)
             | ClientBody::Sessions => {}
         }
     }
@@ -108,6 +109,7 @@ impl HasParts for ReplyBody {
             | Self::Current(None)
             | Self::Journal(_)
             | Self::NewEvents
+            | Self::Counts(_)
             | Self::Removed { .. }
             | Self::NotHeld { .. }
             | Self::Refused(_)

@@ -1,7 +1,10 @@
 //! Builds the tuples and templates of random runs.
 
+use bts_core::rank::Rank;
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{Field, Tuple};
+
+use super::rng::Rng;
 
 /// Returns the value of all fields after the second.
 pub fn filler() -> Field {
@@ -27,4 +30,12 @@ pub fn matching(template: &Template, number: u64) -> Tuple {
         Pattern::Typed(_) | Pattern::Any => number.into(),
     };
     template.patterns().iter().map(field).collect()
+}
+
+/// Draws one of few ranks, so that some are equal, or none.
+pub fn draw_rank(rng: &mut Rng) -> Option<Rank> {
+    rng.chance(850).then(|| Rank {
+        tier: rng.one_of([0, 0, 1, Rank::TIER_MAX]),
+        place: rng.one_of([0, 1, 2, 3, 4, Rank::PLACE_MAX]),
+    })
 }

@@ -90,11 +90,12 @@ fn violation(run: impl FnOnce() -> Verdict) -> Option<(u64, String)> {
     }
 }
 
-/// Returns the parameters for a seed. Adds keys, failed writes or a reconfiguration if the broken rule needs them.
+/// Returns the parameters for a seed. Adds keys, ranks, failed writes or a reconfiguration if the broken rule needs them.
 fn draw(seed: u64, mutant: Option<&Mutant>) -> RunParams {
     let is_about = |rules| mutant.is_some_and(|mutant| mutant.rule.starts_with(rules));
     let mut params = RunParams::draw(seed);
     params.reconfigures |= is_about("R-9.");
+    params.workload.has_ranks |= is_about("R-4.7") || is_about("R-4.8");
     if is_about("R-3.3") {
         params.fail_writes();
     }

@@ -50,6 +50,7 @@ impl ScriptedClient {
             template,
             mode: ReadMode::Inp,
             start: 0,
+            window: 1,
             candidates: 4,
             full: ReplicaId(0),
         };

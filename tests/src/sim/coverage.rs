@@ -44,6 +44,7 @@ pub const REQUIRED: &[&str] = &[
     "disk lost",
     "disk lost before anybody knew it",
     "log rejected",
+    "matches counted",
     "removal_hint",
     "empty since: maybe matched",
     "empty since: unknown check",

@@ -91,6 +91,7 @@ impl Invocation {
             Outcome::Unknown | Outcome::Refused(_) => Answer::Open(Vec::new()),
             Outcome::Current(_)
             | Outcome::Replaced(_)
+            | Outcome::Counted(_)
             | Outcome::Inspected(_)
             | Outcome::Ended
             | Outcome::Malformed(_)
@@ -159,6 +160,7 @@ pub(super) fn describe(op: Op, swap_results: &SwapResults) -> (SpaceName, Call, 
         Op::Get { .. }
         | Op::CompareAndSwap { .. }
         | Op::Watch { .. }
+        | Op::Count { .. }
         | Op::Inspect
         | Op::End { .. } => (
             SpaceName::new("-").expect("a valid name"),

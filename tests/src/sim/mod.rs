@@ -31,6 +31,7 @@ mod change_check;
 mod change_state;
 mod changes;
 mod contents;
+mod counts;
 mod driver;
 mod events;
 mod faults;

@@ -1,8 +1,12 @@
 //! The operations of clients, and the history that results.
 
+use std::collections::BTreeSet;
+
 use bts_core::client::{self, Handle, Op, Outcome};
 use bts_core::content::TakeRequest;
 use bts_core::ids::VersionId;
+use bts_core::message::FoundVersion;
+use bts_core::rank::position;
 
 use super::invocation::{Invocation, KeyCall, SwapResults, describe};
 use super::watch_check::WatchCheck;
@@ -124,10 +128,8 @@ impl World {
         let invocation = &mut self.invocations[handle.0 as usize];
         invocation.listed.extend(part);
         if after.is_none() {
-            return Some(Outcome::Listed(
-                std::mem::take(&mut invocation.listed),
-                None,
-            ));
+            let all = std::mem::take(&mut invocation.listed);
+            return Some(Outcome::Listed(self.check_order(all), None));
         }
         let (client, space) = (invocation.client, invocation.space.clone());
         let template = invocation.call.template().expect("a listing").clone();
@@ -143,6 +145,21 @@ impl World {
             }
         });
         None
+    }
+
+    /// Checks that the positions in a listing ascend. Returns each version once: one with contents of different ranks may
+    /// be in several parts.
+    fn check_order(&mut self, mut listed: Vec<FoundVersion>) -> Vec<FoundVersion> {
+        let rank = |found: &FoundVersion| found.attributes.as_ref()?.rank;
+        let positions = listed.iter().map(|found| position(&found.id, rank(found)));
+        if !positions.is_sorted_by(|one, next| one < next) {
+            self.violation(format!(
+                "a listing repeats a content, or is out of order: {listed:?}"
+            ));
+        }
+        let mut seen = BTreeSet::new();
+        listed.retain(|found| seen.insert(found.id.clone()));
+        listed
     }
 
     /// Checks that an outcome names the authors that signed its tuples.

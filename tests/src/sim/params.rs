@@ -109,6 +109,10 @@ const KEYS: u64 = 0x6e75;
 /// Runs in 1000 with keys, TTLs and watches.
 const KEYS_PER_MILLE: u64 = 200;
 
+const RANKS: u64 = 0x7a4c;
+/// Runs in 1000 with ranks and counts.
+const RANKS_PER_MILLE: u64 = 300;
+
 impl RunParams {
     /// Draws the parameters of a run.
     pub fn draw(seed: u64) -> Self {
@@ -175,6 +179,7 @@ impl RunParams {
         }
         self.draw_sizes(&mut Rng::new(seed ^ LONG));
         self.draw_limits(&mut Rng::new(seed ^ LIMITS));
+        self.workload.has_ranks = Rng::new(seed ^ RANKS).chance(RANKS_PER_MILLE);
         if Rng::new(seed ^ KEYS).chance(KEYS_PER_MILLE) {
             self.add_keys();
         }

@@ -293,13 +293,14 @@ impl Run {
         self.world.invoke(writer, Op::Out { space, new });
     }
 
-    /// Takes all remaining tuples with a new client, and returns their number.
+    /// Counts and takes all remaining tuples with a new client, and returns their number.
     fn drain(&mut self) -> usize {
         let client = self.add_final_client();
         let mut spaces: Vec<SpaceName> = vec![trusted(), shared()];
         spaces.extend(self.params.workload.restricted.then(restricted));
         let mut left = 0;
         for space in spaces {
+            self.check_count(client, &space);
             while left < LEFT_OVER_MAX && self.world.violations().is_empty() {
                 let take = Op::Take {
                     space: space.clone(),
@@ -450,7 +451,8 @@ fn build_world(params: &RunParams, rng: &mut Rng) -> World {
         let identity = client_id(&key, Session(1));
         let forge = ClientForge::new(&world.configuration, key, Session(1));
         let budget = rng.between(5, 60);
-        let mut machine = MaliciousClient::new(forge, adversaries.clone(), budget, rng.fork());
+        let mut machine = MaliciousClient::new(forge, adversaries.clone(), budget, rng.fork())
+            .with_ranks(params.workload.has_ranks);
         if Some(number) == against_keys {
             machine = machine.against_keys();
         }

@@ -13,7 +13,7 @@ use super::rights::AccessLists;
 use crate::kit::constants::{restricted, shared, trusted};
 use crate::kit::keys::draw_expiry;
 use crate::kit::rng::Rng;
-use crate::kit::tuples::{anything, filler, tuple};
+use crate::kit::tuples::{anything, draw_rank, filler, tuple};
 
 /// The parameters of a workload.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +40,8 @@ pub struct Workload {
     pub lists: AccessLists,
     /// How many of a thousand tuples have a TTL. Half of these have a patch.
     pub expiring_per_mille: u64,
+    /// Whether most tuples have ranks, and the run ends with counts.
+    pub has_ranks: bool,
     /// Fields of each tuple, at least two.
     pub fields: usize,
     /// Additional letters of each label.
@@ -92,6 +94,7 @@ impl Workload {
             restricted: false,
             lists: AccessLists::default(),
             expiring_per_mille: 0,
+            has_ranks: false,
             fields: 2,
             padding: 0,
             moves_one_tuple: false,
@@ -222,6 +225,9 @@ impl Workload {
             let attributes = attributes.get_or_insert_default();
             attributes.expiry = Some(draw_expiry(rng));
             attributes.patch = rng.chance(500).then(|| Box::new(self.patch(rng, number)));
+        }
+        if self.has_ranks {
+            attributes.get_or_insert_default().rank = draw_rank(rng);
         }
         attributes
     }

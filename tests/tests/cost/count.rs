@@ -8,13 +8,16 @@ use std::sync::Arc;
 use bts_core::client::{self, Client, Handle, Op, Outcome};
 use bts_core::codec;
 use bts_core::configuration::Configuration;
-use bts_core::ids::{ClientId, ReplicaId, Session};
+use bts_core::content::TakeRequest;
+use bts_core::ids::{ClientId, ContentHash, ReplicaId, Session, VersionId};
 use bts_core::message::{ClientBody, ClientRequest, PeerMessage, Reply, ReplyBody};
 use bts_core::replica::{self, Outgoing, Replica};
 use bts_core::time::{Span, Time};
 use bts_core::verified::{VerifiedRoots, Verifier};
 use bts_test_signing::Keys;
+use bts_test_signing::forge::take_hash_of;
 use bts_tests::kit::messages::client_request;
+use bts_tests::kit::rng::Rng;
 use bts_tests::sim::setup::client_id;
 
 use crate::signatures::{self, Shown};
@@ -100,6 +103,18 @@ enum Message {
     Peer(ReplicaId, ReplicaId, PeerMessage),
 }
 
+impl Message {
+    /// Returns numbers for the sender and the receiver.
+    fn link(&self) -> (usize, usize) {
+        let replica = |id: &ReplicaId| usize::MAX - usize::from(id.0);
+        match self {
+            Self::Request(client, to, _) => (*client, replica(to)),
+            Self::Reply(from, client, _) => (replica(from), *client),
+            Self::Peer(from, to, _) => (replica(from), replica(to)),
+        }
+    }
+}
+
 pub(crate) struct Counted {
     replicas: Vec<Replica>,
     clients: Vec<(ClientId, Client, VerifiedRoots)>,
@@ -112,6 +127,12 @@ pub(crate) struct Counted {
     signatures: BTreeSet<[u8; 64]>,
     /// The signed entries that each client has received.
     shown: Vec<Vec<Shown>>,
+    /// If set, each replica gets the messages of a round in an order of its own, and some links stall for a round.
+    pub(crate) jitter: Option<Rng>,
+    /// The take requests of each client, with the hashes of their replacements.
+    pub(crate) takes: BTreeMap<(usize, VersionId), ContentHash>,
+    /// The versions whose instances needed a recovery.
+    pub(crate) recovered: BTreeSet<VersionId>,
 }
 
 impl Counted {
@@ -146,6 +167,9 @@ impl Counted {
             counts: Counts::default(),
             signatures: BTreeSet::new(),
             shown: vec![Vec::new(); clients],
+            jitter: None,
+            takes: BTreeMap::new(),
+            recovered: BTreeSet::new(),
         };
         counted.connect();
         counted
@@ -178,13 +202,22 @@ impl Counted {
     /// Runs rounds until this operation has ended.
     pub(crate) fn end(&mut self, handle: Handle) -> Outcome {
         loop {
-            if let Some(outcome) = self.done.remove(&handle) {
+            if let Some(outcome) = self.outcome(handle) {
                 return outcome;
             }
-            self.counts.rounds += 1;
-            assert!(self.counts.rounds < 1_000_000, "it does not end");
-            self.round();
+            self.count_round();
         }
+    }
+
+    /// Removes and returns the outcome of an operation, if it has ended.
+    pub(crate) fn outcome(&mut self, handle: Handle) -> Option<Outcome> {
+        self.done.remove(&handle)
+    }
+
+    pub(crate) fn count_round(&mut self) {
+        self.counts.rounds += 1;
+        assert!(self.counts.rounds < 1_000_000, "it does not end");
+        self.round();
     }
 
     /// Runs an operation from its beginning to its end.
@@ -226,7 +259,7 @@ impl Counted {
         self.now = self.now + ROUND;
         let mut to_replicas: BTreeMap<ReplicaId, Vec<replica::Input>> = BTreeMap::new();
         let mut to_clients = Vec::new();
-        for message in std::mem::take(&mut self.messages) {
+        for message in self.arriving() {
             self.note(&message);
             match message {
                 Message::Request(client, to, request) => {
@@ -258,6 +291,19 @@ impl Counted {
                 self.prompt(client, client::Input::Tick);
             }
         }
+    }
+
+    /// Removes and returns the messages that arrive in this round. Each link keeps their order.
+    fn arriving(&mut self) -> Vec<Message> {
+        let mut all = std::mem::take(&mut self.messages);
+        let Some(rng) = &mut self.jitter else {
+            return all;
+        };
+        let mut delays = BTreeMap::new();
+        let mut delay = |it: &Message| *delays.entry(it.link()).or_insert_with(|| rng.below(1000));
+        all.sort_by_cached_key(&mut delay);
+        self.messages = all.split_off(all.partition_point(|it| delay(it) < 800));
+        all
     }
 
     /// Gives a replica all inputs of a round, and then syncs its records.
@@ -301,7 +347,13 @@ impl Counted {
     fn note(&mut self, message: &Message) {
         let (counts, signatures) = (&mut self.counts, &mut self.signatures);
         let bytes = match message {
-            Message::Request(_, _, request) => {
+            Message::Request(client, _, request) => {
+                if let ClientBody::Take(message) = &request.body {
+                    let take: TakeRequest =
+                        codec::decode_payload(&message.take.payload).expect("a take request");
+                    let hash = take_hash_of(&self.configuration, &message.take);
+                    self.takes.insert((*client, take.id), ContentHash(hash.0));
+                }
                 counts.requests += 1;
                 signatures::collect(request, signatures);
                 codec::encode(request)
@@ -317,6 +369,9 @@ impl Counted {
             }
             Message::Peer(_, _, PeerMessage::Applied { items, .. }) if items.is_empty() => return,
             Message::Peer(_, _, message) => {
+                if let PeerMessage::Propose(proposal) = message {
+                    self.recovered.insert(proposal.id.clone());
+                }
                 counts.gossip += 1;
                 signatures::collect(message, signatures);
                 codec::encode(message)

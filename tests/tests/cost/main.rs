@@ -2,6 +2,7 @@
 //! If you lower one, also lower its bound here and in the table of docs/performance.md.
 
 mod count;
+mod ranks;
 mod signatures;
 
 use bts_core::client::{Op, Outcome, TakeCallback};
@@ -207,7 +208,7 @@ fn cost_of_inp_of_a_known_tuple() {
 /// R-4.3c: the client asks for the next entry during each take.
 #[test]
 fn cost_of_inp_in_a_loop() {
-    let bounds = [2.1, 4.7, 4.7, 0.8, 3600.0, 1.2, 4.6, 0.2, 8.1, 4.3];
+    let bounds = [2.1, 4.8, 4.8, 0.8, 3700.0, 1.2, 4.6, 0.3, 8.1, 4.3];
     check("inp in a loop", filled(), bounds, |cluster| {
         one_by_one(cluster, 1, |_| take(any(), false), is_taken);
     });

@@ -12,7 +12,7 @@ use bts_core::ids::{
 };
 use bts_core::limits::{ACCESS_KEYS_MAX, FIELDS_MAX};
 use bts_core::message::{
-    ClientBody, ClientRequest, Cursor, ReadMode, ReadRequest, ReplyBody, WatchRequest,
+    ClientBody, ClientRequest, CountRequest, Cursor, ReadMode, ReadRequest, ReplyBody, WatchRequest,
 };
 use bts_core::replica::Input;
 use bts_core::template::{Pattern, Template};
@@ -21,6 +21,7 @@ use bts_core::{codec, key};
 use bts_test_signing::forge::{ClientForge, write_back};
 use bts_tests::kit::messages::take_message;
 use bts_tests::kit::rng::Rng;
+use bts_tests::kit::tuples::draw_rank;
 
 use crate::metered::{Cluster, REPLICAS};
 
@@ -37,6 +38,7 @@ pub(crate) enum Action {
     WriteBack,
     Read(ReadMode),
     List,
+    Count,
     Watch,
     Take,
     /// The take of a new entry, which comes with the request.
@@ -79,7 +81,7 @@ impl Style {
         use Action::*;
         let modes = [ReadMode::Rdp, ReadMode::Inp, ReadMode::Rd, ReadMode::In];
         let mut actions = vec![Equivocate, WriteBack, List, Watch, Take, Swap, WriteKey];
-        actions.extend([TakeNew, Ask, Cancel, Forge, Reconnect, NewSession]);
+        actions.extend([Count, TakeNew, Ask, Cancel, Forge, Reconnect, NewSession]);
         actions.extend(modes.map(Read));
         rng.shuffle(&mut actions);
         actions.truncate(rng.one_of([1, 2, 3, 4, 6, usize::MAX]));
@@ -273,6 +275,7 @@ impl Attack {
                 template,
                 mode,
                 start: self.rng.number(),
+                window: self.rng.one_of([1, u16::MAX]),
                 candidates: self.rng.one_of([1, u8::MAX]),
                 full: ReplicaId(0),
             }),
@@ -281,6 +284,7 @@ impl Attack {
                 template,
                 after: None,
             },
+            Action::Count => self.count(space, template),
             Action::Watch => ClientBody::Watch(WatchRequest {
                 space,
                 template,
@@ -317,6 +321,20 @@ impl Attack {
             .forge
             .in_session(Session(session.0 + u64::from(is_new)));
         client.connect(cluster);
+    }
+
+    /// Returns a count by some of the wildcards.
+    fn count(&mut self, space: SpaceName, template: Template) -> ClientBody {
+        let wildcards = (0..).zip(template.patterns());
+        let wildcards = wildcards.filter(|(_, it)| !matches!(it, Pattern::Exact(_)));
+        let (skipped, taken) = (self.rng.index(2), self.rng.one_of([0, 1, FIELDS_MAX]));
+        let by = wildcards.map(|(at, _)| at).skip(skipped).take(taken);
+        ClientBody::Count(CountRequest {
+            by: by.collect(),
+            space,
+            template,
+            from: 0,
+        })
     }
 
     fn question(&mut self) -> Option<ClientBody> {
@@ -443,7 +461,7 @@ impl Attack {
                 expiry,
                 is_anonymous: false,
                 patch,
-                rank: None,
+                rank: draw_rank(&mut self.rng),
             }),
         }
     }

@@ -102,7 +102,7 @@ impl<'a> RandomMessages<'a> {
     /// Returns a random reply to a client.
     pub(crate) fn reply(&mut self) -> Option<ReplyBody> {
         let id = self.id()?;
-        Some(match self.kind(12, 18) {
+        Some(match self.kind(12, 19) {
             0 => ReplyBody::Ack,
             1 | 2 => self.found(),
             3 | 4 => ReplyBody::EmptySince {
@@ -131,14 +131,15 @@ impl<'a> RandomMessages<'a> {
                 let from = self.rng.once_in(2).then(|| self.cursor());
                 self.journal(from)
             }
-            _ => ReplyBody::NewEvents,
+            17 => ReplyBody::NewEvents,
+            _ => self.counts(),
         })
     }
 
     /// Returns a random request of a client.
     pub(crate) fn request(&mut self) -> Option<ClientBody> {
         let id = self.id()?;
-        Some(match self.kind(10, 17) {
+        Some(match self.kind(10, 18) {
             0 => ClientBody::Out {
                 entry: self.entry()?,
             },
@@ -175,7 +176,8 @@ impl<'a> RandomMessages<'a> {
             13 => ClientBody::Sessions,
             14 => ClientBody::Get { id },
             15 => ClientBody::Get { id: self.key_id() },
-            _ => ClientBody::Watch(self.watch()),
+            16 => ClientBody::Watch(self.watch()),
+            _ => ClientBody::Count(self.count()),
         })
     }
 }

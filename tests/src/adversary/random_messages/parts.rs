@@ -421,11 +421,14 @@ impl RandomMessages<'_> {
     pub(super) fn read(&mut self) -> ReadRequest {
         let modes = [ReadMode::Rdp, ReadMode::Inp, ReadMode::Rd, ReadMode::In];
         let replicas = self.adversaries.configuration().replicas().count() as u64;
+        let (space, template) = (self.space_or(500, trusted(), shared()), self.template());
+        let (mode, start) = (self.rng.one_of(modes), self.rng.number());
         ReadRequest {
-            space: self.space_or(500, trusted(), shared()),
-            template: self.template(),
-            mode: self.rng.one_of(modes),
-            start: self.rng.number(),
+            space,
+            template,
+            mode,
+            start,
+            window: start as u16 % 8 * 200,
             candidates: self.rng.below(300) as u8,
             full: ReplicaId(self.kind(replicas, replicas + 1) as u16),
         }

@@ -10,8 +10,10 @@ use bts_core::ids::{
 };
 use bts_core::key;
 use bts_core::message::{
-    ClientBody, Cursor, Disclosed, JournalEvent, JournalPage, Position, ReplyBody, WatchRequest,
+    ClientBody, CountPage, CountRequest, Cursor, Disclosed, JournalEvent, JournalPage, Position,
+    ReplyBody, WatchRequest,
 };
+use bts_core::rank::Rank;
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{FieldType, Tuple};
 
@@ -50,6 +52,7 @@ impl RandomMessages<'_> {
             },
             ClientBody::Inspect => ReplyBody::Report(Box::default()),
             ClientBody::List { .. } => self.page(),
+            ClientBody::Count(_) => self.counts(),
             ClientBody::Sessions => self.sessions(),
             ClientBody::Get { id } => self.current(&id),
             ClientBody::Watch(watch) => self.journal(watch.cursor),
@@ -219,7 +222,8 @@ impl RandomMessages<'_> {
             return self.rng.once_in(2).then(|| NewTuple {
                 tuple: self.tuple(),
                 attributes: self.rng.once_in(4).then(|| Attributes {
-                    read: Some(vec![author]),
+                    read: self.rng.once_in(2).then(|| vec![author]),
+                    rank: self.rng.once_in(2).then(|| self.rank()),
                     ..Attributes::default()
                 }),
             });
@@ -268,6 +272,30 @@ impl RandomMessages<'_> {
 
     pub(super) fn page_position(&mut self) -> Option<Digest> {
         self.rng.once_in(2).then(|| Digest([self.rng.byte(); 32]))
+    }
+
+    /// Returns a request for a page of a count. Its positions may be malformed.
+    pub(crate) fn count(&mut self) -> CountRequest {
+        CountRequest {
+            space: self.space(),
+            template: self.template(),
+            by: self.one_or_several(|random| Some(random.number(3) as u8)),
+            from: self.number(4),
+        }
+    }
+
+    pub(super) fn counts(&mut self) -> ReplyBody {
+        ReplyBody::Counts(CountPage {
+            groups: self.one_or_several(|random| Some((random.tuple(), random.number(4)))),
+            next: self.rng.once_in(2).then(|| self.number(4)),
+            quota_bytes: self.number(4),
+        })
+    }
+
+    /// Returns a rank that may be out of range.
+    fn rank(&mut self) -> Rank {
+        let (tier, place) = (self.number(4) as u8, self.number(4));
+        Rank { tier, place }
     }
 
     pub(super) fn current(&mut self, id: &VersionId) -> ReplyBody {

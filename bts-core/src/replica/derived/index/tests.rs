@@ -4,12 +4,13 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use super::group::Group;
-use super::order::{HashPosition, Positioned};
+use super::order::{HashPosition, Positioned, Walk};
 use super::*;
 use crate::configuration::Policy;
 use crate::content::Attributes;
 use crate::ids::{ContentHash, PublicKey, SpaceName};
 use crate::limits::{INDEX_CHUNK, INDEX_UNUSED_MS, SHAPES_MAX};
+use crate::rank::UNRANKED;
 use crate::time::{Span, Time};
 
 struct Random(u64);
@@ -87,8 +88,10 @@ impl Positioned for Item {
 
     fn position(&self) -> HashPosition {
         // Each group of three numbers shares the first 8 bytes of the position, so comparisons must look at the rest.
-        let mut id_hash = Hasher::new(Domain::IdHash).number(self.0).finish();
-        id_hash.0[..8].copy_from_slice(&(self.0 / 3).to_be_bytes());
+        // Numbers below 20 stand for contents with ranks.
+        let head = self.0 / 3 + if self.0 < 20 { 0 } else { UNRANKED };
+        let id_hash = Hasher::new(Domain::IdHash).number(self.0).finish();
+        let id_hash = id_hash.with_head(head);
         (id_hash, ContentHash(id_hash))
     }
 
@@ -106,10 +109,10 @@ fn find(
     group: &mut Group<Item>,
     template: &Template,
     viewer: &Viewer,
-    start: Digest,
+    walk: Walk,
 ) -> Vec<HashPosition> {
     assert!(group.ensure_index(&Shape::of(template), viewer.key, Time::ZERO, INDEX_CHUNK));
-    let found = group.matches(template, viewer, start);
+    let found = group.matches(template, viewer, walk);
     found.map(|item| item.position()).collect()
 }
 
@@ -142,9 +145,8 @@ fn index_h1_agrees_with_a_scan() {
         }
         assert_eq!(index.len(), scan.len());
         let (template, viewer) = (random.template(), random.viewer());
-        let mut start = Hasher::new(Domain::ReadStart).number(step).finish();
-        start.0[..8].copy_from_slice(&random.below(20).to_be_bytes());
-        let found = find(&mut index, &template, &viewer, start);
+        let start = random.below(20);
+        let found = find(&mut index, &template, &viewer, Walk::Around(start));
         let matching = || {
             scan.iter()
                 .filter(|(_, item)| template.matches(&item.1))
@@ -153,11 +155,12 @@ fn index_h1_agrees_with_a_scan() {
                 })
                 .map(|(p, _)| *p)
         };
-        let after = matching().filter(|position| position.0 >= start);
-        let expected: Vec<_> = after
-            .chain(matching().filter(|position| position.0 < start))
-            .collect();
+        let mut expected: Vec<_> = matching().collect();
+        expected.sort_by_key(|position| (UNRANKED..UNRANKED + start).contains(&position.0.head()));
         assert_eq!(found, expected, "step {step}");
+        let after = Some(position.0);
+        let found = find(&mut index, &template, &viewer, Walk::After(after));
+        assert!(matching().filter(|it| Some(it.0) > after).eq(found));
     }
     assert!(index.shapes.len() > 10);
 }
@@ -188,13 +191,57 @@ fn index_built_in_chunks_equals_one_built_at_once() {
             assert!(!is_complete, "it was not continued");
             change(&mut random, [&mut chunked, &mut whole]);
         }
-        let positions = |index| find(index, &template, &viewer, Digest([0; 32]));
+        let positions = |index| find(index, &template, &viewer, Walk::After(None));
         assert_eq!(
             positions(&mut chunked),
             positions(&mut whole),
             "round {round}"
         );
     }
+}
+
+/// the group grows and shrinks while indexes are built, so counters come and go.
+#[test]
+fn index_r48_counts_agree_with_a_scan() {
+    let (policy, space) = (Policy::default(), SpaceName::new("s").expect("a good name"));
+    let (mut random, mut group) = (Random(7), Group::default());
+    let (mut scan, mut largest) = (BTreeMap::<u64, Arc<Item>>::new(), 0);
+    for step in 0..4000 {
+        let number = random.below(400);
+        if let Some(item) = scan.remove(&number) {
+            group.remove(&item, INDEX_CHUNK);
+        }
+        if step / 1000 % 2 == 0 {
+            let tuple = (0..3).map(|_| random.below(2).into()).collect();
+            let item = Arc::new(Item(number, tuple, random.attributes()));
+            group.insert(&item);
+            scan.insert(number, item);
+        }
+        let first = [Pattern::Any, Pattern::Exact(random.below(2).into())];
+        let first = first[random.below(2) as usize].clone();
+        let template = Template(vec![first, Pattern::Any, Pattern::Any]);
+        let by = [&[][..], &[2], &[1, 2]][random.below(3) as usize];
+        let (key, is_take) = (random.key(), false);
+        build(&mut group, &Shape::of_count(&template, by), key, 2);
+        let (mut found, mut from) = (Vec::new(), Some(0));
+        while let Some(hash) = from {
+            let (page, next) = group.count((&template, by), &Viewer { key, is_take }, hash, 3);
+            assert!(page.len() <= 3);
+            found.extend(page);
+            from = next;
+        }
+        let mut expected = BTreeMap::<Tuple, u64>::new();
+        for Item(_, tuple, attributes) in scan.values().map(|item| &**item) {
+            if template.matches(tuple) && policy.may_read(&key, &space, attributes.as_ref()) {
+                let values = by.iter().map(|at| tuple.0[usize::from(*at)].clone());
+                *expected.entry(values.collect()).or_default() += 1;
+            }
+        }
+        found.sort();
+        assert_eq!(found, Vec::from_iter(expected), "step {step}");
+        largest = found.iter().map(|it| it.1).fold(largest, u64::max);
+    }
+    assert!(largest > 200);
 }
 
 #[test]
@@ -229,7 +276,10 @@ fn index_of_a_large_space_is_built_in_chunks() {
     };
     assert_eq!(made(&mut index, &typed), 3);
     assert!(ensure(&mut index, &typed, 4));
-    assert_eq!(index.matches(&typed, &ANYBODY, Digest([0; 32])).count(), 10);
+    assert_eq!(
+        index.matches(&typed, &ANYBODY, Walk::After(None)).count(),
+        10
+    );
     (10..20).for_each(|i| add(&mut index, i, 8 << 10));
     assert!(!ensure(&mut index, &other, 20), "few contents, but long");
     assert_eq!(index.shapes.len(), 2, "no incomplete index is left");
@@ -317,7 +367,7 @@ fn add_items(index: &mut Group<Item>, numbers: Range<u64>) {
 #[test]
 fn index_of_a_small_space_does_not_exist() {
     let mut index = Group::<Item>::default();
-    let (template, start) = (Template(vec![Pattern::Any]), Digest([0; 32]));
+    let (template, start) = (Template(vec![Pattern::Any]), Walk::After(None));
     add_items(&mut index, 0..3);
     assert_eq!(find(&mut index, &template, &ANYBODY, start).len(), 3);
     assert!(index.shapes.is_empty());

@@ -1,0 +1,141 @@
+//! Tests of the order in which a replica reports ranked contents.
+
+use std::collections::BTreeSet;
+
+use bts_core::content::{Attributes, NewTuple};
+use bts_core::crypto::sign::SignedBytes;
+use bts_core::expiry::{Expiry, Patch};
+use bts_core::message::{Candidate, ClientBody, ReadMode, ReadRequest, ReplyBody};
+use bts_core::rank::Rank;
+
+use crate::queries::ACK;
+use crate::signed_messages::{Client, any, list, read, task};
+use crate::support::World;
+
+fn ranked(tier: u8, place: u64) -> Option<Attributes> {
+    Some(Attributes {
+        rank: Some(Rank { tier, place }),
+        ..Attributes::default()
+    })
+}
+
+fn entry(client: &Client, seq: u64, attributes: Option<Attributes>) -> SignedBytes {
+    client
+        .key
+        .entry_with(client.id_in("jobs", seq), task(seq), attributes)
+}
+
+fn counters(candidates: &[Candidate]) -> Vec<u64> {
+    candidates.iter().map(|it| it.id.seq().0).collect()
+}
+
+/// Returns the counters of all entries, in the order of a listing.
+fn listed(world: &mut World, client: &Client) -> Vec<u64> {
+    let (mut all, mut after) = (Vec::new(), None);
+    loop {
+        let answer = world.ask(client, 0, list(any("task"), after));
+        let Some(ReplyBody::Page { candidates, next }) = answer else {
+            panic!("{answer:?}");
+        };
+        all.extend(counters(&candidates));
+        if next.is_none() {
+            return all;
+        }
+        after = next;
+    }
+}
+
+/// Returns the counters of the entries that a read finds.
+fn find(world: &mut World, client: &Client, start: u64, window: u16) -> Vec<u64> {
+    let ClientBody::Read(usual) = read(any("task"), ReadMode::Rdp) else {
+        panic!("it is a read");
+    };
+    let read = ClientBody::Read(ReadRequest {
+        start,
+        window,
+        ..usual
+    });
+    match world.ask(client, 0, read) {
+        Some(ReplyBody::Found { candidates, .. }) => counters(&candidates),
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn ranks_r47_order_reads_and_pages_after_swaps_and_restarts() {
+    let mut world = World::with_limits(&[0], |limits| limits.page_entries = 5);
+    let client = world.client(1);
+    world.out(&client, 12, task(12), &[0]);
+    for seq in (1..12).rev() {
+        let place = [0, 1, 2, Rank::PLACE_MAX][seq as usize % 4];
+        let attributes = ranked([0, 1, Rank::TIER_MAX][seq as usize / 4], place);
+        assert_eq!(world.ask_out(&client, entry(&client, seq, attributes)), ACK);
+    }
+    let target = world.out(&client, 0, task(0), &[0]);
+    let (tuple, attributes) = (task(0), ranked(0, 0));
+    let swap = client.take_or_swap(&target, 1, Some(NewTuple { tuple, attributes }));
+    world.decide_take(&[0], &swap);
+    for start in [0, 77, u64::MAX] {
+        assert_eq!(find(&mut world, &client, start, 1), Vec::from_iter(0..13));
+        assert_eq!(listed(&mut world, &client), Vec::from_iter(0..13));
+        world.restart_with(0, &[&client]);
+    }
+}
+
+#[test]
+fn ranks_r47_window_spreads_reads_within_the_first_tier() {
+    let (mut world, client) = World::with_client(&[0]);
+    for seq in 0..60 {
+        world.ask_out(
+            &client,
+            entry(&client, seq, ranked(u8::from(seq >= 40), seq)),
+        );
+    }
+    for (window, bound) in [(0, 1), (32, 32), (u16::MAX, 40)] {
+        let first = |step: u64| find(&mut world, &client, step * 16, window)[0];
+        let first: BTreeSet<_> = (0..256).map(first).collect();
+        assert!(
+            first.len() as u64 > bound / 2 && first.last() < Some(&bound),
+            "{first:?}"
+        );
+    }
+}
+
+#[test]
+fn ranks_r47_each_content_of_a_version_has_its_own_place() {
+    let (mut world, client) = World::with_client(&[0]);
+    let target = world.target(entry(&client, 0, ranked(0, 0)));
+    for (seq, place) in (0..10).map(|seq| (seq, seq)).chain([(0, 10)]) {
+        world.ask_out(&client, entry(&client, seq, ranked(0, place)));
+    }
+    assert_eq!(
+        listed(&mut world, &client),
+        Vec::from_iter((0..10).chain([0]))
+    );
+    world.decide_take(&[0], &client.take(&target, 1));
+    assert_eq!(listed(&mut world, &client), Vec::from_iter(1..10));
+}
+
+#[test]
+fn ranks_r47_out_of_range_are_refused() {
+    let (mut world, client) = World::with_client(&[0]);
+    for (tier, place) in [(Rank::TIER_MAX + 1, 0), (0, Rank::PLACE_MAX + 1)] {
+        let in_patch = Attributes {
+            expiry: Some(Expiry {
+                ttl_ms: 1000,
+                written_at_ms: 0,
+                parent: None,
+            }),
+            patch: Some(Box::new(Patch {
+                fields: Vec::new(),
+                expiry: None,
+                rank: Some(Rank { tier, place }),
+            })),
+            ..Attributes::default()
+        };
+        for attributes in [ranked(tier, place), Some(in_patch)] {
+            let answer = world.ask_out(&client, entry(&client, 1, attributes));
+            assert!(format!("{answer:?}").contains("a rank has"), "{answer:?}");
+        }
+    }
+}
