@@ -58,11 +58,26 @@ fn quota_r72_full_quota_allows_swaps_that_do_not_grow() {
     let mut world = limited(1);
     let client = world.client(1);
     let target = world.out(&client, 1, task(1), &[0]);
-    let longer = Tuple(vec!["a task with a longer text".into(), 1_u64.into()]);
+    let longer = Tuple(vec!["longer".repeat(50).into(), 1_u64.into()]);
     let growing = client.take_and_replace(&target, 1, longer);
     assert_refused!(world.ask_vote(&client, 0, &growing), Limit(_));
     let same = client.take_and_replace(&target, 3, task(2));
     assert_eq!(world.ask_vote(&client, 0, &same), VOTED);
+}
+
+/// A client whose backlog has filled its quota must be able to store results, but not without limit.
+#[test]
+fn quota_r72_swaps_of_own_entries_have_a_reserve() {
+    let mut world = limited(10);
+    let client = world.client(1);
+    let targets = world.out_tasks(&client, 1..=10, &[0]);
+    let mut vote = |index: usize, bytes: u64| {
+        let result = Tuple(vec![Field::Bytes(vec![7; bytes as usize])]);
+        let swap = client.take_and_replace(&targets[index], index as u64, result);
+        world.ask_vote(&client, 0, &swap)
+    };
+    assert_eq!(vote(0, 3 * ENTRY_BYTES), VOTED);
+    assert_refused!(vote(1, 6 * ENTRY_BYTES), Limit(_));
 }
 
 /// A replica applies a decided swap although its quota refused the first vote. Otherwise it would lack the replacement.
@@ -71,7 +86,7 @@ fn quota_c6_decided_swap_is_applied_beyond_the_quota() {
     let mut world = limited(1);
     let client = world.client(1);
     let target = world.out(&client, 1, task(1), &[0]);
-    let longer = Tuple(vec!["a task with a longer text".into(), 1_u64.into()]);
+    let longer = Tuple(vec!["longer".repeat(50).into(), 1_u64.into()]);
     let swap = client.take_and_replace(&target, 1, longer);
     assert_refused!(world.ask_vote(&client, 0, &swap), Limit(_));
     world.receive_decision(&swap);

@@ -17,6 +17,8 @@ use crate::verified::Verified;
 
 /// With a full quota, the request of a swap may have this much padding. It suffices for the Merkle path in a batch of 65,536.
 const PADDING_MAX: usize = 16 * 33;
+/// The swaps of entries that a client key has created may exceed its quota by this part.
+const RESERVE_DIVISOR: u64 = 2;
 
 /// How full a replica's disk is. Each string tells operators the reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -96,10 +98,14 @@ impl Context {
 
     /// Returns a refusal if the disk is low, or if `bytes` more do not fit in this quota.
     pub(in crate::replica) fn check_fits(&self, quota: Quota, bytes: u64) -> Option<Refused> {
-        if let DiskState::Low(why) = &self.disk {
-            return Some(Refused::DiskFull(why.clone()));
+        self.check_disk().or_else(|| self.check_quota(quota, bytes))
+    }
+
+    fn check_disk(&self) -> Option<Refused> {
+        match &self.disk {
+            DiskState::Low(why) => Some(Refused::DiskFull(why.clone())),
+            DiskState::Normal | DiskState::Full(_) => None,
         }
-        self.check_quota(quota, bytes)
     }
 
     fn check_quota(&self, quota: Quota, bytes: u64) -> Option<Refused> {
@@ -158,8 +164,19 @@ impl Context {
             )));
         }
         let own = Quota::Own(take.client);
+        // Otherwise a client whose backlog has filled its quota could not work the backlog off.
+        let is_creator = take.id.creator() == Some(&take.client);
+        let reserve = if is_creator {
+            limit / RESERVE_DIVISOR
+        } else {
+            0
+        };
+        let is_over = |_: &_| {
+            self.derived.quotas.used(own).saturating_add(stored) > limit.saturating_add(reserve)
+        };
+        let refused = self.check_quota(own, stored).filter(is_over);
         if self.stores_more_than_it_removes(take) {
-            return self.check_fits(own, stored);
+            return self.check_disk().or(refused);
         }
         // The replacement counts against the swapping client. So it must fit into that client's quota, unless the old content used
         // the same quota. Otherwise two clients could store without limit: one writes tuples, and the other swaps them.
@@ -167,7 +184,7 @@ impl Context {
         let quotas = &self.derived.quotas;
         let frees_own = taken.is_some_and(|it| quotas.quota_of(it.author(), &take.content) == own);
         let is_exempt = frees_own && padding_of(take) <= PADDING_MAX;
-        self.check_quota(own, stored).filter(|_| !is_exempt)
+        refused.filter(|_| !is_exempt)
     }
 
     /// Returns whether a take request stores more than it removes while only the headroom is left. If a recovery is free to choose,
