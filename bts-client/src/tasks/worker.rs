@@ -403,7 +403,11 @@ impl Shared {
         }
         let queue = self.queue();
         let workers = presence::list(&queue.space, Some(&queue.name)).await?;
-        Ok(workers.iter().any(|it| !has_tried(&it.name)))
+        // A listing can miss a worker that is updating its tuple, but a count cannot.
+        let all = presence::template(Some(&queue.name));
+        let counts = queue.entries().count(all, Vec::new()).await?;
+        let all: u64 = counts.groups.iter().map(|(_, count)| count).sum();
+        Ok(all > workers.iter().filter(|it| has_tried(&it.name)).count() as u64)
     }
 
     /// Waits until a task may run. Returns `None` if it would have to wait for one that runs alone.
