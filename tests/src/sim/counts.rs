@@ -1,5 +1,5 @@
-//! Checks a count at the end of a run. If all correct replicas hold the same contents throughout, liars must not change any
-//! number.
+//! Lists and counts a space at the end of a run with ranks. If all correct replicas hold the same contents
+//! throughout, liars must not change any number.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,12 +8,14 @@ use bts_core::ids::{ContentHash, SpaceName};
 use bts_core::template::{Pattern, Template};
 
 use super::run::Run;
+use crate::kit::tuples::anything;
 
 impl Run {
-    pub(super) fn check_count(&mut self, client: usize, space: &SpaceName) {
+    pub(super) fn list_and_count(&mut self, client: usize, space: &SpaceName) {
         if !self.params.workload.has_ranks {
             return;
         }
+        self.list_all(client, space);
         let mut rng = self.fork();
         let template = self.params.workload.template(&mut rng);
         let positions = (0..).zip(template.patterns());
@@ -39,6 +41,19 @@ impl Run {
             let wrong = format!("a count returns {outcome:?} instead of {expected:?}");
             self.world.violation(wrong);
         }
+    }
+
+    /// Lists a whole space. The listings of the workload rarely have several parts.
+    fn list_all(&mut self, client: usize, space: &SpaceName) {
+        let list = Op::List {
+            space: space.clone(),
+            template: anything(self.params.workload.fields),
+            after: None,
+        };
+        let handle = self.world.invoke(client, list);
+        self.require("a listing ends", move |world| {
+            world.outcome(handle).is_some()
+        });
     }
 
     /// Returns the contents of the connected correct replicas if all hold the same, and how many contents were ever stored.

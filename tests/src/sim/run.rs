@@ -300,7 +300,7 @@ impl Run {
         spaces.extend(self.params.workload.restricted.then(restricted));
         let mut left = 0;
         for space in spaces {
-            self.check_count(client, &space);
+            self.list_and_count(client, &space);
             while left < LEFT_OVER_MAX && self.world.violations().is_empty() {
                 let take = Op::Take {
                     space: space.clone(),
