@@ -26,8 +26,8 @@ use crate::error::Error;
 use crate::tuple::Field;
 use crate::value::{from_field, to_field};
 
-/// The time that a batch should take.
-const BATCH_MS: u64 = 100;
+/// The time that a batch should take: several round trips between distant sites.
+const BATCH_MS: u64 = 300;
 /// Least and greatest number of tasks in the queue, and the number for each slot of a worker.
 const WINDOW: (usize, usize) = (32, 4096);
 const TASKS_PER_SLOT: usize = 4;
