@@ -102,8 +102,10 @@ fn shell_map_that_is_interrupted_leaves_nothing_behind() {
         "mkfifo pipe; exec 3<> pipe; seq 2 > in; input=in out=pipe; start map full -- seq 20000
         head -c 1 <&3; kill $w; code wait $w";
     step(&cluster, script, "1code 130\n");
-    let script = r#"eventually 'bts tasks ls 2>&1 | grep "no tasks"'"#;
-    step(&cluster, script, "");
+    // A push that was under way ends with the lease, which must not be left to expire.
+    let script =
+        r#"code bts rdp '("task owner", _)'; eventually 'bts tasks ls 2>&1 | grep "no tasks"'"#;
+    step(&cluster, script, "code 1\n");
 }
 
 #[test]

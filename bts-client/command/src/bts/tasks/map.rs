@@ -23,6 +23,8 @@ use crate::{pipe, value};
 
 const TEMPLATE: &str = "{prefix} {bar:24} {wide_msg}";
 const UPDATE_EVERY: Duration = Duration::from_millis(200);
+/// The first batches are small, so an earlier estimate would be far too high.
+const ESTIMATE_AFTER: Duration = Duration::from_secs(3);
 /// Outputs that have arrived are written together, up to about this size.
 const WRITE_BYTES: usize = 64 << 10;
 
@@ -157,7 +159,7 @@ impl Printer {
     async fn update(&mut self) {
         let (progress, (total, is_all)) = (self.map.progress(), self.reading.count());
         let finished = progress.done + progress.failed;
-        self.bar.set_length(total);
+        self.bar.set_length(total.max(1));
         self.bar.set_position(finished);
         self.bar
             .set_message(describe(progress, total, is_all, self.bar.elapsed()));
@@ -177,11 +179,12 @@ fn describe(progress: MapProgress, total: u64, is_all: bool, elapsed: Duration) 
     if progress.failed > 0 {
         text += &format!(", {} failed", progress.failed);
     }
-    let seconds = elapsed.as_secs_f64() * total.saturating_sub(finished) as f64 / finished as f64;
-    if let Ok(left) = Duration::try_from_secs_f64(seconds.ceil())
-        && is_all
-    {
-        text += &format!(", about {} left", terminal::duration(left));
+    if is_all && (1..total).contains(&finished) && elapsed >= ESTIMATE_AFTER {
+        let left = elapsed.as_secs_f64() * (total - finished) as f64 / finished as f64;
+        text += &match left < 100.0 {
+            true => format!(", about {} s left", left.ceil()),
+            false => format!(", about {:.0} min left", left / 60.0),
+        };
     }
     text
 }

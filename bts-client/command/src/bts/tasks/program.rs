@@ -146,15 +146,23 @@ impl Program {
     }
 
     async fn read_output(&self, mut pipe: Reader<ChildStdout>) -> io::Result<Vec<u8>> {
-        let (mut output, limit) = (Vec::new(), self.size_limit);
-        while pipe.read(&mut output).await? {
-            if output.len() as u64 > limit {
+        // One growing buffer would need more than twice the limit for an endless output.
+        let (mut parts, mut part) = (Vec::new(), Vec::new());
+        let (mut bytes, limit) = (0, self.size_limit);
+        while pipe.read(&mut part).await? {
+            if bytes + part.len() as u64 > limit {
                 let message =
                     format!("the result is larger than {limit} bytes: raise --size-limit");
                 return Err(io::Error::other(message));
             }
+            if part.len() >= CHUNK_BYTES {
+                bytes += part.len() as u64;
+                parts.push(part.clone());
+                part.clear();
+            }
         }
-        Ok(output)
+        parts.push(part);
+        Ok(parts.concat())
     }
 
     /// Copies whole lines to the worker's standard error, so that the lines of two programs do not mix. Returns the last ones.

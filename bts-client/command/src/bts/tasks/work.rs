@@ -94,7 +94,10 @@ async fn wait_for_cluster(client: &Client, say: impl Fn(&str)) -> Result<(), Con
                 say(&format!("waiting for the cluster: {error}"));
                 has_waited = true;
             }
-            Ok(()) if has_waited => break Ok(say("the cluster is up")),
+            Ok(()) if has_waited => {
+                say("the cluster is up");
+                break Ok(());
+            }
             ended => break ended,
         }
     }
