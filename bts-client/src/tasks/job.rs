@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
-use super::run::Stopper;
+use super::stopper::Stopper;
 
 /// A batch should end after this time, so that other workers can share its remaining inputs.
 const BATCH_TIME: Duration = Duration::from_secs(1);

@@ -211,7 +211,7 @@ impl Queue {
             strsim::osa_distance(&it.name.to_lowercase(), &self.name.to_lowercase())
         };
         let similar = all.iter().filter(has_more).min_by_key(|it| distance(it))?;
-        let is_near = distance(similar) <= (self.name.len() / 3).clamp(1, 3);
+        let is_near = distance(similar) <= (self.name.len() / 3).min(3);
         is_near.then(|| format!("did you mean {:?}?", similar.name))
     }
 }

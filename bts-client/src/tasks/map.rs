@@ -19,8 +19,8 @@ use tokio::task::JoinHandle;
 
 use super::error::{Failed, TaskError};
 use super::queue::{CONCURRENT, Queue};
+use super::shared::lock;
 use super::task::{self, CANCELLED, INPUT_BYTES_MAX, Phase, Priority, Task, TaskState};
-use super::worker::lock;
 use super::{Tasks, batch, presence};
 use crate::error::Error;
 use crate::tuple::Field;

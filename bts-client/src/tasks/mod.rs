@@ -53,6 +53,8 @@ mod queue;
 mod results;
 mod retention;
 mod run;
+mod shared;
+mod stopper;
 mod task;
 mod worker;
 
@@ -72,9 +74,11 @@ pub use map::{Map, MapProgress};
 pub use presence::WorkerInfo;
 pub use push::Push;
 pub use results::{Finished, Handle};
-pub use run::{Stopper, TaskOutput};
+pub use run::TaskOutput;
+pub use shared::Worked;
+pub use stopper::Stopper;
 pub use task::{Priority, TaskState};
-pub use worker::{Worked, Worker};
+pub use worker::Worker;
 
 use push::OwnerLease;
 use queue::Queue;

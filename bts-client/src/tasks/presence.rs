@@ -1,15 +1,15 @@
 //! Each worker keeps a tuple in the space, so that people and other workers can see it.
 
-use std::sync::Weak;
 use std::time::{Duration, Instant};
 
 use bts_core::template::{Pattern, Template};
 use futures_util::TryStreamExt;
 use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
 
 use super::error::TaskError;
-use super::worker::Shared;
 use crate::access::WriteOptions;
+use crate::entries::Entries;
 use crate::error::Error;
 use crate::space::Space;
 use crate::tuple::{Field, Tuple};
@@ -64,17 +64,16 @@ pub(super) async fn list(space: &Space, queue: Option<&str>) -> Result<Vec<Worke
     Ok(workers)
 }
 
-/// Keeps the tuple of a worker up to date, and removes it when the worker is dropped or its client closes.
-pub(super) async fn announce(worker: Weak<Shared>) -> Result<(), Error> {
-    let Some(mut alive) = worker.upgrade().map(|it| it.alive.subscribe()) else {
-        return Ok(());
-    };
+/// Keeps the tuple of a worker up to date with what `now` returns. Removes the tuple when `alive` or the client closes.
+pub(super) async fn announce(
+    now: impl Fn() -> Option<(Entries, WorkerInfo)>,
+    ttl: Duration,
+    mut alive: watch::Receiver<()>,
+) -> Result<(), Error> {
+    let ttl = ttl.max(TTL_MIN);
     let mut written = None;
     let (mut last, mut last_at) = (None, Instant::now());
-    while let Some(shared) = worker.upgrade() {
-        let (entries, info) = (shared.queue().space.entries, shared.info());
-        let ttl = shared.settings.claim_ttl.max(TTL_MIN);
-        drop(shared);
+    while let Some((entries, info)) = now() {
         let mut closing = entries.shared.closing.subscribe();
         if last.as_ref() != Some(&info) || last_at.elapsed() >= ttl / 4 {
             let json = serde_json::to_string(&info).expect("it has no maps");

@@ -11,15 +11,16 @@ use futures_util::future::OptionFuture;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::runtime::Handle;
-use tokio::sync::{oneshot, watch};
+use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::claim::Outcome;
 use super::error::TaskError;
 use super::job::Job;
+use super::shared::{Shared, Worked, lock};
 use super::task::Phase;
-use super::worker::{Shared, Worked, Worker, lock};
+use super::worker::Worker;
 
 /// How long the function of [`Worker::serve`] may clean up after its job was stopped.
 const CLEAN_UP: Duration = Duration::from_secs(5);
@@ -49,31 +50,6 @@ impl<R, E: Display> TaskOutput<R> for Result<R, E> {
 impl<R> TaskOutput<R> for Outcome<R> {
     fn into_outcome(self) -> Self {
         self
-    }
-}
-
-/// Stops a worker. The library handles no signals, so call [`stop`](Self::stop) for each Ctrl-C or SIGTERM.
-#[derive(Clone, Debug)]
-pub struct Stopper(watch::Sender<u8>);
-
-impl Stopper {
-    pub(super) fn new() -> Self {
-        Self(watch::Sender::new(0))
-    }
-
-    /// After the first call, the worker claims no more tasks, and lets the running ones finish. After the second call or the
-    /// [grace period](Worker::grace), it stops them, and returns them to the queue without counting an attempt.
-    pub fn stop(&self) {
-        self.0.send_modify(|calls| *calls = calls.saturating_add(1));
-    }
-
-    /// Returns whether [`stop`](Self::stop) was called.
-    pub fn is_stopping(&self) -> bool {
-        *self.0.borrow() > 0
-    }
-
-    async fn called(&self, times: u8) {
-        let _ = self.0.subscribe().wait_for(|calls| *calls >= times).await;
     }
 }
 
@@ -154,7 +130,7 @@ where
             };
             if let Err(failed) = ended {
                 error.get_or_insert(failed);
-                stopper.0.send_replace(2);
+                stopper.stop_now();
             }
         }
         // Within the grace period, an outage must not cost the results.
@@ -200,7 +176,7 @@ async fn pace(worker: &Shared) -> Result<(), TaskError> {
         }
     }
     let _ = timeout(worker.settings.grace, worker.stopper.called(2)).await;
-    worker.stopper.0.send_replace(2);
+    worker.stopper.stop_now();
     Ok(())
 }
 

@@ -96,7 +96,7 @@ fn steps_of_a_task_with_a_short_result_do_not_lengthen_it() {
             encoded_len(&it)
                 + it.attributes
                     .as_ref()
-                    .map_or(0, super::content::patch_overhead)
+                    .map_or(0, content::patch_overhead)
         });
         assert!(lengths.is_sorted_by(|one, next| one >= next), "{lengths:?}");
     }

@@ -1,0 +1,244 @@
+//! The state that a worker shares with its claims.
+
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::{OwnedMutexGuard, OwnedRwLockReadGuard, OwnedRwLockWriteGuard};
+use tokio::sync::{RwLock, Semaphore, SemaphorePermit, watch};
+use tokio::time::Instant;
+
+use super::error::TaskError;
+use super::presence::{self, WorkerInfo};
+use super::queue::{Queue, Stored};
+use super::retention::Retention;
+use super::stopper::Stopper;
+use super::task::{self, Limits, TRIED_MAX, Task};
+use crate::client::Client;
+use crate::error::Error;
+use crate::value::shortened;
+
+/// Number of a worker's slots that look for a task at the same time.
+const TAKES_MAX: usize = 8;
+/// How long a worker pauses when only declined tasks are left.
+const DECLINED_PAUSE: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Settings {
+    pub(super) limits: Limits,
+    pub(super) slots: usize,
+    pub(super) grace: Duration,
+    pub(super) until_empty: bool,
+    pub(super) claim_ttl: Duration,
+    pub(super) results_max: u64,
+}
+
+/// What a worker has done.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Worked {
+    /// Inputs that it has finished successfully.
+    pub finished: u64,
+    /// Attempts that have failed.
+    pub failed: u64,
+    /// Tasks that were cancelled, or given to another worker.
+    pub lost: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct Shared {
+    /// Has no timeout. Its client is replaced if the session ends.
+    queue: Mutex<Queue>,
+    pub(super) name: String,
+    pub(super) settings: Settings,
+    pub(super) stopper: Stopper,
+    pub(super) worked: Mutex<Worked>,
+    /// Whether the latest attempt has failed.
+    is_failing: AtomicBool,
+    /// No task is claimed before this time.
+    paused_until: Mutex<Instant>,
+    takes: Semaphore,
+    /// Locked for reading by running tasks, and for writing by one that runs alone.
+    running: Arc<RwLock<()>>,
+    /// Locked by the task that runs alone, or is the next to do so.
+    suspect: Arc<tokio::sync::Mutex<()>>,
+    retention: Retention,
+    /// Each claim has a receiver.
+    pub(super) busy: watch::Sender<()>,
+    /// Whether the worker has found its queue empty, and is to end therefore.
+    pub(super) drained: watch::Sender<bool>,
+    /// Closes when the worker and its claims are gone.
+    pub(super) alive: watch::Sender<()>,
+}
+
+/// The right to run.
+#[derive(Debug)]
+#[expect(dead_code, reason = "the guards only have to exist")]
+pub(super) enum Turn {
+    Shared(OwnedRwLockReadGuard<()>),
+    Alone(OwnedRwLockWriteGuard<()>, OwnedMutexGuard<()>),
+}
+
+impl Shared {
+    pub(super) fn new(queue: &Queue, settings: Settings, stopper: &Stopper) -> Self {
+        static WORKERS: AtomicU32 = AtomicU32::new(1);
+        let (client, host) = (queue.entries().shared.name(), presence::host_name());
+        let (process, number) = (std::process::id(), WORKERS.fetch_add(1, Ordering::Relaxed));
+        Self {
+            name: shortened(&format!("{client}@{host}:{process}/{number}"), 100),
+            queue: Mutex::new(queue.clone()),
+            settings,
+            stopper: stopper.clone(),
+            worked: Mutex::default(),
+            is_failing: AtomicBool::new(false),
+            paused_until: Mutex::new(Instant::now()),
+            takes: Semaphore::new(TAKES_MAX),
+            running: Arc::default(),
+            suspect: Arc::default(),
+            retention: Retention::default(),
+            busy: watch::Sender::new(()),
+            drained: watch::Sender::new(false),
+            alive: watch::Sender::new(()),
+        }
+    }
+
+    pub(super) fn queue(&self) -> Queue {
+        lock(&self.queue).clone()
+    }
+
+    pub(super) fn info(&self) -> WorkerInfo {
+        let worked = *lock(&self.worked);
+        WorkerInfo {
+            queue: self.queue().name,
+            name: self.name.clone(),
+            host: presence::host_name(),
+            slots: self.settings.slots,
+            finished: worked.finished,
+            failed: worked.failed,
+        }
+    }
+
+    pub(super) fn count(&self, change: impl FnOnce(&mut Worked)) {
+        change(&mut lock(&self.worked));
+    }
+
+    pub(super) fn note_attempts(&self, finished: u64, failed: u64) {
+        self.is_failing.store(finished == 0, Ordering::Relaxed);
+        let mut worked = lock(&self.worked);
+        worked.finished += finished;
+        worked.failed += failed;
+    }
+
+    /// Notes that a step has finished a task of this [size](Task::size) in the queue.
+    pub(super) async fn note_result(&self, size: u64) {
+        let (queue, results_max) = (self.queue(), self.settings.results_max);
+        if let Err(error) = Box::pin(self.retention.add(&queue, size, results_max)).await {
+            tracing::warn!(%error, "cannot drop old results");
+        }
+    }
+
+    pub(super) fn note_decline(&self, claimed: &Stored, reason: &str) {
+        if !claimed
+            .task
+            .notes
+            .tried
+            .contains(&task::hash_of(&self.name))
+        {
+            tracing::warn!(
+                task = claimed.task.id,
+                reason,
+                "leaving a task to other workers"
+            );
+        }
+        if claimed.was_declined {
+            *lock(&self.paused_until) = Instant::now() + DECLINED_PAUSE;
+        }
+    }
+
+    pub(super) fn declined(&self, claimed: &Stored, reason: Option<&str>) -> Task {
+        let reason = reason.unwrap_or("this worker has failed it, and others have not tried it");
+        self.note_decline(claimed, reason);
+        claimed.task.clone().declined(reason)
+    }
+
+    /// Continues with a new session if the one of `used` has ended, as it may in a long outage. Passes other errors on.
+    pub(super) fn recover(&self, used: &Queue, error: Error) -> Result<(), Error> {
+        let mut queue = lock(&self.queue);
+        let client = &mut queue.space.entries.shared;
+        if !matches!(error, Error::SessionEnded) {
+            return Err(error);
+        }
+        if Arc::ptr_eq(client, &used.entries().shared) {
+            let config = client.config.as_ref().clone();
+            *client = Client::start(config).map_err(|_| error)?.shared;
+        }
+        Ok(())
+    }
+
+    /// Runs a future on the client's thread, where no task can delay it.
+    pub(super) fn spawn<V: Send + 'static>(
+        &self,
+        future: impl Future<Output = V> + Send + 'static,
+    ) {
+        // Only a forked process cannot spawn, and its parent owns the claims.
+        let _ = self.queue().entries().shared.spawn(future);
+    }
+
+    /// Begins a step that continues if the caller stops waiting. A closing client waits for it.
+    pub(super) fn finish<Fut>(
+        &self,
+        step: Fut,
+    ) -> impl Future<Output = Result<(), TaskError>> + Send + use<Fut>
+    where
+        Fut: Future<Output = Result<(), TaskError>> + Send + 'static,
+    {
+        let client = self.queue().space.entries.shared;
+        let closing = client.closing.subscribe();
+        let running = client.spawn(async move { (step.await, closing).0 });
+        async move {
+            let ended = running.map_err(Error::from)?.await;
+            ended.unwrap_or(Err(Error::Closed.into()))
+        }
+    }
+
+    /// Returns whether this worker may be broken, has tried the task, and knows a worker that has not.
+    pub(super) async fn leaves_to_others(&self, claimed: &Stored) -> Result<bool, Error> {
+        let tried = &claimed.task.notes.tried;
+        let has_tried = |name: &str| tried.contains(&task::hash_of(name));
+        let applies = tried.len() < TRIED_MAX && claimed.access == Default::default();
+        if !(self.is_failing.load(Ordering::Relaxed) && applies && has_tried(&self.name)) {
+            return Ok(false);
+        }
+        let queue = self.queue();
+        let workers = presence::list(&queue.space, Some(&queue.name)).await?;
+        // A listing can miss a worker that is updating its tuple, but a count cannot.
+        let all = presence::template(Some(&queue.name));
+        let counts = queue.entries().count(all, Vec::new()).await?;
+        let all: u64 = counts.groups.iter().map(|(_, count)| count).sum();
+        Ok(all > workers.iter().filter(|it| has_tried(&it.name)).count() as u64)
+    }
+
+    /// Waits until a task may run. Returns `None` if it would have to wait for one that runs alone.
+    pub(super) async fn turn(&self, is_suspect: bool) -> Option<Turn> {
+        let running = Arc::clone(&self.running);
+        if !is_suspect {
+            return running.try_read_owned().ok().map(Turn::Shared);
+        }
+        let next = Arc::clone(&self.suspect).try_lock_owned().ok()?;
+        Some(Turn::Alone(running.write_owned().await, next))
+    }
+
+    /// Waits until a slot may look for a task.
+    pub(super) async fn may_take(&self) -> Option<SemaphorePermit<'_>> {
+        let permit = self.takes.acquire().await;
+        drop(self.running.read().await);
+        let paused_until = *lock(&self.paused_until);
+        if paused_until > Instant::now() {
+            tokio::time::sleep_until(paused_until).await;
+        }
+        permit.ok()
+    }
+}
+
+pub(super) fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
