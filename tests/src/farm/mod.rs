@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 use crate::faulty::Behavior;
 use crate::process::farm_worker::{
-    Answer, CLAIM_TTL, END, GO, HESITATES, QUEUE, REFUSED, STUCK, Squares, Task, space,
+    Answer, CLAIM_TTL, END, GO, HESITATES, QUEUE, REFUSED, STALL, STUCK, Squares, Task, space,
 };
 use crate::process::{Cluster, Deployment, Failure, Node, Role, TIMEOUT};
 use producer::{ATTEMPTS, Kind};
@@ -30,8 +30,6 @@ const DIES: u16 = 0;
 const LIES: u16 = 6;
 /// The first clients push tasks. Each further one is a worker.
 const PRODUCERS: usize = 2;
-/// A run fails if no task finishes for this long.
-const STALL: Duration = Duration::from_secs(120);
 
 /// The size of a run, and its faults.
 #[derive(Clone, Copy, Debug)]

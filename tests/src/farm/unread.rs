@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bts_client::tasks::{TaskState, Tasks};
 use tokio::time::sleep;
 
-use super::STALL;
+use crate::process::farm_worker::STALL;
 use crate::process::{Cluster, Deployment, Failure};
 
 /// Number of tasks between two messages about the progress.

@@ -13,6 +13,9 @@ use super::Failure;
 /// Tasks that a worker executes at the same time.
 const AT_ONCE: usize = 4;
 
+/// A run fails if an operation takes this long, or if no task finishes for this long.
+pub(crate) const STALL: Duration = Duration::from_secs(120);
+
 pub(crate) const QUEUE: &str = "squares";
 
 pub(crate) type Squares = Tasks<Task, Answer>;
@@ -103,6 +106,7 @@ async fn square(space: Space, hesitates: bool, task: Task, job: Job) -> Result<A
 
 /// Connects to the space of the farm.
 pub(crate) async fn space(settings: &Path) -> Result<Space, Failure> {
-    let client = Client::connect(Config::load(settings)?).await?;
+    let config = Config::load(settings)?.with_timeout(Some(STALL));
+    let client = Client::connect(config).await?;
     Ok(client.space("farm")?)
 }
