@@ -104,9 +104,11 @@ async fn backup_restores_tasks_of_every_state_alive_and_in_order() -> Outcome {
         ids(&fan_in, TaskState::Done).await?.pop(),
         Some("sum".into())
     );
+    merge(&new, &queue(&bob, "jobs")?).await
+}
 
-    // Neither another state nor another task with the same id lets a merge add the id again.
-    let jobs = queue(&bob, "jobs")?;
+/// Checks that neither another state nor another task with the same id lets a merge add the id again.
+async fn merge(new: &Site, jobs: &Queue) -> Outcome {
     jobs.task("normal").remove().await?;
     jobs.task("low").remove().await?;
     jobs.push_with(vec![9], id("low")).await?;
@@ -115,7 +117,7 @@ async fn backup_restores_tasks_of_every_state_alive_and_in_order() -> Outcome {
         "restored 1 tuples",
     ];
     new.expect("ann", "restore all --merge", 1, &merged);
-    assert_eq!(ids(&jobs, TaskState::Waiting).await?, ["normal", "low"]);
+    assert_eq!(ids(jobs, TaskState::Waiting).await?, ["normal", "low"]);
     assert_eq!(jobs.info().await?.total(), 9);
     Ok(())
 }
