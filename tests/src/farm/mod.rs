@@ -6,6 +6,7 @@ mod producer;
 pub mod unread;
 
 use std::collections::BTreeMap;
+use std::fmt::Display;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -13,7 +14,7 @@ use std::time::{Duration, Instant};
 use bts_certs::deployment::settings_path;
 use bts_client::tasks::{Failed, Finished};
 use bts_client::{Space, template};
-use futures_util::TryStreamExt;
+use futures_util::{TryFutureExt, TryStreamExt};
 use tokio::time::timeout;
 
 use crate::faulty::Behavior;
@@ -120,7 +121,8 @@ pub async fn run(
     producer::push(&queues, 0..1).await?;
     farm.start_workers().await?;
     let pushing = producer::push(&queues, 1..plan.tasks);
-    tokio::try_join!(pushing, farm.follow(&queues[0], on_progress))?;
+    let pushing = pushing.map_err(failed("push"));
+    tokio::try_join!(pushing, farm.follow(on_progress))?;
     farm.report.took = began.elapsed();
 
     producer::repeat(&queues[1], 0..plan.tasks).await?;
@@ -164,19 +166,17 @@ impl Farm<'_> {
     }
 
     /// Records outcomes until each task has one, and causes the faults meanwhile.
-    async fn follow(
-        &mut self,
-        queue: &Squares,
-        on_progress: impl Fn(String),
-    ) -> Result<(), Failure> {
-        let mut results = queue.follow().await?;
+    async fn follow(&mut self, on_progress: impl Fn(String)) -> Result<(), Failure> {
+        // The timeout of the space would limit the whole stream.
+        let queue: Squares = self.space.without_timeout().tasks(QUEUE);
+        let mut results = queue.follow().await.map_err(failed("watch"))?;
         while (self.report.followed.len() as u64) < self.plan.tasks {
             let Ok(Some(finished)) = timeout(STALL, results.next()).await else {
                 let logs: Vec<_> = self.workers.iter().map(Node::end_of_log).collect();
-                let info = queue.info().await;
+                let info = timeout(TIMEOUT, queue.info()).await;
                 return Err(format!("no task finishes: {info:?}\n{}", logs.join("\n")).into());
             };
-            let finished = finished?;
+            let finished = finished.map_err(failed("follow"))?;
             if finished.task.number == 0 {
                 self.space.out((GO,)).await?;
                 self.workers[0].resume();
@@ -219,4 +219,8 @@ impl Farm<'_> {
 fn add(outcomes: &mut Outcomes, finished: Finished<Task, Answer>) {
     let of_task = outcomes.entry(finished.task.number).or_default();
     of_task.push(finished.result);
+}
+
+fn failed<E: Display>(step: &'static str) -> impl Fn(E) -> Failure {
+    move |error| format!("cannot {step}: {error}").into()
 }
