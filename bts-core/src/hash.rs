@@ -10,6 +10,11 @@ use sha2::{Digest as _, Sha256};
 pub struct Digest(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
 impl Digest {
+    /// Returns the second 8 bytes as a big-endian number.
+    pub(crate) fn after_head(&self) -> u64 {
+        u64::from_be_bytes(std::array::from_fn(|index| self.0[8 + index]))
+    }
+
     /// Returns the first 8 bytes as a big-endian number.
     pub fn head(&self) -> u64 {
         let [a, b, c, d, e, f, g, h, ..] = self.0;

@@ -19,7 +19,7 @@ use std::time::Duration;
 use bts_core::client::{Client, Handle, Input, Op, Outcome, Outputs};
 use bts_core::codec;
 use bts_core::ids::{ReplicaId, Session};
-use bts_core::message::{ClientRequest, FoundVersion};
+use bts_core::message::{ClientRequest, FoundVersion, Refused, Reply, ReplyBody};
 use bts_core::quorum::ClusterSize;
 use bts_core::time::Time;
 use bts_link::cluster::Cluster;
@@ -93,6 +93,8 @@ pub(crate) struct Driver {
     no_quorum_since: Option<Time>,
     /// When a fault of each replica was last logged.
     faults: BTreeMap<ReplicaId, Instant>,
+    /// When a limit that holds up an operation was last logged.
+    held_up_at: Option<Instant>,
     calls: BTreeMap<Handle, Waiting>,
     deadlines: BTreeSet<(Time, Handle)>,
     /// The calls of `Client::inspect` in progress.
@@ -126,6 +128,7 @@ impl Driver {
             writers: BTreeMap::new(),
             no_quorum_since: Some(Time::ZERO),
             faults: BTreeMap::new(),
+            held_up_at: None,
             calls: BTreeMap::new(),
             deadlines: BTreeSet::new(),
             inspections: BTreeSet::new(),
@@ -210,6 +213,7 @@ impl Driver {
             }
             Event::Replies(replica, replies) => {
                 for reply in replies {
+                    self.warn_if_held_up(replica, &reply);
                     self.input(Input::Reply(replica, reply));
                 }
             }
@@ -325,6 +329,25 @@ impl Driver {
         *until = at_most.min(*until);
         self.ending = true;
         self.input(Input::Background(Op::End { own: true }));
+    }
+
+    /// Logs that a limit holds up an operation without a timeout, whose caller would otherwise never learn of it.
+    fn warn_if_held_up(&mut self, replica: ReplicaId, reply: &Reply) {
+        let ReplyBody::Refused(Refused::Limit(reason) | Refused::DiskFull(reason)) = &reply.body
+        else {
+            return;
+        };
+        let call = self.machine.handle_of(reply.request);
+        let call = call.and_then(|handle| self.calls.get(&handle));
+        if call.is_some_and(|call| call.timeout == Timeout::Never)
+            && self
+                .held_up_at
+                .is_none_or(|at| at.elapsed() >= FAULT_LOG_INTERVAL)
+        {
+            self.held_up_at = Some(Instant::now());
+            let reason = connection::printable(reason);
+            tracing::warn!(%replica, reason, "an operation waits until a replica has room");
+        }
     }
 
     fn input(&mut self, input: Input) {

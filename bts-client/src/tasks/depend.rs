@@ -4,6 +4,9 @@
 //!
 //! A check reads a *window* of dependencies, and replaces those that are done by further ones. The task then waits for the
 //! dependency that will probably finish last, so each dependency is read only a few times.
+//!
+//! Each check changes the checked task. In a chain, it would cause a check of all later tasks. So a task whose dependency is blocked
+//! itself does not wait for a change. The client that ends this block wakes the task, and a slow timer covers a crash of that client.
 
 use std::time::Duration;
 
@@ -11,7 +14,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::error::TaskError;
 use super::queue::{CONCURRENT, Queue, Stored};
-use super::task::{self, Task, TaskState, WINDOW_BYTES_MAX};
+use super::task::{self, Position, Task, TaskState, WINDOW_BYTES_MAX};
 use crate::access::now_ms;
 use crate::error::Error;
 use crate::tuple::Field;
@@ -19,6 +22,8 @@ use crate::tuple::Field;
 /// Each renewal of a running dependency causes a check. So the check is delayed by this part of the dependency's time so far.
 const PAUSE_DIVISOR: u64 = 20;
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// How long a task stays behind a blocked dependency if no client wakes it.
+const BEHIND_MAX: Duration = Duration::from_secs(600);
 
 impl Task {
     pub(super) fn depend_on(&mut self, ids: &[String]) {
@@ -61,6 +66,7 @@ impl Queue {
     /// Checks the dependencies of a claimed task, and returns its next version.
     pub(super) async fn check_dependencies(&self, mut task: Task) -> Result<Task, Error> {
         let mut rest = None;
+        task.output = false.into();
         loop {
             let mut open = Vec::new();
             for (id, found) in self.find_all(task.notes.window.clone()).await? {
@@ -102,6 +108,43 @@ impl Queue {
         }
     }
 
+    /// Follows the step that has ended a check. One client stores that a task is behind a dependency, and then reads the
+    /// dependency. Another one ends the block of the dependency, and then lists the tasks behind it. So at least one of them wakes
+    /// the task.
+    pub(super) async fn after_check(&self, checked: &Task) -> Result<(), Error> {
+        if !checked.has_dependencies() {
+            return self.wake_behind(&checked.id).await;
+        }
+        let Field::Text(id) = &checked.output else {
+            return Ok(());
+        };
+        let dependency = self
+            .find_all(vec![id.clone()])
+            .await?
+            .pop()
+            .and_then(|it| it.1);
+        match dependency.is_some_and(|it| it.task.has_dependencies()) {
+            true => Ok(()),
+            false => self.wake_behind(id).await,
+        }
+    }
+
+    /// Causes a check of the tasks that are behind this one.
+    pub(super) async fn wake_behind(&self, id: &str) -> Result<(), Error> {
+        let blocked = (Position::State, TaskState::Blocked.name().into());
+        let behind = self.list(self.template([blocked, (Position::Output, id.into())]));
+        let wake = |stored: Result<Stored, Error>| async move {
+            let mut stored = stored?;
+            let woken = stored.task.clone().released();
+            self.replace(&mut stored, Some(woken)).await.map(drop)
+        };
+        behind
+            .map(wake)
+            .buffer_unordered(CONCURRENT)
+            .try_collect()
+            .await
+    }
+
     /// Reads tasks. A malformed one counts as absent.
     async fn find_all(&self, ids: Vec<String>) -> Result<Vec<(String, Option<Stored>)>, Error> {
         let find = |id: String| async move {
@@ -116,10 +159,18 @@ impl Queue {
 /// Returns the task blocked on one of these dependencies, or ready to run if there is none. Prefers dependencies that will change
 /// soon, so that the results of the others are not dropped before the next check.
 fn wait_for(task: Task, open: Vec<Stored>) -> Task {
-    let changes_soon = |it: &Stored| it.task.state >= TaskState::Waiting;
+    let changes_soon = |it: &Stored| {
+        (
+            !it.task.has_dependencies(),
+            it.task.state >= TaskState::Waiting,
+        )
+    };
     let Some(last) = open.into_iter().max_by_key(changes_soon) else {
         return task.released().queued();
     };
+    if last.task.has_dependencies() {
+        return task.blocked_behind(&last.task.id, BEHIND_MAX);
+    }
     let is_running = last.task.state == TaskState::Running;
     let started = last.task.notes.started.filter(|_| is_running);
     let running_ms = started.map_or(0, |started| now_ms().saturating_sub(started));

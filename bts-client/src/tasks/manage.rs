@@ -178,7 +178,9 @@ impl<R> Handle<R> {
     pub async fn cancel(&self) -> Result<bool, TaskError> {
         let cancelled = |task: Task| Some(task.abandoned(CANCELLED));
         let changed = (self.queue).change(self.id(), |state| !state.is_finished(), cancelled);
-        self.or_gone(changed.await?).await
+        let changed = changed.await?;
+        self.queue.wake_behind(self.id()).await?;
+        self.or_gone(changed).await
     }
 
     /// Returns the task to the queue with all its attempts, if it has failed. Returns whether it did.
@@ -227,7 +229,7 @@ fn retried(task: Task) -> Option<Task> {
 fn describe(stored: Stored) -> TaskInfo {
     let (pushed, task) = (stored.task.pushed_ms(), stored.task);
     let time = |ms: u64| UNIX_EPOCH + Duration::from_millis(ms.min(1 << 46));
-    let is_checking = !task.notes.window.is_empty() && !task.state.is_finished();
+    let is_checking = task.has_dependencies();
     let state = if is_checking {
         TaskState::Blocked
     } else {

@@ -33,6 +33,9 @@ const WINDOW: (usize, usize) = (32, 4096);
 const TASKS_PER_SLOT: usize = 4;
 /// Tasks that are tried again may wait for a long time, so they have a window of their own.
 const RETRIES_MAX: usize = 1024;
+/// The tasks in the queue may use this part of a quota.
+const QUOTA_DIVISOR: u64 = 4;
+const TASK_BYTES: u64 = 4096;
 /// How often `map` counts the slots of the workers.
 const COUNT_SLOTS_EVERY: Duration = Duration::from_secs(2);
 /// `map` reads no further input while it holds this many bytes of inputs and results. Each counts with [`ITEM_BYTES`] more.
@@ -191,6 +194,9 @@ struct Mapper {
     /// The inputs of each task in the queue, and whether it came from `singles`.
     sent: BTreeMap<String, (Vec<Input>, bool)>,
     sent_singles: usize,
+    /// The bytes of the inputs in `sent`, and their limit, which is 0 until the quota is known.
+    sent_bytes: u64,
+    sent_bytes_max: u64,
     running: FuturesUnordered<BoxFuture<'static, Ended>>,
     outputs: BTreeMap<u64, Output>,
     batch_size: usize,
@@ -208,6 +214,8 @@ impl Mapper {
             singles: VecDeque::new(),
             sent: BTreeMap::new(),
             sent_singles: 0,
+            sent_bytes: 0,
+            sent_bytes_max: 0,
             running: FuturesUnordered::new(),
             outputs: BTreeMap::new(),
             batch_size: 1,
@@ -240,7 +248,11 @@ impl Mapper {
                     Err(Error::UploadStalled) => self.begin_again().await?,
                     ended => self.on_ended(ended?),
                 },
-                Some(count) = slots.next() => lock(&self.progress).slots = Some(count),
+                Some(counted) = slots.next() => {
+                    let (slots, quota_bytes) = counted?;
+                    lock(&self.progress).slots = Some(slots);
+                    self.sent_bytes_max = (quota_bytes / QUOTA_DIVISOR).max(1);
+                }
             }
         }
         Ok(())
@@ -261,6 +273,7 @@ impl Mapper {
     /// Pushes tasks until the windows are full.
     fn send(&mut self) {
         while self.sent_singles < RETRIES_MAX
+            && self.sent_bytes < self.sent_bytes_max
             && let Some((position, task)) = self.singles.pop_front()
         {
             self.sent_singles += 1;
@@ -270,7 +283,10 @@ impl Mapper {
         let window = slots
             .saturating_mul(TASKS_PER_SLOT)
             .clamp(WINDOW.0, WINDOW.1);
-        while self.sent.len() - self.sent_singles < window && !self.unsent.is_empty() {
+        while self.sent.len() - self.sent_singles < window
+            && self.sent_bytes < self.sent_bytes_max
+            && !self.unsent.is_empty()
+        {
             // Near the end, all slots should get a part.
             let size = self
                 .batch_size
@@ -292,6 +308,7 @@ impl Mapper {
 
     fn push(&mut self, inputs: Vec<Input>, task: Task, is_single: bool) {
         let (queue, id) = (self.tasks.queue.clone(), task.id.clone());
+        self.sent_bytes += stored_bytes(&inputs);
         self.sent.insert(id.clone(), (inputs, is_single));
         let running = async move {
             queue.write(task, false).await?;
@@ -312,6 +329,7 @@ impl Mapper {
     fn on_ended(&mut self, (id, task): (String, Option<Task>)) {
         let (inputs, is_single) = self.sent.remove(&id).expect("each task ends once");
         self.sent_singles -= usize::from(is_single);
+        self.sent_bytes -= stored_bytes(&inputs);
         let gone = || failure("a client has removed the task".into());
         let failed = match task {
             None => gone(),
@@ -387,7 +405,7 @@ impl Mapper {
     /// Pushes all unfinished inputs again under a new lease, because the tasks end with the old one.
     async fn begin_again(&mut self) -> Result<(), TaskError> {
         self.running.clear();
-        self.sent_singles = 0;
+        (self.sent_singles, self.sent_bytes) = (0, 0);
         let sent = std::mem::take(&mut self.sent)
             .into_values()
             .flat_map(|it| it.0);
@@ -425,16 +443,27 @@ fn bytes_of(field: Option<&Field>) -> usize {
     ITEM_BYTES + field.map_or(0, encoded_len)
 }
 
-/// Counts the slots of the queue's workers again and again.
-fn slots_of(queue: Queue) -> BoxStream<'static, usize> {
-    let counts = stream::unfold(Duration::ZERO, move |pause| {
+/// Returns about the bytes of a quota that a task with these inputs uses.
+fn stored_bytes(inputs: &[Input]) -> u64 {
+    let lengths = inputs.iter().map(|(_, field)| encoded_len(field) as u64);
+    TASK_BYTES + lengths.sum::<u64>()
+}
+
+/// Returns the slots of the queue's workers and the quota of the client, again and again.
+fn slots_of(queue: Queue) -> BoxStream<'static, Result<(usize, u64), Error>> {
+    let counts = stream::try_unfold(Duration::ZERO, move |pause| {
         let queue = queue.clone();
         async move {
             tokio::time::sleep(pause).await;
-            let workers = presence::list(&queue.space, Some(&queue.name)).await.ok()?;
+            let (workers, counts) = tokio::try_join!(
+                presence::list(&queue.space, Some(&queue.name)),
+                queue
+                    .entries()
+                    .count(presence::template(Some(&queue.name)), Vec::new()),
+            )?;
             let slots = workers.iter().map(|it| it.slots.min(WINDOW.1)).sum();
-            Some((slots, COUNT_SLOTS_EVERY))
+            Ok(Some(((slots, counts.quota_bytes), COUNT_SLOTS_EVERY)))
         }
     });
-    counts.fuse().boxed()
+    counts.boxed()
 }

@@ -68,7 +68,8 @@ impl Retention {
             let taken: Vec<_> = takes.buffer_unordered(CONCURRENT / 4).try_collect().await?;
             // What later deliveries add is their turn. Results that this client may not take must not keep it busy.
             let is_absent = |it: &_| matches!(it, TakeOutcome::Absent);
-            if excess < EXCESS_DIVISOR.max(results / EXCESS_DIVISOR) || taken.iter().any(is_absent)
+            if (name == queue.name && excess < EXCESS_DIVISOR.max(results / EXCESS_DIVISOR))
+                || taken.iter().any(is_absent)
             {
                 return Ok(());
             }
@@ -89,11 +90,15 @@ fn excess<'a>(counts: &'a Counts, own: &'a str, results_max: u64) -> Option<(&'a
     }
     let total: u128 = queues.values().map(|(bytes, _)| bytes).sum();
     let bytes_over = total.saturating_sub((counts.quota_bytes / QUOTA_DIVISOR).into());
-    let largest = queues.iter().max_by_key(|(_, (bytes, _))| bytes);
+    // The worker's latest result stays, even if it alone exceeds the limit.
+    let droppable = |name: &str, results: u128| results.saturating_sub((name == own).into());
+    let others = queues
+        .iter()
+        .filter(|(name, (_, results))| droppable(name, *results) > 0);
+    let largest = others.max_by_key(|(_, (bytes, _))| bytes);
     let by_bytes = largest.map(|(name, (bytes, results))| {
-        // The latest result stays, even if it alone exceeds the limit.
-        let over = bytes_over.div_ceil((bytes / results.max(&1)).max(1));
-        (*name, over.min(results.saturating_sub(1)))
+        let over = bytes_over.div_ceil((bytes / results).max(1));
+        (*name, over.min(droppable(name, *results)))
     });
     let results = queues.get(own).map_or(0, |(_, results)| *results);
     let by_number = (own, results.saturating_sub(results_max.into()));
@@ -102,4 +107,21 @@ fn excess<'a>(counts: &'a Counts, own: &'a str, results_max: u64) -> Option<(&'a
         .chain([by_number])
         .max_by_key(|it| it.1)?;
     (over > 0).then(|| (name, u64::try_from(over).unwrap_or(u64::MAX)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_result_of_another_queue_is_dropped_too() {
+        let one = |name: &str, size: u64| (vec![name.into(), size.into()], 1);
+        let counts = |groups| Counts {
+            groups,
+            quota_bytes: 900,
+        };
+        assert_eq!(excess(&counts(vec![one("new", 400)]), "new", 9), None);
+        let both = counts(vec![one("new", 400), one("old", 200)]);
+        assert_eq!(excess(&both, "new", 9), Some(("old", 1)));
+    }
 }

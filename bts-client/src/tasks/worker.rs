@@ -138,7 +138,7 @@ impl<T: DeserializeOwned, R: Serialize> Worker<T, R> {
             };
             let task = &held.state.claimed.task;
             let prepared = async {
-                if !task.notes.window.is_empty() {
+                if task.has_dependencies() {
                     let next = Box::pin(shared.queue().check_dependencies(task.clone())).await?;
                     return Ok::<_, Error>(Err(next));
                 }
@@ -150,6 +150,15 @@ impl<T: DeserializeOwned, R: Serialize> Worker<T, R> {
                 Ok(inputs.map_err(|why| shared.declined(&held.state.claimed, Some(&why))))
             };
             let ended = match prepared.await? {
+                Err(next) if task.has_dependencies() => {
+                    let (queue, checked) = (shared.queue(), next.clone());
+                    let ended = held.end_by(move |_| next.clone());
+                    let checking = async move {
+                        ended.await?;
+                        Ok(queue.after_check(&checked).await?)
+                    };
+                    shared.finish(Box::pin(checking)).await
+                }
                 Err(next) => held.end_by(move |_| next.clone()).await,
                 Ok(inputs) => {
                     held.turn = shared.turn(task.lost >= LOST_BEFORE_ALONE).await;

@@ -227,6 +227,39 @@ async fn task_waits_for_more_dependencies_than_its_tuple_can_name() {
 }
 
 #[tokio::test]
+async fn chain_of_dependencies_costs_a_few_steps_for_each_task() {
+    const LENGTH: u64 = 25;
+    let (_, space) = connect("chain").await;
+    let tasks = space.tasks::<u64, u64>("q");
+    let mut last = tasks.push(0).await.expect("a task");
+    for number in 1..LENGTH {
+        last = tasks
+            .push_with(number, Push::default().after([last.id()]))
+            .await
+            .expect("a task");
+    }
+    let claims = space
+        .watch(template!["task", _, _, "running", _, _, _, _, _, _, _, _])
+        .await;
+    let mut claims = claims.expect("a watch");
+    tokio::spawn(tasks.worker().slots(2).run(async |it| it));
+    let mut counted = 0;
+    let counting = async {
+        while claims.next().await.is_some() {
+            counted += 1;
+            assert!(
+                counted < 8 * LENGTH,
+                "the checks must not spread along the chain"
+            );
+        }
+    };
+    tokio::select! {
+        result = last.wait() => assert_eq!(result.expect("a result"), LENGTH - 1),
+        () = counting => panic!("the watch has ended"),
+    }
+}
+
+#[tokio::test]
 async fn dependency_must_exist_until_it_is_seen_to_be_done() {
     let (_, space) = connect("dependencies").await;
     let (build, publish) = (

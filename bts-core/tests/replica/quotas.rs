@@ -80,6 +80,21 @@ fn quota_r72_swaps_of_own_entries_have_a_reserve() {
     assert_refused!(vote(1, 6 * ENTRY_BYTES), Limit(_));
 }
 
+/// A worker pays for the tasks that it has put off. It must be able to claim them again.
+#[test]
+fn quota_r72_reserve_is_for_tuples_that_the_client_pays_for() {
+    let mut world = limited(20);
+    let (producer, worker) = (world.client(1), world.client(2));
+    let targets = world.out_tasks(&producer, 1..=2, &[0]);
+    let paid = world.swap(&worker, &[0], &targets[0], 0).1;
+    world.out_tasks(&worker, 3..=19, &[0]);
+    let longer = Tuple(vec![Field::Bytes(vec![7; 4 * ENTRY_BYTES as usize])]);
+    let foreign = worker.take_and_replace(&targets[1], 1, longer.clone());
+    assert_refused!(world.ask_vote(&worker, 0, &foreign), Limit(_));
+    let own = worker.take_and_replace(&paid, 2, longer);
+    assert_eq!(world.ask_vote(&worker, 0, &own), VOTED);
+}
+
 /// A replica applies a decided swap although its quota refused the first vote. Otherwise it would lack the replacement.
 #[test]
 fn quota_c6_decided_swap_is_applied_beyond_the_quota() {

@@ -17,7 +17,7 @@ struct Factors {
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let settings = std::env::var("BTS_CONFIG").or(Err("set BTS_CONFIG to a client's settings"))?;
     let client = Client::connect(Config::load(settings)?).await?;
-    let queue = client.space("farm")?.tasks::<Task, Factors>("factors");
+    let queue = client.space("default")?.tasks::<Task, Factors>("factors");
 
     let numbers = std::env::args().skip(1).map(|text| text.parse());
     let numbers: Vec<u64> = numbers.collect::<Result<_, _>>()?;

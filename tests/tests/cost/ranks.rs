@@ -127,7 +127,7 @@ impl Workers {
                 let Some(outcome) = cluster.outcome(*handle) else {
                     continue;
                 };
-                let Outcome::Swapped(old) = outcome else {
+                let Outcome::Swapped(old, _) = outcome else {
                     panic!("{outcome:?}");
                 };
                 swaps += 1;

@@ -47,7 +47,7 @@ pub(crate) struct Args {
     #[arg(long, global = true, value_name = "NAME")]
     space: Option<String>,
     /// Time limit for each operation, in seconds, or `none`. Without this option, `rd`, `in`, `swap` and `tasks wait` wait
-    /// indefinitely. `tasks work` and `tasks map` always do
+    /// indefinitely. `tasks work` and `tasks map` ignore this limit
     #[arg(long, global = true, value_name = "SECONDS", value_parser = timeout)]
     timeout: Option<Timeout>,
     /// Seal and open tuples with the sealing key that the client FOUNDER has created (see `bts seal`)

@@ -38,7 +38,7 @@ const OVERHEAD_BYTES: u64 = 3 * 1024;
 const CHECK_TIER: u8 = 0;
 pub(in crate::tasks) const DECLINED_TIER: u8 = Rank::TIER_MAX;
 
-/// The positions of the fields that templates and patches name. The input, the output, `after`, the spec and the notes follow.
+/// The positions of the fields that templates and patches name. `after`, the spec and the notes follow.
 #[derive(Clone, Copy, Debug)]
 pub(in crate::tasks) enum Position {
     Kind,
@@ -49,6 +49,8 @@ pub(in crate::tasks) enum Position {
     /// About the bytes that a finished task uses. There are few different values, so that replicas can count by them.
     Size,
     Lost,
+    /// The result. A task that is blocked behind another blocked task has the id of that task here.
+    Output = 8,
 }
 
 /// A group of states. One read can prove that a queue has no task in a phase.

@@ -376,6 +376,17 @@ impl Task {
         task
     }
 
+    /// Returns the task as one that waits until a client wakes it, or else for `pause`.
+    pub(super) fn blocked_behind(mut self, id: &str, pause: Duration) -> Self {
+        self.output = id.into();
+        self.released().enter(TaskState::Blocked, pause)
+    }
+
+    /// Returns whether the task still waits for dependencies.
+    pub(super) fn has_dependencies(&self) -> bool {
+        !self.notes.window.is_empty() && !self.state.is_finished()
+    }
+
     pub(super) fn failure(&self) -> Failed {
         let errors = self.notes.errors.clone();
         Failed { errors }

@@ -92,12 +92,9 @@ fn steps_of_a_task_with_a_short_result_do_not_lengthen_it() {
             .renewed(u64::MAX, TTL, true, &"r".repeat(999));
         let done = (running.clone()).done("x".repeat(100).into(), "", Limits::default());
         let life = [task, running, renewed, done.expect("a result")];
-        let lengths = life.map(|it| content(&it)).map(|it| {
-            encoded_len(&it)
-                + it.attributes
-                    .as_ref()
-                    .map_or(0, content::patch_overhead)
-        });
+        let lengths = life
+            .map(|it| content(&it))
+            .map(|it| encoded_len(&it) + it.attributes.as_ref().map_or(0, content::patch_overhead));
         assert!(lengths.is_sorted_by(|one, next| one >= next), "{lengths:?}");
     }
 }

@@ -17,7 +17,7 @@ use crate::verified::Verified;
 
 /// With a full quota, the request of a swap may have this much padding. It suffices for the Merkle path in a batch of 65,536.
 const PADDING_MAX: usize = 16 * 33;
-/// The swaps of entries that a client key has created may exceed its quota by this part.
+/// Swaps of a client key's own tuples, and the pieces of large values, may exceed its quota by this part.
 const RESERVE_DIVISOR: u64 = 2;
 
 /// How full a replica's disk is. Each string tells operators the reason.
@@ -164,27 +164,41 @@ impl Context {
             )));
         }
         let own = Quota::Own(take.client);
-        // Otherwise a client whose backlog has filled its quota could not work the backlog off.
-        let is_creator = take.id.creator() == Some(&take.client);
-        let reserve = if is_creator {
-            limit / RESERVE_DIVISOR
-        } else {
-            0
-        };
-        let is_over = |_: &_| {
-            self.derived.quotas.used(own).saturating_add(stored) > limit.saturating_add(reserve)
-        };
-        let refused = self.check_quota(own, stored).filter(is_over);
+        let taken = self.state().find(&take.id, &take.content);
+        let quotas = &self.derived.quotas;
+        let frees_own = taken.is_some_and(|it| quotas.quota_of(it.author(), &take.content) == own);
+        let is_own = take
+            .id
+            .creator()
+            .is_some_and(|it| frees_own || *it == take.client);
+        let refused = self.check_own(take.client, stored, is_own);
         if self.stores_more_than_it_removes(take) {
             return self.check_disk().or(refused);
         }
         // The replacement counts against the swapping client. So it must fit into that client's quota, unless the old content used
         // the same quota. Otherwise two clients could store without limit: one writes tuples, and the other swaps them.
-        let taken = self.state().find(&take.id, &take.content);
-        let quotas = &self.derived.quotas;
-        let frees_own = taken.is_some_and(|it| quotas.quota_of(it.author(), &take.content) == own);
         let is_exempt = frees_own && padding_of(take) <= PADDING_MAX;
         refused.filter(|_| !is_exempt)
+    }
+
+    /// Returns a refusal if the disk is low, or if a client's new entry does not fit in its quota.
+    pub(in crate::replica) fn check_entry_fits(&self, entry: &HeldContent) -> Option<Refused> {
+        let (bytes, is_piece) = (self.charge_of_new(entry), entry.id.space().holds_pieces());
+        self.check_disk()
+            .or_else(|| self.check_own(entry.author(), bytes, is_piece))
+    }
+
+    /// Checks a client key's own quota. The *reserve* lets a client work off a backlog that has filled its quota.
+    fn check_own(&self, key: PublicKey, bytes: u64, uses_reserve: bool) -> Option<Refused> {
+        let limit = self.options.limits.stored_bytes_per_client;
+        let reserve = u64::from(uses_reserve) * (limit / RESERVE_DIVISOR);
+        let needed = self
+            .derived
+            .quotas
+            .used(Quota::Own(key))
+            .saturating_add(bytes);
+        let refused = self.check_quota(Quota::Own(key), bytes);
+        refused.filter(|_| needed > limit.saturating_add(reserve))
     }
 
     /// Returns whether a take request stores more than it removes while only the headroom is left. If a recovery is free to choose,

@@ -38,8 +38,7 @@ impl Replica {
         }
         let content = HeldContent::from_entry(entry);
         if self.ctx.state().lacks(&content.id, &content.hash) {
-            let bytes = self.ctx.charge_of_new(&content);
-            let refused = self.ctx.check_fits(Quota::Own(from.key), bytes);
+            let refused = self.ctx.check_entry_fits(&content);
             if let Some(refused) = refused.or_else(|| self.ctx.check_patch(&content)) {
                 return self.ctx.refuse(from, request, refused);
             }

@@ -1,5 +1,6 @@
 //! `bts tasks work`: runs a program for each task.
 
+use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -64,8 +65,10 @@ pub(super) async fn run(
     let worker = worker(&queue, options);
     let stopper = worker.stopper();
     let mut serving = pin!(worker.serve(move |inputs, job| Arc::clone(&runner).run(inputs, job)));
+    let mut watching = pin!(watch_cluster(client, say));
     let worked = loop {
         tokio::select! {
+            never = &mut watching => match never {},
             worked = &mut serving => break worked,
             () = signals.next() => {}
         }
@@ -99,6 +102,17 @@ async fn wait_for_cluster(client: &Client, say: impl Fn(&str)) -> Result<(), Con
                 break Ok(());
             }
             ended => break ended,
+        }
+    }
+}
+
+/// Says when the cluster goes down and comes back.
+async fn watch_cluster(client: &Client, say: impl Fn(&str)) -> Infallible {
+    loop {
+        tokio::time::sleep(QUIET_TIME).await;
+        if let Err(error) = wait_for_cluster(client, &say).await {
+            say(&error.to_string());
+            std::future::pending::<()>().await;
         }
     }
 }

@@ -271,12 +271,15 @@ impl Positioned for PresentContent {
         Self::head(self)
     }
 
-    /// Contents of one version have the same id hash. So it is not computed for them.
+    /// Computes the hashes of the ids only if their stored bytes are equal, and the versions differ.
     fn compare_positions(&self, other: &Self) -> Ordering {
-        match self.is_of_same_version(other) {
-            true => (self.head(), self.hash()).cmp(&(other.head(), other.hash())),
-            false => self.position().cmp(&other.position()),
-        }
+        let stored = |it: &Self| (it.head(), it.tie_breaker);
+        stored(self)
+            .cmp(&stored(other))
+            .then_with(|| match self.is_of_same_version(other) {
+                true => self.hash().cmp(&other.hash()),
+                false => self.position().cmp(&other.position()),
+            })
     }
 
     fn body(&self) -> (Tuple, Option<Attributes>) {

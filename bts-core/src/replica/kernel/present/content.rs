@@ -20,6 +20,8 @@ use crate::verified::Verified;
 pub(crate) struct PresentContent {
     /// The first 8 bytes of its position.
     pub(super) head: u64,
+    /// The next 8 bytes of its position. A creator can give many ranked contents the same head.
+    pub(in crate::replica) tie_breaker: u64,
     /// Whether it was the first content of its version to arrive.
     pub(super) is_first: bool,
     /// How many bytes of a quota it uses.
@@ -44,6 +46,7 @@ pub(super) enum Packed {
 pub(in crate::replica) struct EntryToInsert {
     pub(super) entry: PackedEntry,
     pub(super) head: u64,
+    pub(super) tie_breaker: u64,
     pub(super) charge: u32,
     pub(super) arity: u8,
     pub(super) expires: bool,
@@ -56,9 +59,11 @@ impl EntryToInsert {
         session: Arc<CreatorSession>,
     ) -> Self {
         let encoded = codec::encode(&entry.id);
+        let id_hash = id_hash(&encoded);
         let rank = Attributes::rank_of(entry.attributes.as_ref());
         Self {
-            head: rank::head(&id_hash(&encoded), rank),
+            head: rank::head(&id_hash, rank),
+            tie_breaker: id_hash.after_head(),
             entry: PackedEntry::pack(entry, session, &encoded),
             charge: charge_of_entry(entry),
             arity: arity_of(&entry.tuple),

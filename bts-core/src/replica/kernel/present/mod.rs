@@ -92,20 +92,25 @@ impl Present {
             return None;
         }
         let others = self.count(id);
-        let (head, charge, packed) = match &content.proof {
+        let ((head, tie_breaker), charge, packed) = match &content.proof {
             ContentProof::Entry(entry) => {
                 let written = EntryToInsert::pack(entry, self.session_of(id));
-                (written.head, written.charge, Packed::Entry(written.entry))
+                (
+                    (written.head, written.tie_breaker),
+                    written.charge,
+                    Packed::Entry(written.entry),
+                )
             }
             ContentProof::Replacement(swap) => {
                 let position = rank::position(id, Attributes::rank_of(content.attributes.as_ref()));
                 let charge = charge_of(&content.tuple, content.attributes.as_ref());
                 let packed = Packed::Replacement(self.session_of(id), Arc::clone(swap));
-                (position.head(), charge, packed)
+                ((position.head(), position.after_head()), charge, packed)
             }
         };
         let held = Arc::new(PresentContent {
             head,
+            tie_breaker,
             is_first: others == 0,
             charge: charge.saturating_add(surcharge(others)),
             arity: arity_of(&content.tuple),
@@ -126,6 +131,7 @@ impl Present {
         let EntryToInsert {
             mut entry,
             head,
+            tie_breaker,
             charge,
             arity,
             expires,
@@ -145,6 +151,7 @@ impl Present {
         entry.share_session(session);
         let held = Arc::new(PresentContent {
             head,
+            tie_breaker,
             is_first: others == 0,
             charge: charge.saturating_add(surcharge(others)),
             arity,
