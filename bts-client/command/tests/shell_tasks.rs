@@ -163,7 +163,7 @@ fn shell_worker_survives_its_programs() {
     // Each task is longer than the buffer of a pipe, and no program reads it.
     let script = r#"for id in deaf flood noisy daemon killed; do seq 20000 | push odd --null --id $id; done
         work odd --attempts 1 --size-limit 200000 -- sh -c 'case $BTS_TASK_ID in
-            deaf) echo done;;
+            deaf) (sleep 0.1; echo done) & ;;
             flood) trap "" PIPE; yes; sleep 100;;
             noisy) yes | head -c 5000000 >&2; echo done;;
             daemon) exec 3<&0; setsid sh -c "touch left; exec yes >&2" & until [ -e left ]; do sleep 0.05; done; echo done;;

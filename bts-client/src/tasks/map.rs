@@ -1,7 +1,8 @@
 //! `map`: runs a task for each input of a stream, and returns the results in order.
 //!
 //! Short inputs travel in *batches*. A batch gets one attempt, and its worker may return before it has run all inputs. `map` pushes
-//! the remaining inputs again, and makes a task of its own for each input that has failed. So batches change only the speed.
+//! the remaining inputs again, and makes a task of its own for each input that has failed. If a batch fails as a whole, for example
+//! at its time limit, each of its inputs runs again as a task of its own.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::marker::PhantomData;

@@ -219,8 +219,7 @@ where
             }
             continue;
         };
-        if stopper.is_stopping() {
-            // The signal that stops the worker may also have reached the task.
+        if stopper.excuses_failure() {
             let all = outcomes.unwrap_or_default().into_iter();
             outcomes = Ok(all
                 .take_while(|it| !matches!(it, Outcome::Failed(_)))

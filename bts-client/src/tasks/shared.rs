@@ -1,6 +1,6 @@
 //! The state that a worker shares with its claims.
 
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -22,6 +22,11 @@ use crate::value::shortened;
 const TAKES_MAX: usize = 8;
 /// How long a worker pauses when only declined tasks are left.
 const DECLINED_PAUSE: Duration = Duration::from_secs(1);
+/// A worker that claims a task of this age has caught up with the producers. Its busy slots then wait this long, and claim the next
+/// tasks together. Requests that leave together share signatures and disk syncs, which halves the replicas' work.
+const GATHER_MS: u64 = 20;
+/// After this many failed attempts in a row, a worker may be broken.
+const FAILURES_OF_BROKEN: u32 = 2;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Settings {
@@ -52,8 +57,7 @@ pub(super) struct Shared {
     pub(super) settings: Settings,
     pub(super) stopper: Stopper,
     pub(super) worked: Mutex<Worked>,
-    /// Whether the latest attempt has failed.
-    is_failing: AtomicBool,
+    failures_in_a_row: AtomicU32,
     /// No task is claimed before this time.
     paused_until: Mutex<Instant>,
     takes: Semaphore,
@@ -80,16 +84,16 @@ pub(super) enum Turn {
 
 impl Shared {
     pub(super) fn new(queue: &Queue, settings: Settings, stopper: &Stopper) -> Self {
-        static WORKERS: AtomicU32 = AtomicU32::new(1);
         let (client, host) = (queue.entries().shared.name(), presence::host_name());
-        let (process, number) = (std::process::id(), WORKERS.fetch_add(1, Ordering::Relaxed));
+        // Containers may have equal host names and process ids.
+        let (process, number) = (std::process::id(), rand::random_range(100_000..1_000_000));
         Self {
             name: shortened(&format!("{client}@{host}:{process}/{number}"), 100),
             queue: Mutex::new(queue.clone()),
             settings,
             stopper: stopper.clone(),
             worked: Mutex::default(),
-            is_failing: AtomicBool::new(false),
+            failures_in_a_row: AtomicU32::new(0),
             paused_until: Mutex::new(Instant::now()),
             takes: Semaphore::new(TAKES_MAX),
             running: Arc::default(),
@@ -122,7 +126,14 @@ impl Shared {
     }
 
     pub(super) fn note_attempts(&self, finished: u64, failed: u64) {
-        self.is_failing.store(finished == 0, Ordering::Relaxed);
+        let next = |failures: u32| {
+            Some(if finished > 0 {
+                0
+            } else {
+                failures.saturating_add(1)
+            })
+        };
+        let _ = (self.failures_in_a_row).fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
         let mut worked = lock(&self.worked);
         worked.finished += finished;
         worked.failed += failed;
@@ -133,6 +144,14 @@ impl Shared {
         let (queue, results_max) = (self.queue(), self.settings.results_max);
         if let Err(error) = Box::pin(self.retention.add(&queue, size, results_max)).await {
             tracing::warn!(%error, "cannot drop old results");
+        }
+    }
+
+    pub(super) fn note_claim(&self, task: &Task) {
+        let age_ms = task.notes.started.unwrap_or(0).abs_diff(task.pushed_ms());
+        let (mut paused_until, now) = (lock(&self.paused_until), Instant::now());
+        if age_ms < GATHER_MS && self.settings.slots > 1 && *paused_until <= now {
+            *paused_until = now + Duration::from_millis(GATHER_MS);
         }
     }
 
@@ -205,7 +224,8 @@ impl Shared {
         let tried = &claimed.task.notes.tried;
         let has_tried = |name: &str| tried.contains(&task::hash_of(name));
         let applies = tried.len() < TRIED_MAX && claimed.access == Default::default();
-        if !(self.is_failing.load(Ordering::Relaxed) && applies && has_tried(&self.name)) {
+        let is_failing = self.failures_in_a_row.load(Ordering::Relaxed) >= FAILURES_OF_BROKEN;
+        if !(is_failing && applies && has_tried(&self.name)) {
             return Ok(false);
         }
         let queue = self.queue();

@@ -250,6 +250,7 @@ impl Attempt {
     fn won(self, hash: ContentHash) -> Option<Held> {
         let mut claimed = lock(&self.proposed).take()??;
         (claimed.version, claimed.hash) = (claimed.version.next(), hash);
+        self.worker.note_claim(&claimed.task);
         (claimed.task.state == TaskState::Running).then(|| Held::new(&self.worker, claimed))
     }
 }

@@ -69,6 +69,23 @@ async fn first_stop_lets_tasks_finish_and_the_second_returns_them() {
 }
 
 #[tokio::test]
+async fn failure_long_after_a_stop_counts() {
+    let tasks = queue::<u64, u64>("late-failure").await.attempts(1);
+    let (task, worker) = (
+        tasks.push(1).await.expect("a task"),
+        tasks.worker().grace(LONG),
+    );
+    let stopper = worker.stopper();
+    let working = worker.run(move |_| {
+        stopper.stop();
+        std::thread::sleep(3 * TTL);
+        async { Err::<u64, _>("no") }
+    });
+    assert_eq!(working.await.expect("it ends").failed, 1);
+    assert!(matches!(task.wait().await, Err(TaskError::Failed { .. })));
+}
+
+#[tokio::test]
 async fn end_of_the_grace_period_returns_tasks() {
     let tasks = queue::<u64, u64>("grace").await;
     let (task, worker) = (
@@ -236,7 +253,7 @@ async fn outdated_worker_passes_the_tasks_that_it_cannot_read() {
 #[tokio::test]
 async fn broken_worker_leaves_retries_to_a_busy_healthy_one() {
     let (_, space) = connect("broken").await;
-    let tasks = space.tasks::<u64, u64>("q").attempts(2).backoff(SHORT);
+    let tasks = space.tasks::<u64, u64>("q").backoff(SHORT);
     let (healthy, gate) = (tasks.worker().slots(1), Arc::new(Semaphore::new(0)));
     let (first, opened) = (tasks.push(0).await.expect("a task"), Arc::clone(&gate));
     tokio::spawn(healthy.run(move |number| {

@@ -86,7 +86,7 @@ pub(super) async fn repeat(queue: &Squares, numbers: Range<u64>) -> Result<(), F
         handle if handle.is_new() => Err(format!("the id of task {number} was free").into()),
         _ => Ok(()),
     };
-    let pushes = stream::iter(duplicates).map(|number| push(number));
+    let pushes = stream::iter(duplicates).map(push);
     pushes.buffer_unordered(CONCURRENT).try_collect().await
 }
 

@@ -27,6 +27,8 @@ const TAIL_BYTES: usize = 4000;
 const CHUNK_BYTES: usize = 16 << 10;
 /// A batch ends once its outputs have this size.
 const BATCH_BYTES: u64 = 1 << 20;
+/// How long the children of a program that has exited may continue to write.
+const DRAIN_TIME: Duration = Duration::from_secs(3);
 /// How long a program may clean up between SIGTERM and SIGKILL.
 const STOP_TIME: Duration = Duration::from_secs(3);
 
@@ -104,6 +106,10 @@ impl Program {
                     Err(ErrorKind::Interrupted.into())
                 }
             };
+            if status.is_ok() {
+                // A filter such as `tee` may outlive the program. Each pipe holds a receiver until it ends.
+                let _ = tokio::time::timeout(DRAIN_TIME, has_exited.closed()).await;
+            }
             drop(tree);
             has_exited.send_replace(true);
             // The last lines of a stopped program must be passed on too.
