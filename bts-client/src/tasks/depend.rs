@@ -136,7 +136,11 @@ impl Queue {
         let wake = |stored: Result<Stored, Error>| async move {
             let mut stored = stored?;
             let woken = stored.task.clone().released();
-            self.replace(&mut stored, Some(woken)).await.map(drop)
+            match self.replace(&mut stored, Some(woken)).await {
+                // The timer wakes a task that this client may not take.
+                Ok(_) | Err(Error::Refused { .. }) => Ok(()),
+                Err(error) => Err(error),
+            }
         };
         behind
             .map(wake)

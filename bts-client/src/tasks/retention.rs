@@ -20,6 +20,8 @@ const CHECK_DIVISOR: u64 = 16;
 const ADDED_MAX: u64 = 256;
 /// A worker drops this part of the excess before it counts again, because other workers may be dropping results too.
 const EXCESS_DIVISOR: u64 = 3;
+/// A worker stops after it has found a small excess this often, because other workers may keep adding results.
+const SMALL_ROUNDS_MAX: u32 = 3;
 
 /// The results that a worker has added since it last counted.
 #[derive(Debug, Default)]
@@ -49,6 +51,7 @@ impl Retention {
         self.results.store(0, Ordering::Relaxed);
         self.bytes.store(0, Ordering::Relaxed);
         let _turn = self.dropping.lock().await;
+        let mut small_rounds = 0;
         loop {
             let finished = task::template([(Position::Phase, Phase::Finished.into())]);
             let by = vec![Position::Queue as u8, Position::Size as u8];
@@ -68,9 +71,8 @@ impl Retention {
             let taken: Vec<_> = takes.buffer_unordered(CONCURRENT / 4).try_collect().await?;
             // What later deliveries add is their turn. Results that this client may not take must not keep it busy.
             let is_absent = |it: &_| matches!(it, TakeOutcome::Absent);
-            if (name == queue.name && excess < EXCESS_DIVISOR.max(results / EXCESS_DIVISOR))
-                || taken.iter().any(is_absent)
-            {
+            small_rounds += u32::from(excess < EXCESS_DIVISOR.max(results / EXCESS_DIVISOR));
+            if small_rounds == SMALL_ROUNDS_MAX || taken.iter().any(is_absent) {
                 return Ok(());
             }
         }
@@ -88,17 +90,20 @@ fn excess<'a>(counts: &'a Counts, own: &'a str, results_max: u64) -> Option<(&'a
             *results += u128::from(*count);
         }
     }
-    let total: u128 = queues.values().map(|(bytes, _)| bytes).sum();
-    let bytes_over = total.saturating_sub((counts.quota_bytes / QUOTA_DIVISOR).into());
-    // The worker's latest result stays, even if it alone exceeds the limit.
-    let droppable = |name: &str, results: u128| results.saturating_sub((name == own).into());
-    let others = queues
+    // The worker's only result stays. It does not count, or a huge one would displace all others.
+    let is_spared = |name: &str, results: u128| name == own && results == 1;
+    let counted = queues
         .iter()
-        .filter(|(name, (_, results))| droppable(name, *results) > 0);
-    let largest = others.max_by_key(|(_, (bytes, _))| bytes);
+        .filter(|(name, (_, results))| !is_spared(name, *results));
+    let total: u128 = counted.clone().map(|(_, (bytes, _))| bytes).sum();
+    let bytes_over = total.saturating_sub((counts.quota_bytes / QUOTA_DIVISOR).into());
+    let largest = counted.max_by_key(|(_, (bytes, _))| bytes);
     let by_bytes = largest.map(|(name, (bytes, results))| {
-        let over = bytes_over.div_ceil((bytes / results).max(1));
-        (*name, over.min(droppable(name, *results)))
+        let over = bytes_over.div_ceil((bytes / results.max(&1)).max(1));
+        (
+            *name,
+            over.min(results.saturating_sub((*name == own).into())),
+        )
     });
     let results = queues.get(own).map_or(0, |(_, results)| *results);
     let by_number = (own, results.saturating_sub(results_max.into()));
@@ -120,8 +125,8 @@ mod tests {
             groups,
             quota_bytes: 900,
         };
-        assert_eq!(excess(&counts(vec![one("new", 400)]), "new", 9), None);
-        let both = counts(vec![one("new", 400), one("old", 200)]);
-        assert_eq!(excess(&both, "new", 9), Some(("old", 1)));
+        let both = |old| counts(vec![one("new", 800), one("old", old)]);
+        assert_eq!(excess(&both(200), "new", 9), None);
+        assert_eq!(excess(&both(400), "new", 9), Some(("old", 1)));
     }
 }

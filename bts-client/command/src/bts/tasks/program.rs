@@ -106,9 +106,14 @@ impl Program {
                     Err(ErrorKind::Interrupted.into())
                 }
             };
-            if status.is_ok() {
-                // A filter such as `tee` may outlive the program. Each pipe holds a receiver until it ends.
-                let _ = tokio::time::timeout(DRAIN_TIME, has_exited.closed()).await;
+            // A filter such as `tee` may outlive the program. Each pipe holds a receiver until it ends.
+            let draining = async { tokio::time::timeout(DRAIN_TIME, has_exited.closed()).await };
+            if status.as_ref().is_ok_and(ExitStatus::success) && draining.await.is_err() {
+                let (id, bar) = (job.id(), self.bar.clone());
+                let warning = format!(
+                    "bts: task {id}: killing children that outlive the program; its output may be incomplete\n"
+                );
+                tokio::task::spawn_blocking(move || print_errors(warning.into(), &bar));
             }
             drop(tree);
             has_exited.send_replace(true);
