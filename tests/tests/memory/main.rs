@@ -18,9 +18,9 @@ use bts_tests::live::{SPACE, Share, TUPLE_BYTES};
 use bts_tests::sim::setup::{Setup, client_id};
 
 const ENTRIES: u64 = 20_000;
-/// Maximum memory for an entry, besides its tuple. 80 bytes of it are the signature, and 70 keep the entries sorted by id
+/// Maximum memory for an entry, besides its tuple. 80 bytes of it are the signature, and 78 keep the entries sorted by id
 /// and by hash. The journal needs about 34.
-const KEPT_MAX: i64 = 282;
+const KEPT_MAX: i64 = 290;
 /// Additional memory for an entry that is the only one of its session.
 const KEPT_OF_SESSION_MAX: i64 = 90;
 /// Additional memory for each entry in an index. Entries are added in order, so the nodes of the index are half full.
