@@ -72,7 +72,13 @@ impl Retention {
             // What later deliveries add is their turn. Results that this client may not take must not keep it busy.
             let is_absent = |it: &_| matches!(it, TakeOutcome::Absent);
             small_rounds += u32::from(excess < EXCESS_DIVISOR.max(results / EXCESS_DIVISOR));
-            if small_rounds == SMALL_ROUNDS_MAX || taken.iter().any(is_absent) {
+            // A count may not show the latest takes yet, so another round would drop too many of this queue's results.
+            let rounds_max = if name == queue.name {
+                1
+            } else {
+                SMALL_ROUNDS_MAX
+            };
+            if small_rounds >= rounds_max || taken.iter().any(is_absent) {
                 return Ok(());
             }
         }
