@@ -18,7 +18,7 @@ impl Stopper {
     }
 
     /// After the first call, the worker claims no more tasks, and lets the running ones finish. After the second call or the
-    /// [grace period](Worker::grace), it stops them, and returns them to the queue without counting an attempt.
+    /// [grace period](super::Worker::grace), it stops them, and returns them to the queue without counting an attempt.
     pub fn stop(&self) {
         self.1.get_or_init(Instant::now);
         self.0.send_modify(|calls| *calls = calls.saturating_add(1));
