@@ -263,7 +263,7 @@ def test_options_of_a_push_and_lists(server):
     server.ok(f"{queue}/push", task="high", id="high", priority="high")
     assert [it["task"] for it in server.ok(f"{queue}/list", state="waiting")["tasks"]] == ["high", "low"]
     assert len(server.ok(f"{queue}/list", state="waiting", limit=1)["tasks"]) == 1
-    server.ok(f"{queue}/push", task="next", id="next", after=["high"])
+    server.ok(f"{queue}/push", task="last", after=["late"])
     high, low = [server.ok(f"{queue}/claim", worker=name) for name in "ab"]
     assert (high["id"], low["id"]) == ("high", "low")
     server.end(low, "fail", error="later")
@@ -271,11 +271,12 @@ def test_options_of_a_push_and_lists(server):
     assert server.show(queue, "low", "due")[0] > time.time() + 3000
     counts = {"name": "options", "workers": 2, "blocked": 1, "scheduled": 2, "waiting": 0, "running": 1, "done": 0, "failed": 0}
     eventually(lambda: server.ok(f"{space}/queues", "GET") == {"queues": [counts]})
-    assert len(server.ok(f"{space}/workers", "GET")["workers"]) == 2
+    eventually(lambda: len(server.ok(f"{space}/workers", "GET")["workers"]) == 2)
     assert server.ok(f"{space}/queues/optoins", "GET")["hint"] == 'did you mean "options"?'
+    server.ok(f"{queue}/push", task="next", id="next", after=["high"])
     server.end(high, "deliver", result=0)
     assert server.ok(f"{queue}/claim")["id"] == "next"
-    assert server.ok(queue, "DELETE") == {"count": 4}
+    assert server.ok(queue, "DELETE") == {"count": 5}
 
 
 def test_silent_workers_lose_claims_until_the_task_fails(server):
