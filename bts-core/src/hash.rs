@@ -10,10 +10,21 @@ use sha2::{Digest as _, Sha256};
 pub struct Digest(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
 impl Digest {
+    /// Returns the second 8 bytes as a big-endian number.
+    pub(crate) fn after_head(&self) -> u64 {
+        u64::from_be_bytes(std::array::from_fn(|index| self.0[8 + index]))
+    }
+
     /// Returns the first 8 bytes as a big-endian number.
     pub fn head(&self) -> u64 {
         let [a, b, c, d, e, f, g, h, ..] = self.0;
         u64::from_be_bytes([a, b, c, d, e, f, g, h])
+    }
+
+    /// Replaces the first 8 bytes.
+    pub(crate) fn with_head(mut self, head: u64) -> Self {
+        self.0[..8].copy_from_slice(&head.to_be_bytes());
+        self
     }
 }
 
@@ -118,8 +129,7 @@ impl Hasher {
     }
 }
 
-/// Returns the hash of an encoded [`VersionId`](crate::ids::VersionId). Reads and listings go through versions in the order of
-/// these hashes. Reads wrap around at the end.
+/// Returns the hash of an encoded [`VersionId`](crate::ids::VersionId). Positions are made from these hashes (see `rank.rs`).
 pub(crate) fn id_hash(encoded_id: &[u8]) -> Digest {
     Hasher::new(Domain::IdHash).part(encoded_id).finish()
 }

@@ -5,7 +5,7 @@ use thiserror::Error;
 
 use crate::codec::DecodeError;
 use crate::ids::{PublicKey, ReplicaId};
-use crate::limits::ACCESS_KEYS_MAX;
+use crate::limits::{ACCESS_KEYS_MAX, PATCH_BYTES_MAX};
 
 /// The reason why a received message does not verify.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -60,6 +60,10 @@ pub enum Malformed {
     BadTuple(String),
     #[error("an access list has at most {ACCESS_KEYS_MAX} client keys")]
     AccessTooLong,
+    #[error("a rank has a tier of at most 7, and a place below 2^48")]
+    RankOutOfRange,
+    #[error("a count groups by wildcards of its template, whose positions must ascend")]
+    BadGrouping,
     #[error("a vote of this kind cannot have this ballot")]
     BadVote,
     #[error("a promise names too many take requests or has ballot 0")]
@@ -74,6 +78,18 @@ pub enum Malformed {
     KeyWithReadList,
     #[error("the values of a log must be permanent")]
     LogNotPermanent,
-    #[error("an expiry request has no signature, and only removes a tuple or deletes a key")]
+    #[error(
+        "an expiry request has no signature, and only removes a tuple, applies its patch, or deletes a key"
+    )]
     BadExpiry,
+    #[error("a tuple with a patch needs a time to live")]
+    PatchWithoutExpiry,
+    #[error("the positions in a patch must be ascending, and within the tuple")]
+    BadPatchPositions,
+    #[error(
+        "the fields of a patch have {0} bytes when encoded, but at most {PATCH_BYTES_MAX} are allowed"
+    )]
+    PatchTooLong(usize),
+    #[error("a key cannot have a patch, because its expiry deletes it")]
+    KeyWithPatch,
 }

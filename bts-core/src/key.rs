@@ -1,7 +1,7 @@
 //! Keys and logs. A key is an entry whose id follows from its name. Its version 0 exists before anybody writes
 //! it, and every write is a swap. So the first write needs consensus, like all later ones.
 
-use crate::configuration::Attributes;
+use crate::attributes::Attributes;
 use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::{ContentHash, EntryKind, KeyId, SpaceName, VersionId};
 use crate::invalid::Malformed;
@@ -96,6 +96,9 @@ pub(crate) fn check(
     // Readers need the decision as the proof of a version, and the decision contains the value.
     if attributes.is_some_and(|attributes| attributes.read.is_some()) {
         return Err(Malformed::KeyWithReadList);
+    }
+    if attributes.is_some_and(|attributes| attributes.patch.is_some()) {
+        return Err(Malformed::KeyWithPatch);
     }
     let is_permanent = value.is_some() && attributes.is_some_and(Attributes::is_permanent);
     if key.is_log && !is_permanent {

@@ -1,5 +1,6 @@
 //! The protocol of BTS, a Byzantine fault-tolerant tuple space: deterministic state machines for the client and the replica.
 
+mod attributes;
 pub mod client;
 pub mod codec;
 pub mod configuration;
@@ -17,6 +18,7 @@ pub mod limits;
 pub mod message;
 pub mod peer_wals;
 pub mod quorum;
+pub mod rank;
 pub mod reconfiguration;
 pub mod replica;
 mod slow_replicas;

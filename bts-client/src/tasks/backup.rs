@@ -1,41 +1,63 @@
-//! Recognizes the tuples of tasks, for backups.
+//! Tells backups which tuples are tasks, and how to restore them.
 
-use super::find;
-use super::task_tuple::{KINDS, State, TaskTuple};
-use crate::template::{Query, Template};
-use crate::tuple::{Field, Tuple, from_tuple, to_tuple};
+use bts_core::content::NewTuple;
+
+use super::presence::WORKER;
+use super::task::{self, PROPOSAL, Position, TASK, Task, TaskState};
+use crate::access::Access;
+use crate::template::Template;
+use crate::tuple::{Field, Tuple};
 
 /// Number of fields in the tuple of a task.
-pub(crate) const FIELDS: usize = 10;
-/// Maximum total length of the queue's name and the id in [`template_of`]. A malicious client can write much longer texts.
-const NAMES_BYTES_MAX: usize = 512;
+pub(crate) const FIELDS: usize = task::FIELDS;
 
-/// Returns the queue, the id and the input, if the tuple is a task. These fields are the same in all states of the task.
-pub(crate) fn constant_fields(tuple: &Tuple) -> Option<[&Field; 3]> {
+/// Returns whether a tuple, as replicas store it, is a task.
+pub(crate) fn is_task(tuple: &Tuple) -> bool {
+    parse(tuple).is_some()
+}
+
+/// Returns whether a tuple with an expiry ends with a running process: an owned task, a proposal, or the tuple of a worker. The
+/// lease of an owner is an ordinary lease.
+pub(crate) fn is_held(tuple: &Tuple) -> bool {
     match tuple.fields() {
-        [Field::Text(kind), queue, _, _, id, _, _, input, _, _] if KINDS.contains(&&**kind) => {
-            Some([queue, id, input])
-        }
+        [Field::Text(kind), _, _] => kind == WORKER,
+        [Field::Text(kind), ..] if kind == PROPOSAL => Task::parse(tuple).is_some(),
+        _ => parse(tuple).is_some_and(|task| task.spec.owner.is_some()),
+    }
+}
+
+/// Returns the queue, the id and the input of a task, which may have large values in place of references. These fields are the same
+/// in all states.
+pub(crate) fn constant_fields(task: &Tuple) -> Option<[&Field; 3]> {
+    match task.fields() {
+        [_, queue, _, _, id, _, _, input, _, _, _, _] => Some([queue, id, input]),
         _ => None,
     }
 }
 
-/// Returns the template that finds this task in any state. Returns `None` if the tuple is no task, or if it exceeds
-/// `NAMES_BYTES_MAX`.
-pub(crate) fn template_of(tuple: &Tuple) -> Option<Template> {
-    let [Field::Text(queue), Field::Text(id), _] = constant_fields(tuple)? else {
-        return None;
-    };
-    (queue.len() + id.len() <= NAMES_BYTES_MAX).then(|| find::with_id(id, queue).template())
+/// Returns the template that finds a task in any state.
+pub(crate) fn template_of(task: &Tuple) -> Option<Template> {
+    let [queue, id, _] = constant_fields(task)?.map(Field::clone);
+    Some(task::template([
+        (Position::Queue, queue),
+        (Position::Id, id),
+    ]))
 }
 
-/// Returns the task without its worker or reader, if the tuple is a task that has one, and the changed task fits into a tuple.
-pub(crate) fn released(tuple: &Tuple) -> Option<Tuple> {
-    constant_fields(tuple)?;
-    let task = TaskTuple::from_row(from_tuple(tuple.clone()).ok()?)?;
-    if !matches!(task.state, State::Running | State::Reading) {
-        return None;
-    }
-    let released = to_tuple(&task.returned().to_row()).ok()?;
-    released.check().is_ok().then_some(released)
+/// Gives an unfinished task the state, the timer and the rank with which it continues in a cluster where no worker has it. A blocked
+/// task waits for a worker, which checks its dependencies again. Returns any other content unchanged.
+pub(crate) fn revived(content: NewTuple) -> NewTuple {
+    let task = match parse(&content.tuple) {
+        Some(task) if task.state == TaskState::Running => task.released(),
+        Some(task) if !task.state.is_finished() => task,
+        _ => return content,
+    };
+    let attributes = content.attributes.unwrap_or_default();
+    let (read, take) = (attributes.read, attributes.take);
+    task.queued().content(&Access { read, take }).anonymous()
+}
+
+fn parse(tuple: &Tuple) -> Option<Task> {
+    let is_task = matches!(tuple.fields(), [Field::Text(kind), ..] if kind == TASK);
+    is_task.then(|| Task::parse(tuple))?
 }

@@ -126,6 +126,7 @@ pub(crate) fn read(template: Template, mode: ReadMode) -> ClientBody {
         template,
         mode,
         start: 0,
+        window: 1,
         candidates: 16,
         full: ReplicaId(0),
     })
@@ -161,6 +162,8 @@ pub(crate) fn access(read: Option<&[PublicKey]>, take: Option<&[PublicKey]>) -> 
         take: take.map(Vec::from),
         expiry: None,
         is_anonymous: false,
+        patch: None,
+        rank: None,
     })
 }
 

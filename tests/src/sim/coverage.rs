@@ -44,6 +44,7 @@ pub const REQUIRED: &[&str] = &[
     "disk lost",
     "disk lost before anybody knew it",
     "log rejected",
+    "matches counted",
     "removal_hint",
     "empty since: maybe matched",
     "empty since: unknown check",
@@ -133,6 +134,8 @@ pub const REQUIRED: &[&str] = &[
     "written key read",
     "expiry recovered",
     "expired after its parent",
+    "patch applied",
+    "forged patch offered",
 ];
 
 impl Coverage {
@@ -257,6 +260,9 @@ impl Coverage {
         let has_parent = attributes
             .and_then(|it| it.expiry.as_ref()?.parent.as_ref())
             .is_some();
+        if take.is_expiry() && attributes.is_some_and(|it| it.patch.is_some()) {
+            self.mark("patch applied");
+        }
         self.mark(match (take.is_expiry(), take.id.is_key()) {
             (true, _) if has_parent => "expired after its parent",
             (true, _) if ballot > Ballot::ZERO => "expiry recovered",
@@ -274,7 +280,7 @@ impl Coverage {
         self.mark(match outcome {
             Outcome::None if is_of_key => "compare-and-swap lost",
             Outcome::None => "absence proven",
-            Outcome::Swapped(_) => "swap decided",
+            Outcome::Swapped(..) => "swap decided",
             Outcome::Replaced(_) => "compare-and-swap won",
             Outcome::Refused(Refused::Forbidden(_)) if is_of_key => "compare-and-swap forbidden",
             Outcome::Refused(Refused::Excluded) => "client excluded",

@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bts_core::content::{Attributes, Content, EntryPayload, NewTuple};
 use bts_core::crypto::sign::{Kind, SignedBytes};
-use bts_core::expiry::Expiry;
+use bts_core::expiry::{Expiry, Patch};
 use bts_core::ids::{
     AbsenceCheckId, ClientId, ContentHash, Lsn, PublicKey, ReplicaId, RequestId, Session,
     SpaceName, TakeNumber, VersionId,
 };
 use bts_core::limits::{ACCESS_KEYS_MAX, FIELDS_MAX};
 use bts_core::message::{
-    ClientBody, ClientRequest, Cursor, ReadMode, ReadRequest, ReplyBody, WatchRequest,
+    ClientBody, ClientRequest, CountRequest, Cursor, ReadMode, ReadRequest, ReplyBody, WatchRequest,
 };
 use bts_core::replica::Input;
 use bts_core::template::{Pattern, Template};
@@ -21,6 +21,7 @@ use bts_core::{codec, key};
 use bts_test_signing::forge::{ClientForge, write_back};
 use bts_tests::kit::messages::take_message;
 use bts_tests::kit::rng::Rng;
+use bts_tests::kit::tuples::draw_rank;
 
 use crate::metered::{Cluster, REPLICAS};
 
@@ -37,6 +38,7 @@ pub(crate) enum Action {
     WriteBack,
     Read(ReadMode),
     List,
+    Count,
     Watch,
     Take,
     /// The take of a new entry, which comes with the request.
@@ -59,8 +61,10 @@ pub(crate) struct Style {
     pub(crate) bytes: usize,
     /// The length of access lists.
     listed: usize,
-    ttl_ms: Option<u64>,
+    pub(crate) ttl_ms: Option<u64>,
     has_parents: bool,
+    /// The number of fields that patches change, and the TTL of their replacements.
+    pub(crate) patch: Option<(usize, Option<u64>)>,
     spaces: u64,
     /// The number of messages that share a signature.
     batch: usize,
@@ -77,7 +81,7 @@ impl Style {
         use Action::*;
         let modes = [ReadMode::Rdp, ReadMode::Inp, ReadMode::Rd, ReadMode::In];
         let mut actions = vec![Equivocate, WriteBack, List, Watch, Take, Swap, WriteKey];
-        actions.extend([TakeNew, Ask, Cancel, Forge, Reconnect, NewSession]);
+        actions.extend([Count, TakeNew, Ask, Cancel, Forge, Reconnect, NewSession]);
         actions.extend(modes.map(Read));
         rng.shuffle(&mut actions);
         actions.truncate(rng.one_of([1, 2, 3, 4, 6, usize::MAX]));
@@ -95,6 +99,10 @@ impl Style {
             cancel_per_mille: rng.one_of([0, 0, 500, 1000]),
             churn_per_mille: rng.one_of([0, 0, 50, 1000]),
             settles: rng.chance(500),
+            patch: rng.chance(600).then(|| {
+                let fields = rng.one_of([0, 1, 33, FIELDS_MAX]);
+                (fields, rng.one_of([None, Some(0), Some(u64::MAX)]))
+            }),
         }
     }
 }
@@ -267,6 +275,7 @@ impl Attack {
                 template,
                 mode,
                 start: self.rng.number(),
+                window: self.rng.one_of([1, u16::MAX]),
                 candidates: self.rng.one_of([1, u8::MAX]),
                 full: ReplicaId(0),
             }),
@@ -275,6 +284,7 @@ impl Attack {
                 template,
                 after: None,
             },
+            Action::Count => self.count(space, template),
             Action::Watch => ClientBody::Watch(WatchRequest {
                 space,
                 template,
@@ -313,6 +323,20 @@ impl Attack {
         client.connect(cluster);
     }
 
+    /// Returns a count by some of the wildcards.
+    fn count(&mut self, space: SpaceName, template: Template) -> ClientBody {
+        let wildcards = (0..).zip(template.patterns());
+        let wildcards = wildcards.filter(|(_, it)| !matches!(it, Pattern::Exact(_)));
+        let (skipped, taken) = (self.rng.index(2), self.rng.one_of([0, 1, FIELDS_MAX]));
+        let by = wildcards.map(|(at, _)| at).skip(skipped).take(taken);
+        ClientBody::Count(CountRequest {
+            by: by.collect(),
+            space,
+            template,
+            from: 0,
+        })
+    }
+
     fn question(&mut self) -> Option<ClientBody> {
         let (id, hash) = self.rng.pick(&self.present)?.clone();
         Some(match self.rng.below(8) {
@@ -345,7 +369,8 @@ impl Attack {
         let mut new = self.content();
         if action == Action::WriteKey {
             new.tuple = key::tuple(&name, Some(Field::Bytes(vec![0; self.style.bytes])));
-            new.attributes.iter_mut().for_each(|it| it.read = None);
+            let attributes = new.attributes.get_or_insert_default();
+            (attributes.read, attributes.patch) = (None, None);
         }
         let id = if self.rng.chance(100) { id.next() } else { id };
         let Client { forge, counter } = &self.clients[who];
@@ -410,6 +435,18 @@ impl Attack {
             written_at_ms: 0,
             parent: self.style.has_parents.then(|| Box::new(parent)),
         });
+        let patch = self.style.patch.zip(expiry.clone());
+        let patch = patch.map(|((changed, ttl_ms), expiry)| {
+            let mut fields: Vec<_> = (0..).zip(fields.clone()).take(changed).collect();
+            if let Some((_, last)) = fields.last_mut() {
+                *last = Field::Bytes(vec![1; self.style.bytes.min(3_000)]);
+            }
+            Box::new(Patch {
+                fields,
+                expiry: ttl_ms.map(|ttl_ms| Expiry { ttl_ms, ..expiry }),
+                rank: None,
+            })
+        });
         let invented = std::iter::repeat_with(|| PublicKey(self.rng.bytes()));
         let keys = self.clients.iter().map(|it| it.forge.public());
         let keys = [self.cleaner].into_iter().chain(keys);
@@ -423,6 +460,8 @@ impl Attack {
                 take,
                 expiry,
                 is_anonymous: false,
+                patch,
+                rank: draw_rank(&mut self.rng),
             }),
         }
     }

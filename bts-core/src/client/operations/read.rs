@@ -15,6 +15,7 @@ use crate::hash::{Domain, Hasher};
 use crate::ids::{AbsenceCheckId, ReplicaId, RequestId, SpaceName};
 use crate::limits::CANDIDATES_MAX;
 use crate::message::{Candidate, ClientBody, ReadMode, ReadRequest, Refused, Reply, ReplyBody};
+use crate::rank::ReadOrder;
 use crate::template::Template;
 use crate::time::Time;
 
@@ -100,19 +101,53 @@ impl Reading {
         *self = Self::begin(step, space.clone(), template.clone(), self.mode);
     }
 
+    /// Replaces the read by a new one, which has the client's current window, and asks each replica for `count` versions.
+    pub(super) fn renew(&mut self, step: &mut Step<'_>, count: usize) {
+        self.close(step);
+        let (space, template) = (&self.candidates.space, &self.candidates.template);
+        *self = Self::begin_with(step, space.clone(), template.clone(), self.mode, count);
+    }
+
+    /// Returns whether other takes of this client have chosen all versions in the answers, and there may be more.
+    pub(super) fn is_crowded_out(&self, step: &Step<'_>) -> bool {
+        self.answers.len() >= step.size().quorum()
+            && self.candidates.is_crowded_out(step, self.count)
+    }
+
     fn ask(&mut self, step: &mut Step<'_>) {
         self.is_asked = true;
         let start = read_start(step, self.request);
-        self.candidates.start_at(start);
+        let query = (
+            self.candidates.space.clone(),
+            self.candidates.template.clone(),
+        );
+        let window = match self.mode.is_take() {
+            true => step.shared.prefetch.window(&query, step.now),
+            false => 1,
+        };
+        self.candidates.order = ReadOrder { start, window };
         let asked = self.timing.begin(step, self.mode);
-        let full = step.shared.rtt.pick(asked.iter().copied(), step.now);
+        let mut full = step
+            .shared
+            .rtt
+            .pick(asked.iter().copied(), step.now)
+            .unwrap_or_default();
+        if self.mode == ReadMode::In {
+            let (blocked, rtt) = (&mut step.shared.blocked_takes, &step.shared.rtt);
+            let of_others = blocked
+                .full(&query)
+                .filter(|it| !rtt.is_slow(*it, step.now));
+            full = of_others.unwrap_or(full);
+            blocked.add(query, self.request, (step.op_id, full));
+        }
         let body = ClientBody::Read(ReadRequest {
             space: self.candidates.space.clone(),
             template: self.candidates.template.clone(),
             mode: self.mode,
             start,
+            window,
             candidates: self.count.min(CANDIDATES_MAX) as u8,
-            full: full.unwrap_or_default(),
+            full,
         });
         let body = Arc::new(body);
         let bodies = asked.into_iter().map(|to| (to, Arc::clone(&body)));
@@ -221,6 +256,7 @@ impl Reading {
         if self.mode.waits() && self.is_asked {
             let waiter = self.request;
             step.tell(step.everyone(), ClientBody::Cancel { waiter });
+            step.shared.blocked_takes.cancel(waiter);
         }
         step.close(self.request);
         self.absence.close(step);
@@ -257,7 +293,12 @@ impl Reading {
     }
 
     /// Records a version that a replica has reported as a new match.
-    fn on_new_match(&mut self, step: &mut Step<'_>, from: ReplicaId, candidate: Candidate) {
+    pub(super) fn on_new_match(
+        &mut self,
+        step: &mut Step<'_>,
+        from: ReplicaId,
+        candidate: Candidate,
+    ) {
         if self.candidates.has_too_many_from(from) {
             return;
         }

@@ -17,6 +17,8 @@ use crate::verified::Verified;
 
 /// With a full quota, the request of a swap may have this much padding. It suffices for the Merkle path in a batch of 65,536.
 const PADDING_MAX: usize = 16 * 33;
+/// Swaps of a client key's own tuples, and the pieces of large values, may exceed its quota by this part.
+const RESERVE_DIVISOR: u64 = 2;
 
 /// How full a replica's disk is. Each string tells operators the reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -96,16 +98,20 @@ impl Context {
 
     /// Returns a refusal if the disk is low, or if `bytes` more do not fit in this quota.
     pub(in crate::replica) fn check_fits(&self, quota: Quota, bytes: u64) -> Option<Refused> {
-        if let DiskState::Low(why) = &self.disk {
-            return Some(Refused::DiskFull(why.clone()));
+        self.check_disk().or_else(|| self.check_quota(quota, bytes))
+    }
+
+    fn check_disk(&self) -> Option<Refused> {
+        match &self.disk {
+            DiskState::Low(why) => Some(Refused::DiskFull(why.clone())),
+            DiskState::Normal | DiskState::Full(_) => None,
         }
-        self.check_quota(quota, bytes)
     }
 
     fn check_quota(&self, quota: Quota, bytes: u64) -> Option<Refused> {
         let limit = self.options.limits.stored_bytes_per_client;
         let limit = match quota {
-            Quota::Own(_) | Quota::Copies(_) | Quota::Ranges(_) => limit,
+            Quota::Own(_) | Quota::Copies(_) | Quota::Ranges(_) | Quota::Patched(_) => limit,
             Quota::Takes(_) => limit.max(self.options.limits.takes_bytes_min),
         };
         let used = self.derived.quotas.used(quota);
@@ -114,6 +120,9 @@ impl Context {
                 Quota::Own(key) | Quota::Ranges(key) => format!("client {key} may store at most {limit} bytes"),
                 Quota::Copies(key) => format!(
                     "client {key} may write back at most {limit} bytes for clients that have reached their own limit"
+                ),
+                Quota::Patched(key) => format!(
+                    "replicas keep at most {limit} bytes of tuples that expiries wrote for client {key}; take some, or wait"
                 ),
                 Quota::Takes(key) => format!(
                     "replicas keep at most {limit} bytes of decisions for client {key}; wait until they delete old ones"
@@ -127,6 +136,13 @@ impl Context {
     pub(in crate::replica) fn check_overdraft(&self, creator: PublicKey) -> Option<Refused> {
         let ranges = self.check_quota(Quota::Ranges(creator), 0);
         ranges.or_else(|| self.check_quota(Quota::Takes(creator), 0))
+    }
+
+    /// Returns a refusal if an entry has a patch, and the replacements that expiries wrote for its creator exceed a quota. An
+    /// expiry cannot be refused, and frees the quota of the entry. So the replica refuses further entries with patches.
+    pub(in crate::replica) fn check_patch(&self, entry: &HeldContent) -> Option<Refused> {
+        entry.attributes.as_ref()?.patch.as_ref()?;
+        self.check_quota(Quota::Patched(entry.author()), 0)
     }
 
     /// Returns a refusal if the replacement of a take request does not fit, or if its client leaves the replica with too many
@@ -148,16 +164,41 @@ impl Context {
             )));
         }
         let own = Quota::Own(take.client);
-        if self.stores_more_than_it_removes(take) {
-            return self.check_fits(own, stored);
-        }
-        // The replacement counts against the swapping client. So it must fit into that client's quota, unless the old content used
-        // the same quota. Otherwise two clients could store without limit: one writes tuples, and the other swaps them.
         let taken = self.state().find(&take.id, &take.content);
         let quotas = &self.derived.quotas;
         let frees_own = taken.is_some_and(|it| quotas.quota_of(it.author(), &take.content) == own);
+        let is_own = take
+            .id
+            .creator()
+            .is_some_and(|it| frees_own || *it == take.client);
+        let refused = self.check_own(take.client, stored, is_own);
+        if self.stores_more_than_it_removes(take) {
+            return self.check_disk().or(refused);
+        }
+        // The replacement counts against the swapping client. So it must fit into that client's quota, unless the old content used
+        // the same quota. Otherwise two clients could store without limit: one writes tuples, and the other swaps them.
         let is_exempt = frees_own && padding_of(take) <= PADDING_MAX;
-        self.check_quota(own, stored).filter(|_| !is_exempt)
+        refused.filter(|_| !is_exempt)
+    }
+
+    /// Returns a refusal if the disk is low, or if a client's new entry does not fit in its quota.
+    pub(in crate::replica) fn check_entry_fits(&self, entry: &HeldContent) -> Option<Refused> {
+        let (bytes, is_piece) = (self.charge_of_new(entry), entry.id.space().holds_pieces());
+        self.check_disk()
+            .or_else(|| self.check_own(entry.author(), bytes, is_piece))
+    }
+
+    /// Checks a client key's own quota. The *reserve* lets a client work off a backlog that has filled its quota.
+    fn check_own(&self, key: PublicKey, bytes: u64, uses_reserve: bool) -> Option<Refused> {
+        let limit = self.options.limits.stored_bytes_per_client;
+        let reserve = u64::from(uses_reserve) * (limit / RESERVE_DIVISOR);
+        let needed = self
+            .derived
+            .quotas
+            .used(Quota::Own(key))
+            .saturating_add(bytes);
+        let refused = self.check_quota(Quota::Own(key), bytes);
+        refused.filter(|_| needed > limit.saturating_add(reserve))
     }
 
     /// Returns whether a take request stores more than it removes while only the headroom is left. If a recovery is free to choose,
