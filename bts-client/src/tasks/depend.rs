@@ -6,10 +6,12 @@
 //! dependency that will probably finish last, so each dependency is read only a few times.
 //!
 //! Each check changes the checked task. In a chain, it would cause a check of all later tasks. So a task whose dependency is blocked
-//! itself does not wait for a change. The client that ends this block wakes the task, and a slow timer covers a crash of that client.
+//! itself does not wait for a change. The worker that ends this block first lets the task wait for the end of its claim, so its
+//! crash delays nothing. A timer covers a task that arrives just then, and a dependency that a client removes.
 
 use std::time::Duration;
 
+use bts_core::ids::VersionId;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::error::TaskError;
@@ -22,8 +24,9 @@ use crate::tuple::Field;
 /// Each renewal of a running dependency causes a check. So the check is delayed by this part of the dependency's time so far.
 const PAUSE_DIVISOR: u64 = 20;
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// How long a task stays behind a blocked dependency if no client wakes it.
-const BEHIND_MAX: Duration = Duration::from_secs(600);
+/// If no client wakes it, a task stays behind a blocked dependency for a part of its age, within these limits.
+const BEHIND_DIVISOR: u64 = 4;
+const BEHIND: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(600));
 
 impl Task {
     pub(super) fn depend_on(&mut self, ids: &[String]) {
@@ -113,7 +116,7 @@ impl Queue {
     /// the task.
     pub(super) async fn after_check(&self, checked: &Task) -> Result<(), Error> {
         if !checked.has_dependencies() {
-            return self.wake_behind(&checked.id).await;
+            return self.wake_behind(&checked.id, None).await;
         }
         let Field::Text(id) = &checked.output else {
             return Ok(());
@@ -125,17 +128,25 @@ impl Queue {
             .and_then(|it| it.1);
         match dependency.is_some_and(|it| it.task.has_dependencies()) {
             true => Ok(()),
-            false => self.wake_behind(id).await,
+            false => self.wake_behind(id, None).await,
         }
     }
 
-    /// Causes a check of the tasks that are behind this one.
-    pub(super) async fn wake_behind(&self, id: &str) -> Result<(), Error> {
+    /// Causes a check of the tasks that are behind this one: now, or when the version `after` is replaced.
+    pub(super) async fn wake_behind(
+        &self,
+        id: &str,
+        after: Option<&VersionId>,
+    ) -> Result<(), Error> {
         let blocked = (Position::State, TaskState::Blocked.name().into());
         let behind = self.list(self.template([blocked, (Position::Output, id.into())]));
         let wake = |stored: Result<Stored, Error>| async move {
             let mut stored = stored?;
-            let woken = stored.task.clone().released();
+            let mut woken = stored.task.clone().released();
+            woken.output = false.into();
+            if let Some(version) = after {
+                woken = woken.blocked(version.clone(), Duration::ZERO);
+            }
             match self.replace(&mut stored, Some(woken)).await {
                 // The timer wakes a task that this client may not take.
                 Ok(_) | Err(Error::Refused { .. }) => Ok(()),
@@ -173,7 +184,9 @@ fn wait_for(task: Task, open: Vec<Stored>) -> Task {
         return task.released().queued();
     };
     if last.task.has_dependencies() {
-        return task.blocked_behind(&last.task.id, BEHIND_MAX);
+        let age_ms = now_ms().saturating_sub(task.pushed_ms());
+        let pause = Duration::from_millis(age_ms / BEHIND_DIVISOR).clamp(BEHIND.0, BEHIND.1);
+        return task.blocked_behind(&last.task.id, pause);
     }
     let is_running = last.task.state == TaskState::Running;
     let started = last.task.notes.started.filter(|_| is_running);

@@ -179,7 +179,7 @@ impl<R> Handle<R> {
         let cancelled = |task: Task| Some(task.abandoned(CANCELLED));
         let changed = (self.queue).change(self.id(), |state| !state.is_finished(), cancelled);
         let changed = changed.await?;
-        self.queue.wake_behind(self.id()).await?;
+        self.queue.wake_behind(self.id(), None).await?;
         self.or_gone(changed).await
     }
 

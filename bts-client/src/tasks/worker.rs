@@ -139,7 +139,11 @@ impl<T: DeserializeOwned, R: Serialize> Worker<T, R> {
             let task = &held.state.claimed.task;
             let prepared = async {
                 if task.has_dependencies() {
-                    let next = Box::pin(shared.queue().check_dependencies(task.clone())).await?;
+                    let (queue, claim) = (shared.queue(), &held.state.claimed.version);
+                    let next = Box::pin(queue.check_dependencies(task.clone())).await?;
+                    if !next.has_dependencies() {
+                        Box::pin(queue.wake_behind(&task.id, Some(claim))).await?;
+                    }
                     return Ok::<_, Error>(Err(next));
                 }
                 if Box::pin(shared.leaves_to_others(&held.state.claimed)).await? {

@@ -259,6 +259,29 @@ async fn chain_of_dependencies_costs_a_few_steps_for_each_task() {
     }
 }
 
+/// Otherwise a worker that dies just after this step would leave the task to its slow timer.
+#[tokio::test]
+async fn no_task_is_behind_a_dependency_once_its_block_has_ended() {
+    let (_, space) = connect("behind").await;
+    let tasks = space.tasks::<u8, u8>("q");
+    let gate = tasks.push_with(0, Push::default().delay(LONG)).await;
+    let gate = gate.expect("a task");
+    let middle = tasks.push_with(1, Push::default().after([gate.id()])).await;
+    let middle = middle.expect("a task");
+    let last = tasks
+        .push_with(2, Push::default().after([middle.id()]))
+        .await;
+    let last = last.expect("a task");
+    tokio::spawn(tasks.worker().slots(1).run(async |it| it));
+    let behind = || template!["task", _, _, "blocked", _, _, _, _, middle.id(), _, _, _];
+    space.rd(behind()).await.expect("a blocked task");
+    let failed = template!["task", _, _, "failed", middle.id(), _, _, _, _, _, _, _];
+    let read = async { space.rd(failed).await.and(space.rdp(behind()).await) };
+    let (cancelled, found) = tokio::join!(gate.cancel(), read);
+    assert!(cancelled.expect("an answer") && found.expect("an answer").is_none());
+    assert!(matches!(last.wait().await, Err(TaskError::Failed { .. })));
+}
+
 #[tokio::test]
 async fn dependency_must_exist_until_it_is_seen_to_be_done() {
     let (_, space) = connect("dependencies").await;
