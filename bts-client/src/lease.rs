@@ -65,9 +65,9 @@ impl Lease {
 
     /// Waits until the client can no longer renew the lease in time. Unless the process is suspended, this happens before
     /// another client can get the lease.
-    pub async fn lost(&self) {
+    pub fn lost(&self) -> impl Future<Output = ()> + Send + use<> {
         let mut held_until = self.held_until.clone();
-        while held_until.changed().await.is_ok() {}
+        async move { while held_until.changed().await.is_ok() {} }
     }
 
     /// Releases the lease. Success proves that the lease was held without interruption. Returns [`Error::LeaseLost`] if the lease

@@ -7,6 +7,7 @@
 
 pub(crate) mod reference;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bts_core::client::TakeCallback;
@@ -42,6 +43,7 @@ pub(crate) struct Upload {
 }
 
 /// An upload whose anchor has a parent. The pieces stay until this parent is removed.
+#[derive(Debug)]
 pub(crate) struct Attached {
     space: Entries,
     anchor: Tuple,
@@ -265,6 +267,13 @@ impl Upload {
 }
 
 impl Attached {
+    /// Works like [`discard`](Self::discard). A closing client waits for it.
+    pub(crate) fn discard_in_background(self) {
+        let client = Arc::clone(&self.space.shared);
+        let closing = client.closing.subscribe();
+        let _ = client.spawn(async move { (self.discard().await, closing).0 });
+    }
+
     /// Removes pieces to which no tuple will refer. If this fails, they disappear with their parent.
     pub(crate) async fn discard(self) {
         let _ = self

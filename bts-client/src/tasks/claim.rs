@@ -5,20 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bts_core::template::Template;
 use serde::Serialize;
 use tokio::sync::{Mutex, watch};
 
 use super::batch;
 use super::error::TaskError;
 use super::job::Job;
-use super::push::OWNER;
 use super::queue::Stored;
 use super::shared::{Shared, Turn};
 use super::task::{LOST_BEFORE_ALONE, Limits, OUTPUT_BYTES_MAX, Task};
 use crate::access::now_ms;
 use crate::error::Error;
-use crate::tuple::{Field, Tuple};
+use crate::tuple::Field;
 use crate::value::{shortened, to_field};
 
 /// Number of renewals within the TTL of a claim.
@@ -241,18 +239,10 @@ impl HeldState {
     }
 
     async fn renew(&self) -> Result<(), TaskError> {
-        if let Some(owner) = &self.claimed.task.spec.owner {
-            let lease = Template::from(Tuple(vec![OWNER.into(), owner.token.into()]));
-            if self
-                .worker
-                .queue()
-                .entries()
-                .find(lease, false)
-                .await?
-                .is_none()
-            {
-                self.apply(true, |_| None).await?;
-            }
+        if let Some(owner) = &self.claimed.task.spec.owner
+            && !self.worker.queue().has_owner(owner).await?
+        {
+            self.apply(true, |_| None).await?;
         }
         let (token, ttl) = (
             self.claimed.task.notes.claim,
@@ -269,8 +259,9 @@ impl HeldState {
         match outcomes.first() {
             None => return self.apply(true, |task| Some(task.released())).await,
             Some(Outcome::Declined(reason)) => {
-                self.worker.note_decline(&self.claimed, reason);
-                return self.apply(true, |task| Some(task.declined(reason))).await;
+                let declining = self.worker.decline(&self.claimed, reason);
+                let step = Box::pin(declining).await?;
+                return self.apply(true, |task| Some(step(task, reason))).await;
             }
             Some(Outcome::Failed(error)) if size.is_none() => return self.fail(error).await,
             Some(Outcome::Failed(_) | Outcome::Done(_)) => {}
@@ -316,7 +307,10 @@ impl HeldState {
             }
             Err(error) => return Err(error.into()),
         };
+        // Another client may have changed the input in a later version, so the signature covers the one that has run.
+        let signature = queue.sign(&self.claimed.task, Some(&output));
         let done = |mut task: Task| {
+            task.notes.signature = signature.clone();
             // `map` needs the settings of the worker for the inputs that have failed.
             task.spec.limits = task.spec.batch.map_or(task.spec.limits, |_| limits);
             task.done(output.clone(), &report, limits)

@@ -39,7 +39,7 @@ pub struct TaskInfo {
     pub state: TaskState,
     /// The priority of the task.
     pub priority: Priority,
-    /// The value that was pushed, unless it is large. For a batch of `map`, its first input.
+    /// The value that was pushed, unless it is large. For a batch of `map`, its first input. For [parts](Tasks::push_parts), the first one.
     pub input: Option<Field>,
     /// The number of inputs: 1, except for a batch of `map`.
     pub inputs: u32,
@@ -245,9 +245,9 @@ fn describe(stored: Stored) -> TaskInfo {
         id: task.id,
         state,
         priority: task.spec.priority,
-        input: match task.spec.batch {
-            Some(_) => input.and_then(|it| super::batch::unpack(&it)?.into_iter().next()?.ok()),
-            None => input,
+        input: match task.spec.batch.is_some() || task.spec.has_parts {
+            true => input.and_then(|it| super::batch::unpack(&it)?.into_iter().next()?.ok()),
+            false => input,
         },
         inputs: task.spec.batch.unwrap_or(1),
         submitter: *stored.version.origin(),

@@ -19,8 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
 use super::error::{Failed, TaskError};
-use super::queue::{CONCURRENT, Queue};
-use super::shared::lock;
+use super::queue::{CONCURRENT, Queue, lock};
 use super::task::{self, CANCELLED, INPUT_BYTES_MAX, Phase, Priority, Task, TaskState};
 use super::{Tasks, batch, presence};
 use crate::error::Error;
@@ -103,7 +102,7 @@ impl<T: Serialize, R> Tasks<T, R> {
     ) -> Result<Map<R>, TaskError> {
         task::check_queue(self.name())?;
         let mut tasks = self.queue.space.tasks(self.name());
-        tasks.limits = self.limits;
+        (tasks.queue, tasks.limits) = (self.queue.clone(), self.limits);
         tasks = tasks.owned().await?;
         tasks.queue = tasks.queue.without_timeout();
         let closing = tasks.queue.entries().shared.closing.subscribe();
@@ -317,9 +316,15 @@ impl Mapper {
                 return Ok((id, None));
             };
             let mut task = finished.task.clone();
-            match queue.download(&task.output).await? {
-                Ok(output) => task.output = output,
-                Err(why) => task = task.abandoned(&format!("cannot read the result: {why}")),
+            if task.state == TaskState::Done {
+                let output = match queue.check_result(&task) {
+                    Ok(()) => queue.download(&task.output).await?,
+                    Err(why) => Err(why),
+                };
+                match output {
+                    Ok(output) => task.output = output,
+                    Err(why) => task = task.abandoned(&format!("cannot read the result: {why}")),
+                }
             }
             queue.replace(&mut finished, None).await?;
             Ok((id, Some(task)))

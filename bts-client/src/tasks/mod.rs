@@ -24,7 +24,8 @@
 //! - Once another worker has claimed a task, the earlier one cannot deliver a result ([`TaskError::ClaimLost`]).
 //!
 //! All clients that may write to the space must be trusted. A malicious client can add and remove tasks, and deliver wrong
-//! results. Give untrusted clients a space of their own: the policy in the cluster file sets the rights for each space.
+//! results. Give untrusted clients a space of their own: the policy in the cluster file sets the rights for each space. With
+//! [`Tasks::trusting`], other clients can still stop tasks, but can forge neither inputs nor results.
 //!
 //! # Tuples
 //!
@@ -47,6 +48,7 @@ mod internal;
 mod job;
 mod manage;
 mod map;
+mod parts;
 mod presence;
 mod push;
 mod queue;
@@ -56,6 +58,7 @@ mod run;
 mod shared;
 mod stopper;
 mod task;
+mod trust;
 mod worker;
 
 use std::marker::PhantomData;

@@ -12,6 +12,7 @@ use serde::Serialize;
 
 use super::Tasks;
 use super::error::TaskError;
+use super::parts::Parts;
 use super::queue::{CONCURRENT, Queue, Stored};
 use super::results::Handle;
 use super::task::{self, INPUT_BYTES_MAX, Owner, PROPOSAL, Position, Priority, Spec, Task, Timer};
@@ -42,6 +43,7 @@ pub struct Push {
 pub(super) struct OwnerLease {
     pub(super) owner: Owner,
     pub(super) lease: Lease,
+    parts: Parts,
 }
 
 impl Push {
@@ -150,9 +152,54 @@ impl<T, R> Tasks<T, R> {
             Lease::write(&entries, Tuple(vec![OWNER.into(), token.into()])).await?;
         let owner = Owner { entry, token };
         Ok(Self {
-            owner: Some(Arc::new(OwnerLease { owner, lease })),
+            owner: Some(Arc::new(OwnerLease {
+                owner,
+                lease,
+                parts: Parts::default(),
+            })),
             ..self.clone()
         })
+    }
+
+    /// Returns whether this handle is [owned](Self::owned), and its tasks have certainly not disappeared with its lease.
+    pub fn is_owned(&self) -> bool {
+        self.owner.as_ref().is_some_and(|it| it.lease.is_held())
+    }
+
+    /// Adds a task whose input is bytes: these parts, one after the other. A part of at least 16 KiB is stored only once for all
+    /// tasks that contain it, and workers cache it. Keep the handle until the task has finished, because it holds the parts.
+    /// The push waits while the new parts of other such handles use a quarter of the quota.
+    ///
+    /// Fails with [`TaskError::Invalid`] unless this handle is [owned](Self::owned).
+    pub fn push_parts(
+        &self,
+        parts: Vec<Vec<u8>>,
+    ) -> impl Future<Output = Result<Handle<R>, TaskError>> + Send + use<T, R> {
+        let (queue, mut task) = (
+            self.queue.clone(),
+            self.new_task(false.into(), Priority::Normal),
+        );
+        // This happens before the first poll, so that many pushes in progress do not hold many copies of a part.
+        let shared = (self.owner.as_ref()).map(|it| (it.parts.share(parts), Arc::clone(it)));
+        async move {
+            task::check_queue(&queue.name)?;
+            let (mut input, owner) = shared.ok_or_else(|| TaskError::Invalid {
+                what: "task",
+                reason: "only an owned handle can push parts".into(),
+            })?;
+            if !owner.lease.is_held() {
+                return Err(Error::LeaseLost.into());
+            }
+            task.input = owner
+                .parts
+                .store(&mut input, &queue, &owner.owner.entry)
+                .await?;
+            task.spec.has_parts = true;
+            let mut handle = Handle::new(&queue, task.id.clone(), true);
+            queue.write(task, false).await?;
+            handle.parts = Some(Arc::new(input));
+            Ok(handle)
+        }
     }
 
     /// Returns a waiting task with the settings of this handle.
@@ -167,7 +214,7 @@ impl<T, R> Tasks<T, R> {
     }
 
     async fn push_one(&self, input: Field, options: &Push) -> Result<Handle<R>, TaskError> {
-        if self.owner.as_ref().is_some_and(|it| !it.lease.is_held()) {
+        if self.owner.is_some() && !self.is_owned() {
             return Err(Error::LeaseLost.into());
         }
         let mut task = self.new_task(input, options.priority);
@@ -202,6 +249,7 @@ impl Queue {
             .upload(&mut task.input, INPUT_BYTES_MAX, access)
             .await?;
         let after = self.upload(&mut task.after, 500, access).await?;
+        task.spec.signature = self.sign(&task, None);
         let mut content = task.content(access);
         if is_proposal {
             content.tuple.0[Position::Kind as usize] = PROPOSAL.into();

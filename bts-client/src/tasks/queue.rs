@@ -1,6 +1,7 @@
 //! Reads and replaces the entries of a queue.
 
 use std::future::ready;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bts_core::codec::encoded_len;
 use bts_core::content::NewTuple;
@@ -25,6 +26,8 @@ pub(super) const CONCURRENT: usize = 64;
 pub(super) struct Queue {
     pub(super) space: Space,
     pub(super) name: String,
+    /// The only clients whose signatures count. With `None`, nothing is signed or checked.
+    pub(super) trusted: Option<Arc<[PublicKey]>>,
 }
 
 /// One version of a task.
@@ -76,11 +79,18 @@ impl Stored {
 impl Queue {
     pub(super) fn new(space: &Space, name: &str) -> Self {
         let (space, name) = (space.clone(), name.into());
-        Self { space, name }
+        Self {
+            space,
+            name,
+            trusted: None,
+        }
     }
 
     pub(super) fn without_timeout(&self) -> Self {
-        Self::new(&self.space.without_timeout(), &self.name)
+        Self {
+            space: self.space.without_timeout(),
+            ..self.clone()
+        }
     }
 
     pub(super) fn entries(&self) -> &Entries {
@@ -187,4 +197,8 @@ pub(super) fn readable(found: &FoundVersion) -> Result<Stored, Error> {
         signer: found.signer,
         reason: "it is not a well-formed task".into(),
     })
+}
+
+pub(super) fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

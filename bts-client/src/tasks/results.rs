@@ -2,6 +2,7 @@
 
 use std::collections::{HashSet, VecDeque};
 use std::marker::PhantomData;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bts_core::ids::VersionId;
@@ -11,6 +12,7 @@ use serde::de::DeserializeOwned;
 
 use super::Tasks;
 use super::error::{Failed, TaskError};
+use super::parts::Input;
 use super::queue::{Queue, Stored, readable};
 use super::task::{Phase, Position, Task, TaskState};
 use crate::config::Timeout;
@@ -33,6 +35,7 @@ pub struct Handle<R> {
     pub(super) queue: Queue,
     id: String,
     is_new: bool,
+    pub(super) parts: Option<Arc<Input>>,
     result: PhantomData<fn() -> R>,
 }
 
@@ -53,6 +56,7 @@ impl<R> Handle<R> {
             queue: queue.clone(),
             id,
             is_new,
+            parts: None,
             result: PhantomData,
         }
     }
@@ -102,14 +106,26 @@ impl<R> Handle<R> {
 
     /// Removes the task if it has finished. Returns whether it did. Its id is then free again.
     pub async fn remove(&self) -> Result<bool, TaskError> {
-        let removed = (self.queue).change(&self.id, TaskState::is_finished, |_| None);
+        self.remove_if(TaskState::is_finished).await
+    }
+
+    /// Removes the task if its state qualifies, in one atomic step. Returns whether it did. A worker stops a running task when it
+    /// next renews its claim.
+    pub async fn remove_if(
+        &self,
+        qualifies: impl Fn(TaskState) -> bool,
+    ) -> Result<bool, TaskError> {
+        let removed = (self.queue).change(&self.id, qualifies, |_| None);
         Ok(removed.await? == Some(true))
     }
 }
 
 impl<R> Clone for Handle<R> {
     fn clone(&self) -> Self {
-        Self::new(&self.queue, self.id.clone(), self.is_new)
+        Self {
+            parts: self.parts.clone(),
+            ..Self::new(&self.queue, self.id.clone(), self.is_new)
+        }
     }
 }
 
@@ -156,6 +172,9 @@ where
         ResultStream::new(tasks.try_filter_map(move |stored| {
             let queue = queue.clone();
             async move {
+                if queue.check_task(&stored).is_err() {
+                    return Ok(None);
+                }
                 let task = queue.value_of(&stored, &stored.input).await?;
                 let (result, id) = (queue.result_of(&stored).await?, stored.id);
                 Ok(task
@@ -201,9 +220,12 @@ impl Queue {
         &self,
         task: &Task,
     ) -> Result<Option<Result<R, Failed>>, Error> {
-        match task.state {
-            TaskState::Done => Ok(self.value_of(task, &task.output).await?.map(Ok)),
-            _ => Ok(Some(Err(task.failure()))),
+        if task.state != TaskState::Done {
+            return Ok(Some(Err(task.failure())));
+        }
+        match self.check_result(task) {
+            Ok(()) => Ok(self.value_of(task, &task.output).await?.map(Ok)),
+            Err(why) => Ok(Some(Err(Failed { errors: vec![why] }))),
         }
     }
 

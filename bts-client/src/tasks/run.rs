@@ -18,7 +18,8 @@ use tokio::time::{sleep, timeout};
 use super::claim::Outcome;
 use super::error::TaskError;
 use super::job::Job;
-use super::shared::{Shared, Worked, lock};
+use super::queue::lock;
+use super::shared::{Shared, Worked};
 use super::task::Phase;
 use super::worker::Worker;
 

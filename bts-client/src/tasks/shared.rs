@@ -1,7 +1,7 @@
 //! The state that a worker shares with its claims.
 
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::{OwnedMutexGuard, OwnedRwLockReadGuard, OwnedRwLockWriteGuard};
@@ -9,11 +9,13 @@ use tokio::sync::{RwLock, Semaphore, SemaphorePermit, watch};
 use tokio::time::Instant;
 
 use super::error::TaskError;
+use super::parts::PartCache;
 use super::presence::{self, WorkerInfo};
-use super::queue::{Queue, Stored};
+use super::queue::{Queue, Stored, lock};
 use super::retention::Retention;
 use super::stopper::Stopper;
-use super::task::{self, Limits, TRIED_MAX, Task};
+use super::task::{Limits, TRIED_MAX, Task};
+use super::trust::SeenOwners;
 use crate::client::Client;
 use crate::error::Error;
 use crate::value::shortened;
@@ -66,6 +68,8 @@ pub(super) struct Shared {
     /// Locked by the task that runs alone, or is the next to do so.
     suspect: Arc<tokio::sync::Mutex<()>>,
     retention: Retention,
+    pub(super) parts: PartCache,
+    pub(super) owners: SeenOwners,
     /// Each claim has a receiver.
     pub(super) busy: watch::Sender<()>,
     /// Whether the worker has found its queue empty, and is to end therefore.
@@ -99,6 +103,8 @@ impl Shared {
             running: Arc::default(),
             suspect: Arc::default(),
             retention: Retention::default(),
+            parts: PartCache::default(),
+            owners: SeenOwners::default(),
             busy: watch::Sender::new(()),
             drained: watch::Sender::new(false),
             alive: watch::Sender::new(()),
@@ -155,28 +161,29 @@ impl Shared {
         }
     }
 
-    pub(super) fn note_decline(&self, claimed: &Stored, reason: &str) {
-        if !claimed
-            .task
-            .notes
-            .tried
-            .contains(&task::hash_of(&self.name))
-        {
-            tracing::warn!(
-                task = claimed.task.id,
-                reason,
-                "leaving a task to other workers"
-            );
-        }
+    /// Notes that this worker cannot run a task, and returns the step that ends its claim. A signed task fails if its owner waits
+    /// for it, and all workers have tried it.
+    pub(super) async fn decline(
+        &self,
+        claimed: &Stored,
+        reason: &str,
+    ) -> Result<fn(Task, &str) -> Task, Error> {
+        let (task, spec) = (&claimed.task, &claimed.task.spec);
         if claimed.was_declined {
             *lock(&self.paused_until) = Instant::now() + DECLINED_PAUSE;
         }
-    }
-
-    pub(super) fn declined(&self, claimed: &Stored, reason: Option<&str>) -> Task {
-        let reason = reason.unwrap_or("this worker has failed it, and others have not tried it");
-        self.note_decline(claimed, reason);
-        claimed.task.clone().declined(reason)
+        if !task.was_tried_by(&self.name) {
+            tracing::warn!(task = task.id, reason, "leaving a task to other workers");
+        } else if spec.owner.is_some()
+            && !spec.signature.is_empty()
+            && !self.knows_untried_worker(task).await?
+        {
+            return Ok(|task, reason| {
+                task.released()
+                    .abandoned(&format!("no worker can run it: {reason}"))
+            });
+        }
+        Ok(Task::declined)
     }
 
     /// Continues with a new session if the one of `used` has ended, as it may in a long outage. Passes other errors on.
@@ -221,20 +228,27 @@ impl Shared {
 
     /// Returns whether this worker may be broken, has tried the task, and knows a worker that has not.
     pub(super) async fn leaves_to_others(&self, claimed: &Stored) -> Result<bool, Error> {
-        let tried = &claimed.task.notes.tried;
-        let has_tried = |name: &str| tried.contains(&task::hash_of(name));
-        let applies = tried.len() < TRIED_MAX && claimed.access == Default::default();
+        let task = &claimed.task;
+        let applies = task.notes.tried.len() < TRIED_MAX && claimed.access == Default::default();
         let is_failing = self.failures_in_a_row.load(Ordering::Relaxed) >= FAILURES_OF_BROKEN;
-        if !(is_failing && applies && has_tried(&self.name)) {
-            return Ok(false);
-        }
+        Ok(is_failing
+            && applies
+            && task.was_tried_by(&self.name)
+            && self.knows_untried_worker(task).await?)
+    }
+
+    async fn knows_untried_worker(&self, task: &Task) -> Result<bool, Error> {
         let queue = self.queue();
         let workers = presence::list(&queue.space, Some(&queue.name)).await?;
         // A listing can miss a worker that is updating its tuple, but a count cannot.
         let all = presence::template(Some(&queue.name));
         let counts = queue.entries().count(all, Vec::new()).await?;
         let all: u64 = counts.groups.iter().map(|(_, count)| count).sum();
-        Ok(all > workers.iter().filter(|it| has_tried(&it.name)).count() as u64)
+        Ok(all
+            > workers
+                .iter()
+                .filter(|it| task.was_tried_by(&it.name))
+                .count() as u64)
     }
 
     /// Waits until a task may run. Returns `None` if it would have to wait for one that runs alone.
@@ -257,8 +271,4 @@ impl Shared {
         }
         permit.ok()
     }
-}
-
-pub(super) fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -12,8 +12,8 @@ use serde::de::DeserializeOwned;
 
 use super::claim::{Claim, Held};
 use super::error::TaskError;
-use super::queue::{Queue, Stored};
-use super::shared::{Settings, Shared, lock};
+use super::queue::{Queue, Stored, lock};
+use super::shared::{Settings, Shared};
 use super::stopper::Stopper;
 use super::task::{self, LOST_BEFORE_ALONE, Spec, Task, TaskState};
 use super::{Tasks, batch, presence};
@@ -137,23 +137,7 @@ impl<T: DeserializeOwned, R: Serialize> Worker<T, R> {
                 continue;
             };
             let task = &held.state.claimed.task;
-            let prepared = async {
-                if task.has_dependencies() {
-                    let (queue, claim) = (shared.queue(), &held.state.claimed.version);
-                    let next = Box::pin(queue.check_dependencies(task.clone())).await?;
-                    if !next.has_dependencies() {
-                        Box::pin(queue.wake_behind(&task.id, Some(claim))).await?;
-                    }
-                    return Ok::<_, Error>(Err(next));
-                }
-                if Box::pin(shared.leaves_to_others(&held.state.claimed)).await? {
-                    return Ok(Err(shared.declined(&held.state.claimed, None)));
-                }
-                let input = shared.queue().download(&task.input).await?;
-                let inputs = input.and_then(|input| inputs_of(task, input));
-                Ok(inputs.map_err(|why| shared.declined(&held.state.claimed, Some(&why))))
-            };
-            let ended = match prepared.await? {
+            let ended = match shared.prepare(&held.state.claimed).await? {
                 Err(next) if task.has_dependencies() => {
                     let (queue, checked) = (shared.queue(), next.clone());
                     let ended = held.end_by(move |_| next.clone());
@@ -203,6 +187,41 @@ fn inputs_of<T: DeserializeOwned>(task: &Task, input: Field) -> Result<Vec<T>, S
 }
 
 impl Shared {
+    /// Returns the inputs of a claimed task, or its next version if it is not to run now.
+    async fn prepare<T: DeserializeOwned>(
+        &self,
+        claimed: &Stored,
+    ) -> Result<Result<Vec<T>, Task>, Error> {
+        let (queue, task) = (self.queue(), &claimed.task);
+        if task.has_dependencies() {
+            let next = Box::pin(queue.check_dependencies(task.clone())).await?;
+            if !next.has_dependencies() {
+                Box::pin(queue.wake_behind(&task.id, Some(&claimed.version))).await?;
+            }
+            return Ok(Err(next));
+        }
+        let input = if let Err(why) = queue.check_task(task) {
+            Err(why)
+        } else if Box::pin(queue.is_orphan(task, &self.owners)).await? {
+            return Ok(Err(task.clone().abandoned("its owner has ended")));
+        } else if Box::pin(self.leaves_to_others(claimed)).await? {
+            Err("this worker has failed it, and others have not tried it".into())
+        } else {
+            match queue.download(&task.input).await? {
+                Ok(parts) if task.spec.has_parts => {
+                    Box::pin(self.parts.join(&queue, &parts)).await?
+                }
+                input => input,
+            }
+        };
+        let why = match input.and_then(|input| inputs_of(task, input)) {
+            Ok(inputs) => return Ok(Ok(inputs)),
+            Err(why) => why,
+        };
+        let step = Box::pin(self.decline(claimed, &why)).await?;
+        Ok(Err(step(task.clone(), &why)))
+    }
+
     /// Swaps a waiting task. Returns `None` if this has made the task fail.
     async fn take(self: &Arc<Self>) -> Result<Option<Held>, Error> {
         let _permit = self.may_take().await;

@@ -4,6 +4,7 @@
 mod cluster;
 mod map;
 mod producers;
+mod trust;
 mod workers;
 
 use std::sync::LazyLock;

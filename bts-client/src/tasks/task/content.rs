@@ -245,7 +245,7 @@ impl Notes {
     fn is_bounded(&self) -> bool {
         let texts = super::ERROR_BYTES + ERRORS_MAX * super::EARLIER_ERROR_BYTES;
         self.tried.len() <= TRIED_MAX
-            && json(&self.worker).len() <= SHORT_BYTES_MAX
+            && json(&(&self.worker, &self.signature)).len() <= SHORT_BYTES_MAX
             && json(&self.window).len() <= WINDOW_BYTES_MAX + 2
             && json(&(&self.errors, &self.report)).len() <= texts + super::REPORT_BYTES
     }

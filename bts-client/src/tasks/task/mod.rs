@@ -168,6 +168,12 @@ pub(super) struct Spec {
     /// The number of inputs, if the task is a batch of `map`.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) batch: Option<u32>,
+    /// Whether the input is a list of parts.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) has_parts: bool,
+    /// The submitter's signature of the input.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) signature: String,
 }
 
 /// The lease with which a task ends.
@@ -212,6 +218,9 @@ pub(super) struct Notes {
     /// Number of lines of [`Task::after`] that have not been in the window yet.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) unseen: usize,
+    /// The worker's signature of the result.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) signature: String,
 }
 
 fn is_default<T: Default + PartialEq>(value: &T) -> bool {
@@ -387,6 +396,11 @@ impl Task {
         !self.notes.window.is_empty() && !self.state.is_finished()
     }
 
+    /// Returns whether this worker has failed or declined the task.
+    pub(super) fn was_tried_by(&self, worker: &str) -> bool {
+        self.notes.tried.contains(&hash_of(worker))
+    }
+
     pub(super) fn failure(&self) -> Failed {
         let errors = self.notes.errors.clone();
         Failed { errors }
@@ -456,7 +470,7 @@ pub(super) fn check_queue(name: &str) -> Result<(), TaskError> {
 }
 
 /// Returns the number by which [`Notes::tried`] names a worker.
-pub(super) fn hash_of(worker: &str) -> u32 {
+fn hash_of(worker: &str) -> u32 {
     let hash = Sha256::digest(worker);
     u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]])
 }
