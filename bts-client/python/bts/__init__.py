@@ -8,13 +8,14 @@
         _, number, data = jobs.take("task", int, bytes)
 
 `Space` has the operations. `Tasks` and `Executor` run functions on many machines. `bts.aio` is the client for asyncio.
-Operations release the GIL while they wait, and Ctrl-C cancels them. Values travel as plain data, never as pickles.
+Operations release the GIL while they wait, and Ctrl-C cancels them. Only `Executor` uses pickles, and it signs them.
 """
 
 from ._blocking import Client, Handle, Key, Lease, Log, Map, Queue, Space, SealingKey, Stream, connect
+from ._child import Declined, Job, current_job
 from ._executor import Executor
 from ._tasks import Tasks
-from ._values import Field, Finished, Pattern, QueueInfo, TaskInfo, Tuple, Versioned, Worked, WorkerInfo
+from ._values import Field, Finished, Pattern, Progress, QueueInfo, TaskInfo, Tuple, Versioned, Worked, WorkerInfo
 from ._workers import Stopper
 from .errors import (
     ClosedError,
@@ -35,8 +36,8 @@ from .errors import (
 )
 
 __all__ = [
-    "Client", "ClosedError", "ConfigError", "Error", "Executor", "Field", "Finished", "ForkedError", "Handle", "Key", "Lease",
-    "LeaseLostError", "Log", "MalformedError", "Map", "MissedEventsError", "NoQuorumError", "Pattern", "Queue", "QueueInfo",
-    "RefusedError", "Space", "SealingKey", "SealingKeyError", "Stopper", "Stream", "TaskError", "TaskGoneError", "TaskInfo", "Tasks",
-    "TimeoutError", "Tuple", "UnfinishedError", "UnreadableError", "Versioned", "Worked", "WorkerInfo", "connect",
+    "Client", "ClosedError", "ConfigError", "Declined", "Error", "Executor", "Field", "Finished", "ForkedError", "Handle", "Job", "Key",
+    "Lease", "LeaseLostError", "Log", "MalformedError", "Map", "MissedEventsError", "NoQuorumError", "Pattern", "Progress", "Queue",
+    "QueueInfo", "RefusedError", "Space", "SealingKey", "SealingKeyError", "Stopper", "Stream", "TaskError", "TaskGoneError", "TaskInfo",
+    "Tasks", "TimeoutError", "Tuple", "UnfinishedError", "UnreadableError", "Versioned", "Worked", "WorkerInfo", "connect", "current_job",
 ]  # fmt: skip

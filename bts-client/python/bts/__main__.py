@@ -1,15 +1,73 @@
 """The command ``bts``, which the package contains. For example, ``python -m bts up`` starts a cluster."""
 
+import argparse
+import logging
+import os
 import signal
 import sys
 
-from . import _native
+from . import _blocking, _native, _pickles
+from ._dispatcher import Place
+from ._workers import Processes, Supervisor
+from .errors import ConfigError, Error
+
+# These variables limit the threads of numerical libraries.
+_THREADS = "OMP_NUM_THREADS", "OPENBLAS_NUM_THREADS", "MKL_NUM_THREADS", "BLIS_NUM_THREADS", "VECLIB_MAXIMUM_THREADS", "NUMBA_NUM_THREADS"
 
 
 def main() -> None:
+    if sys.argv[1:2] == ["worker"]:
+        sys.exit(_work(sys.argv[2:]))
     # The command handles Ctrl-C itself.
     signal.signal(signal.SIGINT, signal.SIG_DFL)
     sys.exit(_native.command(sys.executable, ["bts", *sys.argv[1:]]))
+
+
+def _parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(
+        "python -m bts worker",
+        description="Runs the calls of bts.Executor(queue=QUEUE), and of joblib. It needs the same version of Python as the submitters, "
+        "and the modules that their calls use. The first Ctrl-C or SIGTERM lets running calls finish. The second one returns them.",
+    )
+    add = parser.add_argument
+    add("queue", metavar="QUEUE")
+    add("--trust", metavar="CLIENT,...", action="extend", default=[], type=lambda it: it.split(","),
+        help="clients that may run any code here, besides this one: names in the cluster file, or public keys")  # fmt: skip
+    add("-j", "--processes", metavar="N", type=_positive, default=_native.processors(), help="calls at a time (default: one for each processor)")
+    add("--max-tasks-per-child", metavar="N", type=_positive, help="replace a process after this many tasks")
+    add("--grace", metavar="SECONDS", type=float, help="time for running calls after the first signal (default: 25)")
+    add("--claim-ttl", metavar="SECONDS", type=float, help="time after which others get the calls of a silent worker (default: 15)")
+    add("--space", default="default", help="the space of the queue")
+    add("--config", metavar="FILE", help="the settings of the client (default: $BTS_CONFIG)")
+    return parser
+
+
+def _positive(text: str) -> int:
+    if not text.isdecimal() or not 0 < int(text) < 2**31:
+        raise argparse.ArgumentTypeError(f"{text!r} is not a positive integer")
+    return int(text)
+
+
+def _work(arguments: list[str]) -> int:
+    options = _parser().parse_args(arguments)
+    logging.basicConfig(format="bts: %(message)s")
+    _native.log_to_stderr()
+    for name in _THREADS:
+        os.environ.setdefault(name, str(max(_native.processors() // options.processes, 1)))
+    try:
+        with _blocking.Client(options.config, _waits=False) as client:
+            queue = Place(options.config, options.space, options.queue, options.trust).queue(client)
+            worker = queue.work(options.processes, False, options.grace, options.claim_ttl, None, options.max_tasks_per_child)
+            trusted = ", ".join(dict.fromkeys([*options.trust, client.name]))
+            print(f"bts: working on {options.queue!r} for {trusted}, {options.processes} at a time", file=sys.stderr)
+            worked = Supervisor(worker, Processes(_pickles.run)).run()
+    except (Error, ValueError) as error:
+        print(f"bts: {error}", file=sys.stderr)
+        return 2 if isinstance(error, (ValueError, ConfigError)) else 1
+    except KeyboardInterrupt:
+        return 130
+    print(f"bts: {worked.finished} tasks finished", file=sys.stderr)
+    return 0
 
 
 if __name__ == "__main__":

@@ -5,12 +5,15 @@ src/child.rs has the other end of its socket.
 
 import asyncio
 import contextlib
+import contextvars
 import inspect
 import logging
 import os
+import select
 import signal
 import socket
 import sys
+import threading
 import time
 import traceback
 from collections.abc import Awaitable, Callable
@@ -27,11 +30,52 @@ _BATCH_TIME = 1.0
 
 
 class Declined(Exception):
-    """This worker cannot run the input. That counts as no attempt."""
+    """Raise this in a task that this worker cannot run. That counts as no attempt, and other workers get the task."""
 
 
-class Failed(Exception):
-    """The attempt has failed, and this text is its whole error."""
+class Job:
+    """One attempt of a task, as its function sees it. Get it from `current_job`."""
+
+    id: str
+    """The same in every attempt, so it can make side effects idempotent. The inputs of a batch of `map` share an id."""
+    attempt: int
+    """The number of this attempt, beginning with 1."""
+
+    def __init__(self, id: str, attempt: int, connection: socket.socket) -> None:
+        self.id, self.attempt = id, attempt
+        self._connection: socket.socket | None = connection
+        self._lock = threading.Lock()
+
+    def report(self, text: str) -> None:
+        """Set a text for people, such as the progress. `Handle.info` shows its last line, with a delay of a few seconds."""
+        with self._lock, contextlib.suppress(OSError):
+            if self._connection:
+                self._connection.sendall(_native.pack_report(_storable(text)))
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the worker ignores the outcome from now on. A function that runs in a thread should then return."""
+        with self._lock:
+            if not self._connection:
+                return True
+            # The worker sends nothing while a task runs.
+            poll = select.poll()
+            poll.register(self._connection, select.POLLIN)
+            return bool(poll.poll(0))
+
+    def _end(self) -> None:
+        with self._lock:
+            self._connection = None
+
+
+_job: contextvars.ContextVar[Job] = contextvars.ContextVar("job")
+
+
+def current_job() -> Job:
+    """Return the job of the task that runs in this thread or coroutine. Raise `LookupError` outside a task."""
+    if not (job := _job.get(None)):
+        raise LookupError("no task of BTS runs in this thread or coroutine")
+    return job
 
 
 class Stopped(SystemExit):
@@ -58,9 +102,8 @@ def run_process(connection: socket.socket, function: Function, initializer: Call
     if loky := sys.modules.get("joblib.externals.loky.reusable_executor"):
         _inherited, vars(loky)["_executor"] = vars(loky).get("_executor"), None
     try:
-        if initializer:
-            initializer()
-        child.serve()
+        if child.initialize(initializer):
+            child.serve()
     finally:
         child.is_stopped = True
         connection.detach()
@@ -80,14 +123,28 @@ class _Child:
         self._connection, self._function, self._shared_loop = connection, function, loop
         self._own_loop: asyncio.AbstractEventLoop | None = None
         self._declined = ""
+        connection.setblocking(True)
+
+    def initialize(self, initializer: Callable[[], object] | None) -> bool:
+        try:
+            if initializer:
+                initializer()
+            return True
+        except Exception as error:
+            logging.getLogger("concurrent.futures").critical("Exception in initializer:", exc_info=True)
+            self._connection.sendall(f"has an initializer that fails:\n{traceback_of(error)}".encode())
+            return False
 
     def serve(self) -> None:
-        self._connection.setblocking(True)
         try:
             with contextlib.suppress(ConnectionError, EOFError):
                 self._connection.sendall(b"\0")
                 while True:
-                    reply = self._run(_native.unpack_inputs(self._read(int.from_bytes(self._read(8), "little"))))
+                    id, attempt, inputs = _native.unpack_request(self._read(int.from_bytes(self._read(8), "little")))
+                    # Coroutines inherit the variable, also in the event loop of another thread.
+                    _job.set(job := Job(id, attempt, self._connection))
+                    reply = self._run(inputs)
+                    job._end()
                     _flush()
                     if self.is_stopped:
                         return
@@ -134,8 +191,8 @@ class _Child:
                     if type(error) is Stopped:
                         raise
                     break
-                result = errors[len(results)] = str(error) if type(error) is Failed else traceback_of(error)
-                _log.warning("a task has failed:\n%s", traceback_of(error.__cause__ or error) if type(error) is Failed else result)
+                result = errors[len(results)] = traceback_of(error)
+                _log.warning("a task has failed:\n%s", result)
             results.append("" if result is None else result)
             if self.is_stopped or time.monotonic() > end:
                 break

@@ -42,9 +42,11 @@ class Tasks:
         backoff: float | None = None,
         time_limit: float | None = None,
         keep_results: float | None = None,
+        trust: Iterable[str] | None = None,
     ) -> None:
         self.name, self.space = name, space
         self._settings: dict[str, Any] = {"attempts": attempts, "backoff": backoff, "time_limit": time_limit, "keep_results": keep_results}
+        self._settings["trust"] = None if trust is None else items(trust, is_ordered=False)
         self._options: dict[str, Any] = {}
         self._registry = Registry()
 
@@ -173,6 +175,22 @@ class Tasks:
             slots = 1 if processes == 0 else processes
             worker = self.queue(client)._native.work(slots, until_empty, grace, claim_ttl, results_max, max_tasks_per_child)
             return Supervisor(worker, children, stopper).run()
+
+    async def work_async(
+        self,
+        client: aio.Client,
+        slots: int | None = None,
+        *,
+        until_empty: bool = False,
+        grace: float | None = None,
+        claim_ttl: float | None = None,
+        results_max: int | None = None,
+        stopper: Stopper | None = None,
+    ) -> Worked:
+        """Run tasks in this process like `aio.Queue.work`: coroutines in the current event loop, and other functions in threads."""
+        runner = _functions.Runner(self._registry.find)
+        queue = self.queue(client)
+        return await queue.work(runner, slots=slots, until_empty=until_empty, grace=grace, claim_ttl=claim_ttl, results_max=results_max, stopper=stopper)
 
 
 def _given(**options: Any) -> dict[str, Any]:

@@ -55,11 +55,19 @@ def at_least(minimum: float, **settings: float | None) -> None:
             raise ValueError(f"{name} must be at least {minimum}, not {value}")
 
 
-class Versioned(NamedTuple):
+class Versioned(NamedTuple("Versioned", [("value", Any), ("version", int)])):
     """The value of a key, or None if it has none, and the number of changes so far."""
 
-    value: Any
-    version: int
+    author: str | None = None
+    """The client that has set the value, as in `Tuple`. Only `Key.get` provides it."""
+    author_key: str | None = None
+
+
+class Progress(NamedTuple):
+    """The numbers of a map's inputs that have a result, and that have failed permanently."""
+
+    done: int
+    failed: int
 
 
 class QueueInfo(NamedTuple):

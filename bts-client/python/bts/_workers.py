@@ -1,7 +1,6 @@
 """Starts the children of a worker. The worker itself is the loop of the Rust library, which also ends the children."""
 
 import asyncio
-import atexit
 import contextlib
 import logging
 import multiprocessing
@@ -101,8 +100,8 @@ class Supervisor:
         self._worked = Worked(0, 0, 0)
         if stopper:
             stopper._add(worker)
-        # At exit, multiprocessing waits for the children. It has registered its function before, so this one runs first.
-        atexit.register(self.abort)
+        # At exit, multiprocessing waits for the children. This runs before, also in a process that multiprocessing has started.
+        self._at_exit = multiprocessing.util.Finalize(None, self.abort, exitpriority=0)
 
     def start_children(self) -> None:
         """Start the first children now, in this thread. Call `run` afterwards."""
@@ -110,7 +109,7 @@ class Supervisor:
             for _ in range(self._worker.slots):
                 self._handle(wait(self._worker.next()))
         except BaseException:
-            self._end()
+            self.end()
             raise
 
     def run(self) -> Worked:
@@ -120,7 +119,7 @@ class Supervisor:
                 while self._handle(wait(self._worker.next())):
                     pass
             finally:
-                self._end()
+                self.end()
         return self._worked
 
     async def run_async(self) -> Worked:
@@ -137,7 +136,7 @@ class Supervisor:
 
     def abort(self) -> None:
         """Stop the worker, and return its running tasks to the queue."""
-        atexit.unregister(self.abort)
+        self._at_exit.cancel()
         self._worker.stop()
         self._worker.stop()
 
@@ -163,7 +162,8 @@ class Supervisor:
             event.fill(process)
         return True
 
-    def _end(self) -> None:
+    def end(self) -> None:
+        """Abort, and wait until the children have ended."""
         self.abort()
         try:
             with contextlib.suppress(Error):

@@ -23,7 +23,7 @@ from typing import Any, Literal, TypeVar, cast
 
 from . import _calls, _native
 from ._calls import wait_async
-from ._values import Codec, Field, Finished, Pattern, Priority, QueueInfo, State, TaskInfo, Tuple, Versioned, Worked, WorkerInfo
+from ._values import Codec, Field, Finished, Pattern, Priority, Progress, QueueInfo, State, TaskInfo, Tuple, Versioned, Worked, WorkerInfo
 from ._values import at_least, failure, found, items
 from ._workers import Stopper, Supervisor, Threads
 from .errors import ClosedError, Error, MissedEventsError
@@ -65,6 +65,7 @@ class Client:
         ttl: float | None = None,
         readers: Sequence[str] | None = None,
         takers: Sequence[str] | None = None,
+        size_limit: int | None = None,
     ) -> Space:
         """Return the space with this name. You need not create it.
 
@@ -73,8 +74,9 @@ class Client:
         ttl: the seconds after which the tuples and values of keys that this handle writes expire. `Key.once`, logs,
             barriers and leases ignore it.
         readers, takers: the only clients that may read or take the tuples that this handle writes, as names or public keys.
+        size_limit: the most bytes of a tuple, task or result that this handle reads. The default is 1 GiB.
         """
-        return Space(self._connected().space(name, timeout, ttl, readers, takers))
+        return Space(self._connected().space(name, timeout, ttl, readers, takers, size_limit))
 
     async def close(self) -> None:
         """Put back the tuples of cancelled takes, and disconnect."""
@@ -108,7 +110,7 @@ class Client:
 class Space:
     """A separate set of tuples, keys and queues. Get it from `Client.space`.
 
-    A field of a tuple is a 64-bit int, a float, bool, str or bytes, and not of a subclass. Readers accept up to 1 GiB per tuple.
+    A field of a tuple is a 64-bit int, a float, bool, str or bytes, and not of a subclass.
 
     A template matches tuples of the same length. In a template, a value matches itself, a type matches all values of
     this type, and ``...`` matches anything. As an exception, ``int`` matches only the integers below 2**63.
@@ -187,6 +189,7 @@ class Space:
         backoff: float | None = None,
         time_limit: float | None = None,
         keep_results: float | None = None,
+        trust: Iterable[str] | None = None,
     ) -> Queue:
         """Return a task queue, which Rust programs and ``bts tasks`` can share. To run functions, see `bts.Tasks`.
 
@@ -196,10 +199,12 @@ class Space:
         backoff: the seconds after the first failed attempt. The default is 3. They double with each failure, and have jitter.
         time_limit: the seconds after which an attempt fails. By default, there is no limit.
         keep_results: the seconds for which finished tasks stay. The default is 24 hours. With 0, only failed tasks stay.
+        trust: sign tasks and results, and accept only those that these clients or this client have signed. Submitters and workers
+            must name each other.
         """
         at_least(1, attempts=attempts)
         at_least(0.001, time_limit=time_limit)
-        return Queue(self._native.queue(name, attempts, backoff, time_limit, keep_results))
+        return Queue(self._native.queue(name, attempts, backoff, time_limit, keep_results, None if trust is None else items(trust, is_ordered=False)))
 
     async def queues(self) -> list[QueueInfo]:
         """Return the queues that have tasks or workers, sorted by name."""
@@ -236,6 +241,10 @@ class Space:
     async def leader(self, name: str) -> Any:
         """Return the value that the leader has published, or None if there is no leader."""
         return await wait_async(self._native.keys().leader(name))
+
+    def watch_leader(self, name: str) -> Stream[Any]:
+        """Iterate over the current `leader` and each change. A slow reader may miss leaders, but gets the latest one."""
+        return Stream(lambda: self._native.keys().watch_leader(name), lambda it: it[0] if it else None)._begin()
 
     async def barrier(self, name: str, parties: int) -> int:
         """Wait until this many processes have arrived, and return the number of the round."""
@@ -453,6 +462,9 @@ class Map(AsyncIterator[Any]):
     the map raises it after the results of the earlier inputs.
     """
 
+    progress = Progress(0, 0)
+    """How far the map was at the latest read. Inputs finish in any order."""
+
     def __init__(self, queue: Queue, inputs: Iterable[Field], return_exceptions: bool) -> None:
         if isinstance(inputs, (str, bytes)):
             raise TypeError(f"expected a list or tuple, or another iterable, not {type(inputs).__name__}")
@@ -504,7 +516,8 @@ class Map(AsyncIterator[Any]):
         try:
             await self._start()
             while (native := self._native) and (step := await wait_async(native.next())):
-                results, wants_inputs = step
+                results, wants_inputs, *numbers = step
+                self.progress = Progress(*numbers)
                 self._results.extend(results)
                 if wants_inputs:
                     self._feed(native)
@@ -537,8 +550,11 @@ class Key:
         self._keys, self._name = keys, name
 
     async def get(self) -> Versioned:
-        """Return the value and the version."""
-        return Versioned(*await wait_async(self._keys.get(self._name)))
+        """Return the value and the version, with the author."""
+        value, *author = await wait_async(self._keys.get(self._name))
+        versioned = Versioned(*value)
+        versioned.author, versioned.author_key = author
+        return versioned
 
     async def set(self, value: Field) -> int:
         """Set the value, and return the new version."""
@@ -579,9 +595,13 @@ class Log:
         """Append a value, and return its index."""
         return cast(int, await wait_async(self._native.append(value)))
 
-    def read(self, start: int = 0, *, follow: bool = False) -> Stream[tuple[int, Any]]:
-        """Iterate over pairs of index and value. With `follow`, wait for further values."""
-        return Stream(lambda: self._native.read(start, follow), lambda it: it)
+    async def next_index(self) -> int:
+        """Return the index of the next value, which is the length of the log."""
+        return cast(int, await wait_async(self._native.next_index()))
+
+    def read(self, start: int = 0, *, follow: bool = False) -> Stream[Tuple]:
+        """Iterate over pairs of index and value, each with its `Tuple.author`. With `follow`, wait for further values."""
+        return Stream(lambda: self._native.read(start, follow), found)._begin()
 
 
 class Lease:
@@ -604,6 +624,11 @@ class Lease:
     def is_held(self) -> bool:
         """Whether the lease is certainly still held."""
         return bool(self._native and self._native.is_held())
+
+    async def lost(self) -> None:
+        """Wait until the lease is lost or released. Unless the process is suspended, this returns before another one gets the lease."""
+        if self._native:
+            await wait_async(self._native.lost())
 
     async def __aenter__(self) -> Lease:
         self._native = await wait_async(self._acquire())

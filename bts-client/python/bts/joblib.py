@@ -2,67 +2,145 @@
 
     import bts.joblib
 
-    with joblib.parallel_config(backend="bts", n_jobs=4, config="bts-data/alice.toml"):
-        joblib.Parallel()(joblib.delayed(math.sqrt)(n) for n in range(10))
+    with joblib.parallel_config(backend="bts", queue="fits", trust=["lab1", "lab2"]):
+        GridSearchCV(model, grid).fit(X, y)
 
-It runs the calls in a `bts.Executor`, so they may use only plain data. It accepts the arguments `config` and `tasks`.
-As with joblib's default backend, nested calls run in threads, and deeper ones run sequentially.
+It runs the calls in a `bts.Executor`, whose settings it accepts. Without a `queue`, `n_jobs` is the number of local processes.
+With one, at most twice `n_jobs` batches are submitted at a time, and the default of -1 stands for all workers, but at least 32.
+
+As with joblib's default backend, processes are reused, scripts need no check of ``__name__``, and nested calls run in threads.
 """
 
-import multiprocessing
+import functools
 import os
-import warnings
+import threading
 from concurrent.futures import Future
 from typing import Any
 
 import joblib  # type: ignore[import-untyped, import-not-found, unused-ignore]
+from joblib.externals.loky.backend.process import LokyProcess  # type: ignore[import-untyped, import-not-found, unused-ignore]
+from joblib.parallel import AutoBatchingMixin, FallbackToBackend, LokyBackend, SequentialBackend  # type: ignore[import-untyped, import-not-found, unused-ignore]
 
+from ._blocking import connect
+from ._dispatcher import Place
 from ._executor import Executor
+from ._pickles import Batch
+
+# The seconds after which an unused executor ends.
+_IDLE_TIME = 300
+# These options of `Parallel` concern only joblib's own backends.
+_IGNORED = {"context", "max_nbytes", "mmap_mode", "prefer", "require", "temp_folder", "verbose"}
 
 
-class Backend(joblib.ParallelBackendBase):  # type: ignore[misc]
-    """Runs each call of joblib as one task."""
+class BtsBackend(AutoBatchingMixin, joblib.ParallelBackendBase):  # type: ignore[misc]
+    """Runs each batch of joblib as one task."""
 
     supports_retrieve_callback = True
-    default_n_jobs = -1
+    supports_inner_max_num_threads = True
+    _workers: Executor | None = None
+    _users = 0
 
-    def effective_n_jobs(self, n_jobs: int) -> int:
-        # A daemon cannot start processes, and a pool for each thread of a nested call would multiply them.
-        if multiprocessing.current_process().daemon or (self.nesting_level and not self.in_main_thread()):
-            if n_jobs != 1:
-                warnings.warn("the backend bts cannot be nested below threads or daemon processes, setting n_jobs=1", stacklevel=3)
-            return 1
-        return n_jobs if n_jobs > 0 else max(2, (os.cpu_count() or 1) + 1 + n_jobs)
+    @property
+    def default_n_jobs(self) -> int:
+        return -1 if self.backend_kwargs.get("queue") else 1
+
+    def effective_n_jobs(self, n_jobs: int | None) -> int:
+        # loky's rules for daemons and nested threads also apply here.
+        local: int = LokyBackend(nesting_level=self.nesting_level).effective_n_jobs(n_jobs)
+        settings = self.backend_kwargs
+        if not settings.get("queue") or not n_jobs or n_jobs > 0:
+            return local
+        with connect(settings.get("config")) as client:
+            return max(Place(None, settings.get("space", "default"), settings["queue"], []).capacity(client) + 1 + n_jobs, 1)
 
     def configure(self, n_jobs: int = 1, parallel: Any = None, **options: Any) -> int:
-        if parallel.batch_size not in ("auto", 1):
-            raise ValueError("the backend bts runs one call per task: remove batch_size")
         n_jobs = self.effective_n_jobs(n_jobs)
         if n_jobs == 1:
-            raise joblib.parallel.FallbackToBackend(joblib.parallel.SequentialBackend(nesting_level=self.nesting_level))
-        own = {"initializer": None, "initargs": (), **self.backend_kwargs}
-        initargs = *self.get_nested_backend(), own.pop("initializer"), own.pop("initargs")
-        self._executor = Executor(n_jobs, initializer=_start_worker, initargs=initargs, **own)
+            raise FallbackToBackend(SequentialBackend(nesting_level=self.nesting_level))
+        settings = {name: it for name, it in (self.backend_kwargs | options).items() if name not in _IGNORED}
+        settings.setdefault("max_workers", 0 if settings.get("queue") else n_jobs)
+        settings.setdefault("config", os.environ.get("BTS_CONFIG"))
+        settings.setdefault("mp_context", _Context(self._prepare_worker_env(settings["max_workers"] or 1)))
+        if not self._workers:
+            self._workers, self._settings = _idle.take(settings), settings
+        self.parallel, self._users = parallel, self._users + 1
         return n_jobs
 
     def submit(self, func: Any, callback: Any = None) -> Future[Any]:
-        [(function, args, kwargs)] = func.items
-        future = self._executor.submit(function, *args, **kwargs)
-        future.add_done_callback(callback)
+        self._workers = self._workers or _idle.take(self._settings)
+        future = self._workers.submit(Batch(func.items, functools.partial(_run, func)))
+        if callback:
+            future.add_done_callback(callback)
         return future
 
-    def retrieve_result_callback(self, out: Future[Any]) -> list[Any]:
-        return [out.result()]
+    def retrieve_result_callback(self, out: Future[Any]) -> Any:
+        return out.result()
+
+    def abort_everything(self, ensure_ready: bool = True) -> None:
+        executor, self._workers = self._workers, None
+        if executor:
+            executor.terminate_workers()
+        if ensure_ready:
+            self._workers = _idle.take(self._settings)
 
     def terminate(self) -> None:
-        self._executor.shutdown(cancel_futures=True)
+        # All calls within one `parallel_config` share this object.
+        self._users = max(self._users - 1, 0)
+        if not self._users and self._workers:
+            _idle.put(self._workers, self._settings)
+            self._workers = None
+        self.reset_batch_stats()
 
 
-def _start_worker(nested_backend: Any, n_jobs: int | None, initializer: Any, initargs: Any) -> None:
-    # Without `with`, this holds for all calls that the worker runs.
-    joblib.parallel_config(backend=nested_backend, n_jobs=n_jobs)
-    if initializer:
-        initializer(*initargs)
+def _run(batch: Any) -> Any:
+    # Unpickling this function imports the module, so nested calls know the backend.
+    return batch()
 
 
-joblib.register_parallel_backend("bts", Backend)
+class _Context:
+    """Starts processes as loky does: they neither inherit the threads of numerical libraries, nor run the main script."""
+
+    def __init__(self, environment: dict[str, str]) -> None:
+        self._environment = environment
+        self.Process = functools.partial(LokyProcess, env=environment)
+
+    def get_start_method(self) -> str:
+        return "loky"
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, _Context) and other._environment == self._environment
+
+
+class _Idle:
+    """Keeps the executor that was used last. An executor ends when nothing refers to it."""
+
+    def __init__(self) -> None:
+        self._kept: list[tuple[Executor, dict[str, Any], threading.Timer]] = []
+
+    def take(self, settings: dict[str, Any]) -> Executor:
+        for executor, own, _ in self._clear():
+            # Arguments of an initializer may be arrays, which `==` cannot compare, and may have changed.
+            if not own.get("initargs") and not settings.get("initargs") and own == settings and not executor._broken:
+                return executor
+        return Executor(**settings)
+
+    def put(self, executor: Executor, settings: dict[str, Any]) -> None:
+        self._clear()
+        if threading.main_thread().is_alive():
+            timer = threading.Timer(_IDLE_TIME, self._clear)
+            timer.daemon = True
+            self._kept.append((executor, settings, timer))
+            timer.start()
+
+    def _clear(self) -> list[tuple[Executor, dict[str, Any], threading.Timer]]:
+        try:
+            kept = self._kept.pop()
+        except IndexError:
+            return []
+        kept[2].cancel()
+        return [kept]
+
+
+_idle = _Idle()
+os.register_at_fork(after_in_child=lambda: globals().update(_inherited=_idle, _idle=_Idle()))
+joblib.register_parallel_backend("bts", BtsBackend)

@@ -1,7 +1,8 @@
 //! A child of a worker: a process or a thread that calls Python functions. It has a socket to the worker, and no client.
 //!
-//! The child sends one byte when it is ready. Then the worker sends a list of inputs, and the child replies with the outcomes of the
-//! first of them. Each message begins with its length, in 8 bytes in little-endian order.
+//! The child sends a zero byte when it is ready, or else why it cannot start. Then the worker sends a request with a list of inputs.
+//! The child sends any number of reports, and then the outcomes of the first inputs. Each of these messages begins with its length,
+//! in 8 bytes in little-endian order.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
@@ -10,13 +11,13 @@ use std::time::Duration;
 use bincode::config::standard;
 use bincode::serde::{decode_from_slice, encode_into_std_write};
 use bts_client::Field;
-use bts_client::tasks::Outcome;
+use bts_client::tasks::{Job, Outcome};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use pyo3::types::PyBytes;
 use rustix::io::Errno;
 use rustix::process::{self, Pid, Signal};
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
@@ -30,8 +31,15 @@ const GUARD_INTERVAL: Duration = Duration::from_millis(200);
 const HARMLESS_BYTES_MAX: usize = 1 << 20;
 const LENGTH_BYTES: usize = 8;
 
-/// The result or error of each input that has run, and why the child has declined the next one.
-type Reply = (Vec<Result<Field, String>>, Option<String>);
+/// The id of a task, the number of its attempt, and its inputs.
+type Request<V> = (String, u32, Vec<V>);
+
+#[derive(Serialize, Deserialize)]
+enum Reply {
+    Report(String),
+    /// The result or error of each input that has run, and why the child has declined the next one.
+    Outcomes(Vec<Result<Field, String>>, Option<String>),
+}
 
 /// The worker's end of a child.
 pub(crate) struct Child {
@@ -59,36 +67,59 @@ impl Child {
         Ok(Self { socket, process })
     }
 
-    /// Waits for one byte. Returns false if the child has ended instead.
-    pub(crate) async fn read_byte(&mut self) -> bool {
-        self.socket.read_u8().await.is_ok()
+    /// Waits until the child is ready. The error is the child's message, which is empty if it has just ended.
+    pub(crate) async fn ready(&mut self) -> Result<(), String> {
+        let mut message = Vec::new();
+        let _ = self.socket.read_until(0, &mut message).await;
+        match message.strip_suffix(&[0]).unwrap_or(&message) {
+            [] if !message.is_empty() => Ok(()),
+            text => Err(String::from_utf8_lossy(text).into()),
+        }
+    }
+
+    /// Waits until an idle child has ended.
+    pub(crate) async fn ended(&mut self) {
+        let _ = self.socket.read_u8().await;
     }
 
     /// Runs inputs. Returns no outcome if the child had died before. Fails if it dies meanwhile.
-    pub(crate) async fn run(&mut self, inputs: &[Field]) -> io::Result<Vec<Outcome<Field>>> {
-        let request = framed(|bytes| encode_into_std_write(inputs, bytes, standard()))?;
+    pub(crate) async fn run(
+        &mut self,
+        inputs: &[Field],
+        job: &Job,
+    ) -> io::Result<Vec<Outcome<Field>>> {
+        let request = framed(&(job.id(), job.attempt(), inputs))?;
         let replied = async {
             self.socket.write_all(&request).await?;
             self.socket.read_u64_le().await
         };
         let is_unread = |kind| matches!(kind, ErrorKind::BrokenPipe | ErrorKind::ConnectionReset);
-        let length = match replied.await {
+        let mut length = match replied.await {
             Err(error) if is_unread(error.kind()) && request.len() <= HARMLESS_BYTES_MAX => {
                 return Ok(Vec::new());
             }
             length => length?,
         };
-        let mut reply = Vec::new();
-        (&mut self.socket)
-            .take(length)
-            .read_to_end(&mut reply)
-            .await?;
-        let ((results, declined), _): (Reply, _) =
-            decode_from_slice(&reply, standard()).map_err(io::Error::other)?;
-        let outcomes = results
-            .into_iter()
-            .map(|it| it.map_or_else(Outcome::Failed, Outcome::Done));
-        Ok(outcomes.chain(declined.map(Outcome::Declined)).collect())
+        loop {
+            let mut reply = Vec::new();
+            (&mut self.socket)
+                .take(length)
+                .read_to_end(&mut reply)
+                .await?;
+            match decode_from_slice(&reply, standard())
+                .map_err(io::Error::other)?
+                .0
+            {
+                Reply::Report(text) => job.report(text),
+                Reply::Outcomes(results, declined) => {
+                    let outcomes = results
+                        .into_iter()
+                        .map(|it| it.map_or_else(Outcome::Failed, Outcome::Done));
+                    return Ok(outcomes.chain(declined.map(Outcome::Declined)).collect());
+                }
+            }
+            length = self.socket.read_u64_le().await?;
+        }
     }
 
     /// Ends the child with its process group, and returns the process. A thread ends only when its function returns.
@@ -114,38 +145,37 @@ impl Child {
 
 /// Reads a message of the worker, without its length.
 #[pyfunction]
-pub(crate) fn unpack_inputs(message: &[u8]) -> PyResult<Vec<Value>> {
-    let (inputs, _): (Vec<Field>, _) = decode_from_slice(message, standard())
+pub(crate) fn unpack_request(message: &[u8]) -> PyResult<Request<Value>> {
+    let ((id, attempt, inputs), _): (Request<Field>, _) = decode_from_slice(message, standard())
         .map_err(|error| PyValueError::new_err(error.to_string()))?;
-    Ok(inputs.into_iter().map(Value).collect())
+    Ok((id, attempt, inputs.into_iter().map(Value).collect()))
+}
+
+#[pyfunction]
+pub(crate) fn pack_report(text: String) -> PyResult<Vec<u8>> {
+    Ok(framed(&Reply::Report(text))?)
 }
 
 /// Returns the reply of a child. `errors` replaces the results at these positions. A result that is no field is an error too.
 #[pyfunction]
-pub(crate) fn pack_outcomes<'py>(
-    py: Python<'py>,
-    results: Vec<Bound<'py, PyAny>>,
+pub(crate) fn pack_outcomes(
+    results: Vec<Bound<'_, PyAny>>,
     mut errors: HashMap<usize, String>,
     declined: Option<String>,
-) -> PyResult<Bound<'py, PyBytes>> {
-    let outcome = |(position, result): (usize, Bound<'py, PyAny>)| match errors.remove(&position) {
+) -> PyResult<Vec<u8>> {
+    let outcome = |(position, result): (usize, Bound<'_, PyAny>)| match errors.remove(&position) {
         Some(error) => Err(error),
         None => (result.extract::<Value>().map(|it| it.0))
             .map_err(|error| format!("the result cannot be stored: {error}")),
     };
-    let reply: Reply = (
-        results.into_iter().enumerate().map(outcome).collect(),
-        declined,
-    );
-    let message = framed(|bytes| encode_into_std_write(&reply, bytes, standard()))?;
-    Ok(PyBytes::new(py, &message))
+    let results = results.into_iter().enumerate().map(outcome).collect();
+    Ok(framed(&Reply::Outcomes(results, declined))?)
 }
 
-fn framed(
-    encode: impl FnOnce(&mut Vec<u8>) -> Result<usize, bincode::error::EncodeError>,
-) -> io::Result<Vec<u8>> {
+fn framed(value: &impl Serialize) -> io::Result<Vec<u8>> {
     let mut message = vec![0; LENGTH_BYTES];
-    let length = encode(&mut message).map_err(io::Error::other)? as u64;
+    let length =
+        encode_into_std_write(value, &mut message, standard()).map_err(io::Error::other)? as u64;
     message[..LENGTH_BYTES].copy_from_slice(&length.to_le_bytes());
     Ok(message)
 }

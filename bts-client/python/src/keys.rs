@@ -2,23 +2,26 @@
 
 use std::sync::Mutex;
 
-use bts_client::{Error, Field};
+use bts_client::Error;
 use futures_util::TryStreamExt;
+use futures_util::future::OptionFuture;
 use pyo3::prelude::*;
 
 use crate::call::{Call, Runtime, lock};
 use crate::convert::{LeaseTtl, Value, tuple};
+use crate::space::Client;
 
 /// The keys of one space. The first argument of most methods is the name of a key.
 #[pyclass(frozen, module = "bts._native")]
 pub(crate) struct Keys {
+    pub(crate) client: Client,
     pub(crate) runtime: Runtime,
     pub(crate) space: bts_client::Space,
 }
 
 #[pyclass(frozen, module = "bts._native")]
 pub(crate) struct Log {
-    runtime: Runtime,
+    client: Client,
     log: bts_client::keys::Log,
 }
 
@@ -33,10 +36,14 @@ pub(crate) struct Lease {
 #[pymethods]
 impl Keys {
     fn get(&self, name: &str) -> Call {
-        let key = self.space.key(name);
+        let (key, client) = (self.space.key(name), self.client.clone());
         self.runtime.call(async move {
-            let found = key.get().await?;
-            Ok((found.value.map(Value), found.version))
+            let found = key.get_with_author().await?;
+            let author = found.value.as_ref().and_then(|it| it.author);
+            Ok(client.authored(
+                (found.value.map(|it| Value(it.value)), found.version),
+                author,
+            ))
         })
     }
 
@@ -82,7 +89,7 @@ impl Keys {
 
     fn log(&self, name: &str) -> Log {
         Log {
-            runtime: self.runtime,
+            client: self.client.clone(),
             log: self.space.log(name),
         }
     }
@@ -96,6 +103,15 @@ impl Keys {
         let election = self.space.election(name);
         self.runtime
             .call(async move { Ok(election.leader().await?.map(Value)) })
+    }
+
+    /// Each item of the stream is a list with the value of the leader, or an empty list.
+    fn watch_leader(&self, name: &str) -> Call {
+        let (election, runtime) = (self.space.election(name), self.runtime);
+        runtime.call(async move {
+            let leaders = election.watch().await?;
+            Ok(runtime.stream(leaders.map_ok(|it| Vec::from_iter(it.map(Value)))))
+        })
     }
 
     fn lock(&self, name: &str, shared: bool, ttl: LeaseTtl) -> Call {
@@ -151,19 +167,23 @@ impl Keys {
 impl Log {
     fn append(&self, value: Value) -> Call {
         let log = self.log.clone();
-        self.runtime
-            .call(async move { Ok(log.append(value.0).await?) })
+        (self.client.runtime).call(async move { Ok(log.append(value.0).await?) })
+    }
+
+    fn next_index(&self) -> Call {
+        let log = self.log.clone();
+        (self.client.runtime).call(async move { Ok(log.next_index().await?) })
     }
 
     fn read(&self, start: u64, follow: bool) -> Call {
-        let (log, runtime) = (self.log.clone(), self.runtime);
-        runtime.call(async move {
-            let values = if follow {
-                log.follow(start)
-            } else {
-                log.read_from(start)
-            };
-            Ok(runtime.stream(values.map_ok(|(index, value): (u64, Field)| (index, Value(value)))))
+        let (log, client) = (self.log.clone(), self.client.clone());
+        client.runtime.call(async move {
+            let (runtime, values) = (client.runtime, log.read_with_authors(start, follow));
+            Ok(runtime.stream(
+                values.map_ok(move |(index, it)| {
+                    client.authored((index, Value(it.value)), it.author)
+                }),
+            ))
         })
     }
 }
@@ -174,6 +194,12 @@ impl Lease {
         lock(&self.lease)
             .as_ref()
             .is_some_and(bts_client::Lease::is_held)
+    }
+
+    fn lost(&self) -> Call {
+        let lost = lock(&self.lease).as_ref().map(bts_client::Lease::lost);
+        self.runtime
+            .call(async move { Ok(OptionFuture::from(lost).await.is_some()) })
     }
 
     fn release(&self) -> Call {

@@ -8,6 +8,7 @@ mod errors;
 mod keys;
 mod map;
 mod pool;
+mod sent;
 mod space;
 mod tasks;
 
@@ -21,11 +22,14 @@ mod _native {
     #[pymodule_export]
     use super::{
         call::{Call, Runtime, Stream, Wakeups},
-        child::{Guard, pack_outcomes, unpack_inputs},
+        child::{Guard, pack_outcomes, pack_report, unpack_request},
         command,
         keys::{Keys, Lease, Log},
+        log_to_stderr,
         map::Map,
         pool::{Death, Vacancy, Worker},
+        processors,
+        sent::Sent,
         space::{Client, SealingKey, Space, connect, start},
         tasks::Queue,
     };
@@ -40,4 +44,16 @@ fn command(py: Python<'_>, python: OsString, arguments: Vec<OsString>) -> u8 {
     (0..=u8::MAX)
         .find(|code| ExitCode::from(*code) == exit)
         .unwrap_or(1)
+}
+
+/// Prints the warnings of the Rust client, as the command does.
+#[pyfunction]
+fn log_to_stderr() {
+    bts_command::log_to_stderr("warn");
+}
+
+/// Returns the number of processors that this process may use.
+#[pyfunction]
+fn processors() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
 }

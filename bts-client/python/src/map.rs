@@ -47,8 +47,8 @@ impl Map {
 
 #[pymethods]
 impl Map {
-    /// Waits until there are results, or room for inputs. The call returns the results and whether to call `feed`, or `None` after
-    /// the last result.
+    /// Waits until there are results, or room for inputs. The call returns the results, whether to call `feed`, and the numbers
+    /// of inputs that are done and that have failed. It returns `None` after the last result.
     fn next(&self) -> Call {
         let (map, inputs) = (self.map.clone(), lock(&self.inputs).clone());
         self.runtime.call(async move {
@@ -72,7 +72,8 @@ impl Map {
                 .take(CHUNK)
                 .map(item)
                 .collect();
-            Ok(Some((items, inputs.is_some_and(|it| it.capacity() > 0))))
+            let (has_room, progress) = (inputs.is_some_and(|it| it.capacity() > 0), map.progress());
+            Ok(Some((items, has_room, progress.done, progress.failed)))
         })
     }
 

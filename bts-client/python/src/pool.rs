@@ -196,46 +196,50 @@ impl Pool {
     async fn keep_child(self: Arc<Self>) -> Result<(), Failure> {
         let mut failed_starts = 0;
         while !self.stopper.is_stopping() && !*self.is_over.borrow() {
-            let end = match self.start_child().await {
+            let (why, is_final) = match self.start_child().await {
                 Ok(child) => {
                     failed_starts = 0;
                     self.use_child(child).await;
                     continue;
                 }
-                Err(end) => end,
+                Err(failed) => failed,
             };
-            failed_starts += 1;
-            if self
-                .unless_over(tokio::time::sleep(FAILED_START_PAUSE))
-                .await
-                .is_some()
-                && failed_starts == FAILED_STARTS_MAX
-            {
+            failed_starts = if is_final {
+                FAILED_STARTS_MAX
+            } else {
+                failed_starts + 1
+            };
+            let pause = self.unless_over(tokio::time::sleep(FAILED_START_PAUSE));
+            if pause.await.is_some() && failed_starts == FAILED_STARTS_MAX {
                 self.stopper.stop();
-                let message = format!(
-                    "the worker's processes cannot start: the last one {end}. See their errors above. \
-                     A script must start them below `if __name__ == \"__main__\":`"
-                );
+                let message = format!("the worker's processes cannot start: the last one {why}");
                 return Err(Failure::new("Error", message, Effect::None));
             }
         }
         Ok(())
     }
 
-    /// Returns a child that is ready, or how the child has ended.
-    async fn start_child(&self) -> Result<Child, String> {
+    /// Returns a child that is ready. Otherwise returns what has happened to the child, and whether the child itself has said so.
+    async fn start_child(&self) -> Result<Child, (String, bool)> {
         let (filled, started) = oneshot::channel();
         let _ = self.events.send(Ok(Event::Vacancy(Vacancy {
             socket: Mutex::default(),
             filled: Some(filled).into(),
         })));
-        let (socket, process) = started.await.or(Err("could not be created"))?;
-        let mut child =
-            Child::new(socket, process).map_err(|error| format!("has no socket: {error}"))?;
-        match self.unless_over(child.read_byte()).await {
-            Some(true) => Ok(child),
-            _ => Err(self.end(child).await),
-        }
+        let (socket, process) = started
+            .await
+            .or(Err(("could not be created".into(), false)))?;
+        let mut child = Child::new(socket, process)
+            .map_err(|error| (format!("has no socket: {error}"), false))?;
+        let message = match self.unless_over(child.ready()).await {
+            Some(Ok(())) => return Ok(child),
+            other => other.and_then(Result::err).filter(|it| !it.is_empty()),
+        };
+        let end = self.end(child).await;
+        let guess = format!(
+            "{end}. See its errors above. A script must start it below `if __name__ == \"__main__\":`"
+        );
+        Err(message.map_or((guess, false), |message| (message, true)))
     }
 
     /// Passes tasks to a child until it must be replaced, and ends it.
@@ -246,7 +250,7 @@ impl Pool {
             let _ = self.idle.send(offer);
             let request = tokio::select! {
                 biased;
-                _ = self.unless_over(child.read_byte()) => break,
+                _ = self.unless_over(child.ended()) => break,
                 request = request => request,
             };
             // Otherwise the slot has ended.
@@ -256,7 +260,7 @@ impl Pool {
             let outcomes = tokio::select! {
                 biased;
                 () = job.stopped() => None,
-                outcomes = child.run(&inputs[..inputs.len().min(calls_left)]) => outcomes.ok(),
+                outcomes = child.run(&inputs[..inputs.len().min(calls_left)], &job) => outcomes.ok(),
             };
             let Some(outcomes) = outcomes else {
                 // The task stays claimed until nothing of this attempt runs any more.

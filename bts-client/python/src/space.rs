@@ -75,6 +75,7 @@ impl Client {
         ttl: Option<Ttl>,
         readers: Option<Vec<String>>,
         takers: Option<Vec<String>>,
+        size_limit: Option<u64>,
     ) -> PyResult<Space> {
         let mut plain = self
             .client
@@ -85,6 +86,9 @@ impl Client {
         }
         if let Some(ttl) = ttl {
             plain = plain.with_ttl(ttl.0);
+        }
+        if let Some(bytes) = size_limit {
+            plain = plain.with_size_limit(bytes);
         }
         let [read, take] =
             [readers, takers].map(|it| it.map(|names| self.keys_of(&names)).transpose());
@@ -114,8 +118,17 @@ impl Client {
 
 impl Client {
     fn found(&self, Authored { author, value }: Authored<Tuple>) -> Found {
+        self.authored(value.0.into_iter().map(Value).collect(), author)
+    }
+
+    /// Adds the name and the public key of an author.
+    pub(crate) fn authored<V>(
+        &self,
+        value: V,
+        author: Option<PublicKey>,
+    ) -> (V, Option<String>, Option<String>) {
         (
-            value.0.into_iter().map(Value).collect(),
+            value,
             author.map(|key| self.name_of(key)),
             author.map(|key| hex(&key.0)),
         )
@@ -287,8 +300,17 @@ impl Space {
         }
     }
 
+    fn without_timeout(&self) -> PyResult<Self> {
+        Ok(Self {
+            client: self.client.clone(),
+            plain: self.unsealed()?.without_timeout(),
+            sealed: None,
+        })
+    }
+
     fn keys(&self) -> PyResult<Keys> {
         Ok(Keys {
+            client: self.client.clone(),
             runtime: self.client.runtime,
             space: self.unsealed()?.clone(),
         })
@@ -301,9 +323,11 @@ impl Space {
         backoff: Option<Seconds>,
         time_limit: Option<Seconds>,
         keep_results: Option<Seconds>,
+        trust: Option<Vec<String>>,
     ) -> PyResult<Queue> {
         let space = self.unsealed()?.clone();
-        let mut tasks = space.tasks(name);
+        let trusted = trust.map(|it| self.client.keys_of(&it)).transpose()?;
+        let mut tasks = tasks::open(&space, name, &trusted);
         if let Some(attempts) = attempts {
             tasks = tasks.attempts(attempts);
         }
@@ -319,6 +343,7 @@ impl Space {
         Ok(Queue {
             client: self.client.clone(),
             space,
+            trusted,
             tasks,
         })
     }

@@ -5,15 +5,18 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bts_client::tasks::{
     Finished, Priority, Push, QueueInfo, TaskError, TaskInfo, TaskState, Tasks,
 };
-use bts_client::{Field, Space};
+use bts_client::{Field, PublicKey, Space};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
 
 use crate::call::Call;
 use crate::convert::{ClaimTtl, Seconds, Value};
+use crate::errors::Failure;
 use crate::map::Map;
 use crate::pool::Worker;
+use crate::sent::Sent;
 use crate::space::Client;
 
 const PRIORITIES: [(&str, Priority); 3] = [
@@ -27,8 +30,12 @@ const PRIORITIES: [(&str, Priority); 3] = [
 pub(crate) struct Queue {
     pub(crate) client: Client,
     pub(crate) space: Space,
+    pub(crate) trusted: Option<Vec<PublicKey>>,
     pub(crate) tasks: Tasks<Field, Field>,
 }
+
+/// The result of a task or `None`, and the errors of a task that has failed.
+pub(crate) type Ended = (Option<Value>, Vec<String>);
 
 /// Becomes a dict with the fields of `bts.TaskInfo`.
 #[derive(IntoPyObject)]
@@ -93,6 +100,19 @@ impl Queue {
             tasks: queue.tasks.owned().await?,
             ..queue
         })
+    }
+
+    fn is_owned(&self) -> bool {
+        self.tasks.is_owned()
+    }
+
+    /// Begins to push the call of an executor.
+    fn send(&self, py: Python<'_>, parts: Vec<PyBackedBytes>) -> Sent {
+        let parts = parts.iter().map(|it| it.to_vec()).collect();
+        Sent::start(
+            self.client.runtime,
+            py.detach(|| self.tasks.push_parts(parts)),
+        )
     }
 
     fn map(&self) -> Call {
@@ -179,23 +199,12 @@ impl Queue {
         call!(self, |queue| queue.tasks.clear().await?)
     }
 
-    /// The call returns the result or `None`, and the errors of a task that has failed.
     fn result(&self, id: String, timeout: Option<Seconds>) -> Call {
-        let handle = match timeout {
-            Some(it) => (self
-                .space
-                .with_timeout(it.0)
-                .tasks::<Field, _>(self.tasks.name()))
-            .task(id),
-            None => self.tasks.task(id),
-        };
-        self.client.runtime.call(async move {
-            match handle.wait().await {
-                Ok(result) => Ok((Some(Value(result)), Vec::new())),
-                Err(TaskError::Failed { failed, .. }) => Ok((None, failed.errors)),
-                Err(error) => Err(error.into()),
-            }
-        })
+        let space = timeout.map_or_else(|| self.space.clone(), |it| self.space.with_timeout(it.0));
+        let handle = open(&space, self.tasks.name(), &self.trusted).task(id);
+        self.client
+            .runtime
+            .call(async move { ended(handle.wait().await) })
     }
 
     fn info(&self, id: String) -> Call {
@@ -215,6 +224,25 @@ impl Queue {
 
     fn remove(&self, id: String) -> Call {
         call!(self, |queue| queue.tasks.task(id).remove().await?)
+    }
+}
+
+pub(crate) fn open(
+    space: &Space,
+    name: &str,
+    trusted: &Option<Vec<PublicKey>>,
+) -> Tasks<Field, Field> {
+    match trusted {
+        Some(clients) => space.tasks(name).trusting(clients.clone()),
+        None => space.tasks(name),
+    }
+}
+
+pub(crate) fn ended(result: Result<Field, TaskError>) -> Result<Ended, Failure> {
+    match result {
+        Ok(result) => Ok((Some(Value(result)), Vec::new())),
+        Err(TaskError::Failed { failed, .. }) => Ok((None, failed.errors)),
+        Err(error) => Err(error.into()),
     }
 }
 

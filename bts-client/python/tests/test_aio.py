@@ -1,6 +1,7 @@
 """The client for asyncio."""
 
 import asyncio
+import time
 
 import bts
 import bts.aio
@@ -94,5 +95,64 @@ def test_handles_are_awaitable_and_a_worker_shares_the_event_loop(config, name):
             handle = await tasks.push(client, tasks.register(divmod), 7, 2)
             await asyncio.to_thread(tasks.work, config, 0, until_empty=True)
             assert await handle == (3, 1)
+
+    asyncio.run(main())
+
+
+def test_authors_leaders_and_lost_leases(config, name):
+    async def main():
+        async with bts.aio.connect(config) as client:
+            space = client.space(name)
+            await space.key("k").set(7)
+            value, version = found = await space.key("k").get()
+            assert (value, version, found.author, (await space.key("none").get()).author) == (7, 1, "alice", None)
+            await space.log("l").append("x")
+            assert [(it, it.author) async for it in space.log("l").read()] == [((0, "x"), "alice")]
+            assert await space.log("l").next_index() == 1
+            leaders = space.watch_leader("e")
+            assert await anext(leaders) is None
+            async with space.elect("e", 0) as lease:
+                lost = asyncio.create_task(lease.lost())
+                assert await anext(leaders) == 0 and not lost.done()
+            await lost
+            assert await anext(leaders) is None
+
+    asyncio.run(main())
+
+
+def test_tasks_know_their_job_and_report_progress(config, name):
+    tasks = bts.Tasks("q", space=name, backoff=0, trust=[])
+
+    async def main():
+        seen, stopped = asyncio.Event(), []
+
+        @tasks.register
+        async def report(text):
+            job = bts.current_job()
+            assert job.attempt == 1
+            job.report(text)
+            await seen.wait()
+            return job.id
+
+        @tasks.register
+        def spin():
+            while not bts.current_job().is_stopped:
+                time.sleep(0.02)
+            stopped.append(True)
+
+        async with bts.aio.connect(config) as client:
+            worker = asyncio.create_task(tasks.work_async(client, 2, claim_ttl=2))
+            handle, spinning = await tasks.push(client, report, "half"), await tasks.push(client, spin)
+            while (await handle.info()).report != "half" or (await spinning.info()).state != "running":
+                await asyncio.sleep(0.05)
+            await spinning.cancel()
+            seen.set()
+            assert await handle == handle.id
+            while not stopped:
+                await asyncio.sleep(0.05)
+            tasks.register(abs)
+            results = tasks.map(client, abs, [-1, -2])
+            assert [it async for it in results] == [1, 2] and results.progress == (2, 0)
+            worker.cancel()
 
     asyncio.run(main())

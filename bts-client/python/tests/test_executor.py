@@ -1,134 +1,241 @@
-"""`Executor`, and the backend for joblib."""
+"""`Executor` and its workers. test_suites.py has the tests of other projects."""
 
-import asyncio
 import concurrent.futures
-import json
-import math
+import gc
+import multiprocessing
 import os
+import pickle
 import signal
+import subprocess
+import sys
+import time
+from concurrent.futures.process import BrokenProcessPool
+from pathlib import Path
 
+import cloudpickle
 import pytest
-from conftest import eventually, working
+from conftest import eventually
 
 import bts
+from bts import _pickles
+
+# Workers cannot import this file.
+cloudpickle.register_pickle_by_value(sys.modules[__name__])
 
 
-def identity(value):
-    return value
+class Refusal(OSError):
+    def __init__(self, code, *, reason):
+        super().__init__(code, f"refused: {reason}")
+        self.reason = reason
+
+
+class Evil:
+    def __init__(self, path):
+        self.path = path
+
+    def __reduce__(self):
+        return os.mkdir, (str(self.path),)
+
+
+def refuse(path):
+    with open(path, "a") as file:
+        file.write("x")
+    raise Refusal(13, reason="late")
 
 
 def crash_once(path):
-    if not os.path.exists(path):
-        open(path, "w").close()
+    if not path.exists():
+        path.touch()
         os._exit(0)
     return "survived"
 
 
-def append_and_fail(path):
-    with open(path, "a") as file:
-        file.write("x")
-    raise KeyError
+def block(path):
+    """Writes the process id to the file, and waits until the file is gone."""
+    path.with_suffix(".new").write_text(str(os.getpid()))
+    path.with_suffix(".new").rename(path)
+    while path.exists():
+        time.sleep(0.02)
 
 
-def fail():
-    raise asyncio.CancelledError("not built in")
+def is_alive(pid):
+    stat = subprocess.run(["ps", "-o", "stat=", "-p", str(pid)], capture_output=True, text=True).stdout
+    return stat.strip()[:1] not in ("", "Z")
 
 
-def test_executor_has_the_interface_of_concurrent_futures(config):
-    values = [None, True, 2**80, -math.inf, "\ud800", b"\0", (1, [2]), {3}, {1: 2}, {"$bytes": "x"}, "x" * 100_000]
+@pytest.fixture
+def other(config):
+    """The settings of the client `producer`."""
+    return Path(config).with_name("producer.toml")
+
+
+@pytest.fixture
+def worker(bts_command, other, name):
+    """Starts a worker for the queue `q` as the client `producer`."""
+    started = []
+
+    def start(*options, command=bts_command):
+        started.append(subprocess.Popen([*command, "worker", "q", "-j1", "--space", name, "--config", other, *options]))
+        return started[-1]
+
+    yield start
+    for process in started:
+        process.kill()
+        process.wait()
+
+
+def test_callables_values_and_exceptions_arrive_unchanged(config, tmp_path):
+    shared = list(range(50_000))
     with bts.Executor(2) as executor:
-        assert isinstance(executor, concurrent.futures.Executor)
-        assert list(executor.map(identity, values)) == values
-        futures = [executor.submit(pow, 2, exp=n) for n in range(10)]
-        assert sum(it.result() for it in concurrent.futures.as_completed(futures)) == 1023
-        with pytest.raises(ZeroDivisionError, match="zero"):
-            executor.submit(divmod, 1, 0).result()
-        with pytest.raises(bts.TaskError, match="CancelledError: not built in"):
-            executor.submit(fail).result()
-        with pytest.raises(TypeError, match="top level"):
-            executor.submit(lambda: 1)
-        with pytest.raises(TypeError, match="no pickles"):
-            executor.submit(identity, object())
-        last = executor.submit(abs, -1)
-    assert last.done() and last.result() == 1
-    with pytest.raises(RuntimeError, match="shutdown"):
-        executor.submit(abs, 1)
-
-
-def test_executor_runs_only_its_own_tasks_and_leaves_none(client, tmp_path):
-    with bts.Executor(1) as executor:
-        hostile = {"hmac": "0" * 64, "function": "posix:mkdir", "args": [str(tmp_path / "owned")]}
-        executor.submit(os.mkdir, str(tmp_path / "own")).result()
-        queue = executor._tasks.queue(client)
-        with pytest.raises(bts.TaskError, match="has not submitted"):
-            queue.push(json.dumps(hostile)).result()
-    assert not (tmp_path / "owned").exists() and not list(queue.tasks())
-
-
-def test_executor_survives_the_death_of_its_worker(config, name, tmp_path):
-    tasks = bts.Tasks("q", backoff=0, space=name)
-    tasks.register(crash_once)
-    for number, settings in enumerate([{"tasks": tasks}, {}]):
-        with bts.Executor(1, **settings) as executor:
-            assert executor.submit(crash_once, str(tmp_path / f"crashed{number}")).result() == "survived"
-
-
-def test_executor_does_not_repeat_a_call_that_raises(config, tmp_path):
-    with bts.Executor(1) as executor:
-        assert type(executor.submit(append_and_fail, str(tmp_path / "calls")).exception()) is KeyError
+        assert executor.submit(lambda a, b, c: (a is c, b[0] is a, a[-1]), shared, [shared], c=shared).result() == (True, True, 49_999)
+        assert list(executor.map(str.upper, "abcde", chunksize=2)) == list("ABCDE")
+        error = executor.submit(refuse, tmp_path / "calls").exception()
+        assert (type(error), error.errno, error.strerror, error.reason) == (Refusal, 13, "refused: late", "late")
+        assert 'raise Refusal(13, reason="late")' in str(error.__cause__)
+        assert isinstance(executor.submit(id, (it for it in [])).exception(), TypeError)
     assert (tmp_path / "calls").read_text() == "x"
 
 
-def test_executors_share_other_machines(client, name):
-    tasks = bts.Tasks("q", attempts=1, space=name)
-    tasks.register(divmod)
-    with working(tasks.work, processes=0), bts.Executor(0, tasks=tasks) as first, bts.Executor(0, tasks=tasks) as second:
-        futures = [it.submit(divmod, 7, n) for it, n in [(first, 2), (second, 3), (first, 0)]]
-        assert [it.result() for it in futures[:2]] == [(3, 1), (2, 1)] and type(futures[2].exception()) is ZeroDivisionError
-    assert not list(tasks.queue(client).tasks())
+def test_shared_arguments_have_the_same_parts_in_all_calls():
+    calls, table, data = _pickles.Calls(None, (), False), {str(n): n for n in range(20_000)}, bytes(200_000)
+    parts = [calls.dumps((print, ("x" * n, table, {"nested": [n, data]}), {})) for n in (1, 300)]
+    parts.append(calls.dumps((_pickles.Batch([(print, ("y", table), {}), (print, (data,), {})]), (), {})))
+    large = [[part for part in it if len(part) >= 16 * 1024] for it in parts]
+    assert len(large[0]) == 2 and large[0] == large[1] and data in large[2]
 
 
-def test_interrupted_executor_leaves_no_tasks(client, name, script):
-    process = script("""
-        import bts, sys, time
-        tasks = bts.Tasks("q", space=sys.argv[1])
-        tasks.register(time.sleep)
-        if __name__ == "__main__":
-            with bts.Executor(1, tasks=tasks) as executor:
-                list(executor.map(time.sleep, [1000] * 3))
-    """, name)
+def test_futures_can_be_cancelled_until_they_run(client, name, tmp_path):
     queue = client.space(name).queue("q")
-    eventually(lambda: ((info := queue.info()).running, info.waiting) == (1, 2))
-    process.send_signal(signal.SIGINT)
-    assert process.wait() == -signal.SIGINT
-    eventually(lambda: not list(queue.tasks()))
+    with bts.Executor(1, queue="q", space=name) as executor:
+        running = executor.submit(block, tmp_path / "gate")
+        eventually((tmp_path / "gate").exists)
+        others = [executor.submit(os.mkdir, tmp_path / str(n)) for n in range(6)]
+        eventually(lambda: queue.info().waiting == 2)
+        assert running.running() and not running.cancel() and not others[0].running()
+        assert others[0].cancel() and others[-1].cancel()
+        executor.shutdown(wait=False, cancel_futures=True)
+        assert not concurrent.futures.wait(others, timeout=0).not_done and all(it.cancelled() for it in others)
+        (tmp_path / "gate").unlink()
+    assert running.result() is None and not os.listdir(tmp_path) and not list(queue.tasks())
 
 
-def test_script_without_shutdown_waits_for_its_calls(script):
-    process = script("""
-        import bts
-        def square(n): return n * n
-        if __name__ == "__main__":
-            bts.Executor(1).submit(square, 3).add_done_callback(lambda it: print(it.result()))
-    """)
-    assert process.communicate()[0] == "9\n"
+def test_death_of_a_process_costs_at_most_its_call(config, tmp_path):
+    with bts.Executor(1) as executor:
+        assert executor.submit(crash_once, tmp_path / "crashed").result() == "survived"
+        with pytest.raises(BrokenProcessPool, match="exited with code 7"):
+            executor.submit(os._exit, 7).result()
+        assert executor.submit(abs, -1).result() == 1
+    with bts.Executor(1, initializer=int, initargs=["x"]) as executor, pytest.raises(BrokenProcessPool, match="(?s)initializer.*ValueError"):
+        executor.submit(abs, 1).result()
 
 
-def test_executor_breaks_if_its_workers_cannot_start(config):
-    with bts.Executor(1, initializer=os._exit, initargs=(1,)) as executor:
-        with pytest.raises(concurrent.futures.BrokenExecutor, match="__main__"):
+@pytest.mark.parametrize("start", ["fork", "spawn", "remote"])
+def test_calls_see_the_globals_of_the_initializer(config, worker, name, start):
+    if start == "remote":
+        worker("--trust", "alice")
+    settings = f"queue='q', space={name!r}, trust=['producer']" if start == "remote" else f"1, multiprocessing.get_context({start!r})"
+    program = f"""if True:
+        import bts, multiprocessing
+        model, cache, factor = None, {{}}, 1
+        def load(value):
+            global model
+            model = cache["model"] = value
+        with bts.Executor({settings}, initializer=load, initargs=[7]) as executor:
+            for factor in 2, 3:
+                print(executor.submit(lambda: factor * (model + cache["model"])).result())
+    """
+    assert subprocess.check_output([sys.executable, "-c", program], text=True) == "28\n42\n"
+
+
+def test_workers_join_and_leave(worker, name, tmp_path):
+    with bts.Executor(queue="q", space=name, trust=["producer"]) as executor:
+        future, first = executor.submit(block, gate := tmp_path / "gate"), worker("--trust", "alice", "--claim-ttl", "1")
+        pid = eventually(lambda: gate.exists() and gate.read_text())
+        first.kill()
+        second = worker("--trust", "alice")
+        eventually(lambda: gate.read_text() != pid)
+        second.terminate()
+        gate.unlink()
+        assert future.result() is None and second.wait() == 0
+
+
+def test_wrong_worker_causes_a_clear_error(worker, bts_command, name):
+    older = [sys.executable, "-c", "import bts.__main__, bts._pickles; bts._pickles._PYTHON = 'cpython 3.1'; bts.__main__.main()"]
+    cases = [
+        (["--trust", "alice"], older, ["producer"], r"needs cpython 3\.\d+, but the worker on .* runs cpython 3\.1:"),
+        ([], bts_command, ["producer"], "task is signed by alice, but producer has not named"),
+        (["--trust", "alice"], bts_command, [], "result is signed by producer, but alice has not named"),
+    ]
+    for options, command, trust, message in cases:
+        process = worker(*options, command=command)
+        with bts.Executor(queue="q", space=name, trust=trust) as executor, pytest.raises(BrokenProcessPool, match=message):
             executor.submit(abs, 1).result()
+        process.terminate()
+        process.wait()
+    assert worker("--trust", "nobody").wait() == 2
 
 
-def test_joblib(config):
-    import joblib
+def test_foreign_pickles_are_never_loaded(other, name, tmp_path):
+    call = b"".join(_pickles.Calls(None, (), False).dumps((print, (Evil(tmp_path / "call"),), {})))
+    with bts.connect(other) as mallory:
+        queue = mallory.space(name).queue("q")
+        with bts.Executor(queue="q", space=name) as executor:
+            future = executor.submit(abs, 1)
+            eventually(lambda: queue.info().waiting)
+            queue.work(lambda task: b"V" + pickle.dumps(Evil(tmp_path / "result")), until_empty=True)
+            assert "no valid signature" in str(future.exception())
+        with bts.Executor(1, queue="q", space=name) as executor:
+            foreign = queue.push(call)
+            executor.submit(abs, 1).result()
+            eventually(lambda: "no valid signature" in foreign.info().report)
+    assert not os.listdir(tmp_path)
 
-    import bts.joblib
 
-    with joblib.parallel_config(backend="bts", n_jobs=2, config=config):
-        assert joblib.Parallel()(joblib.delayed(math.sqrt)(n * n) for n in range(8)) == list(range(8))
-        with pytest.raises(ValueError):
-            joblib.Parallel()(joblib.delayed(math.sqrt)(n) for n in [1, -1])
+def test_calls_return_after_their_lease_is_lost(client, name, worker):
+    space = client.space(name)
+    with bts.Executor(queue="q", space=name, trust=["producer"]) as executor:
+        future = executor.submit(abs, -1)
+        eventually(lambda: space.queue("q").info().waiting)
+        # A closed client cannot renew the lease, and its operations fail as after the end of its session.
+        executor._dispatcher._clients[0].close()
+        worker("--trust", "alice")
+        assert future.result() == 1
+
+
+@pytest.mark.parametrize("ending", ["with", "exit", "kill"])
+def test_interrupted_program_leaves_nothing(client, name, script, tmp_path, ending):
+    process = script("""
+        import bts, os, pathlib, sys, time
+        def block(n):
+            pathlib.Path("new").write_text(str(os.getpid()))
+            os.rename("new", "pid")
+            time.sleep(1000)
+        executor = bts.Executor(1, queue="q", space=sys.argv[1])
+        if sys.argv[2] == "with":
+            with executor:
+                list(executor.map(block, range(9)))
+        list(executor.map(block, range(9)))
+    """, name, ending)
+    space = client.space(name)
+    pid = eventually(lambda: (tmp_path / "pid").exists() and (tmp_path / "pid").read_text())
+    process.send_signal(signal.SIGKILL if ending == "kill" else signal.SIGINT)
+    assert process.wait() < 0
+    if ending == "kill":
+        # Otherwise the lease expires after a minute. Only the client key of its holder may take it.
+        space.take("task owner", ...)
+    eventually(lambda: not is_alive(pid) and ((info := space.queue("q").info()).waiting == 0) and (ending == "kill" or not info.running))
+
+
+def test_executor_without_shutdown_finishes_its_calls_and_ends(config):
+    future = bts.Executor(1).submit(os.getpid)
+    gc.collect()
+    eventually(lambda: not is_alive(future.result()))
+    # multiprocessing waits for the children of its process before it ends the main thread.
+    program = "import bts; executor = bts.Executor(1); executor.submit(print, 9)"
+    process = multiprocessing.get_context("spawn").Process(target=exec, args=(f"import builtins; {program}; builtins.kept = executor", {}))
+    process.start()
+    process.join()
+    assert process.exitcode == 0
 
 
 def test_nested_joblib_calls_run_as_under_loky(script):
@@ -148,11 +255,9 @@ def test_nested_joblib_calls_run_as_under_loky(script):
         def below_threads(backend):
             return Parallel(n_jobs=2)([delayed(is_in_this_process)(backend)])[0]
 
-        if __name__ == "__main__":
-            # loky comes first, so that forked workers inherit its pool.
-            for backend in "loky", "bts":
-                with parallel_config(backend=backend, n_jobs=2):
-                    print(Parallel()([delayed(backends)(2), delayed(is_in_this_process)("loky"), delayed(below_threads)(backend)]))
+        for backend in "loky", "bts":
+            with parallel_config(backend=backend, n_jobs=2):
+                print(Parallel()([delayed(backends)(2), delayed(is_in_this_process)(backend), delayed(below_threads)(backend)]))
     """)
     expected = [["ThreadingBackend", "SequentialBackend", "SequentialBackend"], False, True]
     assert process.communicate()[0] == f"{expected}\n" * 2

@@ -75,11 +75,10 @@ def test_unregistered_function_with_a_registered_name_is_refused(client, name):
     double = tasks.register(times(2))
     tasks.register(cat.speak)
     tasks.push(client, cat.speak)
-    with bts.Executor(0, tasks=tasks) as executor:
-        for other in times(3), wrapped(double), Cat().speak:
-            for push in [lambda: tasks.push(client, other), lambda: tasks.push_all(client, other, [[]]), lambda: executor.submit(other)]:
-                with pytest.raises(LookupError, match="not registered"):
-                    push()
+    for other in times(3), wrapped(double), Cat().speak:
+        for push in [lambda: tasks.push(client, other), lambda: tasks.push_all(client, other, [[]])]:
+            with pytest.raises(LookupError, match="not registered"):
+                push()
 
 
 def test_functions_can_be_defined_again(client, name, tmp_path, monkeypatch):
@@ -96,19 +95,3 @@ def test_functions_can_be_defined_again(client, name, tmp_path, monkeypatch):
         tasks.push(client, function, 5)
     tasks.work(processes=0, until_empty=True)
     assert sorted(it.result() for it in tasks.results(client)) == [2, 5, 10]
-
-
-def test_executor_refuses_a_definition_that_its_workers_lack(script):
-    process = script("""
-        import bts
-        def f(): return "old"
-        if __name__ == "__main__":
-            with bts.Executor(1) as executor:
-                executor.submit(abs, 1).result()
-                def f(): return "new"
-                try:
-                    print(executor.submit(f).result())
-                except RuntimeError as error:
-                    print(error)
-    """)
-    assert "defined again" in process.communicate()[0]

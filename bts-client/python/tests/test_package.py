@@ -34,7 +34,7 @@ def test_help_describes_everything():
 
 def test_programs_of_the_guide_run(script):
     programs = re.findall(r"```python\n(.*?)```\n\nprints `(.*?)`", (ROOT / "docs/guide/python.md").read_text(), re.DOTALL)
-    assert len(programs) == 5
+    assert len(programs) == 6
     for program, printed in programs:
         assert script(program).communicate()[0] == printed + "\n"
 

@@ -246,7 +246,8 @@ async fn interrupted() {
     signals::Signals::listen().next().await;
 }
 
-fn log_to_stderr(level: &str) {
+/// Prints the events of the client from this level on, unless `RUST_LOG` chooses others. Only the first call has an effect.
+pub fn log_to_stderr(level: &str) {
     let set = std::env::var("RUST_LOG")
         .ok()
         .and_then(|set| set.parse().ok());
@@ -255,8 +256,8 @@ fn log_to_stderr(level: &str) {
         level.parse().expect("these are valid filters")
     });
     let format = tracing_subscriber::fmt::layer().with_ansi(false);
-    tracing_subscriber::registry()
+    let _ = tracing_subscriber::registry()
         .with(format.with_writer(|| Stderr))
         .with(filter)
-        .init();
+        .try_init();
 }
