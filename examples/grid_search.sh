@@ -1,8 +1,14 @@
 #!/usr/bin/env bash
 # Runs grid_search.py on two workers, each in a network namespace of its own. Then runs it again while one replica lies and one worker is
-# killed. Needs Linux, `ip`, and a Python with bts-client and scikit-learn. All processes and networks end with the script.
+# killed. Needs Linux, `ip`, Rust, and a Python with bts-client and scikit-learn. All processes and networks end with the script.
 set -euo pipefail
 if [[ $$ != 1 ]]; then
+    if [[ -z ${REPLICA:-} ]]; then
+        # The example `replica` can lie.
+        cargo build --manifest-path "$(dirname "$0")/Cargo.toml" --release --bin replica
+        REPLICA=$(realpath "${CARGO_TARGET_DIR:-$(dirname "$0")/../target}/release/replica")
+    fi
+    export REPLICA
     exec unshare --map-root-user --mount --net --pid --fork --kill-child --mount-proc bash "$0"
 fi
 search=$(realpath "$(dirname "$0")/grid_search.py")
@@ -38,7 +44,7 @@ echo "== without faults"
 echo "== one replica lies, and lab2 is killed during the search"
 kill $last_replica
 wait $last_replica || true
-"$python" -m bts demo-liar --config replica-3.toml 2>/dev/null &
+"$REPLICA" --lie --config replica-3.toml 2>/dev/null &
 "$python" - $last_worker <<'END' &
 import bts, os, sys, time
 with bts.connect() as client:
