@@ -108,12 +108,15 @@ def loads_outcome(outcome: bytes) -> tuple[Any, BaseException | None]:
             return pickle.loads(memoryview(outcome)[1:]), None
         text, _, pickled = outcome[1:].partition(b"\0")
         traceback = text.decode()
-        error: BaseException = pickle.loads(pickled)
-    except BaseException as unreadable:
-        error = BrokenProcessPool(f"cannot unpickle the outcome of the call: {unreadable!r}")
-        traceback = traceback or traceback_of(unreadable)
-    error.__cause__ = _RemoteTraceback(f'\n"""\n{traceback}\n"""')  # type: ignore[arg-type, unused-ignore]
-    return None, error
+        return None, _with_cause(pickle.loads(pickled), traceback)
+    except BaseException as error:
+        return None, _with_cause(BrokenProcessPool(f"cannot unpickle the outcome of the call: {error!r}"), traceback or traceback_of(error))
+
+
+def _with_cause(error: BaseException, traceback: str) -> BaseException:
+    # This also works for a frozen dataclass, and fails for anything but an exception.
+    vars(BaseException)["__cause__"].__set__(error, _RemoteTraceback(f'\n"""\n{traceback}\n"""'))  # type: ignore[arg-type, unused-ignore]
+    return error
 
 
 class _Parts:

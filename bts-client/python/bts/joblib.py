@@ -25,6 +25,7 @@ from ._blocking import connect
 from ._dispatcher import Place
 from ._executor import Executor
 from ._pickles import Batch
+from ._values import items
 
 # The seconds after which an unused executor ends.
 _IDLE_TIME = 300
@@ -58,6 +59,8 @@ class BtsBackend(AutoBatchingMixin, joblib.ParallelBackendBase):  # type: ignore
         if n_jobs == 1:
             raise FallbackToBackend(SequentialBackend(nesting_level=self.nesting_level))
         settings = {name: it for name, it in (self.backend_kwargs | options).items() if name not in _IGNORED}
+        # The caller may change its list, and a reused executor must then not trust the old names.
+        settings["trust"] = items(settings.get("trust", ()), is_ordered=False)
         settings.setdefault("max_workers", 0 if settings.get("queue") else n_jobs)
         settings.setdefault("config", os.environ.get("BTS_CONFIG"))
         settings.setdefault("mp_context", _Context(self._prepare_worker_env(settings["max_workers"] or 1)))

@@ -53,7 +53,9 @@ impl Sent {
                     result = handle.wait() => return ended(result).map(Some),
                     () = asked.notified() => {}
                 }
-                if handle.remove_if(|state| state < TaskState::Running).await? {
+                let withdrawn = handle.remove_if(|state| state < TaskState::Running).await;
+                // Another client may have protected the task. That must not end the executor.
+                if withdrawn.unwrap_or(false) {
                     state.send_replace(State::Withdrawn);
                     return Ok(None);
                 }

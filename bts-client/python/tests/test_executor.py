@@ -92,6 +92,7 @@ def test_callables_values_and_exceptions_arrive_unchanged(config, tmp_path):
         error = executor.submit(refuse, tmp_path / "calls").exception()
         assert (type(error), error.errno, error.strerror, error.reason) == (Refusal, 13, "refused: late", "late")
         assert 'raise Refusal(13, reason="late")' in str(error.__cause__)
+        assert isinstance(executor.submit(exec, "class E(Exception):\n __reduce__ = lambda it: (str, ())\nraise E", {}).exception(), BrokenProcessPool)
         assert isinstance(executor.submit(id, (it for it in [])).exception(), TypeError)
     assert (tmp_path / "calls").read_text() == "x"
 
@@ -189,6 +190,14 @@ def test_foreign_pickles_are_never_loaded(other, name, tmp_path):
             executor.submit(abs, 1).result()
             eventually(lambda: "no valid signature" in foreign.info().report)
     assert not os.listdir(tmp_path)
+
+
+def test_protected_task_does_not_break_the_executor(other, name):
+    with bts.connect(other) as mallory, bts.Executor(queue="q", space=name) as executor:
+        future = executor.submit(abs, 1)
+        mallory.space(name, takers=["producer"]).swap(["task", *[...] * 11], list)
+        assert not future.cancel() and executor.submit(abs, 2).cancel() and not future.done()
+        executor.terminate_workers()
 
 
 def test_calls_return_after_their_lease_is_lost(client, name, worker):

@@ -240,7 +240,7 @@ impl HeldState {
 
     async fn renew(&self) -> Result<(), TaskError> {
         if let Some(owner) = &self.claimed.task.spec.owner
-            && !self.worker.queue().has_owner(owner).await?
+            && !Box::pin(self.worker.queue().has_owner(owner)).await?
         {
             self.apply(true, |_| None).await?;
         }
@@ -308,9 +308,10 @@ impl HeldState {
             Err(error) => return Err(error.into()),
         };
         // Another client may have changed the input in a later version, so the signature covers the one that has run.
-        let signature = queue.sign(&self.claimed.task, Some(&output));
+        // Another client may also have made this worker drop the output, and could then keep the signature of its stand-in.
+        let signature = is_kept.then(|| queue.sign(&self.claimed.task, Some(&output)));
         let done = |mut task: Task| {
-            task.notes.signature = signature.clone();
+            task.notes.signature = signature.clone().unwrap_or_default();
             // `map` needs the settings of the worker for the inputs that have failed.
             task.spec.limits = task.spec.batch.map_or(task.spec.limits, |_| limits);
             task.done(output.clone(), &report, limits)

@@ -1,14 +1,17 @@
 //! Signed tasks and results. Each step of a task is a swap by another client, so the author of a version says nothing about the
 //! input. The submitter and the worker therefore sign their parts themselves (docs/wire.md).
 
+use std::future::ready;
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
 
 use bts_core::codec;
 use bts_core::ids::{PublicKey, VersionId};
+use bts_core::message::FoundVersion;
 use bts_core::template::Template;
 use data_encoding::BASE64;
 use ed25519_dalek::{Signature, Signer, VerifyingKey};
+use futures_util::{StreamExt, TryStreamExt};
 use sha2::{Digest, Sha256};
 
 use super::Tasks;
@@ -85,8 +88,19 @@ impl Queue {
     /// Returns whether the lease of an owner exists. Other clients can write its tuple, but not under its id.
     pub(super) async fn has_owner(&self, owner: &Owner) -> Result<bool, Error> {
         let lease = Template::from(Tuple(vec![OWNER.into(), owner.token.into()]));
-        let found = self.entries().find(lease, false).await?;
-        Ok(found.is_some_and(|it| it.id.at(0) == owner.entry.at(0)))
+        let is_genuine = |it: FoundVersion| it.id.at(0) == owner.entry.at(0);
+        match self
+            .entries()
+            .find(lease.clone(), false)
+            .await?
+            .map(is_genuine)
+        {
+            Some(false) => {}
+            found => return Ok(found.is_some()),
+        }
+        // One listing can miss a lease that is being renewed.
+        let [once, again] = [lease.clone(), lease].map(|it| self.entries().list(it));
+        once.chain(again).try_any(|it| ready(is_genuine(it))).await
     }
 
     fn check(&self, signature: &str, task: &Task, output: Option<&Field>) -> Result<(), String> {

@@ -193,14 +193,15 @@ impl Shared {
         claimed: &Stored,
     ) -> Result<Result<Vec<T>, Task>, Error> {
         let (queue, task) = (self.queue(), &claimed.task);
-        if task.has_dependencies() {
+        let checked = queue.check_task(task);
+        if checked.is_ok() && task.has_dependencies() {
             let next = Box::pin(queue.check_dependencies(task.clone())).await?;
             if !next.has_dependencies() {
                 Box::pin(queue.wake_behind(&task.id, Some(&claimed.version))).await?;
             }
             return Ok(Err(next));
         }
-        let input = if let Err(why) = queue.check_task(task) {
+        let input = if let Err(why) = checked {
             Err(why)
         } else if Box::pin(queue.is_orphan(task, &self.owners)).await? {
             return Ok(Err(task.clone().abandoned("its owner has ended")));

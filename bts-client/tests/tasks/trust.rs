@@ -55,9 +55,13 @@ async fn until_declined(tasks: &Tasks<Field, Field>, id: &str, reason: &str) {
 async fn worker_runs_only_the_task_that_a_trusted_client_has_signed() {
     let ((_, space), (_, bob)) = (connect("signed").await, of_bob("signed").await);
     let (_, elsewhere) = connect("elsewhere").await;
-    let [tasks, other, distant] = [(&space, "q"), (&space, "other"), (&elsewhere, "q")].map(|(space, name)| space.tasks::<Field, Field>(name).trusting([]));
+    let [tasks, other, distant] = [(&space, "q"), (&space, "other"), (&elsewhere, "q")]
+        .map(|(space, name)| space.tasks::<Field, Field>(name).trusting([]));
     let id = |id: &str| Push::default().id(id);
-    tasks.push_with("work".into(), id("a")).await.expect("a task");
+    tasks
+        .push_with("work".into(), id("a"))
+        .await
+        .expect("a task");
     let genuine = take(&bob, "a").await;
     let runs = [&tasks, &other, &distant].map(echo);
     let forgeries = [
@@ -71,11 +75,22 @@ async fn worker_runs_only_the_task_that_a_trusted_client_has_signed() {
         until_declined(tasks, id, "no valid signature").await;
     }
     let unsigned = bob.tasks::<&str, Field>("q");
-    for (of_bob, reason) in [(unsigned.clone(), "no valid signature"), (unsigned.trusting([]), "has not named this client")] {
-        until_declined(&tasks, of_bob.push("evil").await.expect("a task").id(), reason).await;
+    for (of_bob, reason) in [
+        (unsigned.clone(), "no valid signature"),
+        (unsigned.trusting([]), "has not named this client"),
+    ] {
+        until_declined(
+            &tasks,
+            of_bob.push("evil").await.expect("a task").id(),
+            reason,
+        )
+        .await;
     }
     bob.out(genuine).await.expect("a write");
-    assert_eq!(tasks.task("a").wait().await.expect("a result"), "work".into());
+    assert_eq!(
+        tasks.task("a").wait().await.expect("a result"),
+        "work".into()
+    );
     assert_eq!(runs.map(|it| it.load(Ordering::Relaxed)), [1, 0, 0]);
 }
 
@@ -157,6 +172,20 @@ async fn task_cannot_be_replayed_after_its_owner_has_ended() {
     let runs = echo(&tasks);
     until(async || total(&tasks).await == 0).await;
     assert_eq!(runs.load(Ordering::Relaxed), 0);
+}
+
+#[tokio::test]
+async fn copies_of_a_lease_do_not_hide_it() {
+    let ((_, space), (_, bob)) = (connect("decoys").await, of_bob("decoys").await);
+    let tasks = space.tasks::<Field, Field>("q").trusting([]);
+    let owned = tasks.owned().await.expect("a lease");
+    let lease = bob.rd(template!["task owner", _].template()).await;
+    bob.out_all(vec![lease.expect("a lease"); 30])
+        .await
+        .expect("writes");
+    let task = owned.push(1.into()).await.expect("a task");
+    echo(&tasks);
+    assert_eq!(task.wait().await.expect("a result"), 1.into());
 }
 
 #[tokio::test]
