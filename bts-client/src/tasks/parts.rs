@@ -28,7 +28,7 @@ const CONCURRENT: usize = 4;
 enum Part {
     Short(Field),
     /// The value until it is stored, and then its reference. The pieces stay until the part is dropped, or the owner's lease ends.
-    Large(Mutex<Field>, OnceCell<(Field, Attached)>),
+    Large(Mutex<Field>, Box<OnceCell<(Field, Attached)>>),
 }
 
 /// The large parts of an owner's tasks.
@@ -74,7 +74,7 @@ impl Parts {
                 .or_default();
             let part = known.upgrade().unwrap_or_else(|| {
                 input.new_bytes += length as u64;
-                Arc::new(Part::Large(field.into(), OnceCell::new()))
+                Arc::new(Part::Large(field.into(), Box::default()))
             });
             *known = Arc::downgrade(&part);
             input.parts.push(part);
