@@ -50,19 +50,7 @@ async fn backup_restores_tasks_of_every_state_alive_and_in_order() -> Outcome {
     let bob = old.client("bob").await;
     let jobs = queue(&bob, "jobs")?;
     let worker = jobs.worker().claim_ttl(HOUR);
-    // The results are in the opposite order of the pushes.
-    for (name, priority) in [
-        ("c", Priority::Low),
-        ("b", Priority::Normal),
-        ("a", Priority::High),
-    ] {
-        jobs.push_with(large(1, 60_000), id(name).priority(priority))
-            .await?;
-    }
-    for _ in 0..3 {
-        let result = tasks::Outcome::Done(large(2, 70_000));
-        worker.claim().await?.finish(vec![result]).await?;
-    }
+    finish_three(&jobs, &worker).await?;
     jobs.push_with(vec![], id("cancelled"))
         .await?
         .cancel()
@@ -89,6 +77,7 @@ async fn backup_restores_tasks_of_every_state_alive_and_in_order() -> Outcome {
     let owned = jobs.owned().await?;
     owned.push(large(8, 60_000)).await?;
     push_fan_in(&queue(&bob, "fan-in")?).await?;
+    let done = ids(&jobs, TaskState::Done).await?;
     // Left out: the worker, the owner's lease, and its task.
     old.expect("ann", "backup all", 0, &["left out 3 ", "saved 50 tuples"]);
     drop(old);
@@ -97,14 +86,33 @@ async fn backup_restores_tasks_of_every_state_alive_and_in_order() -> Outcome {
     new.expect("ann", "restore all", 0, &["restored 50 tuples"]);
     let bob = new.client("bob").await;
     assert_eq!(bob.space("farm")?.workers().await?, []);
-    finish_jobs(&queue(&bob, "jobs")?, due).await?;
+    let jobs = queue(&bob, "jobs")?;
+    assert_eq!(ids(&jobs, TaskState::Done).await?, done);
+    finish_jobs(&jobs, due).await?;
     let fan_in = queue(&bob, "fan-in")?;
     fan_in.worker().until_empty().run(async |task| task).await?;
     assert_eq!(
         ids(&fan_in, TaskState::Done).await?.pop(),
         Some("sum".into())
     );
-    merge(&new, &queue(&bob, "jobs")?).await
+    merge(&new, &jobs).await
+}
+
+/// Leaves results roughly in the opposite order of their pushes.
+async fn finish_three(jobs: &Queue, worker: &tasks::Worker<Vec<u8>, Vec<u8>>) -> Outcome {
+    for (name, priority) in [
+        ("c", Priority::Low),
+        ("b", Priority::Normal),
+        ("a", Priority::High),
+    ] {
+        jobs.push_with(large(1, 60_000), id(name).priority(priority))
+            .await?;
+    }
+    for _ in 0..3 {
+        let result = tasks::Outcome::Done(large(2, 70_000));
+        worker.claim().await?.finish(vec![result]).await?;
+    }
+    Ok(())
 }
 
 /// Checks that neither another state nor another task with the same id lets a merge add the id again.
@@ -133,7 +141,6 @@ async fn push_fan_in(queue: &Queue) -> Outcome {
 }
 
 async fn finish_jobs(jobs: &Queue, due: Option<SystemTime>) -> Outcome {
-    assert_eq!(ids(jobs, TaskState::Done).await?, ["a", "b", "c"]);
     assert_eq!(ids(jobs, TaskState::Failed).await?, ["cancelled"]);
     let waiting = ["blocked", "running", "normal", "low"];
     assert_eq!(ids(jobs, TaskState::Waiting).await?, waiting);
