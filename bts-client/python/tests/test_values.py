@@ -2,12 +2,13 @@
 
 import collections
 import enum
+import functools
 import json
 import math
 import struct
 
 import pytest
-from conftest import DIFFICULT, FIELDS, exact, few_examples
+from conftest import DIFFICULT, FIELDS, exact, few_examples, working
 from hypothesis import example, given
 from hypothesis import strategies as st
 
@@ -53,14 +54,14 @@ def result_of(index):
     return [{"deep": (NOT_EXACT[index],)}]
 
 
-def throw(name, *args):
-    raise {"own": type("ValueError", (Exception,), {}), "value": ValueError, "key": KeyError}[name](*args)
-
-
 @pytest.fixture(scope="module")
-def executor(config):
-    with bts.Executor(1) as executor:
-        yield executor
+def call(client):
+    """Pushes a call to a `Tasks` that has a worker."""
+    tasks = bts.Tasks("q", attempts=1, space="values")
+    tasks.register(identity)
+    tasks.register(result_of)
+    with working(tasks.work, processes=0):
+        yield functools.partial(tasks.push, client)
 
 
 @few_examples
@@ -83,8 +84,8 @@ def test_fields_arrive_unchanged(space, fields):
 @few_examples
 @given(st.lists(DATA, min_size=5, max_size=10))
 @example([-math.nan, *struct.unpack(">d", bytes.fromhex("7ff8000000000001")), {"$bytes": "AA=="}, {"$tuple": [], "a": 1}])
-def test_arguments_and_results_arrive_unchanged(executor, value):
-    assert exact(executor.submit(identity, value).result()) == exact(value)
+def test_arguments_and_results_arrive_unchanged(call, value):
+    assert exact(call(identity, value).result()) == exact(value)
 
 
 def test_subclasses_are_no_fields(space):
@@ -97,22 +98,22 @@ def test_subclasses_are_no_fields(space):
                 use(value)
 
 
-def test_subclasses_are_no_arguments_or_results(executor):
+def test_subclasses_are_no_arguments_or_results(call):
     for value in NOT_EXACT:
         as_keys = [{value: 1}, {value}, {(value,): 1}] if value.__hash__ else []
         for argument in [value, [{"deep": (value,)}], *as_keys]:
             with pytest.raises(TypeError, match="exactly"):
-                executor.submit(identity, argument)
-    for future in [executor.submit(result_of, index) for index in range(len(NOT_EXACT))]:
-        with pytest.raises(TypeError, match="exactly"):
-            future.result()
+                call(identity, argument)
+    for handle in [call(result_of, index) for index in range(len(NOT_EXACT))]:
+        with pytest.raises(bts.TaskError, match="exactly"):
+            handle.result()
 
 
-def test_surrogates_never_become_other_characters(executor, space):
+def test_surrogates_never_become_other_characters(call, space):
     pair = chr(0xD83D) + chr(0xDE00)
     for value in pair, {pair: 1}:
         with pytest.raises(ValueError, match="surrogate"):
-            executor.submit(identity, value)
+            call(identity, value)
     with pytest.raises(ValueError, match="surrogate"):
         space.out("\udc80")
 
@@ -131,19 +132,6 @@ def test_one_value_is_not_split_into_many(client, space, name):
         ]:
             with pytest.raises(TypeError, match="list or tuple"):
                 use()
-
-
-def test_exceptions_arrive_unchanged_or_as_task_errors(executor, tmp_path):
-    for args in [(), (1,), ("a", b"b"), ("\udc80",), ("a: b\n",), ("[[1]]",)]:
-        for name, kind in ("value", ValueError), ("key", KeyError):
-            error = executor.submit(throw, name, *args).exception()
-            assert (type(error), exact(error.args)) == (kind, exact(args))
-    error = executor.submit(open, str(tmp_path / "missing")).exception()
-    assert (type(error), error.errno, error.filename) == (FileNotFoundError, 2, str(tmp_path / "missing"))
-    assert executor.submit(__import__, "missing").exception().name == "missing"
-    error = executor.submit(throw, "value", "x" * 100_000, "\0").exception()
-    assert (type(error), error.args) == (ValueError, ("x" * 100_000, "\0")) and "in throw" in str(error.__cause__)
-    assert type(executor.submit(throw, "own", "text").exception()) is bts.TaskError
 
 
 def test_invalid_results_are_failures_and_block_no_reader(client, name):
