@@ -23,7 +23,7 @@ grid = {"max_depth": [6, 7, 8, 9], "min_samples_leaf": [1, 3, 9]}
 def search(backend, **settings):
     began = time.monotonic()
     with joblib.parallel_config(backend=backend, **settings):
-        results = GridSearchCV(RandomForestClassifier(25, random_state=0), grid, cv=3, refit=False).fit(X, y).cv_results_
+        results = GridSearchCV(RandomForestClassifier(35, random_state=0), grid, cv=3, refit=False).fit(X, y).cv_results_
     seconds, scores = time.monotonic() - began, list(results["mean_test_score"])
     print(f"{backend}: {3 * len(scores)} fits of {results['mean_fit_time'].mean():.1f} s in {seconds:.1f} s, best score {max(scores):.4f}", flush=True)
     return scores, seconds

@@ -14,6 +14,7 @@ As with joblib's default backend, processes are reused, scripts need no check of
 import functools
 import os
 import threading
+from collections.abc import Iterator
 from concurrent.futures import Future
 from typing import Any
 
@@ -58,6 +59,8 @@ class BtsBackend(AutoBatchingMixin, joblib.ParallelBackendBase):  # type: ignore
         n_jobs = self.effective_n_jobs(n_jobs)
         if n_jobs == 1:
             raise FallbackToBackend(SequentialBackend(nesting_level=self.nesting_level))
+        if isinstance(trust := self.backend_kwargs.get("trust"), Iterator):
+            self.backend_kwargs["trust"] = list(trust)
         settings = {name: it for name, it in (self.backend_kwargs | options).items() if name not in _IGNORED}
         # The caller may change its list, and a reused executor must then not trust the old names.
         settings["trust"] = items(settings.get("trust", ()), is_ordered=False)

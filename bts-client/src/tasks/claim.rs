@@ -370,6 +370,10 @@ impl HeldState {
                     return Ok(());
                 }
                 Ok(false) => {}
+                // Another client has protected the task against this worker.
+                Err(Error::Refused { .. }) if stored.access != self.claimed.access => {
+                    return Err(self.lost());
+                }
                 Err(error) => self.worker.recover(&queue, error)?,
             }
             let queue = self.worker.queue();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bts_client::tasks::{Push, TaskError, TaskState, Tasks};
-use bts_client::{Field, Query, Space, Tuple, template};
+use bts_client::{Access, Field, Query, Space, Tuple, template};
 use futures_util::TryStreamExt;
 
 use crate::{CLUSTER, PATIENCE, connect, state, total, until};
@@ -172,6 +172,34 @@ async fn task_cannot_be_replayed_after_its_owner_has_ended() {
     let runs = echo(&tasks);
     until(async || total(&tasks).await == 0).await;
     assert_eq!(runs.load(Ordering::Relaxed), 0);
+}
+
+#[tokio::test]
+async fn task_that_is_protected_while_it_runs_does_not_stop_the_worker() {
+    let ((_, space), (client, bob)) = (connect("protected").await, of_bob("protected").await);
+    let tasks = space.tasks::<u32, u32>("q");
+    let bob = bob.with_access(Access {
+        read: None,
+        take: Some(vec![client.public_key()]),
+    });
+    let running = tokio::spawn(tasks.worker().slots(1).run(move |input| {
+        let bob = bob.clone();
+        async move {
+            if input == 1 {
+                let task = template!["task", _, _, _, "a", _, _, _, _, _, _, _].template();
+                let claimed: Tuple = bob.take(task).await.expect("a task");
+                bob.out(claimed).await.expect("a write");
+            }
+            input
+        }
+    }));
+    let first = tasks.push_with(1, Push::default().id("a")).await;
+    first.expect("a task");
+    for input in 2..5 {
+        let task = tasks.push(input).await.expect("a task");
+        assert_eq!(task.wait().await.expect("a result"), input);
+    }
+    assert!(!running.is_finished());
 }
 
 #[tokio::test]
