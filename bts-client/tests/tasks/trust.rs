@@ -186,9 +186,7 @@ async fn task_that_is_protected_while_it_runs_does_not_stop_the_worker() {
         let bob = bob.clone();
         async move {
             if input == 1 {
-                let task = template!["task", _, _, _, "a", _, _, _, _, _, _, _].template();
-                let claimed: Tuple = bob.take(task).await.expect("a task");
-                bob.out(claimed).await.expect("a write");
+                bob.out(take(&bob, "a").await).await.expect("a write");
             }
             input
         }
