@@ -1,6 +1,7 @@
 //! Runs the model check with small bounds, and compares some of the state counts with known values.
 //! `cargo run --release -p bts-tests --bin model` uses larger bounds (docs/verification.md).
 
+use bts_tests::model::forget::{entry, key};
 use bts_tests::model::gc::{self, BrokenGcRule, GcBounds};
 use bts_tests::model::instance::{self, Bounds};
 use bts_tests::model::merge::{self, MergeBounds};
@@ -320,5 +321,45 @@ fn model_merge_keeps_decisions_and_revives_nothing() {
         });
         assert!(verdict.holds(), "n = {replicas}: {:#?}", verdict.violation);
         assert_eq!(verdict.met.contains_key("in doubt"), replicas == 4);
+    }
+}
+
+#[test]
+fn model_forgetting_holds() {
+    let (of_entry, of_key) = (entry::run(None), key::run(None));
+    for verdict in [&of_entry, &of_key] {
+        println!("{verdict}");
+        assert!(verdict.holds(), "{:#?}", verdict.violation);
+        assert_met(verdict, &["forgotten", "lost"]);
+    }
+    assert_met(&of_entry, &["old entry taken"]);
+}
+
+#[test]
+fn model_forgetting_an_entry_needs_each_rule() {
+    use entry::BrokenRule::*;
+    let (back, lost) = ("a taken entry is back", "an acknowledged entry is lost");
+    let expected = [
+        (OldEntryStored, back),
+        (OldEntryMerged, back),
+        (MergeLooksAhead, lost),
+        (RecentTombstoneDropped, back),
+        (RecentDecisionDropped, "the winner believes it lost"),
+        (OldOutAnswered, lost),
+        (OldTakeAnswered, "the winner believes it lost"),
+    ];
+    for (broken, violation) in expected {
+        let found = entry::run(Some(broken)).violation;
+        assert_eq!(found.map(|it| it.0), Some(violation), "{broken:?}");
+    }
+}
+
+#[test]
+fn model_forgetting_a_key_needs_each_rule() {
+    use key::BrokenRule::*;
+    for broken in [ForgottenAtZero, DecisionDroppedWithKey, OldRequestAnswered] {
+        let found = key::run(Some(broken)).violation;
+        println!("{broken:?}: {found:#?}");
+        assert!(found.is_some(), "{broken:?}");
     }
 }
