@@ -265,9 +265,8 @@ impl Client {
     /// [`Error::ClosedDuringOperation`], and new ones fail.
     ///
     /// The client first puts back the tuples of cancelled takes, and releases dropped leases. Other leases expire after their
-    /// TTL. If the client has sent a take or a swap, it then ends its own session and the sessions of crashed processes with the
-    /// same client key, so that the replicas can delete the state of these sessions. Putting tuples back takes at most 60
-    /// seconds, and the other steps about 8 seconds.
+    /// TTL. If the client has sent a take or a swap, it then tells the replicas that it knows the outcomes, so that they can
+    /// delete them. Putting tuples back takes at most 60 seconds, and the other steps about 8 seconds.
     pub async fn close(&self) {
         let closing = self.shared.closing.clone();
         let undelivered = self.shared.undelivered.clone();
@@ -418,7 +417,6 @@ pub(crate) fn public_key_in(names: &BTreeMap<String, PublicKey>, text: &str) -> 
 fn refusal_error(refused: &Refused) -> Error {
     let reason = printable(&refused.to_string());
     match refused {
-        Refused::SessionEnded => Error::SessionEnded,
         Refused::Excluded => Error::Excluded,
         Refused::Malformed(_) | Refused::Forged(_) => Error::Malformed(reason),
         _ => Error::Refused { reason },

@@ -54,16 +54,6 @@ pub enum Error {
     /// The client lacks a right that the operation needs.
     #[error("permission denied: {reason}")]
     Refused { reason: String },
-    /// Another process with the same client key has ended this client's session, or may have. Create a new client. Operations that
-    /// had begun may still take effect.
-    ///
-    /// A process ends a session that the replicas have not seen for a minute. The client also returns this error on suspicion: if
-    /// a take request had no replies from a quorum for 30 seconds, and then seems to have lost.
-    #[error(
-        "this client lost contact with the replicas, so another process with the same client key may have ended its \
-         session: create a new client; operations that had begun may still take effect"
-    )]
-    SessionEnded,
     /// The operators have removed the client key from the cluster. Operations that had begun may have taken effect.
     #[error(
         "the operators have excluded this client key from the cluster; operations that had begun may have taken effect"
@@ -140,7 +130,7 @@ impl Error {
             Self::NoQuorum { effect, .. }
             | Self::Timeout { effect, .. }
             | Self::ClosedDuringOperation(effect) => *effect,
-            Self::SessionEnded | Self::Excluded => Effect::Possible,
+            Self::Excluded => Effect::Possible,
             Self::Refused { .. }
             | Self::Malformed(_)
             | Self::NotATuple(_)

@@ -20,8 +20,6 @@ pub const TAKE_CONTENDED: &str = "take contended";
 /// Counts reads and listings that waited for a decision.
 pub const READ_DEFERRED: &str = "read deferred";
 
-pub const SESSION_ENDED: &str = "session ended";
-
 /// Counts contents that anti-entropy has fetched.
 pub const FETCHED_BY_ANTI_ENTROPY: &str = "fetched by anti-entropy";
 

@@ -136,18 +136,9 @@ pub const TAKES_PER_PROMISE_MAX: usize = 2;
 pub const DEFERRED_PER_SENDER_MAX: usize = 512;
 /// Maximum number of open fetches that the messages of one peer or client key have caused.
 pub const FETCHES_PER_SENDER_MAX: usize = 4096;
-/// Largest allowed value of the setting `sessions_per_client`. Also bounds a replica's lists of one client key's sessions that
-/// are no longer connected.
+/// Largest allowed value of the setting `sessions_per_client`. Also bounds the closed sessions of one client key whose last
+/// watermarks wait for late decisions.
 pub const SESSIONS_PER_CLIENT_MAX: usize = 1024;
-/// While this many open sessions of one client key are not connected, its new sessions get no first votes.
-pub const DISCONNECTED_SESSIONS_PER_CLIENT_MAX: usize = 1024;
-/// Time for which a session counts as live after its last connection has ended, in milliseconds.
-pub const SESSION_LINGERS_MS: u64 = 60_000;
-/// Maximum number of ended sessions that a replica remembers for one client key. Sessions that won a kept decision do not count. A
-/// new one replaces the oldest.
-pub const ENDED_SESSIONS_PER_CLIENT_MAX: usize = 64;
-/// Maximum number of sessions that a client ends in one operation.
-pub const SESSIONS_ENDED_AT_ONCE_MAX: usize = 64;
 /// Maximum number of decisions that one `Applied` message announces to a peer.
 pub const APPLIED_BATCH_MAX: usize = 512;
 /// Maximum number of contents in one range of ids that anti-entropy compares.

@@ -81,7 +81,7 @@ pub fn check(dir: &Path, settings: Option<&Settings>) -> Result<StoreSummary, St
     })
 }
 
-const NAMES: [&str; 10] = [
+const NAMES: [&str; 9] = [
     "contents",
     "first votes",
     "ballots entered",
@@ -90,7 +90,6 @@ const NAMES: [&str; 10] = [
     "decisions",
     "tombstone ranges",
     "settled sessions",
-    "ended sessions",
     "expiries",
 ];
 
@@ -104,8 +103,7 @@ fn kind(record: &Record) -> usize {
         Record::Decided(_) => 5,
         Record::Collected(..) => 6,
         Record::Settled(..) => 7,
-        Record::Ended(_) => 8,
-        Record::Expired(..) => 9,
+        Record::Expired(..) => 8,
     }
 }
 

@@ -283,7 +283,7 @@ class Dispatcher:
             is_stale = self._owned is not None
             while not (self._owned and self._owned.is_owned()):
                 if is_stale:
-                    # The session may have ended too.
+                    # The client may be closed too.
                     self._clients.append(_blocking.Client(self._place.config, _waits=False)._start())
                 is_stale = True
                 with contextlib.suppress(errors.LeaseLostError, errors.ClosedError):

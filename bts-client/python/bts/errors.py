@@ -65,7 +65,7 @@ class LeaseLostError(Error):
 
 
 class ClosedError(Error):
-    """The client is closed, or its session has ended."""
+    """The client is closed."""
 
     _advice = "If the client was closed, create a new one with `bts.connect`."
 

@@ -41,7 +41,7 @@ impl From<Error> for Failure {
             Error::WrongType { .. } | Error::Unreadable { .. } => "UnreadableError",
             Error::SealingKey(_) => "SealingKeyError",
             Error::LeaseLost => "LeaseLostError",
-            Error::SessionEnded | Error::ClosedDuringOperation(_) | Error::Closed => "ClosedError",
+            Error::ClosedDuringOperation(_) | Error::Closed => "ClosedError",
             Error::Forked(_) => "ForkedError",
             _ => "Error",
         };

@@ -205,7 +205,7 @@ def test_calls_return_after_their_lease_is_lost(client, name, worker):
     with bts.Executor(queue="q", space=name, trust=["producer"]) as executor:
         future = executor.submit(abs, -1)
         eventually(lambda: space.queue("q").info().waiting)
-        # A closed client cannot renew the lease, and its operations fail as after the end of its session.
+        # A closed client cannot renew the lease.
         executor._dispatcher._clients[0].close()
         worker("--trust", "alice")
         assert future.result() == 1

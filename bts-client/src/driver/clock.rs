@@ -1,5 +1,5 @@
-//! The clock of the client. The clock also runs while the computer is suspended: replicas may end the session of a suspended
-//! client, and the client must notice how long it was suspended.
+//! The clock of the client. The clock also runs while the computer is suspended: the leases of a suspended client
+//! expire, and the client must notice how long it was suspended.
 
 use std::time::Duration;
 

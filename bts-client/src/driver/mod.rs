@@ -42,8 +42,8 @@ const BATCH_MAX: usize = 64;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Minimum time between two log lines about faults of one replica, because a faulty replica could flood the log output.
 const FAULT_LOG_INTERVAL: Duration = Duration::from_secs(10);
-/// How long the replicas may take to end the session.
-const END_SESSION_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long the replicas may take to acknowledge the last watermark.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long the replicas may take to end their side of the connections.
 const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The reason that the client sends when it closes a connection.
@@ -102,8 +102,8 @@ pub(crate) struct Driver {
     quorum_waiters: Vec<(Time, QuorumWaiter)>,
     /// If the client is closing: the deadline for its background work, and the callers of `close`.
     closing: Option<(Time, Vec<oneshot::Sender<()>>)>,
-    /// Whether the client has told the replicas that its session ends.
-    ending: bool,
+    /// Whether the client has sent its last watermark.
+    settling: bool,
     spans: Option<Spans>,
 }
 
@@ -134,7 +134,7 @@ impl Driver {
             inspections: BTreeSet::new(),
             quorum_waiters: Vec::new(),
             closing: None,
-            ending: false,
+            settling: false,
         })
     }
 
@@ -171,7 +171,7 @@ impl Driver {
                 }
             }
             self.end_inspections();
-            self.end_session();
+            self.settle();
             self.flush();
         }
         // New commands fail from here on. Those that were sent earlier are still answered.
@@ -314,21 +314,21 @@ impl Driver {
         waiting.extend(closed);
     }
 
-    /// Ends the session when the client closes and its background work is done. The replicas can then delete what they
-    /// store for the session. Does nothing if the session has sent no take request, or if no quorum is connected.
-    fn end_session(&mut self) {
+    /// Sends the last watermark when the client closes and its background work is done. The replicas can then collect the
+    /// decisions that it has won. Does nothing if the session has sent no take request, or if no quorum is connected.
+    fn settle(&mut self) {
         let now = self.now();
-        let is_wanted = !self.ending && self.machine.has_sent_take();
+        let is_wanted = !self.settling && self.machine.has_sent_take();
         if !is_wanted || !self.machine.is_idle() || !self.has_quorum() {
             return;
         }
-        let at_most = self.deadline_after(END_SESSION_TIMEOUT);
+        let at_most = self.deadline_after(SETTLE_TIMEOUT);
         let Some((until, _)) = self.closing.as_mut().filter(|(until, _)| *until > now) else {
             return;
         };
         *until = at_most.min(*until);
-        self.ending = true;
-        self.input(Input::Background(Op::End { own: true }));
+        self.settling = true;
+        self.input(Input::Background(Op::Settle));
     }
 
     /// Logs that a limit holds up an operation without a timeout, whose caller would otherwise never learn of it.

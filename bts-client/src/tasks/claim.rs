@@ -361,7 +361,7 @@ impl HeldState {
         let pieces = match self.renewing(storing).await {
             Ok(pieces) => pieces,
             // An outage is not the task's fault.
-            Err(Error::UploadStalled | Error::SessionEnded) => {
+            Err(Error::UploadStalled) => {
                 self.apply(true, |task| Some(task.released())).await?;
                 return Err(self.lost());
             }
@@ -435,9 +435,8 @@ impl HeldState {
                 Err(Error::Refused { .. }) if stored.access != self.claimed.access => {
                     return Err(self.lost());
                 }
-                Err(error) => self.worker.recover(&queue, error)?,
+                Err(error) => return Err(error.into()),
             }
-            let queue = self.worker.queue();
             let found = queue
                 .entries()
                 .find(queue.with_id(&self.claimed.task.id), false)

@@ -97,13 +97,8 @@ pub(super) async fn announce(
                 let Some((version, hash)) = &written else {
                     return entries.write(content).await.map(Some);
                 };
-                match entries
-                    .compare_and_swap(version, *hash, Some(content))
-                    .await
-                {
-                    Err(Error::SessionEnded) => Ok(None),
-                    swapped => Ok(swapped?.map(|hash| (version.next(), hash))),
-                }
+                let swapped = entries.compare_and_swap(version, *hash, Some(content));
+                Ok(swapped.await?.map(|hash| (version.next(), hash)))
             };
             // The tuple expires if a quota or an outage holds up the write.
             let gave_up = async {

@@ -16,7 +16,6 @@ use super::retention::Retention;
 use super::stopper::Stopper;
 use super::task::{Limits, TRIED_MAX, Task};
 use super::trust::SeenOwners;
-use crate::client::Client;
 use crate::error::Error;
 use crate::value::shortened;
 
@@ -53,8 +52,8 @@ pub struct Worked {
 
 #[derive(Debug)]
 pub(super) struct Shared {
-    /// Has no timeout. Its client is replaced if the session ends.
-    queue: Mutex<Queue>,
+    /// Has no timeout.
+    queue: Queue,
     pub(super) name: String,
     pub(super) settings: Settings,
     pub(super) stopper: Stopper,
@@ -93,7 +92,7 @@ impl Shared {
         let (process, number) = (std::process::id(), rand::random_range(100_000..1_000_000));
         Self {
             name: shortened(&format!("{client}@{host}:{process}/{number}"), 100),
-            queue: Mutex::new(queue.clone()),
+            queue: queue.clone(),
             settings,
             stopper: stopper.clone(),
             worked: Mutex::default(),
@@ -112,7 +111,7 @@ impl Shared {
     }
 
     pub(super) fn queue(&self) -> Queue {
-        lock(&self.queue).clone()
+        self.queue.clone()
     }
 
     pub(super) fn info(&self) -> WorkerInfo {
@@ -185,20 +184,6 @@ impl Shared {
             });
         }
         Ok(Task::declined)
-    }
-
-    /// Continues with a new session if the one of `used` has ended, as it may in a long outage. Passes other errors on.
-    pub(super) fn recover(&self, used: &Queue, error: Error) -> Result<(), Error> {
-        let mut queue = lock(&self.queue);
-        let client = &mut queue.space.entries.shared;
-        if !matches!(error, Error::SessionEnded) {
-            return Err(error);
-        }
-        if Arc::ptr_eq(client, &used.entries().shared) {
-            let config = client.config.as_ref().clone();
-            *client = Client::start(config).map_err(|_| error)?.shared;
-        }
-        Ok(())
     }
 
     /// Runs a future on the client's thread, where no task can delay it.

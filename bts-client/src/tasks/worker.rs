@@ -243,11 +243,10 @@ impl Shared {
             .entries()
             .take(waiting, true, attempt.callback())
             .await;
-        match taken {
-            Ok(TakeOutcome::Won(_, Some(hash))) => Ok(attempt.won(hash)),
-            Ok(_) => Ok(None),
-            Err(error) => self.recover(&queue, error).map(|()| None),
-        }
+        Ok(match taken? {
+            TakeOutcome::Won(_, Some(hash)) => attempt.won(hash),
+            _ => None,
+        })
     }
 }
 

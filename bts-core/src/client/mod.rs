@@ -218,7 +218,7 @@ impl Client {
         self.running.get(&op_id)?.handle
     }
 
-    /// Returns whether the session may have sent a take request. If so, replicas may keep decisions for the session until it ends.
+    /// Returns whether the session may have sent a take request. If so, replicas may keep decisions for it until it settles them.
     pub fn has_sent_take(&self) -> bool {
         self.shared.takes.any_allocated()
     }
@@ -428,7 +428,6 @@ impl Client {
         let Some(running) = self.running.remove(&op_id) else {
             return;
         };
-        running.operation.on_finished(&mut self.shared);
         if let Some(timer) = running.timer {
             self.timers.remove(&(timer, op_id));
         }

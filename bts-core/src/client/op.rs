@@ -82,12 +82,8 @@ pub enum Op {
     },
     /// Requests a status report from every replica. Ends when all have answered, or when it is cancelled.
     Inspect,
-    /// Ends the sessions of crashed clients with the same client key. With `own`, also ends the client's own session.
-    /// The caller must not begin other operations after that.
-    End {
-        /// Whether the client's own session ends too.
-        own: bool,
-    },
+    /// Sends the last watermark of a closing client. It covers all take requests if no other operation runs.
+    Settle,
     /// Reads the current version of a key. `id` names its version 0.
     Get { id: VersionId },
     /// Waits in line until the replicas offer a version of a key that the client may replace. Ends with
@@ -135,7 +131,7 @@ impl Op {
             | Self::Out { .. }
             | Self::Spaces { .. }
             | Self::Inspect
-            | Self::End { .. }
+            | Self::Settle
             | Self::Get { .. }
             | Self::CompareAndSwap { .. } => false,
         }
@@ -158,7 +154,7 @@ impl Op {
             Self::Get { .. } => "get",
             Self::Turn { .. } => "turn",
             Self::CompareAndSwap { .. } => "compare_and_swap",
-            Self::Spaces { .. } | Self::Inspect | Self::End { .. } | Self::Watch { .. } => {
+            Self::Spaces { .. } | Self::Inspect | Self::Settle | Self::Watch { .. } => {
                 return None;
             }
         })
@@ -175,7 +171,7 @@ impl Op {
             Self::Out { .. }
             | Self::Spaces { .. }
             | Self::Inspect
-            | Self::End { .. }
+            | Self::Settle
             | Self::Get { .. }
             | Self::CompareAndSwap { .. } => None,
         }
@@ -210,10 +206,10 @@ pub enum Outcome {
     Replaced(ContentHash),
     /// The status reports of the replicas that have answered, and how long each answer took.
     Inspected(BTreeMap<ReplicaId, (StatusReport, Span)>),
-    /// The sessions have ended. `q` replicas have acknowledged each end.
-    Ended,
-    /// `f+1` replicas refuse the operation permanently, the session may have ended, or a new policy excludes the client. If the
-    /// reason is `SessionEnded` or `Excluded`, the operation may still have had an effect.
+    /// `q` replicas have acknowledged the last watermark.
+    Settled,
+    /// `f+1` replicas refuse the operation permanently, or a new policy excludes the client. If the reason is `Excluded`, the
+    /// operation may still have had an effect.
     Refused(Refused),
     /// The tuple, template or replacement is malformed, for example too long. The operation had no effect.
     Malformed(String),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::ids::{AbsenceCheckId, ContentHash, ReplicaId, ReplicaSet};
+use crate::ids::{AbsenceCheckId, ContentHash, ReplicaId};
 use crate::limits::CONTENTS_PER_STATUS_MAX;
 use crate::message::{Refused, ReplyBody, VersionStatus};
 use crate::quorum::ClusterSize;
@@ -23,8 +23,6 @@ pub(super) type Answers = BTreeMap<ReplicaId, Answer>;
 #[derive(Debug, Default)]
 pub(super) struct Refusals {
     by: BTreeMap<ReplicaId, Refused>,
-    /// Replicas that say that the client's session has ended. They count separately from those that refuse for other reasons.
-    ended: ReplicaSet,
 }
 
 impl Refusals {
@@ -37,10 +35,6 @@ impl Refusals {
     ) -> Option<Refused> {
         if refused.is_temporary() {
             return None;
-        }
-        if refused == Refused::SessionEnded {
-            self.ended.insert(from);
-            return (self.ended.len() >= size.weak_quorum()).then_some(refused);
         }
         self.by.insert(from, refused);
         (self.by.len() >= size.weak_quorum()).then(|| self.reason())?

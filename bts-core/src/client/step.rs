@@ -17,9 +17,9 @@ use super::taken_versions::TakenVersions;
 use super::{Options, Outputs};
 use crate::codec;
 use crate::configuration::Configuration;
-use crate::content::{EndPayload, EntryPayload, NewTuple, TakeRequest};
+use crate::content::{EntryPayload, NewTuple, TakeRequest};
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
-use crate::ids::{ClientId, ContentHash, ReplicaId, RequestId, Seq, Session, SpaceName, VersionId};
+use crate::ids::{ClientId, ContentHash, ReplicaId, RequestId, Seq, SpaceName, VersionId};
 use crate::invalid::{InvalidMessage, Malformed};
 use crate::message::{ClientBody, ClientRequest};
 use crate::quorum::ClusterSize;
@@ -41,8 +41,6 @@ pub(super) struct Shared {
     pub(super) prefetch: Prefetch,
     /// Operations to begin in the background.
     pub(super) background: Vec<Op>,
-    /// Whether an operation that ends the sessions of crashed clients is in progress.
-    pub(super) is_ending_sessions: bool,
     pub(super) batcher: Batcher,
     /// Number of entries that the session has written.
     written: u64,
@@ -68,7 +66,6 @@ impl Shared {
             blocked_takes: BlockedTakes::default(),
             prefetch: Prefetch::default(),
             background: Vec::new(),
-            is_ending_sessions: false,
             batcher: Batcher::default(),
             written: 0,
         }
@@ -82,8 +79,7 @@ impl Shared {
         // The state of the session survives the change.
         (self.takes, self.taken_versions, self.written) =
             (old.takes, old.taken_versions, old.written);
-        (self.background, self.is_ending_sessions, self.batcher) =
-            (old.background, old.is_ending_sessions, old.batcher);
+        (self.background, self.batcher) = (old.background, old.batcher);
         self.requests = Requests::after(&old.requests);
     }
 
@@ -306,22 +302,6 @@ impl Step<'_> {
     pub(super) fn end_take(&mut self, take: &TakeRequest) {
         self.shared.takes.settle(take.number);
         self.shared.taken_versions.end_attempt(&take.id);
-    }
-
-    /// Adds the end of a session to the messages to be signed.
-    pub(super) fn queue_end(&mut self, session: Session) {
-        let key = self.shared.me.key;
-        self.queue_for_signing(
-            Kind::EndSession,
-            codec::encode(&EndPayload { key, session }),
-        );
-    }
-
-    /// Begins to end the sessions of crashed clients with this client key, in the background.
-    pub(super) fn end_crashed_sessions(&mut self) {
-        if !std::mem::replace(&mut self.shared.is_ending_sessions, true) {
-            self.shared.background.push(Op::End { own: false });
-        }
     }
 
     fn queue_for_signing(&mut self, kind: Kind, payload: Vec<u8>) {

@@ -119,30 +119,6 @@ impl From<Tuple> for NewTuple {
     }
 }
 
-/// The signed payload that ends a session. It settles all take requests of the session, and the session makes no new ones.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct EndPayload {
-    /// The client key of the session, which is also the signer.
-    pub key: PublicKey,
-    pub session: Session,
-}
-
-impl EndPayload {
-    pub fn well_formed(&self, signer: &PublicKey) -> Result<(), Malformed> {
-        match self.key == *signer {
-            true => Ok(()),
-            false => Err(Malformed::ForeignSigner),
-        }
-    }
-
-    pub fn session(&self) -> ClientId {
-        ClientId {
-            key: self.key,
-            session: self.session,
-        }
-    }
-}
-
 /// The signed payload of a take request. It asks to remove one version of an entry. A swap also puts the next version in its place.
 /// Votes name the hash of the whole request, so they cover the replacement.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -407,14 +383,6 @@ impl Verifier {
     fn unsigned(&self, take: TakeRequest) -> Verified<TakeRequest> {
         let bytes = SignedBytes::unsigned(codec::encode(&take));
         self.assume_verified_own(Kind::Take, take, bytes)
-    }
-
-    /// Verifies the end of a session: its signature, and that the signer is the client key of the session.
-    pub fn end(&self, signed: SignedBytes) -> Result<Verified<EndPayload>, InvalidMessage> {
-        let end: Verified<EndPayload> = self.payload(Kind::EndSession, signed)?;
-        end.well_formed(&end.signer())
-            .map_err(InvalidMessage::Malformed)?;
-        Ok(end)
     }
 
     /// Verifies a decision: its votes, its take request, and that the votes name this request.

@@ -23,8 +23,6 @@ pub enum Kind {
     Entry = 0,
     /// A take request, by its client.
     Take = 1,
-    /// The end of a session, by its client key.
-    EndSession = 2,
     /// A first vote, by a replica.
     First = 3,
     /// A prepare vote of a higher ballot, by a replica.
@@ -61,7 +59,7 @@ impl SigningContext {
     /// Returns the leaf of a message: the hash of everything that its signature covers.
     pub fn leaf(&self, kind: Kind, signer: &PublicKey, payload: &[u8]) -> Digest {
         let configuration = match kind {
-            Kind::Entry | Kind::Take | Kind::EndSession | Kind::Inherited => [0; 32],
+            Kind::Entry | Kind::Take | Kind::Inherited => [0; 32],
             Kind::First
             | Kind::Prepare
             | Kind::Commit

@@ -49,7 +49,7 @@ number!(
     RequestId(u64), "r{}"
 );
 number!(
-    /// Identifies one client, from its creation until its session ends. A process can have several clients. The number is the start
+    /// Identifies one client, from its creation until it is closed. A process can have several clients. The number is the start
     /// time in microseconds, followed by random bits, so later sessions of a client key have higher numbers unless clocks differ.
     Session(u64), "{:x}"
 );

@@ -20,8 +20,8 @@ use crate::content::{Attributes, Content, Decision, NewTuple};
 use crate::crypto::sign::SignedBytes;
 use crate::hash::Digest;
 use crate::ids::{
-    AbsenceCheckId, Ballot, ContentHash, Lsn, PublicKey, ReplicaId, RequestId, Session, SpaceName,
-    TakeHash, TakeNumber, VersionId,
+    AbsenceCheckId, Ballot, ContentHash, Lsn, PublicKey, ReplicaId, RequestId, SpaceName, TakeHash,
+    TakeNumber, VersionId,
 };
 use crate::template::Template;
 use crate::tuple::Tuple;
@@ -85,10 +85,8 @@ pub enum ClientBody {
         /// Where the last page ended, or `None` for the first page.
         after: Option<Digest>,
     },
-    /// Ends a session of the client key with a signed [`crate::content::EndPayload`]. The replica replies `Ack`.
-    EndSession(SignedBytes),
-    /// Requests the sessions of the client key. The replica replies `Sessions`.
-    Sessions,
+    /// Carries only the last watermark of a closing client. The replica replies `Ack`.
+    Settle,
     /// Requests the current version of a key. The replica replies `Current`.
     Get { id: VersionId },
     /// Requests the next events that match a template. The replica replies `Journal`. After the last page, it sends `NewEvents`
@@ -177,7 +175,7 @@ pub struct Reply {
 /// The body of a reply. [`ClientBody`] says which requests get which replies.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplyBody {
-    /// The replica has stored the entry or the end of the session, or had already removed the entry.
+    /// The replica has stored the entry or the last watermark, or had already removed the entry.
     Ack,
     /// The versions that match.
     Found {
@@ -223,13 +221,6 @@ pub enum ReplyBody {
         candidates: Vec<Candidate>,
         /// Where the next page starts, or `None` after the last one.
         next: Option<Digest>,
-    },
-    /// The sessions of the client key.
-    Sessions {
-        /// Sessions that are connected to this replica, or were within the last minute.
-        live: Vec<Session>,
-        /// Sessions that are open but not live. The oldest come first.
-        not_live: Vec<Session>,
     },
     /// The number and the content of the current version of a key, or `None` if nobody has written the key.
     Current(Option<(u64, Disclosed<Content>)>),
@@ -284,11 +275,6 @@ pub enum Refused {
     Forbidden(String),
     #[error("{0}")]
     Malformed(String),
-    #[error("the session has ended")]
-    SessionEnded,
-    /// The reply to `Sessions` while the replica has started so recently that live sessions may not have reconnected yet.
-    #[error("this replica is not ready yet")]
-    Starting,
     /// The request contains a message that does not verify.
     #[error("{0}")]
     Forged(String),
@@ -299,22 +285,14 @@ pub enum Refused {
     /// new configuration.
     #[error("the operators have excluded this client key from the cluster")]
     Excluded,
-    /// Too many open sessions of the client key are not connected. The client must end some of them, and then repeat the
-    /// take request.
-    #[error("too many disconnected sessions of this client key have not ended yet")]
-    TooManySessions,
 }
 
 impl Refused {
     /// Returns whether the client may repeat the request later.
     pub(crate) fn is_temporary(&self) -> bool {
         match self {
-            Self::Limit(_) | Self::Starting | Self::DiskFull(_) | Self::TooManySessions => true,
-            Self::Forbidden(_)
-            | Self::Malformed(_)
-            | Self::SessionEnded
-            | Self::Forged(_)
-            | Self::Excluded => false,
+            Self::Limit(_) | Self::DiskFull(_) => true,
+            Self::Forbidden(_) | Self::Malformed(_) | Self::Forged(_) | Self::Excluded => false,
         }
     }
 }
@@ -370,8 +348,6 @@ pub enum PeerMessage {
     RangeDigest(RangeDigest),
     /// The reply to `RangeDigest`.
     RangeContents(RangeContents),
-    /// Relays the signed end of a session.
-    EndSession(SignedBytes),
     /// The sender considers this content expired.
     Expired(VersionId, ContentHash),
     /// The sender's wall clock, in milliseconds since 1970. Only drivers use it, to warn of wrong clocks.

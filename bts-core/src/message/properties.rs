@@ -44,8 +44,7 @@ impl ClientBody {
         "cancel",
         "inspect",
         "list",
-        "end_session",
-        "sessions",
+        "settle",
         "get",
         "watch",
         "count",
@@ -66,8 +65,7 @@ impl ClientBody {
             Self::Cancel { .. } => ("cancel", Transient),
             Self::Inspect => ("inspect", Transient),
             Self::List { .. } => ("list", Transient),
-            Self::EndSession(_) => ("end_session", Mutates),
-            Self::Sessions => ("sessions", Transient),
+            Self::Settle => ("settle", Mutates),
             Self::Get { .. } => ("get", Transient),
             Self::Watch(_) => ("watch", Registers),
             Self::Count(_) => ("count", Transient),
@@ -81,7 +79,7 @@ impl ClientBody {
 
     /// Returns whether the replica may pass the request on to all peers, which then have the same work.
     pub fn is_relayed(&self) -> bool {
-        matches!(self, Self::WriteBack { .. } | Self::EndSession(_))
+        matches!(self, Self::WriteBack { .. })
     }
 
     pub(crate) fn stays_registered(&self) -> bool {
@@ -111,7 +109,6 @@ impl ReplyBody {
             Self::Refused(why) => ("refused", AtOnce, Handler, !why.is_temporary()),
             Self::Report(_) => ("report", AtOnce, Handler, true),
             Self::Page { .. } => ("page", AfterSync, Handler, true),
-            Self::Sessions { .. } => ("session_list", AtOnce, Handler, true),
             Self::Current(_) => ("current", AtOnce, Kernel, true),
             Self::Journal(_) => ("journal", AfterSync, Handler, true),
             Self::NewEvents => ("new_events", AfterSync, Handler, false),
@@ -152,7 +149,6 @@ impl PeerMessage {
             Self::Resume { .. } => ("resume", AtOnce, Handler),
             Self::RangeDigest(_) => ("range_digest", AtOnce, Handler),
             Self::RangeContents(_) => ("range_contents", AfterSync, Handler),
-            Self::EndSession(_) => ("end_session", AfterSync, Handler),
             Self::Expired(..) => ("expired", AfterSync, Kernel),
             Self::Clock { .. } => ("clock", AtOnce, Handler),
         }

@@ -62,7 +62,6 @@ impl InitialState {
                 records.push(Record::Entry(entry.signed().clone(), None));
             }
         }
-        records.extend(merged.ended.values().cloned().map(Record::Ended));
         let settled = merged.settled.iter();
         records.extend(settled.map(|(session, below)| Record::Settled(*session, *below)));
         Self {

@@ -9,7 +9,6 @@ use super::snapshot::Snapshot;
 use crate::configuration::{Configuration, Policy};
 use crate::consensus::choose::{ReportedVotes, forced};
 use crate::content::{ContentProof, DecidedTake, HeldContent, TakeRequest};
-use crate::crypto::sign::SignedBytes;
 use crate::ids::{ClientId, ContentHash, TakeNumber, VersionId};
 use crate::quorum::{ClusterSize, reached_by};
 use crate::tombstones::{CreatorSession, RemovedRanges};
@@ -47,8 +46,6 @@ pub struct MergedState {
     pub swapped: BTreeSet<VersionId>,
     /// The settled watermark of each session with a take request in `decided` or `recovered`.
     pub settled: BTreeMap<ClientId, TakeNumber>,
-    /// The signed ends of sessions.
-    pub ended: BTreeMap<ClientId, SignedBytes>,
 }
 
 impl MergedState {
@@ -104,7 +101,6 @@ pub fn merge(ending: &Configuration, snapshots: &[&Snapshot]) -> Result<MergedSt
     merge.keep_written(ending.policy());
     merge.find_swapped();
     merge.find_settled();
-    merge.keep_ends(ending.policy());
     Ok(merge.merged)
 }
 
@@ -229,19 +225,6 @@ impl Merge<'_> {
             if let Some(below) = known.filter(|below| *below > TakeNumber(0)) {
                 self.merged.settled.insert(winner, below);
             }
-        }
-    }
-
-    /// Keeps the ends of sessions whose client keys the policy admits. One snapshot suffices, because the client key has signed
-    /// each end. If an ended session could continue, it would not learn of its wins: replicas that know the end collect its
-    /// decisions at once.
-    fn keep_ends(&mut self, policy: &Policy) {
-        let ends = self.snapshots.iter().flat_map(|snapshot| &snapshot.ends);
-        for (session, end) in ends.filter(|(session, _)| policy.admits(&session.key)) {
-            self.merged
-                .ended
-                .entry(*session)
-                .or_insert_with(|| end.clone());
         }
     }
 

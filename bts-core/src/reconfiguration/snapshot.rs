@@ -2,7 +2,7 @@
 //! also lie about its votes, about removed entries, and about settled watermarks. It cannot forge entries, the take requests of
 //! clients, or decisions, because their signatures are verified here.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use thiserror::Error;
@@ -61,7 +61,7 @@ impl SnapshotReader {
         file: &[u8],
         is_own: bool,
     ) -> Result<Snapshot, InvalidSnapshot> {
-        let (mut state, mut ends) = (DurableState::default(), BTreeMap::new());
+        let mut state = DurableState::default();
         for (lsn, record) in (1..).map(Lsn).zip(decode_records(file)) {
             let (record, bytes) = record.map_err(|why| InvalidSnapshot::Undecodable(lsn, why))?;
             let hash = FileId::of(bytes).hash;
@@ -72,17 +72,10 @@ impl SnapshotReader {
             let record = VerifiedRecord::new(verifier, record)
                 .map_err(|invalid| InvalidSnapshot::Forged(lsn, invalid))?;
             self.verified.insert(hash);
-            if let Some(end) = record.end_of_session() {
-                ends.insert(end.session(), end.signed().clone());
-            }
             let replayed = state.replay(lsn, record, &mut ());
             replayed.map_err(|why| InvalidSnapshot::Contradicts(lsn, why))?;
         }
-        Ok(Snapshot {
-            replica,
-            state,
-            ends,
-        })
+        Ok(Snapshot { replica, state })
     }
 }
 
@@ -91,8 +84,6 @@ impl SnapshotReader {
 pub struct Snapshot {
     replica: ReplicaId,
     state: DurableState,
-    /// The signed ends of sessions.
-    pub(super) ends: BTreeMap<ClientId, SignedBytes>,
 }
 
 impl Snapshot {

@@ -2,14 +2,13 @@
 //! decisions that the replica has kept for a long time.
 
 use std::collections::BTreeSet;
-use std::ops::Range;
 
 use super::collections::id_map::{HashedId, IdMap};
 use super::context::Context;
 use super::kernel::WaitsFor;
 use super::timers::Timer;
 use crate::counters;
-use crate::ids::{ClientId, ReplicaId, TakeHash, TakeNumber, VersionId};
+use crate::ids::{ClientId, ReplicaId, RequestId, TakeHash, TakeNumber, VersionId};
 use crate::message::{FetchTarget, PeerMessage};
 use crate::time::{Span, Time};
 
@@ -23,6 +22,8 @@ const ASK_AFTER: Span = Span::from_millis(5_000);
 const ASK_AFTER_MAX: Span = Span::from_millis(600_000);
 /// Maximum number of decisions about which peers are asked at once.
 const ASK_BATCH_MAX: usize = 64;
+/// Minimum time for which the last watermark of a session waits for decisions that the replica has not applied yet.
+pub(super) const LAST_WATERMARK_WAITS: Span = Span::from_millis(60_000);
 
 #[derive(Debug, Default)]
 pub(super) struct Collector {
@@ -38,19 +39,10 @@ impl Collector {
     pub(super) fn on_settled(&mut self, ctx: &mut Context, client: ClientId, below: TakeNumber) {
         // Decisions below the previous watermark were checked when they were applied.
         let settled = ctx.kernel.note_settled(client, below);
-        if !settled.is_empty() {
-            self.check_won(ctx, &client, settled);
+        if settled.is_empty() {
+            return;
         }
-    }
-
-    /// Calls `check` for each kept decision that a client has won by a take request with one of these numbers.
-    pub(super) fn check_won(
-        &mut self,
-        ctx: &mut Context,
-        client: &ClientId,
-        numbers: Range<TakeNumber>,
-    ) {
-        let won: Vec<_> = ctx.state().won_between(client, numbers).cloned().collect();
+        let won: Vec<_> = ctx.state().won_between(&client, settled).cloned().collect();
         won.into_iter().for_each(|id| self.check(ctx, id));
     }
 
@@ -170,13 +162,40 @@ impl Collector {
     }
 }
 
+/// Keeps the last watermark of a closing client for the decisions that the replica applies later, and acknowledges it.
+pub(super) fn on_last_watermark(ctx: &mut Context, from: ClientId, request: RequestId) {
+    let until = ctx.now + LAST_WATERMARK_WAITS;
+    if let Some(oldest) = ctx.sessions.close(from, until) {
+        release_watermark(ctx, &oldest);
+    }
+    ctx.effects.arm(Timer::Sessions, until);
+    ctx.kernel.acknowledge_watermark((from, request));
+}
+
+/// Drops the last watermarks that have waited long enough, unless the replica knows that a decision may still come.
+pub(super) fn drop_last_watermarks(ctx: &mut Context) {
+    let undecided = ctx.state().undecided_takers();
+    for closed in ctx.sessions.drop_closed(ctx.now, &undecided) {
+        release_watermark(ctx, &closed);
+    }
+    if ctx.sessions.has_closed() {
+        let again = ctx.now + LAST_WATERMARK_WAITS;
+        ctx.effects.arm(Timer::Sessions, again);
+    }
+}
+
+/// Drops the reported watermark of a session, unless the session is connected, has just closed, or has won a kept decision.
+pub(super) fn release_watermark(ctx: &mut Context, client: &ClientId) {
+    if !ctx.sessions.contains(client) {
+        ctx.kernel.drop_reported_watermark(client);
+    }
+}
+
 /// Logs the watermarks of these winners, and drops those that no kept decision needs.
 fn log_watermarks(ctx: &mut Context, winners: BTreeSet<ClientId>) {
     for &winner in &winners {
         ctx.kernel.log_watermark(winner);
-        if !ctx.sessions.connected().contains(&winner) {
-            ctx.kernel.drop_reported_watermark(&winner);
-        }
+        release_watermark(ctx, &winner);
     }
     ctx.kernel.drop_unused_watermarks(winners);
 }

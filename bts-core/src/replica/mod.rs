@@ -42,7 +42,7 @@ use context::{Context, Deferred, PageRequest};
 use deferred_for_index::DeferredForIndex;
 use derived::Derived;
 use expiries::Expiries;
-use handlers::{fetch, read, session};
+use handlers::{fetch, read};
 use instances::Instances;
 use kernel::Kernel;
 use readers::Readers;
@@ -118,7 +118,6 @@ impl Replica {
     /// Handles an input, and adds its effects to `out`.
     pub fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
         self.ctx.now = self.ctx.now.max(now);
-        self.ctx.sessions.begin(self.ctx.now);
         self.ctx.backlog.advance(self.ctx.now);
         let logged = self.ctx.kernel.last_lsn();
         self.handle_input(input);
@@ -286,10 +285,7 @@ impl Replica {
                 };
                 self.on_list(from, request, page);
             }
-            ClientBody::EndSession(end) => {
-                session::on_end_session(ctx, &mut self.collector, from, request, end);
-            }
-            ClientBody::Sessions => session::on_sessions(ctx, from, request),
+            ClientBody::Settle => collector::on_last_watermark(ctx, from, request),
             ClientBody::Get { id } => read::on_get(ctx, from, request, &id),
             ClientBody::Watch(watch) => self.readers.on_watch(ctx, from, request, watch),
             ClientBody::Count(count) => {
@@ -327,9 +323,6 @@ impl Replica {
             PeerMessage::FetchReply(reply) => self.on_fetch_reply(from, reply),
             PeerMessage::NotHeld(key) => self.on_not_held(from, key),
             PeerMessage::Collected { id, until } => self.on_collected(from, &id, until),
-            PeerMessage::EndSession(end) => {
-                session::on_relayed_end(ctx, &mut self.collector, from, end);
-            }
             PeerMessage::Expired(id, hash) => {
                 self.expiries
                     .on_expired(ctx, &mut self.instances, from, &id, hash);
@@ -350,26 +343,20 @@ impl Replica {
     }
 
     fn on_client_disconnected(&mut self, client: ClientId) {
-        self.ctx.sessions.leave(client, self.ctx.now);
+        self.ctx.sessions.leave(client);
         self.readers.disconnect(client, self.ctx.now);
         self.ctx
             .deferred_for_version
             .drop_sender(Principal::Client(client));
         self.deferred_for_index.drop_session(client);
-        self.ctx.kernel.drop_reported_watermark(&client);
-        self.drop_sessions_later();
-    }
-
-    fn drop_sessions_later(&mut self) {
-        let at = self.ctx.now + self.ctx.options.limits.session_lingers;
-        self.ctx.effects.arm(Timer::Sessions, at);
+        collector::release_watermark(&mut self.ctx, &client);
+        let later = self.ctx.now + collector::LAST_WATERMARK_WAITS;
+        self.ctx.effects.arm(Timer::Sessions, later);
     }
 
     fn on_sessions_timer(&mut self) {
         self.readers.drop_abandoned_reservations();
-        if self.ctx.sessions.drop_dead(self.ctx.now) {
-            self.drop_sessions_later();
-        }
+        collector::drop_last_watermarks(&mut self.ctx);
     }
 
     fn on_disk_state(&mut self, disk: DiskState) {

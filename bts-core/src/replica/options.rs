@@ -74,10 +74,6 @@ pub struct Limits {
     pub window: usize,
     /// The decisions of one client key's takes may use as many bytes as a quota, but at least this many.
     pub takes_bytes_min: u64,
-    /// While this many open sessions of a client key are not connected, its new sessions get no first votes.
-    pub disconnected_sessions_per_client: usize,
-    /// How long a session counts as live after its last connection ended.
-    pub session_lingers: Span,
     /// Maximum number of contents that are added to a new index in one step.
     pub index_chunk: usize,
     /// Maximum number of matching versions that the replica examines for one read. Contested versions do not count.
@@ -105,8 +101,6 @@ impl Default for Limits {
             store_bytes: u64::MAX,
             window: limits::WINDOW_OF_TAKES,
             takes_bytes_min: limits::TAKES_BYTES_MIN,
-            disconnected_sessions_per_client: limits::DISCONNECTED_SESSIONS_PER_CLIENT_MAX,
-            session_lingers: Span::from_millis(limits::SESSION_LINGERS_MS),
             index_chunk: limits::INDEX_CHUNK,
             scanned_entries: limits::SCAN_MAX,
             page_entries: limits::PAGE_ENTRIES_MAX,

@@ -18,7 +18,7 @@ pub struct Charges {
     pub open_votes: usize,
     /// The open fetches that its requests have caused.
     pub fetches: usize,
-    /// Its live sessions.
+    /// Its sessions that are connected, or have just closed.
     pub sessions: usize,
 }
 
@@ -34,7 +34,7 @@ impl Replica {
                 + ctx.kernel.unsynced_bytes_of(&key),
             open_votes: self.instances.open_votes_of(&key),
             fetches: ctx.fetches.charged_to(&key),
-            sessions: ctx.sessions.live(key, ctx.now).len(),
+            sessions: ctx.sessions.count_of(key),
         }
     }
 

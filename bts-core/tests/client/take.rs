@@ -5,11 +5,10 @@ use bts_core::content::{Content, TakeRequest};
 use bts_core::ids::{RequestId, TakeNumber};
 use bts_core::message::{ClientBody, Refused, ReplyBody};
 
-use crate::harness::{Entry, Harness, payload_of, tuple};
+use crate::harness::{Entry, Harness, payload_of};
 use crate::reports::{
-    by_hash, empty, forbidden, found, found_entry, in_full, not_held, quota_full, removed, reserved,
+    by_hash, empty, forbidden, found, found_entry, in_full, not_held, removed, reserved,
 };
-use crate::steps::swap_for;
 
 /// Begins an `inp` that sends its take request for one of two candidates. Returns the other one as well.
 fn sent_take_of_one_of_two(harness: &mut Harness) -> (RequestId, Entry, Entry) {
@@ -148,7 +147,11 @@ fn take_is_repeated_soon_after_q_votes() {
 fn take_e6_ends_if_f_plus_1_replicas_forbid_it() {
     let (mut harness, _, request) = Harness::taking();
     harness.replies([3, 3], request, &forbidden());
-    harness.reply(2, request, ReplyBody::Refused(Refused::Starting));
+    harness.reply(
+        2,
+        request,
+        ReplyBody::Refused(Refused::Limit("busy".into())),
+    );
     harness.assert_pending();
     harness.reply(1, request, forbidden());
     assert!(matches!(
@@ -224,21 +227,6 @@ fn take_e4_requests_contain_the_settled_watermark() {
     assert_eq!(harness.settled_below(), TakeNumber(1));
 }
 
-/// Another process may end the session of a client that is cut off for long. The replicas then garbage-collect its decisions,
-/// so "removed" does not mean that the client lost.
-#[test]
-fn take_a5_removed_after_a_long_absence_does_not_mean_lost() {
-    for (away_ms, is_lost) in [(1_000, true), (40_000, false)] {
-        let (mut harness, entry, request) = Harness::taking();
-        harness.pass_ms(away_ms);
-        harness.replies(0..2, request, &removed(&entry));
-        match is_lost {
-            true => harness.assert_pending(),
-            false => assert_eq!(harness.outcome(), Outcome::Refused(Refused::SessionEnded)),
-        }
-    }
-}
-
 /// A take frees disk space, so it must not wait for the client's own swap of the same entry, which exceeds the quota.
 #[test]
 fn take_does_not_wait_for_a_swap_beyond_the_quota() {
@@ -250,26 +238,6 @@ fn take_does_not_wait_for_a_swap_beyond_the_quota() {
     assert_eq!(take.replacement, None);
     harness.replies(0..4, request, &ReplyBody::Voted);
     harness.assert_taken(&entry);
-}
-
-/// A swap waits for free quota for longer than replicas keep a silent session. The client was connected, so its session has not
-/// ended.
-#[test]
-fn take_a5_long_wait_for_free_quota_does_not_end_the_session() {
-    let mut harness = Harness::of_four();
-    let entry = harness.entry(1);
-    harness.take(true, swap_for(tuple(2)));
-    harness.answer_read(0..4, &entry);
-    let (swap, _, _) = harness.take_request();
-    harness.replies(0..4, swap, &quota_full());
-    for _ in 0..400 {
-        harness.pass_ms(100);
-        for sent in harness.sent() {
-            harness.reply(sent.to, sent.request, quota_full());
-        }
-    }
-    harness.replies(0..4, swap, &removed(&entry));
-    harness.assert_pending();
 }
 
 /// Replica 3 is faulty. It sends the entry with an invalid signature before the others send it. Replica 2 still gets the entry.

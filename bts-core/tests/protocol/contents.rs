@@ -43,13 +43,7 @@ fn signed_kinds_are_not_interchangeable() {
     let bad = Some(InvalidMessage::BadSignature(client.public()));
     let entry = codec::encode(&entry_payload(&client, 1));
     let take = codec::encode(&take_payload(&client, &id_in("a", client.public(), 1)));
-    let others = [
-        Kind::EndSession,
-        Kind::First,
-        Kind::Prepare,
-        Kind::Commit,
-        Kind::Promise,
-    ];
+    let others = [Kind::First, Kind::Prepare, Kind::Commit, Kind::Promise];
     for kind in others.into_iter().chain([Kind::Take]) {
         let signed = client.sign(kind, entry.clone());
         assert_eq!(cluster.verifier.entry(signed).err(), bad);

@@ -105,10 +105,6 @@ fn wire_hashes_golden_vectors() {
     let digest = |digest: Digest| digest.0.to_vec();
     let (entry, take) = (samples.entry(), samples.take());
     let cluster = samples.cluster();
-    let end = cluster
-        .verifier
-        .end(samples.end())
-        .expect("signed by its key");
     let order = order(&entry.id, &take.client, take.hash());
     let policy = cluster.configuration.policy().hash();
     let configuration = cluster.configuration.signing_context().configuration;
@@ -121,8 +117,6 @@ fn wire_hashes_golden_vectors() {
         ("payload.first", samples.first_vote().payload),
         ("leaf.entry", digest(entry.leaf())),
         ("leaf.take", digest(take.leaf())),
-        ("payload.end-session", samples.end().payload),
-        ("leaf.end-session", digest(end.leaf())),
         ("payload.take-key", key_take.signed().payload.clone()),
         ("payload.take-expiry", expiry.signed().payload.clone()),
         ("leaf.take-expiry", digest(expiry.leaf())),

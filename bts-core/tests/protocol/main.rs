@@ -15,7 +15,6 @@ mod reference;
 mod samples;
 mod samples_anti_entropy;
 mod samples_reconfiguration;
-mod samples_sessions;
 mod samples_spaces;
 mod signatures;
 mod signed_statements;

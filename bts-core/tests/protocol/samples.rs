@@ -227,7 +227,7 @@ impl Samples {
         let bodies = [
             self.reads(),
             self.writes(),
-            self.session_requests(),
+            vec![("request.settle", ClientBody::Settle)],
             self.key_requests(),
         ];
         let request = |(name, body)| {
@@ -315,7 +315,6 @@ impl Samples {
             .into_iter()
             .chain(self.take_replies())
             .chain(self.other_replies())
-            .chain(self.session_replies())
             .chain(self.key_replies());
         let request = RequestId(1000);
         bodies
@@ -386,7 +385,6 @@ impl Samples {
             ("reply.fetch-reply", fetched),
             ("reply.not-held", not_held),
             ("reply.refused", refused(limit)),
-            ("reply.refused-starting", refused(Refused::Starting)),
             ("reply.refused-disk-full", refused(disk_full)),
             ("reply.refused-excluded", refused(Refused::Excluded)),
             ("reply.report", ReplyBody::Report(Box::new(self.report()))),
@@ -471,7 +469,6 @@ impl Samples {
             ("peer.resume", PeerMessage::Resume { next: 70_000 }),
         ];
         messages.extend(self.anti_entropy());
-        messages.push(("peer.end-session", PeerMessage::EndSession(self.end())));
         messages.push(("peer.expired", PeerMessage::Expired(id(), self.hash())));
         let expiry = self.decision_of(&self.expiry_take());
         messages.push(("peer.decide-expiry", PeerMessage::Decide(expiry)));

@@ -7,7 +7,7 @@ use bts_core::consensus::certificate::{
     QuorumCertificate, SignedVote, Statement, VoteBatch, VoteKind,
 };
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{Attributes, Content, EndPayload, EntryPayload, NewTuple, TakeRequest};
+use bts_core::content::{Attributes, Content, EntryPayload, NewTuple, TakeRequest};
 use bts_core::crypto::batch;
 use bts_core::crypto::sign::{BatchSignature, Kind, SignedBytes, Signer, SigningContext};
 use bts_core::ids::{
@@ -173,12 +173,6 @@ impl ClientForge {
             replacement,
         };
         self.sign_take(&payload)
-    }
-
-    /// Signs the end of a session, even of another key.
-    pub fn end(&self, key: PublicKey, session: Session) -> SignedBytes {
-        let payload = codec::encode(&EndPayload { key, session });
-        self.signer.sign(Kind::EndSession, payload)
     }
 
     /// Signs a take request, even one that names another client.

@@ -9,7 +9,7 @@ use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use bts_core::content::{Attributes, Content, Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
-use bts_core::ids::{AbsenceCheckId, ContentHash, ReplicaId, RequestId, Session, VersionId};
+use bts_core::ids::{AbsenceCheckId, ContentHash, ReplicaId, RequestId, VersionId};
 use bts_core::message::{ClientBody, ReadMode, ReadRequest};
 use bts_core::time::{Span, Time};
 use bts_core::tuple::Tuple;
@@ -18,7 +18,7 @@ use super::forge::{self, ClientForge};
 use super::keys;
 use super::knowledge::Adversaries;
 use super::random_messages::RandomMessages;
-use crate::kit::constants::{invented_key, shared, trusted};
+use crate::kit::constants::{shared, trusted};
 use crate::kit::machine::{ClientMachine, track_connections};
 use crate::kit::messages::client_request;
 use crate::kit::messages::take_message;
@@ -96,7 +96,7 @@ impl MaliciousClient {
             13 => self.many_reads(ReadMode::In),
             14 => self.many_reads(ReadMode::Inp),
             15 => self.flood(),
-            16 => self.end_sessions(),
+            16 => self.for_some(ClientBody::Settle),
             _ => self.nonsense(),
         }
     }
@@ -286,43 +286,6 @@ impl MaliciousClient {
     fn flood(&mut self) -> Sent {
         let statement = self.replay();
         std::iter::repeat_n(statement, MANY).flatten().collect()
-    }
-
-    /// Ends the client's own session, a session of an invented client key, many sessions that never existed, or the session of
-    /// another client.
-    fn end_sessions(&mut self) -> Sent {
-        let (own, session) = (self.forge.public(), self.forge.session());
-        if self.rng.chance(300) {
-            return self.for_some(ClientBody::EndSession(self.forge.end(own, session)));
-        }
-        if self.rng.chance(300) {
-            let invented =
-                ClientForge::new(self.adversaries.configuration(), invented_key(), session);
-            return self.for_some(ClientBody::EndSession(
-                invented.end(invented.public(), session),
-            ));
-        }
-        if self.rng.chance(500) {
-            let ends = (0..MANY).flat_map(|_| {
-                let end = self.forge.end(own, Session(self.rng.number()));
-                self.for_some(ClientBody::EndSession(end))
-            });
-            return ends.collect();
-        }
-        let knowledge = self.adversaries.knowledge();
-        let takes: Vec<_> = knowledge
-            .takes
-            .values()
-            .map(|(_, take)| take.taker())
-            .collect();
-        drop(knowledge);
-        match self.rng.pick(&takes) {
-            Some(other) => {
-                let end = self.forge.end(other.key, other.session);
-                self.for_all(ClientBody::EndSession(end))
-            }
-            None => self.for_all(ClientBody::Sessions),
-        }
     }
 
     fn nonsense(&mut self) -> Sent {

@@ -98,8 +98,6 @@ fn edit_reply(misbehavior: &Misbehavior, context: &mut LiarContext, mut reply: R
                 let statuses = candidates.iter_mut().map(|c| (&c.id, &mut c.status));
                 statuses.for_each(|(id, status)| falsify(context, id, status));
             }
-            // Claims that live sessions are not live.
-            ReplyBody::Sessions { live, not_live } => not_live.append(live),
             body @ ReplyBody::Removed { .. } => *body = ReplyBody::Won,
             _ => {}
         }
@@ -157,7 +155,6 @@ fn garble_peer(context: &mut LiarContext, mut message: PeerMessage) -> PeerMessa
             }
         }
         PeerMessage::Relay { entry } => flip(context, &mut entry.payload),
-        PeerMessage::EndSession(end) => flip(context, &mut end.payload),
         PeerMessage::Promise { promise, .. } => flip(context, &mut promise.payload),
         PeerMessage::Propose(proposal) => {
             if let Some(promise) = proposal.promises.first_mut() {

@@ -75,7 +75,7 @@ pub fn extra_messages(
 /// Claims that a request was executed.
 fn false_ack(to: ClientId, request: &ClientRequest) -> Vec<Outgoing> {
     let body = match &request.body {
-        ClientBody::Out { .. } | ClientBody::WriteBack { .. } | ClientBody::EndSession(_) => {
+        ClientBody::Out { .. } | ClientBody::WriteBack { .. } | ClientBody::Settle => {
             ReplyBody::Ack
         }
         ClientBody::Take(_) => ReplyBody::Won,

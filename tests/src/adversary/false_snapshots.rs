@@ -195,10 +195,9 @@ fn tombstone(id: &VersionId) -> Record {
 /// Changes one bit in a signed record.
 fn forge(record: &mut Record, rng: &mut Rng) {
     let bytes = match record {
-        Record::Entry(signed, _)
-        | Record::FirstVote(signed)
-        | Record::Promise(signed, _)
-        | Record::Ended(signed) => &mut signed.payload,
+        Record::Entry(signed, _) | Record::FirstVote(signed) | Record::Promise(signed, _) => {
+            &mut signed.payload
+        }
         Record::CommitVote(certificate, _) => &mut certificate.payload,
         Record::Decided(decision) => &mut decision.certificate.payload,
         Record::PrepareVote(..)

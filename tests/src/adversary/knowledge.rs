@@ -168,7 +168,7 @@ impl Knowledge {
                 self.learn_promise(configuration, signed);
             }
             Part::Decision(decision) => self.learn_decision(decision),
-            Part::Entry(_) | Part::Take(_) | Part::Promise(_) | Part::End(_) | Part::Votes(_) => {}
+            Part::Entry(_) | Part::Take(_) | Part::Promise(_) | Part::Votes(_) => {}
         }
     }
 

@@ -112,7 +112,6 @@ fn picks(salt: u64, kind: &str) -> bool {
         "new_events" => "changed".into(),
         "new_match" => "push".into(),
         "removal_hint" => "dropped".into(),
-        "session_list" => "sessions told".into(),
         "write_back" => "write-back".into(),
         other => other.replace('_', " "),
     };

@@ -22,7 +22,6 @@ pub mod restarts;
 mod rights;
 pub mod scenario;
 mod secrets;
-mod sessions;
 mod steps;
 mod votes;
 mod waiting;
@@ -48,7 +47,6 @@ pub fn all() -> impl Iterator<Item = &'static Schedule> {
         reads::ALL,
         restarts::ALL,
         progress::ALL,
-        sessions::ALL,
         votes::ALL,
         keys::ALL,
         waiting::ALL,

@@ -34,8 +34,6 @@ pub fn replica(bytes: &[u8]) {
         open_votes_per_client: LIMIT,
         waiting_bytes_per_client: LIMIT * 2000,
         stored_bytes_per_client: 4096,
-        disconnected_sessions_per_client: LIMIT,
-        session_lingers: Span::from_millis(20),
         index_chunk: 2,
         journal_removals: 1,
         ..Limits::default()

@@ -198,7 +198,7 @@ impl Fixture {
 /// Returns a record of any type, usually about a known entry. Its signatures may be invalid.
 fn invented(random: &mut RandomMessages<'_>) -> Option<Record> {
     let id = &random.id()?;
-    Some(match random.rng.below(11) {
+    Some(match random.rng.below(10) {
         0 => Record::Entry(random.entry()?, None),
         1 => Record::FirstVote(random.take(id)?.1),
         2 => Record::Promise(random.promise(id)?, random.takes(id)),
@@ -206,11 +206,10 @@ fn invented(random: &mut RandomMessages<'_>) -> Option<Record> {
         4 => Record::CommitVote(random.certificate(id)?, random.take(id)?.1),
         5 => Record::Decided(random.decision(id)?),
         6 => tombstones(random, id),
-        7..=9 => {
+        _ => {
             let (key, session) = (random.client()?.public(), Session(random.number(4)));
             Record::Settled(ClientId { key, session }, TakeNumber(random.number(5)))
         }
-        _ => Record::Ended(random.session_end()?),
     })
 }
 

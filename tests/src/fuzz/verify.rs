@@ -102,7 +102,7 @@ pub fn verify(bytes: &[u8]) {
         let claim = Claim {
             keys,
             verifier: Verifier::new(Arc::clone(&keys.configuration)),
-            kind: rng.index(8),
+            kind: rng.index(7),
             sign: rng.once_in(2),
             key: rng.byte(),
         };
@@ -127,8 +127,7 @@ impl Claim<'_> {
             3 => self.votes(bytes),
             4 => self.certificate(bytes),
             5 => self.decision(bytes),
-            6 => self.content(bytes),
-            _ => self.end(bytes),
+            _ => self.content(bytes),
         }
     }
 
@@ -164,15 +163,6 @@ impl Claim<'_> {
             assert_eq!(take.client, take.signer());
             let again = self.verifier.take(take.signed().clone());
             assert_eq!(again.map(|again| again.hash()), Ok(take.hash()));
-        }
-    }
-
-    fn end(&self, bytes: &[u8]) {
-        let end = self.read(bytes, |keys, rng, signed| {
-            keys.sign(rng, Kind::EndSession, signed);
-        });
-        if let Some(Ok(end)) = end.map(|signed| self.verifier.end(signed)) {
-            assert_eq!(end.key, end.signer());
         }
     }
 

@@ -2,17 +2,11 @@
 //! that the simulator derives from the seed.
 
 use bts_core::ids::SpaceName;
-use ed25519_dalek::SigningKey;
 
 /// The first key number of the final clients, which write and take tuples at the end of a run.
 pub const FINAL_CLIENTS: usize = 2_000_000;
 /// The first key number of malicious clients.
 pub const MALICIOUS: usize = 1_000_000;
-
-/// Returns a private key that belongs to no client. Malicious clients sign with it.
-pub fn invented_key() -> SigningKey {
-    SigningKey::from_bytes(&[0xf6; 32])
-}
 
 /// Minimum time for which a random run keeps a crashed replica down, in microseconds. It suffices for all nodes to learn that the
 /// old connections have ended.

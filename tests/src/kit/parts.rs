@@ -18,8 +18,6 @@ pub enum Part<'a> {
     Take(&'a mut SignedBytes),
     /// A signed promise.
     Promise(&'a mut SignedBytes),
-    /// The signed end of a session.
-    End(&'a mut SignedBytes),
     /// Votes under one signature.
     Votes(&'a mut VoteBatch),
     /// A decision. Its take request is visited as a part of its own.
@@ -67,7 +65,6 @@ impl HasParts for ClientRequest {
                 see(Part::Take(&mut request.take));
                 request.content.iter_mut().for_each(|it| it.visit_mut(see));
             }
-            ClientBody::EndSession(end) => see(Part::End(end)),
             ClientBody::Read(_)
             | ClientBody::StillEmpty { .. }
             | ClientBody::Fetch { .. }
@@ -79,7 +76,7 @@ impl HasParts for ClientRequest {
             | ClientBody::List { .. }
             | ClientBody::Count(_)
             | ClientBody::Spaces { .. }
-            | ClientBody::Sessions => {}
+            | ClientBody::Settle => {}
         }
     }
 }
@@ -115,8 +112,7 @@ impl HasParts for ReplyBody {
             | Self::Removed { .. }
             | Self::NotHeld { .. }
             | Self::Refused(_)
-            | Self::Report(_)
-            | Self::Sessions { .. } => {}
+            | Self::Report(_) => {}
         }
     }
 }
@@ -136,7 +132,6 @@ impl HasParts for PeerMessage {
             Self::Votes(votes) => see(Part::Votes(votes)),
             Self::Decide(decision) => decision.visit_mut(see),
             Self::Relay { entry } => see(Part::Entry(entry)),
-            Self::EndSession(end) => see(Part::End(end)),
             Self::FetchReply(FetchReply::Content(_, content)) => content.visit_mut(see),
             Self::FetchReply(FetchReply::Take(take)) => see(Part::Take(take)),
             Self::Applied { .. }

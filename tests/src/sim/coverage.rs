@@ -49,7 +49,6 @@ pub const REQUIRED: &[&str] = &[
     "empty since: maybe matched",
     "empty since: unknown check",
     "empty since: nothing",
-    "end_session",
     "fast decision",
     "fetch",
     "fetch of a take request",
@@ -102,15 +101,11 @@ pub const REQUIRED: &[&str] = &[
     "watch resumed",
     "resume",
     "entry collected",
-    "session ended",
-    "sessions",
-    "session_list",
+    "settle",
     "settled",
     "settled, but kept",
     "still_empty",
     "stream resumes",
-    "take after the end of its session",
-    "too many sessions",
     "voted",
     "votes",
     "waiting operation cancelled",
@@ -300,10 +295,6 @@ impl Coverage {
                 Since::MaybeMatched => "empty since: maybe matched",
                 Since::UnknownCheck => "empty since: unknown check",
             }),
-            ReplyBody::Refused(Refused::TooManySessions) => self.mark("too many sessions"),
-            ReplyBody::Refused(Refused::SessionEnded) => {
-                self.mark("take after the end of its session");
-            }
             _ => {}
         }
     }

@@ -94,7 +94,7 @@ impl Invocation {
             | Outcome::Counted(_)
             | Outcome::Spaces(..)
             | Outcome::Inspected(_)
-            | Outcome::Ended
+            | Outcome::Settled
             | Outcome::Malformed(_)
             | Outcome::Cancelled => Answer::Nothing,
         }
@@ -165,7 +165,7 @@ pub(super) fn describe(op: Op, swap_results: &SwapResults) -> (SpaceName, Call, 
         | Op::Count { .. }
         | Op::Spaces { .. }
         | Op::Inspect
-        | Op::End { .. } => (
+        | Op::Settle => (
             SpaceName::new("-").expect("a valid name"),
             Call::Ghost,
             false,

@@ -50,7 +50,7 @@ mod operations;
 mod phases;
 mod power;
 mod secrets;
-mod session_ends;
+mod successors;
 mod timing;
 mod trace_format;
 mod wal_writes;

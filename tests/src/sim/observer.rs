@@ -4,7 +4,6 @@
 //! * A correct replica never gives contradicting votes.
 //! * No crash loses the record of a vote or promise that a correct replica has sent.
 //! * No correct node is accused of a fault.
-//! * A client cannot make a correct replica store the end of a session of an invented client key.
 //! * No take request is decided that the policy forbids.
 //! * A correct replica shows clients only tuples that they may read.
 
@@ -24,9 +23,7 @@ use bts_core::tuple::Tuple;
 
 use super::coverage::Coverage;
 use super::secrets::Secrets;
-use super::setup::public;
 use crate::check::history::{Moment, Operation, TupleVersion};
-use crate::kit::constants::invented_key;
 use crate::kit::node::{Envelope, Node};
 use crate::kit::parts::{self, Mark, Part};
 
@@ -64,9 +61,6 @@ pub struct Observer {
     votes: BTreeMap<(ReplicaId, VoteKind, VersionId, Ballot), TakeHash>,
     /// The promises that correct replicas sent.
     promised: HashSet<Mark>,
-    /// The public half of [`invented_key`], until a faulty replica sends an end that is signed with it. Correct replicas store such
-    /// an end if the policy admits all client keys.
-    invented: Option<PublicKey>,
     violations: Vec<String>,
 }
 
@@ -87,7 +81,6 @@ impl Observer {
             decided: BTreeMap::new(),
             votes: BTreeMap::new(),
             promised: HashSet::new(),
-            invented: Some(public(&invented_key())),
             violations: Vec::new(),
         }
     }
@@ -162,10 +155,7 @@ impl Observer {
             Part::Promise(promise) if correct => {
                 self.promised.insert(parts::mark(promise));
             }
-            Part::End(end) if !correct && matches!(from, Node::Replica(_)) => {
-                self.invented.take_if(|invented| *invented == end.signer);
-            }
-            Part::Decision(_) | Part::Promise(_) | Part::End(_) => {}
+            Part::Decision(_) | Part::Promise(_) => {}
         });
     }
 
@@ -198,11 +188,6 @@ impl Observer {
                 Record::FirstVote(take) => self.on_take(moment, take),
                 Record::Collected(..) => self.coverage.mark("entry collected"),
                 Record::Settled(..) => self.coverage.mark("settled, but kept"),
-                Record::Ended(end) if Some(end.signer) == self.invented => {
-                    let what = format!("{id} stores the end of a session of an invented key");
-                    self.violations.push(what);
-                }
-                Record::Ended(_) => self.coverage.mark("session ended"),
                 Record::Expired(..) => {}
                 Record::Entry(..)
                 | Record::Promise(..)
@@ -238,7 +223,6 @@ impl Observer {
                 | Record::Decided(_)
                 | Record::Collected(..)
                 | Record::Settled(..)
-                | Record::Ended(_)
                 | Record::Expired(..) => false,
             };
             if was_sent {

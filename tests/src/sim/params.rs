@@ -59,7 +59,7 @@ pub struct RunParams {
     /// How the replicas start, if the cluster is new.
     pub first_start: Option<FirstStart>,
     /// How often a client's process is replaced by a new one with the same client key. Runs with phases replace none. If this is
-    /// not 0, the sessions of all correct clients end at the end of the run.
+    /// not 0, all correct clients that still run close at the end of the run.
     pub successors: u64,
     /// Whether clients also use keys, TTLs and watches.
     pub has_keys: bool,
@@ -248,10 +248,8 @@ impl RunParams {
     }
 
     fn draw_successors(&mut self, rng: &mut Rng) {
-        self.setup.limits.session_lingers = Span::from_millis(rng.below(300));
         if rng.chance(SUCCESSORS_PER_MILLE) {
             self.successors = rng.between(1, 5);
-            self.setup.limits.disconnected_sessions_per_client = rng.between(1, 3) as usize;
         }
     }
 

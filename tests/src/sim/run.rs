@@ -110,7 +110,7 @@ impl Run {
         let left = self.drain();
         self.converge();
         if self.params.successors > 0 {
-            self.end_sessions();
+            self.close_clients();
         }
         self.world.collect_violations();
         if self.world.violations().is_empty() {

@@ -5,7 +5,7 @@ use std::fmt::{self, Display};
 use bts_core::codec;
 use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteBatch, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::{Decision, EndPayload, EntryPayload, TakeRequest};
+use bts_core::content::{Decision, EntryPayload, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::message::{Candidate, ClientBody, FetchReply, PeerMessage, ReplyBody, VersionStatus};
 
@@ -39,7 +39,6 @@ fn body(body: &ClientBody) -> String {
         ClientBody::RemovalHint { id } => format!("removal hint {id}"),
         ClientBody::Cancel { waiter } => format!("cancel {waiter}"),
         ClientBody::List { template, .. } => format!("list {}", short_template(template)),
-        ClientBody::EndSession(end) => end_of(end),
         other => format!("{other:?}"),
     }
 }
@@ -62,9 +61,6 @@ fn reply_body(body: &ReplyBody) -> String {
         ReplyBody::NotHeld { id, hash } => format!("not-held {id} {hash}"),
         ReplyBody::Refused(why) => format!("refused {why:?}"),
         ReplyBody::Page { candidates, .. } => format!("page of {}", candidates.len()),
-        ReplyBody::Sessions { live, not_live } => {
-            format!("sessions: live {}, not_live {}", list(live), list(not_live))
-        }
         other => format!("{other:?}"),
     }
 }
@@ -96,7 +92,6 @@ fn peer(message: &PeerMessage) -> String {
             )
         }
         PeerMessage::Relay { entry } => format!("relay {}", entry_of(entry)),
-        PeerMessage::EndSession(end) => end_of(end),
         PeerMessage::Fetch(key) => format!("fetch {key:?}"),
         PeerMessage::FetchReply(what) => fetch_reply(what),
         PeerMessage::NotHeld(key) => format!("not-held {key:?}"),
@@ -113,13 +108,6 @@ fn peer(message: &PeerMessage) -> String {
             let upto = answer.upto.as_ref().map(ToString::to_string);
             format!("range contents up to {upto:?}: {count:?}")
         }
-    }
-}
-
-fn end_of(signed: &SignedBytes) -> String {
-    match codec::decode_payload::<EndPayload>(&signed.payload) {
-        Ok(end) => format!("end session {}", end.session()),
-        Err(_) => "end of garbage".to_owned(),
     }
 }
 

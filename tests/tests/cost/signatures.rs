@@ -11,7 +11,7 @@ use bts_tests::kit::parts::{self, HasParts, Part};
 pub(crate) fn collect(message: &(impl HasParts + Clone), into: &mut BTreeSet<[u8; 64]>) {
     let mut add = |signature| _ = into.insert(signature);
     parts::visit(message, &mut |part| match part {
-        Part::Entry(signed) | Part::Take(signed) | Part::Promise(signed) | Part::End(signed) => {
+        Part::Entry(signed) | Part::Take(signed) | Part::Promise(signed) => {
             add(signed.signature.of_root)
         }
         Part::Votes(batch) => add(batch.signature),

@@ -40,7 +40,7 @@ const HOSTILE: [u8; 3] = [11, 12, 13];
 
 /// Memory that does not grow with the number of requests: a node of each empty map, and the buffers of one step.
 const FIXED_BYTES: i64 = 72 << 10;
-/// Memory of an open fetch or of a live session.
+/// Memory of an open fetch or of a session.
 const SMALL_BYTES: u64 = 1 << 10;
 /// Memory of an undecided take request, for each time that it counts. A recovery holds it once for each promise and proposal.
 const UNDECIDED_BYTES: u64 = 48 << 10;
@@ -176,7 +176,7 @@ impl Run {
         );
     }
 
-    /// Takes all tuples of the hostile clients, ends their sessions, and lets much time pass.
+    /// Takes all tuples of the hostile clients, settles their take requests, and lets much time pass.
     fn clean_up(&mut self) {
         let (cluster, honest) = (&mut self.cluster, self.honest.id().key);
         let check = |cluster: &Cluster| self.bounds.check(cluster);
@@ -203,7 +203,7 @@ impl Run {
         self.honest.send(cluster, ClientBody::Inspect);
         for _ in 0..12 {
             // A take request of a client that has left can still win.
-            self.attack.end_sessions(cluster);
+            self.attack.settle_all(cluster);
             cluster.run_for(Span::from_millis(200), check);
             cluster.now = cluster.now + Span::from_millis(INDEX_UNUSED_MS);
         }

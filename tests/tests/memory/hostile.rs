@@ -192,18 +192,21 @@ impl Attack {
         }
     }
 
-    /// Lets each client connect, end the sessions of its key that have won a kept decision, and leave.
-    pub(crate) fn end_sessions(&mut self, cluster: &mut Cluster) {
+    /// Lets each hostile session that has won a kept decision connect, settle all its take requests, and leave.
+    pub(crate) fn settle_all(&self, cluster: &mut Cluster) {
         let winners = cluster.replicas.iter().flat_map(|it| it.replica.kept());
         let winners: BTreeSet<_> = winners.map(|(_, winner)| winner).collect();
-        for client in &mut self.clients {
-            client.connect(cluster);
-            let key = client.forge.public();
-            for winner in winners.iter().filter(|it| it.key == key) {
-                let end = client.forge.end(key, winner.session);
-                client.send(cluster, ClientBody::EndSession(end));
-            }
+        for client in &self.clients {
             client.disconnect(cluster);
+            for winner in winners.iter().filter(|it| it.key == client.forge.public()) {
+                let mut session = Client {
+                    forge: client.forge.in_session(winner.session),
+                    counter: u64::MAX - 1,
+                };
+                session.connect(cluster);
+                session.send(cluster, ClientBody::Settle);
+                session.disconnect(cluster);
+            }
         }
     }
 
@@ -310,10 +313,9 @@ impl Attack {
     }
 
     fn reconnect(&mut self, cluster: &mut Cluster, who: usize, is_new: bool) {
-        let ClientId { key, session } = self.clients[who].id();
+        let session = self.clients[who].forge.session();
         if is_new && self.style.settles {
-            let end = self.clients[who].forge.end(key, session);
-            self.send(cluster, who, ClientBody::EndSession(end));
+            self.send(cluster, who, ClientBody::Settle);
         }
         let client = &mut self.clients[who];
         client.disconnect(cluster);
@@ -343,7 +345,7 @@ impl Attack {
             0 => ClientBody::Fetch { id, hash },
             1 => ClientBody::Get { id },
             2 => ClientBody::Inspect,
-            3 => ClientBody::Sessions,
+            3 => ClientBody::Settle,
             5 => ClientBody::Spaces { after: None },
             4 => ClientBody::StillEmpty {
                 check: self.rng.pick(&self.checks).copied().unwrap_or_default(),

@@ -1,9 +1,9 @@
 //! Clients that crash after each step of an `in` and of a swap, and in the middle of an `out`.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use bts_client::template;
-use bts_core::counters;
 use bts_core::message::{ClientBody, ReplyBody};
 use bts_core::tuple::Tuple;
 use bts_tests::check::history::Call;
@@ -155,34 +155,25 @@ async fn clients_that_crash_in_an_out_write_all_or_nothing() {
     workers.finish().await;
 }
 
-/// a client that has taken something ends its session when it closes.
+/// a client that closes right after a take leaves no decision.
 #[tokio::test]
-async fn clients_r69_end_their_session_when_they_close() {
+async fn clients_r64_leave_no_decision_when_they_close() {
     let cluster = Cluster::start(NODE, Deployment::new(4, 1, 2), &[]).await;
-    for (number, takes, ended) in [(1, false, 0), (1, true, 3)] {
-        let client = cluster
-            .deployment()
-            .connect(number)
-            .await
-            .expect("a quorum");
-        let space = client.space("jobs").expect("a valid name");
-        space.out(("job", 1u64)).await.expect("written");
-        if takes {
-            let (_, number) = space.take(template!["job", ?u64]).await.expect("taken");
-            assert_eq!(number, 1);
-        }
-        client.close().await;
-        let mut scripted = cluster.scripted_client().await;
-        let mut knowing = 0;
-        for replica in cluster.correct() {
+    let client = cluster.deployment().connect(1).await.expect("a quorum");
+    let space = client.space("jobs").expect("a valid name");
+    space.out(("job", 1u64)).await.expect("written");
+    space.take(template!["job", ?u64]).await.expect("taken");
+    client.close().await;
+    let mut scripted = cluster.scripted_client().await;
+    let deadline = Instant::now() + Duration::from_secs(60);
+    for replica in cluster.correct() {
+        loop {
             let report = scripted.report(replica).await;
-            let is_it =
-                |(what, count): &&(String, u64)| what == counters::SESSION_ENDED && *count > 0;
-            knowing += report.counters.iter().filter(is_it).count();
+            if (report.entries, report.kept_decisions) == (0, 0) {
+                break;
+            }
+            assert!(Instant::now() < deadline, "{replica} keeps the decision");
+            tokio::time::sleep(Duration::from_millis(20)).await;
         }
-        assert!(
-            knowing >= ended && (ended > 0 || knowing == 0),
-            "{knowing} replicas know of the end"
-        );
     }
 }

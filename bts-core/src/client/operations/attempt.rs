@@ -2,7 +2,6 @@
 //! replies. It stops when it knows the decision, or when `f+1` replicas refuse the request permanently. It never stops after a
 //! timeout, because its request may still win.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::client::contents::UnverifiedContent;
@@ -12,14 +11,10 @@ use crate::client::timer::{Backoff, Wake};
 use crate::content::{Content, HeldContent, TakeRequest};
 use crate::crypto::sign::{Kind, SignedBytes};
 use crate::ids::{ContentHash, ReplicaId, ReplicaSet, RequestId, VersionId};
-use crate::limits::SESSION_LINGERS_MS;
 use crate::message::{ClientBody, Refused, ReplyBody, TakeMessage};
 use crate::time::{Span, Time};
 use crate::verified::Verified;
 
-/// After this time without replies from `q` replicas, the client assumes that another client with the same client key may have
-/// ended its session. Other clients wait twice as long before they end a session.
-const SESSION_SUSPECT_AFTER: Span = Span::from_millis(SESSION_LINGERS_MS / 2);
 /// Initial time after which the client repeats its take request, in case the outcome got lost. The time doubles with each
 /// repetition.
 const RETRY_INTERVAL: Span = Span::from_millis(200);
@@ -41,8 +36,7 @@ pub(super) struct Attempt {
     /// Replicas that have refused the take request temporarily.
     postponed_by: ReplicaSet,
     retry: Backoff,
-    /// When each replica last replied.
-    replied_at: BTreeMap<ReplicaId, Time>,
+    replied: ReplicaSet,
 }
 
 /// The result of an attempt.
@@ -54,8 +48,7 @@ pub(super) enum AttemptOutcome {
         at_once: bool,
     },
     Lost,
-    /// `f+1` replicas refuse the take request, or another client may have ended the session. If the reason is `SessionEnded`, the
-    /// request may have won.
+    /// `f+1` replicas refuse the take request.
     Refused(Refused),
 }
 
@@ -108,7 +101,7 @@ impl Attempt {
             refusals: Refusals::default(),
             postponed_by: ReplicaSet::default(),
             retry: Backoff::starting(retry_at, RETRY_INTERVAL.doubled(1)),
-            replied_at: BTreeMap::new(),
+            replied: ReplicaSet::default(),
         }
     }
 
@@ -150,8 +143,7 @@ impl Attempt {
         body: ReplyBody,
     ) -> Option<AttemptOutcome> {
         let size = step.size();
-        let may_be_ended = self.may_have_lost_session(step);
-        self.replied_at.insert(from, step.now);
+        self.replied.insert(from);
         if temporary_refusal(&body).is_some()
             && self.postponed_by.insert(from)
             && self.postponed_by.len() == size.weak_quorum()
@@ -181,16 +173,7 @@ impl Attempt {
             ReplyBody::Removed { id } if id == self.take.id => {
                 self.lost.insert(from);
                 let is_removed = self.lost.len() >= size.weak_quorum();
-                // Replicas also say "removed" if this request won and they have garbage-collected the decision. That happens only
-                // if another client has ended this session while this client was unreachable.
-                is_removed.then_some(match may_be_ended {
-                    true => AttemptOutcome::Refused(Refused::SessionEnded),
-                    false => AttemptOutcome::Lost,
-                })
-            }
-            ReplyBody::Refused(Refused::TooManySessions) => {
-                step.end_crashed_sessions();
-                None
+                is_removed.then_some(AttemptOutcome::Lost)
             }
             ReplyBody::Refused(refused) => {
                 let reason = self.refusals.count(from, refused, size);
@@ -214,19 +197,12 @@ impl Attempt {
         self.retry = Backoff::starting(due_at, RETRY_INTERVAL);
     }
 
-    /// Returns whether this client may have been unreachable for so long that another client has ended its session.
-    fn may_have_lost_session(&self, step: &Step<'_>) -> bool {
-        let is_recent = |at: &&Time| step.now.since(**at) < SESSION_SUSPECT_AFTER;
-        let recent = self.replied_at.values().filter(is_recent).count();
-        step.now.since(self.began) >= SESSION_SUSPECT_AFTER && recent < step.size().quorum()
-    }
-
     /// Repeats the take request if it is due.
     pub(super) fn advance(&mut self, step: &mut Step<'_>, wake: &mut Wake) {
         self.retry.postpone(self.began + step.timeout());
         if self.retry.fires(step.now, step.timeout()) {
             // The client repeats the request to the others anyway.
-            step.ask_again(self.request, self.replied_at.keys().copied());
+            step.ask_again(self.request, self.replied.iter());
         }
         wake.at(self.retry.due_at());
     }

@@ -4,12 +4,12 @@ mod absent;
 mod attempt;
 mod compare_and_swap;
 mod count;
-mod end;
 mod get;
 mod inspect;
 mod list;
 mod out;
 mod read;
+mod settle;
 mod spaces;
 mod take;
 mod take_prefetch;
@@ -21,7 +21,7 @@ mod watch_tally;
 use std::fmt::Debug;
 
 use crate::client::op::{Op, Outcome, WatchEvent};
-use crate::client::step::{Shared, Step};
+use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::crypto::sign::SignedBytes;
 use crate::ids::ReplicaId;
@@ -29,12 +29,12 @@ use crate::invalid::Malformed;
 use crate::message::{Candidate, CountRequest, Reply, WatchRequest};
 use compare_and_swap::CompareAndSwap;
 use count::Count;
-use end::EndSessions;
 use get::Get;
 use inspect::Inspect;
 use list::List;
 use out::Out;
 use read::Read;
+use settle::Settle;
 use spaces::Spaces;
 use take::Take;
 use turn::Turn;
@@ -72,9 +72,6 @@ pub(super) trait Operation: Debug + Send {
 
     /// Notes that the caller has consumed this many further events.
     fn on_consumed(&mut self, _: usize) {}
-
-    /// Runs once after the operation has ended, for whatever reason.
-    fn on_finished(&self, _: &mut Shared) {}
 }
 
 /// The result of cancelling an operation.
@@ -124,7 +121,7 @@ pub(super) fn begin(step: &mut Step<'_>, op: Op) -> Result<Box<dyn Operation>, M
         }
         Op::Spaces { after } => Box::new(Spaces::begin(step, after)),
         Op::Inspect => Box::new(Inspect::begin(step)),
-        Op::End { own } => Box::new(EndSessions::begin(step, own)),
+        Op::Settle => Box::new(Settle::begin(step)),
         Op::Get { id } => Box::new(Get::begin(step, id)),
         Op::Turn {
             id,

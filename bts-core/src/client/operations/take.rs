@@ -139,9 +139,6 @@ impl Take {
                 self.reading.candidates.drop_removed(step, id);
             }
             AttemptOutcome::Lost => self.reading.candidates.drop_removed(step, id),
-            AttemptOutcome::Refused(Refused::SessionEnded) if !self.is_cancelled => {
-                return self.finish(step, Outcome::Refused(Refused::SessionEnded));
-            }
             AttemptOutcome::Refused(refused) => {
                 self.refused.insert(id.clone(), refused);
             }

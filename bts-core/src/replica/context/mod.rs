@@ -1,6 +1,6 @@
 //! The context that each handler of the replica receives. It contains only what several components need:
 //!
-//! - facts: the options, the time, the connected peers, the live sessions (`sessions.rs`), the disk (`capacity.rs`), and the
+//! - facts: the options, the time, the connected peers, the sessions (`sessions.rs`), the disk (`capacity.rs`), and the
 //!   load (`backlog.rs`);
 //! - the kernel, which holds the durable state and sends all messages, and the derived state;
 //! - effects: timers, counters and events, also for rejected messages (`rejections.rs`);
@@ -76,7 +76,7 @@ impl Context {
             deferred_for_version: DeferredForVersion::default(),
             urgent: Vec::new(),
             connected: ReplicaSet::default(),
-            sessions: Sessions::new(options.limits.session_lingers),
+            sessions: Sessions::default(),
             disk: DiskState::default(),
             backlog: Backlog::default(),
             rejections: Rejections::default(),

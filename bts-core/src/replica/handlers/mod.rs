@@ -5,5 +5,4 @@ pub(super) mod fetch;
 mod out;
 pub(super) mod read;
 mod removal;
-pub(super) mod session;
 mod take;

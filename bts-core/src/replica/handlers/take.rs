@@ -1,7 +1,6 @@
 //! Handles the take requests of clients, and gives first votes (R-4.3a).
 
 use super::out::is_forbidden;
-use super::session::check_session;
 use crate::content::{Content, ContentProof, TakeRequest};
 use crate::counters;
 use crate::ids::{ClientId, RequestId, TakeNumber, VersionId};
@@ -98,15 +97,7 @@ impl Replica {
             .map(|it| self.store_content_of(from, &take, it))
             .transpose()?;
         if self.ctx.state().is_removed(&take.id) {
-            // Replicas garbage-collect the decisions of an ended session, so the client may have won. `Removed` would wrongly tell
-            // it that another client took the version.
-            let is_collected = self.ctx.state().kept(&take.id).is_none();
-            return Err(
-                match is_collected && take.taker() == from && self.ctx.state().has_ended(&from) {
-                    true => Refused::SessionEnded.into(),
-                    false => NoVote::Removed(take),
-                },
-            );
+            return Err(NoVote::Removed(take));
         }
         if !self.ctx.kernel.is_votable(&take) {
             return Err(match self.ctx.state().undecided_before(&take.id) {
@@ -193,9 +184,6 @@ fn check_limits(
 ) -> Option<Refused> {
     if ctx.state().acceptor(&take.id).first() == Some(take.hash()) {
         return None;
-    }
-    if let Some(refusal) = check_session(ctx, take.taker()) {
-        return Some(refusal);
     }
     let limits = &ctx.options.limits;
     let settled = ctx.kernel.reported_watermark(&take.taker());

@@ -36,10 +36,10 @@ use std::sync::Arc;
 
 use super::options::Options;
 use crate::configuration::Configuration;
-use crate::content::{EndPayload, HeldContent};
+use crate::content::HeldContent;
 use crate::crypto::sign::Signer;
 use crate::ids::{ClientId, PublicKey, ReplicaId, ReplicaSet, TakeNumber};
-use crate::verified::{Verified, Verifier};
+use crate::verified::Verifier;
 
 pub(crate) use collect::WaitsFor;
 pub(crate) use expiry::ExpiryStep;
@@ -112,11 +112,6 @@ impl Kernel {
         observer: &mut dyn Observer,
     ) {
         self.log_observed(&Mutation::Entry(content, copy_quota_of), observer);
-    }
-
-    /// Stores the end of a session.
-    pub(crate) fn end_session(&mut self, end: Verified<EndPayload>) {
-        self.log(&Mutation::Ended(end));
     }
 
     /// Logs and applies a mutation that concerns no observer.

@@ -6,9 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use crate::consensus::promise::SignedPromise;
-use crate::content::{
-    ContentProof, DecidedTake, Decision, EndPayload, HeldContent, PreparedTake, TakeRequest,
-};
+use crate::content::{ContentProof, DecidedTake, Decision, HeldContent, PreparedTake, TakeRequest};
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{Ballot, ClientId, ContentHash, PublicKey, TakeHash, TakeNumber, VersionId};
 use crate::invalid::InvalidMessage;
@@ -35,8 +33,6 @@ pub enum Record {
     Collected(CreatorSession, Vec<(u64, u64)>),
     /// All take requests of the session below this number are settled.
     Settled(ClientId, TakeNumber),
-    /// A session ended.
-    Ended(SignedBytes),
     /// The replica announced that this content has expired.
     Expired(VersionId, ContentHash),
 }
@@ -52,7 +48,7 @@ impl Record {
             Self::Promise(_, takes) => takes.iter().map(of).sum(),
             Self::Decided(decision) => of(&decision.take),
             Self::Collected(_, ranges) => size_of_val(ranges.as_slice()),
-            Self::PrepareVote(..) | Self::Settled(..) | Self::Ended(_) | Self::Expired(..) => 0,
+            Self::PrepareVote(..) | Self::Settled(..) | Self::Expired(..) => 0,
         }
     }
 }
@@ -69,7 +65,6 @@ pub(super) enum Mutation {
     Decided(Arc<DecidedTake>),
     Collected(CreatorSession, Vec<(u64, u64)>),
     Settled(ClientId, TakeNumber),
-    Ended(Verified<EndPayload>),
     Expired(VersionId, ContentHash),
 }
 
@@ -96,7 +91,6 @@ impl Mutation {
             Record::Decided(decision) => Self::Decided(own.decision(decision)?),
             Record::Collected(session, ranges) => Self::Collected(session, ranges),
             Record::Settled(client, number) => Self::Settled(client, number),
-            Record::Ended(end) => Self::Ended(own.end(end)?),
             Record::Expired(id, hash) => Self::Expired(id, hash),
         })
     }
@@ -121,7 +115,6 @@ impl Mutation {
             | Self::Decided(_)
             | Self::Collected(..)
             | Self::Settled(..)
-            | Self::Ended(_)
             | Self::Expired(..) => return None,
         };
         Some((kind, statement))
@@ -149,7 +142,6 @@ impl Mutation {
             Self::Decided(decided) => Record::Decided(decided.to_wire()),
             Self::Collected(session, ranges) => Record::Collected(session.clone(), ranges.clone()),
             Self::Settled(client, number) => Record::Settled(*client, *number),
-            Self::Ended(end) => Record::Ended(end.signed().clone()),
             Self::Expired(id, hash) => Record::Expired(id.clone(), *hash),
         }
     }

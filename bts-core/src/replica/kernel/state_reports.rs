@@ -7,7 +7,7 @@ use super::outbox::{Outgoing, ReplyTo};
 use super::record::Mutation;
 use super::voting::FirstVotableTake;
 use crate::content::{Content, HeldContent};
-use crate::ids::{ClientId, ContentHash, Lsn, ReplicaId, ReplicaSet, TakeHash, VersionId};
+use crate::ids::{ContentHash, Lsn, ReplicaId, ReplicaSet, TakeHash, VersionId};
 use crate::message::{Disclosed, PeerMessage, ReplyBody};
 
 impl Kernel {
@@ -59,10 +59,9 @@ impl Kernel {
         true
     }
 
-    /// Acknowledges the end of a session.
-    pub(crate) fn acknowledge_end(&mut self, to: ReplyTo, session: &ClientId) {
-        let has_ended = self.state.has_ended(session);
-        assert!(has_ended, "only a stored end is acknowledged");
+    /// Acknowledges the last watermark of a session. Logs it first if a kept decision needs it.
+    pub(crate) fn acknowledge_watermark(&mut self, to: ReplyTo) {
+        self.log_watermark(to.0);
         self.reply(to, ReplyBody::Ack);
     }
 

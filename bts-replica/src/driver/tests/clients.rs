@@ -2,7 +2,10 @@
 
 use std::time::Duration;
 
-use bts_core::ids::{ClientId, PublicKey, RequestId, Session, TakeNumber};
+use bts_core::content::Content;
+use bts_core::ids::{
+    ClientId, PublicKey, RequestId, Seq, Session, SpaceName, TakeNumber, VersionId,
+};
 use bts_core::message::{ClientBody, ClientRequest};
 use bts_link::{Authenticated, Dialer, LinkLimits, Listener};
 
@@ -50,8 +53,11 @@ async fn driver_ignores_the_late_end_of_a_replaced_connection() {
 #[tokio::test]
 async fn driver_r73_charges_a_relayed_request_for_all_replicas() {
     let (mut driver, trace) = driver(StoreFault::Never);
+    let space = SpaceName::new("jobs").expect("a valid name");
+    let id = VersionId::written(space, CLIENT.key, CLIENT.session, Seq(0));
+    let content = Content::Signed(empty_entry());
     for (seed, body) in [
-        (1, ClientBody::EndSession(empty_entry())),
+        (1, ClientBody::WriteBack { id, content }),
         (2, ClientBody::Inspect),
     ] {
         let key = PublicKey([seed; 32]);
@@ -70,7 +76,7 @@ async fn driver_r73_charges_a_relayed_request_for_all_replicas() {
     (0..6).for_each(|_| driver.on_arrivals());
     let trace = trace.lock().expect("not poisoned");
     let count = |name| trace.iter().filter(|it| *it == name).count();
-    assert_eq!((count("end_session"), count("inspect")), (4, 8));
+    assert_eq!((count("write_back"), count("inspect")), (4, 8));
 }
 
 /// Returns the replica's end of a new connection, the client's end, and what keeps them open.

@@ -75,8 +75,7 @@ pub fn span_name(body: &ClientBody) -> Option<&'static str> {
         | ClientBody::Inspect
         | ClientBody::RemovalHint { .. }
         | ClientBody::Cancel { .. }
-        | ClientBody::EndSession(_)
-        | ClientBody::Sessions => None,
+        | ClientBody::Settle => None,
         _ => Some(body.name()),
     }
 }

@@ -107,7 +107,7 @@ async fn serve(
         tokio::select! {
             biased;
             Some(ended) = sessions.join_next() => match ended {
-                Ok(Err(error @ Error::SessionEnded)) => return Err(error.into()),
+                Ok(Err(error @ Error::Excluded)) => return Err(error.into()),
                 Ok(Err(error)) => eprintln!("a session failed: {error}"),
                 Ok(Ok(())) | Err(_) => {}
             },

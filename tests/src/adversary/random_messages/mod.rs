@@ -50,7 +50,7 @@ impl<'a> RandomMessages<'a> {
     /// Returns a random message from a replica to a peer.
     pub(crate) fn peer_message(&mut self) -> Option<PeerMessage> {
         let id = self.id()?;
-        Some(match self.kind(15, 18) {
+        Some(match self.kind(15, 17) {
             0 | 1 => PeerMessage::Promise {
                 promise: self.promise(&id)?,
                 takes: self.takes(&id),
@@ -94,8 +94,7 @@ impl<'a> RandomMessages<'a> {
                 },
                 id,
             },
-            15 => PeerMessage::EndSession(self.session_end()?),
-            16 => PeerMessage::Clock {
+            15 => PeerMessage::Clock {
                 now_ms: self.number(4),
             },
             _ => PeerMessage::Expired(id.clone(), self.hash(&id)?),
@@ -105,7 +104,7 @@ impl<'a> RandomMessages<'a> {
     /// Returns a random reply to a client.
     pub(crate) fn reply(&mut self) -> Option<ReplyBody> {
         let id = self.id()?;
-        Some(match self.kind(12, 20) {
+        Some(match self.kind(12, 19) {
             0 => ReplyBody::Ack,
             1 | 2 => self.found(),
             3 | 4 => ReplyBody::EmptySince {
@@ -128,14 +127,13 @@ impl<'a> RandomMessages<'a> {
             11 => ReplyBody::Refused(self.refusal()),
             12 => ReplyBody::Report(Box::default()),
             13 => self.page(),
-            14 => self.sessions(),
-            15 => self.current(&id),
-            16 => {
+            14 => self.current(&id),
+            15 => {
                 let from = self.rng.once_in(2).then(|| self.cursor());
                 self.journal(from)
             }
-            17 => ReplyBody::NewEvents,
-            18 => self.spaces(),
+            16 => ReplyBody::NewEvents,
+            17 => self.spaces(),
             _ => self.counts(),
         })
     }
@@ -143,7 +141,7 @@ impl<'a> RandomMessages<'a> {
     /// Returns a random request of a client.
     pub(crate) fn request(&mut self) -> Option<ClientBody> {
         let id = self.id()?;
-        Some(match self.kind(10, 19) {
+        Some(match self.kind(10, 18) {
             0 => ClientBody::Out {
                 entry: self.entry()?,
             },
@@ -176,12 +174,11 @@ impl<'a> RandomMessages<'a> {
                 template: self.template(),
                 after: self.page_position(),
             },
-            12 => ClientBody::EndSession(self.session_end()?),
-            13 => ClientBody::Sessions,
-            14 => ClientBody::Get { id },
-            15 => ClientBody::Get { id: self.key_id() },
-            16 => ClientBody::Watch(self.watch()),
-            17 => ClientBody::Spaces {
+            12 => ClientBody::Settle,
+            13 => ClientBody::Get { id },
+            14 => ClientBody::Get { id: self.key_id() },
+            15 => ClientBody::Watch(self.watch()),
+            16 => ClientBody::Spaces {
                 after: self.rng.once_in(2).then(|| self.space()),
             },
             _ => ClientBody::Count(self.count()),

@@ -445,16 +445,13 @@ impl RandomMessages<'_> {
 
     pub(super) fn refusal(&mut self) -> Refused {
         let why = "because".to_owned();
-        match self.kind(7, 9) {
+        match self.kind(5, 6) {
             0 => Refused::Limit(why),
             1 => Refused::Forbidden(why),
             2 => Refused::Malformed(why),
-            3 => Refused::SessionEnded,
-            4 => Refused::Starting,
-            5 => Refused::DiskFull(why),
-            6 => Refused::Forged(why),
-            7 => Refused::Excluded,
-            _ => Refused::TooManySessions,
+            3 => Refused::DiskFull(why),
+            4 => Refused::Forged(why),
+            _ => Refused::Excluded,
         }
     }
 }

@@ -31,7 +31,7 @@ impl RandomMessages<'_> {
         let is_negative = self.rng.once_in(3);
         Some(match request.clone() {
             ClientBody::WriteBack { id, .. } if is_negative => ReplyBody::Removed { id },
-            ClientBody::Out { .. } | ClientBody::WriteBack { .. } | ClientBody::EndSession(_) => {
+            ClientBody::Out { .. } | ClientBody::WriteBack { .. } | ClientBody::Settle => {
                 ReplyBody::Ack
             }
             ClientBody::Read(_) => self.found(),
@@ -54,7 +54,6 @@ impl RandomMessages<'_> {
             ClientBody::List { .. } => self.page(),
             ClientBody::Count(_) => self.counts(),
             ClientBody::Spaces { .. } => self.spaces(),
-            ClientBody::Sessions => self.sessions(),
             ClientBody::Get { id } => self.current(&id),
             ClientBody::Watch(watch) => self.journal(watch.cursor),
             ClientBody::RemovalHint { .. } | ClientBody::Cancel { .. } => self.reply()?,
@@ -252,18 +251,6 @@ impl RandomMessages<'_> {
         if let Some(byte) = bytes.get_mut(self.rng.index(bytes.len())) {
             *byte ^= self.rng.byte() | 1;
         }
-    }
-
-    /// Returns the end of a session. Another client key may have signed it.
-    pub(crate) fn session_end(&mut self) -> Option<SignedBytes> {
-        let (signer, client) = (self.client()?, self.client()?);
-        Some(signer.end(client.public(), Session(self.number(4))))
-    }
-
-    pub(super) fn sessions(&mut self) -> ReplyBody {
-        let mut some = || self.one_or_several(|random| Some(Session(random.number(4))));
-        let (live, not_live) = (some(), some());
-        ReplyBody::Sessions { live, not_live }
     }
 
     pub(super) fn page(&mut self) -> ReplyBody {

@@ -67,6 +67,13 @@ impl DurableState {
         self.removed.has_won(winner)
     }
 
+    /// Returns the sessions whose take requests have this replica's first vote in an undecided instance.
+    pub(crate) fn undecided_takers(&self) -> BTreeSet<ClientId> {
+        let voted = self.acceptors.keys();
+        let takes = voted.filter_map(|id| self.acceptors.get(id)?.first.as_ref());
+        takes.map(|take| take.taker()).collect()
+    }
+
     /// Returns whether the replacement of a swap is present. Then the decision is needed as its proof.
     pub(in crate::replica::kernel) fn is_replacement_present(&self, swap: &VersionId) -> bool {
         self.present.version_of(swap) == Some(swap.next().version())
@@ -104,12 +111,7 @@ impl DurableState {
             return;
         };
         self.discard(vec![record]);
-        let winner = decided.take().taker();
         observer.on_decision_collected(&decided);
-        if !self.removed.has_won(&winner) {
-            let idle = self.session_ends.on_last_collected(winner);
-            self.discard(idle.into_iter().collect());
-        }
     }
 
     pub(super) fn apply_tombstones(

@@ -4,7 +4,6 @@
 mod gc;
 mod removed;
 mod replay;
-mod sessions;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -28,7 +27,6 @@ use crate::verified::Verified;
 pub(crate) use removed::Kept;
 use removed::Removed;
 pub(crate) use replay::VerifiedRecord;
-use sessions::SessionEnds;
 
 /// The replica's promises and votes in the instance of a version.
 #[derive(Debug, Default)]
@@ -57,7 +55,6 @@ pub(crate) struct DurableState {
     expired: IdMap<BTreeMap<ContentHash, Lsn>>,
     /// For each session, the number below which its take requests are settled, and the record that says so.
     settled: BTreeMap<ClientId, (TakeNumber, Lsn)>,
-    session_ends: SessionEnds,
     obsolete: Vec<Lsn>,
 }
 
@@ -101,7 +98,6 @@ impl DurableState {
                     .get_or_insert_with(id, BTreeMap::new)
                     .insert(*hash, lsn);
             }
-            Mutation::Ended(end) => self.end_session(lsn, end.session()),
         }
     }
 
@@ -323,17 +319,10 @@ impl DurableState {
             observer.on_indirect_removal(lsn);
         }
         self.remove_present(lsn, id, observer);
-        self.keep(decided, lsn);
+        self.removed.keep(decided, lsn);
         observer.on_decision_kept(decided);
         if let Some(replacement) = decided.replacement() {
             self.insert(&replacement, lsn, None, observer);
-        }
-    }
-
-    fn keep(&mut self, decided: &Arc<DecidedTake>, lsn: Lsn) {
-        self.removed.keep(decided, lsn);
-        if !decided.take().is_expiry() {
-            self.session_ends.on_kept(decided.take().taker());
         }
     }
 

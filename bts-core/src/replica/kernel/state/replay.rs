@@ -7,13 +7,13 @@ use std::sync::Arc;
 use super::{DurableState, Observer};
 use crate::consensus::acceptor::Acceptor;
 use crate::consensus::certificate::Statement;
-use crate::content::{DecidedTake, EndPayload};
+use crate::content::DecidedTake;
 use crate::ids::{Lsn, PublicKey, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::replica::kernel::present::EntryToInsert;
 use crate::replica::kernel::record::{Mutation, Record};
 use crate::tombstones::CreatorSession;
-use crate::verified::{Verified, Verifier};
+use crate::verified::Verifier;
 
 /// A record that a [`Verifier`] has accepted.
 #[derive(Debug)]
@@ -53,13 +53,6 @@ impl VerifiedRecord {
     pub(crate) fn decision(&self) -> Option<&DecidedTake> {
         match self.mutation()? {
             Mutation::Decided(decided) => Some(decided),
-            _ => None,
-        }
-    }
-
-    pub(crate) fn end_of_session(&self) -> Option<&Verified<EndPayload>> {
-        match self.mutation()? {
-            Mutation::Ended(end) => Some(end),
             _ => None,
         }
     }
@@ -143,10 +136,9 @@ impl DurableState {
             }
             Mutation::Decided(decided) => self.undecided(decided.id()).map(|_| ReplayAction::Apply),
             Mutation::Expired(id, hash) if !self.holds(id, hash) => Ok(ReplayAction::Skip),
-            Mutation::Expired(..)
-            | Mutation::Collected(..)
-            | Mutation::Settled(..)
-            | Mutation::Ended(_) => Ok(ReplayAction::Apply),
+            Mutation::Expired(..) | Mutation::Collected(..) | Mutation::Settled(..) => {
+                Ok(ReplayAction::Apply)
+            }
         }
     }
 

@@ -1,6 +1,6 @@
-//! Ends of sessions. Some clients end their session, and some crash. *Successors*, new processes with the same client key,
-//! replace these clients and end the sessions of crashed ones. After all sessions of correct clients have ended, no correct replica
-//! may keep a decision that such a session won, except the proof of a key's present version.
+//! Some clients close, and some crash. *Successors*, new processes with the same client key, replace them. At the end, all running
+//! clients send their last watermarks. Then no correct replica may keep a decision that one of them won, except the proof
+//! of a key's present version.
 
 use std::collections::BTreeSet;
 
@@ -55,73 +55,39 @@ impl Run {
         }
     }
 
-    /// Ends all sessions of correct clients. Other processes with the same client key end those of crashed clients. Then checks
-    /// that the replicas collect the decisions that these clients won.
-    pub(super) fn end_sessions(&mut self) {
-        let keys: BTreeSet<_> = self.world.correct_keys().collect();
-        let (connected_replicas, wanted) = (self.connected_replicas(), keys.clone());
+    /// Lets the correct clients that run send their last watermarks. Checks that the replicas collect the decisions that they won.
+    pub(super) fn close_clients(&mut self) {
+        let connected_replicas = self.connected_replicas();
         let end_us = self.world.now_us() + TIMEOUT_US;
-        let clients: Vec<_> = keys
-            .iter()
-            .filter_map(|key| self.client_with(*key))
-            .collect();
-        for client_with in &clients {
-            self.end(*client_with, false);
-        }
-        for number in self.world.living() {
-            self.end(number, true);
-        }
         while self.world.violations().is_empty() {
-            let kept = self.world.kept_of(&connected_replicas, &wanted);
+            // Repeated, because a cancelled take may end late, and its client would close only then.
+            for client in self.world.living() {
+                self.settle(client);
+            }
+            let kept = self.world.kept_of_living(&connected_replicas);
             if kept.is_empty() {
                 return self.world.observer.coverage.mark("all decisions collected");
             }
             if self.world.now_us() > end_us {
                 let kept = kept.join("\n    ");
                 let what =
-                    format!("decisions are kept although their sessions have ended\n    {kept}");
+                    format!("decisions are kept although their clients have closed\n    {kept}");
                 return self.world.violation(what);
             }
             self.world.run_for(POLL_INTERVAL_US);
-            // A replica may apply a decision late, and then needs to hear again that the session has ended.
-            for key in &keys {
-                if let Some(client_with) = self.client_with(*key) {
-                    self.end(client_with, false);
-                }
-            }
         }
     }
 
-    fn end(&mut self, client: usize, own: bool) {
-        let handle = self.world.invoke(client, Op::End { own });
-        self.require("sessions end", move |world| {
+    fn settle(&mut self, client: usize) {
+        let handle = self.world.invoke(client, Op::Settle);
+        self.require("clients close", move |world| {
             world.outcome(handle).is_some() || !world.is_alive(Node::Client(client))
         });
-    }
-
-    /// Returns a running client with this client key, and starts one if there is none. Returns `None` if the policy excludes it.
-    fn client_with(&mut self, key: PublicKey) -> Option<usize> {
-        // The take requests of an excluded client count as settled, although nobody ends its sessions.
-        if !self.world.configuration.policy().admits(&key) {
-            return None;
-        }
-        let living = self.world.holder_of(&key);
-        living.or_else(|| {
-            let dead = self
-                .world
-                .clients
-                .iter()
-                .position(|n| n.identity.key == key)?;
-            let session = Session(2 * SESSION + self.next_number());
-            let successor = self.world.add_sibling(dead, session);
-            self.connect_new_client(successor);
-            Some(successor)
-        })
     }
 }
 
 impl Succession {
-    /// Stops the running process of the client key, with or without ending its session, and starts a successor later.
+    /// Stops the running process of the client key, with or without its last watermark, and starts a successor later.
     fn follow(mut self, world: &mut World) {
         let key = world.clients[self.client].identity.key;
         if self.is_over(world) {
@@ -131,13 +97,13 @@ impl Succession {
             let is_busy = world.unfinished().any(|open| open.client == holder);
             let is_idle = world.clients[holder].machine.is_idle();
             if !is_busy && is_idle && self.rng.chance(700) {
-                let end = world.invoke(holder, Op::End { own: true });
+                let end = world.invoke(holder, Op::Settle);
                 let at_most_us = self.rng.below(60_000);
                 world.after(at_most_us, move |world| {
                     if world.outcome(end).is_some() {
                         world.observer.coverage.mark("client closed");
                     }
-                    // Clients that still run after the faults have ended are needed: `end_sessions` ends their sessions.
+                    // Clients that still run after the faults have ended are needed: `close_clients` closes them.
                     if !world.is_healing() {
                         world.crash_client(holder);
                     }
@@ -180,11 +146,6 @@ impl Succession {
 }
 
 impl World {
-    fn correct_keys(&self) -> impl Iterator<Item = PublicKey> {
-        let correct = self.clients.iter().filter(|node| node.correct);
-        correct.map(|node| node.identity.key)
-    }
-
     /// Returns the correct clients that run.
     fn living(&self) -> Vec<usize> {
         let clients = self.clients.iter().enumerate();
@@ -210,21 +171,25 @@ impl World {
         self.add_client_of(key, session)
     }
 
-    /// Describes the decisions that these replicas keep and that these client keys won.
-    fn kept_of(&self, ids: &[ReplicaId], keys: &BTreeSet<PublicKey>) -> Vec<String> {
+    /// Describes the decisions that these replicas keep and that a running correct client or an excluded one won.
+    fn kept_of_living(&self, ids: &[ReplicaId]) -> Vec<String> {
+        let policy = self.configuration.policy();
+        let correct = self.clients.iter().filter(|node| node.correct);
+        let settled = correct.filter(|node| node.alive || !policy.admits(&node.identity.key));
+        let settled: BTreeSet<_> = settled.map(|node| node.identity).collect();
         let nodes = ids
             .iter()
             .filter_map(|id| Some((id, self.replicas.get(id)?)));
         let kept =
             nodes.flat_map(|(id, node)| node.machine.kept().into_iter().map(move |k| (id, k)));
-        let of_keys = kept.filter(|(_, (_, winner))| keys.contains(&winner.key));
+        let needless = kept.filter(|(_, (_, winner))| settled.contains(winner));
         // The decision that wrote the present version of a key is its proof.
-        let of_keys = of_keys.filter(|(_, (entry, _))| {
+        let needless = needless.filter(|(_, (entry, _))| {
             !entry.is_key() || self.observer.decided_on(&entry.next()).is_some()
         });
         let line = |(id, (entry, winner)): (&ReplicaId, (_, ClientId))| {
             format!("{id} keeps the decision that {winner} took {entry}")
         };
-        of_keys.map(line).collect()
+        needless.map(line).collect()
     }
 }
