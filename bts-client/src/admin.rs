@@ -25,7 +25,7 @@ use bts_core::configuration::Allow;
 use bts_core::crypto::sign::Signer;
 use bts_core::hash::Digest;
 use bts_core::quorum::{ClusterSize, reached_by};
-use bts_core::reconfiguration::{ChangeReply, ChangeRequest, InvalidChange};
+use bts_core::reconfiguration::{Cause, ChangeReply, ChangeRequest, InvalidChange, SignedChange};
 use bts_core::verified::Verifier;
 use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::toml_file::FileError;
@@ -34,7 +34,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-pub use bts_core::reconfiguration::ConfigurationChange;
+pub use bts_core::reconfiguration::{ConfigurationChange, Selection};
 
 use crate::config::{Config, OPERATION_TIMEOUT};
 use crate::driver::connection::printable;
@@ -135,11 +135,7 @@ impl Operator {
                 matches!(reply, ChangeReply::Serving { .. } | ChangeReply::Stopped(_))
             };
             match operator
-                .poll_all(
-                    operator.status(),
-                    operator.connect_timeout,
-                    (needed, is_known),
-                )
+                .poll_all(None, operator.connect_timeout, (needed, is_known))
                 .await?
             {
                 Polled::Enough(mut replies) => {
@@ -195,12 +191,8 @@ impl Operator {
             None => {
                 let is_pending = |reply: &ChangeReply| matches!(reply, ChangeReply::Serving { .. });
                 let enough = (self.size().all_but_f(), is_pending);
-                self.poll_all(
-                    ChangeRequest::Approve(Box::new(approved)),
-                    self.change_timeout,
-                    enough,
-                )
-                .await?
+                self.poll_all(Some(&approved), self.change_timeout, enough)
+                    .await?
             }
         };
         match polled {
@@ -240,7 +232,7 @@ impl Operator {
             let answers = |reply: &ChangeReply| !matches!(reply, ChangeReply::Refused(_));
             let to = (&identity, replicas.as_slice());
             match self
-                .poll(to, self.status(), self.connect_timeout, (needed, answers))
+                .poll(to, None, self.connect_timeout, (needed, answers))
                 .await?
             {
                 Polled::Enough(_) => {}
@@ -254,10 +246,7 @@ impl Operator {
     async fn wait_until_serving(&mut self) -> Result<ApprovalOutcome, AdminError> {
         let is_serving = |reply: &ChangeReply| matches!(reply, ChangeReply::Serving { .. });
         let enough = (self.size().all_but_f(), is_serving);
-        match self
-            .poll_all(self.status(), self.change_timeout, enough)
-            .await?
-        {
+        match self.poll_all(None, self.change_timeout, enough).await? {
             Polled::Enough(_) | Polled::Ended(_) => Ok(ApprovalOutcome::Done),
             Polled::TimedOut(unanswered) => Err(AdminError::Incomplete(unanswered)),
         }
@@ -265,28 +254,49 @@ impl Operator {
 
     async fn poll_all(
         &mut self,
-        request: ChangeRequest,
+        approved: Option<&SignedChange>,
         timeout: Duration,
         enough: (usize, impl Fn(&ChangeReply) -> bool),
     ) -> Result<Polled, AdminError> {
         let replicas: Vec<_> = self.cluster.replicas().map(|(_, it)| it.clone()).collect();
         self.poll(
             (&self.identity.clone(), &replicas),
-            request,
+            approved,
             timeout,
             enough,
         )
         .await
     }
 
-    /// Repeats a request until `needed` replicas give the expected reply, or one proves that the configuration has ended.
+    /// Sends an approval, or else asks for the status, until `needed` replicas give the expected reply, or one proves that a change
+    /// has ended the configuration. Follows renewals.
     async fn poll(
+        &mut self,
+        to: (&LocalIdentity, &[ReplicaInfo]),
+        approved: Option<&SignedChange>,
+        timeout: Duration,
+        (needed, is_expected): (usize, impl Fn(&ChangeReply) -> bool),
+    ) -> Result<Polled, AdminError> {
+        loop {
+            let current = self.cluster.configuration().id();
+            let request = approved.map_or(ChangeRequest::Status(current), |approved| {
+                ChangeRequest::Approve(current, Box::new(Cause::Change(approved.clone())))
+            });
+            let polled = self.poll_generation(to, request, timeout, (needed, &is_expected));
+            if let Some(polled) = polled.await? {
+                return Ok(polled);
+            }
+        }
+    }
+
+    /// Repeats a request in the current generation. Returns `None` if a renewal has ended it.
+    async fn poll_generation(
         &mut self,
         (identity, replicas): (&LocalIdentity, &[ReplicaInfo]),
         request: ChangeRequest,
         timeout: Duration,
         (needed, is_expected): (usize, impl Fn(&ChangeReply) -> bool),
-    ) -> Result<Polled, AdminError> {
+    ) -> Result<Option<Polled>, AdminError> {
         let (sender, mut received) = mpsc::channel(1);
         let (mut tasks, mut replies) = (JoinSet::new(), Replies::new());
         for replica in replicas {
@@ -320,18 +330,14 @@ impl Operator {
                     {
                         self.identity = self.identity.clone().also_trusting(&next);
                         self.cluster = next;
-                        return Ok(Polled::Ended(transition.change().hash()));
+                        return Ok(transition.change().map(|it| Polled::Ended(it.hash())));
                     }
                     replies.insert(name, reply);
                 }
-                _ if count >= needed => return Ok(Polled::Enough(replies)),
-                _ => return Ok(Polled::TimedOut(Unanswered::of(replies, is_expected))),
+                _ if count >= needed => return Ok(Some(Polled::Enough(replies))),
+                _ => return Ok(Some(Polled::TimedOut(Unanswered::of(replies, is_expected)))),
             }
         }
-    }
-
-    fn status(&self) -> ChangeRequest {
-        ChangeRequest::Status(self.cluster.configuration().hash())
     }
 
     fn size(&self) -> ClusterSize {

@@ -297,6 +297,11 @@ impl Shared {
     }
 
     /// Returns the name in the client's certificate.
+    /// Returns the number of the latest generation that the client knows.
+    pub(crate) fn generation(&self) -> u64 {
+        self.cluster().configuration().generation().number
+    }
+
     pub(crate) fn name(&self) -> &str {
         &self.config.identity().name
     }
@@ -417,6 +422,7 @@ pub(crate) fn public_key_in(names: &BTreeMap<String, PublicKey>, text: &str) -> 
 fn refusal_error(refused: &Refused) -> Error {
     let reason = printable(&refused.to_string());
     match refused {
+        Refused::TooOld => Error::Forgotten,
         Refused::Excluded => Error::Excluded,
         Refused::Malformed(_) | Refused::Forged(_) => Error::Malformed(reason),
         _ => Error::Refused { reason },

@@ -202,6 +202,7 @@ impl Entries {
     pub(crate) async fn get(&self, id: VersionId) -> Result<KeyVersion, Error> {
         match self.run(Op::Get { id }).await? {
             Outcome::Current(current) => Ok(current),
+            Outcome::Dropped(last) => Err(Error::Dropped { last }),
             other => unexpected(&other),
         }
     }

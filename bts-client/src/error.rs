@@ -59,6 +59,14 @@ pub enum Error {
         "the operators have excluded this client key from the cluster; operations that had begun may have taken effect"
     )]
     Excluded,
+    /// The client was cut off for so long that the replicas may have forgotten the operation. It may have taken effect.
+    #[error(
+        "this client was cut off for so long that the replicas no longer know the outcome; the operation may have taken effect"
+    )]
+    Forgotten,
+    /// The operators have dropped the values of a log from the requested index up to and including `last`.
+    #[error("the operators have dropped these records, up to index {last}: use another name")]
+    Dropped { last: u64 },
     /// The tuple or template breaks a rule of the protocol. The operation had no effect.
     #[error("malformed: {0}")]
     Malformed(String),
@@ -130,8 +138,9 @@ impl Error {
             Self::NoQuorum { effect, .. }
             | Self::Timeout { effect, .. }
             | Self::ClosedDuringOperation(effect) => *effect,
-            Self::Excluded => Effect::Possible,
+            Self::Forgotten | Self::Excluded => Effect::Possible,
             Self::Refused { .. }
+            | Self::Dropped { .. }
             | Self::Malformed(_)
             | Self::NotATuple(_)
             | Self::WrongType { .. }

@@ -9,6 +9,7 @@ use thiserror::Error;
 
 use crate::codec;
 use crate::crypto::sign::SigningContext;
+use crate::generation::Generation;
 use crate::hash::{Digest, Domain, FileId, Hasher};
 use crate::ids::{ClusterId, PublicKey, ReplicaId, SpaceName};
 use crate::quorum::{ClusterSize, ClusterSizeError};
@@ -143,22 +144,31 @@ pub struct ReplicaInfo {
     pub key: PublicKey,
 }
 
-/// The hashes that identify the initial state of a configuration.
+/// The beginning of a generation, with the hashes that identify its initial state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Genesis {
+    pub generation: Generation,
     /// Root of the Merkle tree over the decisions of earlier configurations.
     pub decisions_root: Digest,
     /// The file of the initial state: the records with which each replica begins its write-ahead log.
     pub state: FileId,
 }
 
-/// The configuration of a cluster.
+/// Names a configuration. The generation lets a replica answer a process whose configuration it no longer knows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ConfigurationId {
+    pub generation: u64,
+    pub hash: Digest,
+}
+
+/// The configuration of a cluster, in one generation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Configuration {
     size: ClusterSize,
     replicas: Vec<PublicKey>,
     by_key: BTreeMap<PublicKey, ReplicaId>,
     policy: Policy,
+    terms: Digest,
     context: SigningContext,
     number: u64,
     genesis: Option<Genesis>,
@@ -196,24 +206,49 @@ impl Configuration {
                 });
             }
         }
-        let encoded = codec::encode(&(number, &replicas, faults, policy.hash(), genesis));
-        let configuration = Hasher::new(Domain::Configuration).part(&encoded).finish();
+        let encoded = codec::encode(&(number, &replicas, faults, policy.hash()));
+        let terms = Hasher::new(Domain::Configuration).part(&encoded).finish();
         let context = SigningContext {
             cluster,
-            configuration,
+            configuration: hash_of(terms, genesis),
         };
         Ok(Self {
             size,
             replicas,
             by_key,
             policy,
+            terms,
             context,
             number,
             genesis,
         })
     }
 
-    /// Returns how many configurations the cluster had before this one.
+    /// Returns the same replicas, `f` and policy in another generation.
+    #[must_use]
+    pub fn renewed(&self, genesis: Option<Genesis>) -> Self {
+        let mut renewed = self.clone();
+        (renewed.genesis, renewed.context.configuration) = (genesis, hash_of(self.terms, genesis));
+        renewed
+    }
+
+    pub fn generation(&self) -> Generation {
+        self.genesis.map(|it| it.generation).unwrap_or_default()
+    }
+
+    pub fn id(&self) -> ConfigurationId {
+        ConfigurationId {
+            generation: self.generation().number,
+            hash: self.hash(),
+        }
+    }
+
+    /// Returns the hash of what operators have chosen: the number, the replicas, `f` and the policy. Renewals do not change it.
+    pub fn terms(&self) -> Digest {
+        self.terms
+    }
+
+    /// Returns how many changes operators have made before this configuration.
     pub fn number(&self) -> u64 {
         self.number
     }
@@ -275,4 +310,9 @@ impl Configuration {
         let is_operator = self.policy().operators.contains(client);
         is_operator || about == client || self.replica_of(about).is_some()
     }
+}
+
+fn hash_of(terms: Digest, genesis: Option<Genesis>) -> Digest {
+    let hasher = Hasher::new(Domain::Configuration).part(&terms.0);
+    hasher.part(&codec::encode(&genesis)).finish()
 }

@@ -39,6 +39,11 @@ pub struct Patch {
 }
 
 impl Expiry {
+    /// Returns whether the content expires within minutes, and independently of wall clocks, as leases do.
+    pub(crate) fn is_short(&self) -> bool {
+        self.parent.is_none() && Span::from_millis(self.ttl_ms) <= CLOCK_SKEW_MAX
+    }
+
     /// Returns the remaining TTL of a content that is stored or replayed now. `wall_clock` is the time since 1970. Without the wall
     /// clock, each restart would extend a long TTL.
     pub fn remaining(&self, wall_clock: Span) -> Span {

@@ -37,6 +37,8 @@ pub enum InvalidMessage {
     VoterTwice(ReplicaId),
     #[error("the proof from an earlier configuration is invalid")]
     NotInherited,
+    #[error("the message names generation {0}, which is neither the current nor the previous one")]
+    NotRecent(u64),
     #[error("a part of the message belongs to another version or ballot")]
     WrongInstance,
     #[error("a proposal needs the promises of exactly n-f different replicas")]

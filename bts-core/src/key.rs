@@ -1,4 +1,4 @@
-//! Keys and logs. A key is an entry whose id follows from its name. Its version 0 exists before anybody writes
+//! Keys and logs. A key is an entry whose id follows from its name. Its first version exists before anybody writes
 //! it, and every write is a swap. So the first write needs consensus, like all later ones.
 
 use crate::attributes::Attributes;
@@ -8,7 +8,7 @@ use crate::invalid::Malformed;
 use crate::template::{Pattern, Template};
 use crate::tuple::{Field, Tuple};
 
-/// The hash by which a take request names version 0 of a key, which has no content.
+/// The hash by which a take request names the first version of a key, which has no content.
 pub const UNWRITTEN: ContentHash = ContentHash(Digest([0; 32]));
 
 /// The beginning of the names that only one client key may write.
@@ -77,11 +77,6 @@ pub fn template(name: &str) -> Template {
         Pattern::Any,
         Pattern::Any,
     ])
-}
-
-/// Returns whether this is version 0 of a key.
-pub fn is_unwritten(id: &VersionId) -> bool {
-    id.version() == 0 && id.is_key()
 }
 
 /// Returns version 0 of the key whose index in the same log differs by `offset`. Returns `None` if this key is not part of a log,

@@ -57,6 +57,18 @@ pub(crate) struct RemovedRanges {
 }
 
 impl RemovedRanges {
+    pub(crate) fn from_ranges(sessions: BTreeMap<CreatorSession, Vec<(u64, u64)>>) -> Self {
+        let ranges = |(session, ranges): (_, Vec<_>)| (session, ranges.into_iter().collect());
+        let sessions = sessions.into_iter().map(ranges).collect();
+        Self { sessions }
+    }
+
+    /// Adds one entry.
+    pub(crate) fn insert(&mut self, id: &VersionId) {
+        let (session, seq) = CreatorSession::of(id);
+        self.insert_range(&session, seq.0, seq.0);
+    }
+
     /// Adds the entries from `first` to `last`. Returns whether any of them is new.
     pub(crate) fn insert_range(&mut self, session: &CreatorSession, first: u64, last: u64) -> bool {
         if first > last {
@@ -103,10 +115,14 @@ impl RemovedRanges {
     }
 
     pub(crate) fn contains(&self, id: &VersionId) -> bool {
+        self.end_of_range(id).is_some()
+    }
+
+    /// Returns the last entry of the range that contains this one.
+    pub(crate) fn end_of_range(&self, id: &VersionId) -> Option<VersionId> {
         let (session, seq) = CreatorSession::of(id);
-        let ranges = self.sessions.get(&session);
-        let below = ranges.and_then(|ranges| ranges.range(..=seq.0).next_back());
-        below.is_some_and(|(_, last)| *last >= seq.0)
+        let (_, last) = self.sessions.get(&session)?.range(..=seq.0).next_back()?;
+        (*last >= seq.0).then(|| session.id(*last))
     }
 
     /// Returns the number of ranges of a session.

@@ -170,6 +170,11 @@ impl Verifier {
         self.of_replica(Kind::Snapshot, signed)
     }
 
+    /// Verifies a replica's wish for a renewal, and returns the replica.
+    pub fn renewal(&self, signed: SignedBytes) -> Result<ReplicaId, InvalidMessage> {
+        Ok(self.of_replica::<()>(Kind::Renewal, signed)?.0)
+    }
+
     fn of_replica<T: codec::Payload>(
         &self,
         kind: Kind,

@@ -4,21 +4,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bts_core::codec;
 use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::PublicKey;
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
 use bts_core::message::{Hello, HelloReply, HelloRole};
-use bts_core::peer_wals::WalVerdict;
 use bts_core::reconfiguration::Condition;
 use bts_link::{Authenticated, Link, LinkLimits, Listener};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::condition::condition;
 use crate::connection::{HELLO_BYTES_MAX, NoHello, read_hello, reply_and_close, serve};
 use crate::event_log::EventKind;
 use crate::handshake::{CHANGING, HelloError};
 use crate::host::Host;
+use crate::monitor::Monitor;
 use crate::reconfiguration::{Handle, History, Throttle};
 use crate::run_error::RunError;
 use crate::session_registry::SessionRegistry;
@@ -37,11 +39,19 @@ pub(crate) struct ServerState {
     pub(crate) running: Option<Arc<Shared>>,
 }
 
+impl ServerState {
+    pub(crate) fn condition(&self, monitor: &Monitor) -> Condition {
+        let of = |running: &Arc<Shared>| condition(&self.history, running, monitor);
+        self.running.as_ref().map(of).unwrap_or_default()
+    }
+}
+
 /// The state that all incoming connections share.
 #[derive(Clone, Debug)]
 pub(crate) struct Endpoint {
     pub(crate) state: watch::Receiver<ServerState>,
     pub(crate) host: watch::Receiver<Host>,
+    pub(crate) monitor: Monitor,
     /// Counts the connections that are not admitted yet.
     pub(crate) handshakes: SessionRegistry,
     pub(crate) throttle: Arc<Throttle>,
@@ -126,16 +136,16 @@ impl Endpoint {
             // The connection keeps counting as a handshake, which limits the number of such connections.
             return self.serve_reconfiguration(key, &hello, peer.link).await;
         }
-        let has_ended =
-            |state: &ServerState| state.history.ended.contains_key(&hello.configuration);
+        let generation = hello.configuration.generation;
+        let has_ended = |state: &ServerState| state.history.transitions.after(generation).is_some();
         let is_ready = self
             .state
             .wait_for(|state| state.running.is_some() || has_ended(state));
         drop(timeout(CHANGE_TIMEOUT, is_ready).await);
         let ServerState { history, running } = self.state.borrow().clone();
-        match (history.ended.get(&hello.configuration), running) {
+        match (history.transitions.after(generation), running) {
             (Some(transition), _) => {
-                let reply = HelloReply::Ended(transition.to_vec());
+                let reply = HelloReply::Ended(codec::encode(transition));
                 reply_and_close(peer.link, &reply, "your configuration has ended").await;
             }
             (None, Some(shared)) => {
@@ -168,15 +178,7 @@ impl Endpoint {
             let current = state.history.settings.cluster.configuration();
             current.replica_of(&key).is_some() || current.policy().operators.contains(&key)
         };
-        let ask = |request| {
-            let ServerState { history, running } = self.state.borrow().clone();
-            let condition = Condition {
-                has_lost_records: running
-                    .is_some_and(|it| *it.wal_verdict.borrow() == WalVerdict::Rejected),
-                lacks_capacity: history.sizes().is_some_and(|it| history.lacks_capacity(it)),
-            };
-            handle.ask(key, request, condition)
-        };
+        let ask = |request| handle.ask(key, request, self.state.borrow().condition(&self.monitor));
         self.throttle.serve(link, (key, is_trusted), ask).await;
     }
 }

@@ -109,7 +109,7 @@ impl Handshake {
         if hello.cluster != context.cluster {
             return Err(HelloError::Cluster);
         }
-        if hello.configuration != context.configuration {
+        if hello.configuration != self.cluster.configuration().id() {
             return Err(HelloError::Configuration);
         }
         match hello.role {
@@ -143,7 +143,7 @@ impl Handshake {
         Hello {
             version: PROTOCOL_VERSION,
             cluster: context.cluster,
-            configuration: context.configuration,
+            configuration: configuration.id(),
             role: HelloRole::Replica {
                 replica: self.id,
                 incarnation: self.incarnation,

@@ -30,6 +30,7 @@ pub(crate) struct Host {
     pub(crate) renewal_error: Option<String>,
     /// `None` while there is no store on disk.
     pub(crate) capacity: Option<Capacity>,
+    pub(crate) sizes: Option<Sizes>,
     pub(crate) is_disk_filling: bool,
     pub(crate) is_disk_failing: bool,
     /// Whether a change of the cluster would fail if the store were a quarter larger.
@@ -66,6 +67,7 @@ impl Host {
             renewals: 0,
             renewal_error: None,
             capacity: None,
+            sizes: None,
             is_disk_filling: false,
             is_disk_failing: false,
             is_outgrowing_changes: false,
@@ -90,6 +92,7 @@ impl Host {
         let total = |it: Sizes| {
             (it.used.saturating_add(it.free)).min(settings.store_bytes().unwrap_or(u64::MAX))
         };
+        self.sizes = sizes;
         self.capacity = sizes.map(|it| Capacity::of(total(it), settings));
         self.is_disk_filling = sizes.is_some_and(|it| is_filling(it, total(it)));
         self.is_outgrowing_changes = sizes.is_some_and(|it| {

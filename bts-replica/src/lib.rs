@@ -24,6 +24,7 @@
 
 mod check;
 pub mod command;
+mod condition;
 mod connection;
 mod driver;
 mod endpoint;

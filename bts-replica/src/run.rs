@@ -29,6 +29,7 @@ use crate::store::{DiskStore, LockedDir, MemoryStore, StateAtOpen, StoreError};
 
 /// Maximum time for closing all connections.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+const CONDITION_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Runs a replica until `shutdown` completes or the replica fails. After `shutdown`, this function closes the store and then,
 /// within a second, all connections.
@@ -67,17 +68,22 @@ pub async fn run<M: StateMachine>(
     let mut endpoint = Endpoint {
         state: state.subscribe(),
         host: monitor.host.subscribe(),
+        monitor: monitor.clone(),
         handshakes,
         throttle: Arc::default(),
         reconfiguration: reconfiguration.as_ref().map(|it| it.handle.clone()),
     };
     // The data directory may have a newer configuration than the settings.
     endpoint.state.mark_changed();
+    let mut tasks = JoinSet::new();
+    if let Some(handle) = endpoint.reconfiguration.clone() {
+        tasks.spawn(report_condition(handle, state.subscribe(), monitor.clone()));
+    }
     let mut process = Process {
         state,
         monitor,
         reconfiguration: endpoint.reconfiguration.clone(),
-        tasks: JoinSet::new(),
+        tasks,
     };
     process.tasks.spawn(endpoint.accept(listener));
     let mut shutdown = pin!(shutdown);
@@ -100,6 +106,21 @@ pub async fn run<M: StateMachine>(
         tracer.close().await;
     }
     result
+}
+
+/// Tells the reconfigurer the condition of the replica, until the sender of `state` is dropped.
+async fn report_condition(
+    handle: Handle,
+    mut state: watch::Receiver<ServerState>,
+    monitor: Monitor,
+) {
+    while !matches!(
+        timeout(CONDITION_INTERVAL, state.changed()).await,
+        Ok(Err(_))
+    ) {
+        let condition = state.borrow().condition(&monitor);
+        handle.report(condition).await;
+    }
 }
 
 /// Measures the host until the sender of `state` is dropped.
@@ -234,7 +255,7 @@ fn open_store(settings: &mut Settings) -> Result<Opened, StoreError> {
             is_accepted: false,
         });
     };
-    let dir = DataDir(data_dir.clone()).store(settings.cluster.configuration().number());
+    let dir = DataDir(data_dir.clone()).store(settings.cluster.configuration().generation().number);
     let owner = settings
         .store_identity()
         .expect("only a replica of the configuration runs");
@@ -257,9 +278,10 @@ fn log_identity(shared: &Shared, incarnation: Incarnation) {
     let (cluster, identity) = (&settings.cluster, &settings.identity);
     let size = cluster.configuration().size();
     tracing::info!(
-        "this is replica {id} of cluster {} in configuration {}, with the certificate of {}: n = {}, f = {}, q = {}, F = {}",
+        "this is replica {id} of cluster {} in configuration {} and generation {}, with the certificate of {}: n = {}, f = {}, q = {}, F = {}",
         cluster.id(),
         cluster.configuration().number(),
+        cluster.configuration().generation().number,
         identity.identity(),
         size.replicas(),
         size.faults(),

@@ -7,6 +7,9 @@ use std::net::SocketAddr;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use std::time::Duration;
+
+use bts_core::expiry::CLOCK_SKEW_MAX;
 use bts_core::ids::{PublicKey, ReplicaId};
 use bts_core::limits::{CLIENT_FRAME_BYTES_MAX, SESSIONS_PER_CLIENT_MAX};
 use bts_core::reconfiguration::Transition;
@@ -55,6 +58,7 @@ pub(crate) const CLIENT_BYTES_MIN: u64 = 1 << 20;
 /// [timing]
 /// ballot_timeout_ms = 200                   # time until recovery of an undecided take; split votes start it at once
 /// reservation_ms = 50                       # minimum time for a client to take a version that is reserved for it
+/// generation_ms = 1200000                   # minimum time between two renewals, in which the replicas forget
 /// ```
 #[allow(missing_docs)]
 #[derive(Clone, Debug)]
@@ -76,6 +80,8 @@ pub struct Settings {
     pub ballot_timeout: Span,
     /// See [`Options::reservation`](bts_core::replica::Options::reservation).
     pub reservation: Span,
+    /// How long this replica serves in a generation before it may wish for a renewal.
+    pub generation: Duration,
 }
 
 /// Where a replica stores its log.
@@ -174,6 +180,8 @@ impl Settings {
             connections: ConnectionLimits::default(),
             ballot_timeout: Span::from_millis(200),
             reservation: Span::from_millis(50),
+            // A renewal restarts the timers of TTLs, which may then run for `CLOCK_SKEW_MAX` (R-8.4).
+            generation: Duration::from_micros(CLOCK_SKEW_MAX.times(2).as_micros()),
         })
     }
 
@@ -249,8 +257,8 @@ impl Settings {
 
     /// Switches to the configuration that a verified transition begins, if it is newer than the current one.
     pub(crate) fn follow(&mut self, transition: &Transition) {
-        if transition.change().number > self.cluster.configuration().number()
-            && let Ok(next) = Cluster::of_verified(transition)
+        if transition.generation() > self.cluster.configuration().generation().number
+            && let Ok(next) = self.cluster.after_verified(transition)
         {
             self.identity = self.identity.clone().also_trusting(&next);
             self.cluster = next;
@@ -322,6 +330,7 @@ struct LimitsFile {
 struct TimingFile {
     ballot_timeout_ms: Option<Spanned<u64>>,
     reservation_ms: Option<Spanned<u64>>,
+    generation_ms: Option<Spanned<u64>>,
 }
 
 impl SettingsFile {
@@ -432,7 +441,7 @@ impl LimitsFile {
 
 impl TimingFile {
     fn apply(&self, file: &TomlFile, settings: &mut Settings) -> Result<(), FileError> {
-        let (mut ballot_timeout_ms, mut reservation_ms) = (None, None);
+        let (mut ballot_timeout_ms, mut reservation_ms, mut generation_ms) = (None, None, None);
         set_some(
             file,
             &self.ballot_timeout_ms,
@@ -444,6 +453,14 @@ impl TimingFile {
         settings.ballot_timeout =
             ballot_timeout_ms.map_or(settings.ballot_timeout, Span::from_millis);
         settings.reservation = reservation_ms.map_or(settings.reservation, Span::from_millis);
+        set_some(
+            file,
+            &self.generation_ms,
+            100,
+            u32::MAX.into(),
+            &mut generation_ms,
+        )?;
+        settings.generation = generation_ms.map_or(settings.generation, Duration::from_millis);
         Ok(())
     }
 }

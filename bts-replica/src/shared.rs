@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Instant;
 
 use bts_core::configuration::Configuration;
 use bts_core::ids::{ClientId, Incarnation, PublicKey, ReplicaId};
@@ -68,6 +69,7 @@ pub(crate) struct Connection {
 pub(crate) struct Shared {
     pub(crate) settings: Settings,
     pub(crate) id: ReplicaId,
+    pub(crate) started: Instant,
     /// Holds the reason once the replica stops. All its connections then end.
     pub(crate) stop: watch::Sender<Option<String>>,
     pub(crate) handshake: Handshake,
@@ -93,6 +95,7 @@ impl Shared {
         let peers = configuration.replicas().filter(|peer| *peer != id);
         Self {
             id,
+            started: Instant::now(),
             stop: watch::Sender::new(None),
             handshake: Handshake::new(settings.cluster.clone(), id, incarnation),
             inbox: Inbox::new(),

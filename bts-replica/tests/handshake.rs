@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bts_certs::deployment::settings_path;
 use bts_certs::directory::{self, Existing};
 use bts_certs::{Authority, Subject, Validity};
+use bts_core::configuration::ConfigurationId;
 use bts_core::hash::Digest;
 use bts_core::ids::{ClusterId, ReplicaId};
 use bts_core::message::{ClientBody, Hello, HelloReply, ReplyBody};
@@ -52,7 +53,10 @@ async fn handshake_refused_client_is_told_why() {
     };
     refused(&fixture, "w1", &cluster, "another cluster").await;
     let configuration = Hello {
-        configuration: Digest([0; 32]),
+        configuration: ConfigurationId {
+            generation: 0,
+            hash: Digest([0; 32]),
+        },
         ..hello.clone()
     };
     refused(&fixture, "w1", &configuration, "your cluster file").await;

@@ -124,7 +124,7 @@ async fn readyz_fails_during_a_change() {
     // The replica belongs to configuration 1, and no peer gives it the initial state.
     let (first, hash) = (fixture.cluster.to_toml(), "ab".repeat(32));
     let next = format!(
-        "{first}[genesis]\nnumber = 1\ndecisions_root = '{hash}'\nstate_hash = '{hash}'\nstate_bytes = 1"
+        "{first}[genesis]\nnumber = 1\ngeneration = 1\nkey_floor = 0\ndecisions_root = '{hash}'\nstate_hash = '{hash}'\nstate_bytes = 1"
     );
     settings.cluster = Cluster::parse(&TomlFile::given("next.toml", next)).expect("a cluster");
     let _running = start(settings);

@@ -44,7 +44,7 @@ fn sim_reconfigurations_succeed() {
         params.reconfigures = true;
         let (report, world) = Run::of(params).finish();
         assert!(report.violations.is_empty(), "seed {seed}: {report}");
-        assert!(world.configuration.number() > 1, "seed {seed}");
+        assert!(world.configuration.generation().number > 0, "seed {seed}");
     }
 }
 

@@ -36,6 +36,7 @@ impl From<Error> for Failure {
             | Error::Permanent { .. }
             | Error::WriteProtected { .. }
             | Error::Sealed { .. }
+            | Error::Dropped { .. }
             | Error::Excluded => "RefusedError",
             Error::Malformed(_) | Error::NotATuple(_) | Error::BadValue { .. } => "MalformedError",
             Error::WrongType { .. } | Error::Unreadable { .. } => "UnreadableError",

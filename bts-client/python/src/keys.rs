@@ -80,7 +80,7 @@ impl Keys {
     fn compare_and_set(&self, name: &str, version: u64, value: Value) -> Call {
         let key = self.space.key(name);
         self.runtime
-            .call(async move { Ok(key.compare_and_set(version, value.0).await?) })
+            .call(async move { Ok(key.compare_and_set(version, value.0).await?.is_some()) })
     }
 
     fn once(&self, name: &str, value: Value) -> Call {

@@ -9,11 +9,13 @@ use std::pin::pin;
 use bts_core::client::KeyVersion;
 use bts_core::codec;
 use bts_core::content::NewTuple;
+use bts_core::hash::Digest;
 use bts_core::ids::{PublicKey, VersionId};
+use bts_core::key;
 use bts_core::limits::FIELDS_MAX;
 use bts_core::message::{FoundVersion, JournalEvent};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use sha2::{Digest, Sha256};
+use sha2::{Digest as _, Sha256};
 
 use super::entry::{Entry, EntryKind};
 use super::outcome::BackupError;
@@ -108,24 +110,56 @@ async fn scan_keys(
         sink(Err(TOO_BUSY.into()))?;
     }
     ids.append(&mut changed);
-    let ids = without_gaps(ids);
+    let after_drops = after_drops(space, &ids).await?;
+    let ids = without_gaps(ids, &after_drops);
     let count = ids.len() as u64;
     let versions = stream::iter(ids).map(|id| space.get(id));
     let mut versions = versions.buffered(CONCURRENT_READS);
+    // A restore cannot leave gaps, so the values that follow dropped ones move up.
+    let mut lengths = BTreeMap::new();
     while let Some(version) = versions.try_next().await? {
-        entry_of(&version).map(Ok).map_or(Ok(()), &mut sink)?;
+        let Some(mut entry) = entry_of(&version) else {
+            continue;
+        };
+        if let EntryKind::Log(index) = &mut entry.kind {
+            let length = lengths.entry(*version.id.origin()).or_insert(0);
+            (*index, *length) = (*length, *length + 1);
+        }
+        sink(Ok(entry))?;
     }
     Ok(count)
 }
 
+/// Returns the values of logs whose predecessors operators have dropped.
+async fn after_drops(
+    space: &Entries,
+    ids: &BTreeSet<VersionId>,
+) -> Result<BTreeSet<VersionId>, Error> {
+    let mut found = BTreeSet::new();
+    for id in ids {
+        let EntryKind::Log(index @ 1..) = EntryKind::of(id) else {
+            continue;
+        };
+        let previous = key::log_id_by_hash(id.space(), Digest(id.origin().0), index - 1);
+        if !ids.contains(&previous) {
+            match space.get(previous).await {
+                Err(Error::Dropped { .. }) => _ = found.insert(id.clone()),
+                other => _ = other?,
+            }
+        }
+    }
+    Ok(found)
+}
+
 /// Removes the values of each log that follow a missing one. They were appended during the listing.
-fn without_gaps(ids: BTreeSet<VersionId>) -> Vec<VersionId> {
+fn without_gaps(ids: BTreeSet<VersionId>, after_drops: &BTreeSet<VersionId>) -> Vec<VersionId> {
     let mut kept: Vec<VersionId> = Vec::new();
     for id in ids {
         let follows = |last: &VersionId, index: u64| {
             last.origin() == id.origin() && EntryKind::of(last) == EntryKind::Log(index - 1)
         };
         match EntryKind::of(&id) {
+            _ if after_drops.contains(&id) => kept.push(id),
             EntryKind::Log(index @ 1..) if !kept.last().is_some_and(|it| follows(it, index)) => {}
             _ => kept.push(id),
         }
@@ -205,7 +239,6 @@ fn short_hash(id: &VersionId) -> [u8; 16] {
 #[cfg(test)]
 mod tests {
     use bts_core::ids::SpaceName;
-    use bts_core::key;
 
     use super::*;
 
@@ -216,6 +249,6 @@ mod tests {
         let kept = BTreeSet::from([log("a", 0), log("a", 1), key::id(&space, "b", 0)]);
         let mut all = kept.clone();
         all.extend([log("a", 3), log("a", 4), log("b", 1)]);
-        assert_eq!(without_gaps(all), Vec::from_iter(kept));
+        assert_eq!(without_gaps(all, &BTreeSet::new()), Vec::from_iter(kept));
     }
 }

@@ -71,7 +71,7 @@ impl Connections {
                 hello: Hello {
                     version: PROTOCOL_VERSION,
                     cluster: cluster.id(),
-                    configuration: cluster.configuration().hash(),
+                    configuration: cluster.configuration().id(),
                     role: HelloRole::Client { session },
                 },
                 dialer: Arc::clone(&dialer),

@@ -32,8 +32,8 @@ pub(super) struct KeyGroup {
 /// What a handle and its clones have learned about their keys. It only saves time.
 #[derive(Debug, Default)]
 pub(super) struct Seen {
-    /// Whether all keys that the handle can hold have been written.
-    pub(super) are_written: AtomicBool,
+    /// Until this generation begins, all keys that the handle can hold stay written.
+    pub(super) written_until: AtomicU64,
     /// Whether other clients write at the same time, so that this one waits in line.
     pub(super) is_contended: AtomicBool,
     /// The version that the handle has written last.

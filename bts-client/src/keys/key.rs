@@ -34,7 +34,8 @@ pub struct Key(pub(super) KeyGroup);
 pub struct Versioned<T> {
     /// The value, unless the key was never set, was deleted, or has expired.
     pub value: Option<T>,
-    /// The number of changes so far, including deletions. Versions are never reused.
+    /// Each change, including a deletion, adds one. The version of a key without a value may also jump ahead, when the replicas
+    /// forget deleted keys. It never decreases.
     pub version: u64,
 }
 
@@ -85,18 +86,32 @@ impl Key {
             .await
     }
 
-    /// Sets the value only if the key has this version. Returns whether the value was set. If so, the key now has `version + 1`.
+    /// Sets the value only if the key has this version. Returns the new version if the value was set.
+    ///
+    /// Version 0 also stands for a key of which the replicas know nothing: it was never set, or was deleted and then forgotten.
     pub async fn compare_and_set(
         &self,
         version: u64,
         value: impl Serialize,
-    ) -> Result<bool, Error> {
+    ) -> Result<Option<u64>, Error> {
         let value = self.0.encode(&value)?;
-        let current = self.current().await?;
-        Ok(
-            current.id.version() == version
-                && self.0.replace(&current, self.content(value)).await?,
-        )
+        loop {
+            let current = self.current().await?;
+            let is_new = version == 0 && current.content.is_none();
+            if current.id.version() != version && !is_new {
+                return Ok(None);
+            }
+            if self
+                .0
+                .replace(&current, self.content(value.clone()))
+                .await?
+            {
+                return Ok(Some(current.id.version() + 1));
+            }
+            if !is_new {
+                return Ok(None);
+            }
+        }
     }
 
     /// Sets a permanent value, unless the key already has a permanent one. Returns the permanent value, which is the same for
@@ -116,7 +131,7 @@ impl Key {
         self.0.decode(&first.await?)
     }
 
-    /// Deletes the value. Returns whether there was one. The replicas keep the name and the version.
+    /// Deletes the value. Returns whether there was one. The replicas forget the key some time later.
     pub async fn delete(&self) -> Result<bool, Error> {
         self.update(|current| {
             let has_value = current.value().is_some();
@@ -156,6 +171,7 @@ impl Key {
             key: self.clone(),
             watch,
             next,
+            has_value: false,
             arrived,
         };
         Ok(ResultStream::new(stream::unfold(
@@ -213,6 +229,8 @@ struct Versions {
     key: Key,
     watch: Watch,
     next: u64,
+    /// Whether the last reported version has a value.
+    has_value: bool,
     arrived: BTreeMap<u64, Option<Field>>,
 }
 
@@ -231,6 +249,7 @@ impl Versions {
             .arrived
             .pop_first()
             .expect("the loop ends after a version has arrived");
+        self.has_value = value.is_some();
         let missed = version - std::mem::replace(&mut self.next, version + 1);
         Ok(KeyChange {
             value,
@@ -247,6 +266,10 @@ impl Versions {
             ),
             Observed::Missed => {
                 let current = self.key.current().await?;
+                if current.content.is_none() && !self.has_value && self.arrived.is_empty() {
+                    // Only the version of the unwritten key has moved.
+                    self.next = self.next.max(current.id.version() + 1);
+                }
                 (current.id.clone(), current.value().cloned())
             }
         };

@@ -1,7 +1,6 @@
 //! Waiting in line for keys. The replicas offer each new version of a key to the client that has waited longest. So
 //! clients neither compete nor starve, and a release wakes one waiter. Safety does not depend on the line.
 
-use std::future::pending;
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -63,19 +62,22 @@ impl KeyGroup {
         }
     }
 
-    /// Returns an unwritten key, which the replicas do not offer. Never returns if there is none.
+    /// Waits for an unwritten key, which the replicas do not offer. Each generation may forget deleted keys.
     async fn find_unwritten(&self, keys: u64) -> Result<KeyVersion, Error> {
-        if !self.seen.are_written.load(Relaxed) {
-            let reads = stream::iter(0..keys).map(|index| self.entries.get(self.id(index)));
-            let mut versions = pin!(reads.buffered(READS_AT_ONCE));
-            while let Some(version) = versions.try_next().await? {
-                if version.content.is_none() {
-                    return Ok(version);
+        loop {
+            let generation = self.entries.shared.generation();
+            if generation >= self.seen.written_until.load(Relaxed) {
+                let reads = stream::iter(0..keys).map(|index| self.entries.get(self.id(index)));
+                let mut versions = pin!(reads.buffered(READS_AT_ONCE));
+                while let Some(version) = versions.try_next().await? {
+                    if version.content.is_none() {
+                        return Ok(version);
+                    }
                 }
+                self.seen.written_until.store(generation + 1, Relaxed);
             }
-            self.seen.are_written.store(true, Relaxed);
+            self.entries.shared.sleep(CHECK_INTERVAL).await;
         }
-        pending().await
     }
 
     /// Returns whether a writer should wait in line: it has lost to another client, and others have written between its own writes

@@ -85,17 +85,21 @@ impl RwLock {
         }
     }
 
-    /// Holds the first key of a reader that has no value.
+    /// Holds the first key of a reader that has no value. All keys before it are written, because a writer searches no further.
     async fn add_reader(&self, holder: &Field) -> Result<Lease, Error> {
-        let mut index = 0;
+        let shared = &self.readers.entries.shared;
+        let (mut index, mut generation) = (0, shared.generation());
         loop {
             let current = self.readers.entries.get(self.readers.id(index)).await?;
-            if current.value().is_none()
-                && let Some(lease) = self.readers.acquire(current, holder).await?
-            {
-                return Ok(lease);
+            if current.value().is_some() {
+                index += 1;
+            } else if let Some(lease) = self.readers.acquire(current, holder).await? {
+                if index == 0 || generation == shared.generation() {
+                    return Ok(lease);
+                }
+                // The replicas may have forgotten a key that this client has passed. The dropped lease is released.
+                (index, generation) = (0, shared.generation());
             }
-            index += 1;
         }
     }
 
@@ -107,7 +111,7 @@ impl RwLock {
             let reads = (first..first + count).map(|index| keys.entries.get(keys.id(index)));
             let readers = try_join_all(reads).await?;
             let reader = readers.iter().find(|it| it.value().is_some());
-            if reader.is_some() || readers.iter().any(|it| it.id.version() == 0) {
+            if reader.is_some() || readers.iter().any(|it| it.content.is_none()) {
                 return Ok(reader.map(|it| it.id.seq().0));
             }
             (first, count) = (first + count, (count * 2).min(READS_AT_ONCE));

@@ -3,6 +3,7 @@
 //! Clients that append at the same time take turns. They wait in line for a further key, whose value is the length of the log.
 //! That key is only a hint.
 
+use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -30,7 +31,8 @@ const INDEXES_PER_ATTEMPT: u64 = 4;
 const TURN: Duration = Duration::from_millis(25);
 
 /// A list of values that only grows, returned by [`Space::log`](crate::Space::log). Its indexes start at 0 and have no gaps.
-/// Nobody can change or remove a value, and all readers see the same order.
+/// No client can change or remove a value, and all readers see the same order. Operators can drop values, for example to trim
+/// the log. Readers skip these, and their indexes are never used again.
 #[derive(Clone, Debug)]
 pub struct Log {
     keys: KeyGroup,
@@ -160,7 +162,7 @@ impl Log {
             if index > end {
                 self.appenders.on_lost(place)?;
             }
-            let unwritten = KeyVersion::unwritten(&self.keys.log_id(index));
+            let unwritten = KeyVersion::unwritten(self.keys.log_id(index));
             let has_won = self.keys.replace(&unwritten, new.clone()).await?;
             self.known_len.fetch_max(index + 1, Ordering::Relaxed);
             if has_won {
@@ -194,7 +196,7 @@ impl Log {
         without_authors(self.read_with_authors(index, false))
     }
 
-    /// Returns a stream like [`read_from`](Self::read_from) that waits for further values. The stream never skips a value.
+    /// Returns a stream like [`read_from`](Self::read_from) that waits for further values. The stream skips only dropped values.
     pub fn follow<T: DeserializeOwned + 'static>(&self, index: u64) -> ResultStream<(u64, T)> {
         without_authors(self.read_with_authors(index, true))
     }
@@ -238,17 +240,31 @@ impl Log {
         ranges: impl Stream<Item = Result<(u64, u64), Error>> + Send + 'static,
     ) -> ResultStream<(u64, Authored<T>)> {
         let (log, keys) = (self.clone(), self.keys.clone());
-        let indexes = ranges
-            .map_ok(|(first, end)| stream::iter(first..end).map(Ok))
-            .try_flatten();
-        let values = indexes.map(move |index: Result<u64, Error>| {
+        // The indexes below this one were dropped, or are being read.
+        let skipped_to = Arc::new(AtomicU64::new(0));
+        let cursor = Arc::clone(&skipped_to);
+        let indexes = ranges.map_ok(move |(mut next, end)| {
+            let cursor = Arc::clone(&cursor);
+            stream::iter(std::iter::from_fn(move || {
+                let index = next.max(cursor.load(Ordering::Relaxed));
+                next = index.saturating_add(1);
+                (index < end).then_some(Ok(index))
+            }))
+        });
+        let values = indexes.try_flatten().map(move |index: Result<u64, Error>| {
             let log = log.clone();
             async move {
                 let index = index?;
                 Ok::<_, Error>((index, log.keys.entries.get(log.keys.log_id(index)).await?))
             }
         });
-        ResultStream::new(values.buffered(READ_AHEAD).map(move |item| {
+        let values = values.buffered(READ_AHEAD).filter(move |item| {
+            if let Err(Error::Dropped { last }) = item {
+                skipped_to.fetch_max(last.saturating_add(1), Ordering::Relaxed);
+            }
+            ready(!matches!(item, Err(Error::Dropped { .. })))
+        });
+        ResultStream::new(values.map(move |item| {
             let (index, version) = item?;
             let missing = || {
                 keys.bad_value(format!(
@@ -260,8 +276,10 @@ impl Log {
     }
 
     async fn has_index(&self, index: u64) -> Result<bool, Error> {
-        let version = self.keys.entries.get(self.keys.log_id(index)).await?;
-        Ok(version.value().is_some())
+        match self.keys.entries.get(self.keys.log_id(index)).await {
+            Err(Error::Dropped { .. }) => Ok(true),
+            version => Ok(version?.value().is_some()),
+        }
     }
 }
 

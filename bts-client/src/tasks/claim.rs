@@ -361,7 +361,7 @@ impl HeldState {
         let pieces = match self.renewing(storing).await {
             Ok(pieces) => pieces,
             // An outage is not the task's fault.
-            Err(Error::UploadStalled) => {
+            Err(Error::UploadStalled | Error::Forgotten) => {
                 self.apply(true, |task| Some(task.released())).await?;
                 return Err(self.lost());
             }
@@ -435,6 +435,7 @@ impl HeldState {
                 Err(Error::Refused { .. }) if stored.access != self.claimed.access => {
                     return Err(self.lost());
                 }
+                Err(Error::Forgotten) => {}
                 Err(error) => return Err(error.into()),
             }
             let found = queue

@@ -95,10 +95,16 @@ pub(super) async fn announce(
             ]));
             let writing = async {
                 let Some((version, hash)) = &written else {
-                    return entries.write(content).await.map(Some);
+                    return match entries.write(content).await {
+                        Err(Error::Forgotten) => Ok(None),
+                        written => written.map(Some),
+                    };
                 };
                 let swapped = entries.compare_and_swap(version, *hash, Some(content));
-                Ok(swapped.await?.map(|hash| (version.next(), hash)))
+                match swapped.await {
+                    Err(Error::Forgotten) => Ok(None),
+                    swapped => Ok(swapped?.map(|hash| (version.next(), hash))),
+                }
             };
             // The tuple expires if a quota or an outage holds up the write.
             let gave_up = async {

@@ -243,10 +243,12 @@ impl Shared {
             .entries()
             .take(waiting, true, attempt.callback())
             .await;
-        Ok(match taken? {
-            TakeOutcome::Won(_, Some(hash)) => attempt.won(hash),
-            _ => None,
-        })
+        match taken {
+            Ok(TakeOutcome::Won(_, Some(hash))) => Ok(attempt.won(hash)),
+            // A claim whose outcome is forgotten expires.
+            Ok(_) | Err(Error::Forgotten) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 }
 

@@ -202,13 +202,15 @@ pub enum Outcome {
     Spaces(Vec<SpaceUsage>, Option<SpaceName>),
     /// The version that a key had at some instant during the operation.
     Current(KeyVersion),
+    /// Operators have dropped this index of a log, and all further ones up to and including the given index.
+    Dropped(u64),
     /// A compare-and-swap has won. Its replacement, if there is one, has this hash.
     Replaced(ContentHash),
     /// The status reports of the replicas that have answered, and how long each answer took.
     Inspected(BTreeMap<ReplicaId, (StatusReport, Span)>),
     /// `q` replicas have acknowledged the last watermark.
     Settled,
-    /// `f+1` replicas refuse the operation permanently, or a new policy excludes the client. If the reason is `Excluded`, the
+    /// `f+1` replicas refuse the operation permanently, or a new policy excludes the client. If the reason is `TooOld` or `Excluded`, the
     /// operation may still have had an effect.
     Refused(Refused),
     /// The tuple, template or replacement is malformed, for example too long. The operation had no effect.
@@ -234,17 +236,17 @@ pub struct Counts {
 pub struct KeyVersion {
     pub id: VersionId,
     pub hash: ContentHash,
-    /// The client key that wrote this version, or `None` for version 0.
+    /// The client key that wrote this version, or `None` if the key is unwritten.
     pub signer: Option<PublicKey>,
-    /// The content, or `None` for version 0.
+    /// The content, or `None` if the key is unwritten.
     pub content: Option<NewTuple>,
 }
 
 impl KeyVersion {
-    /// Returns version 0 of a key.
-    pub fn unwritten(id: &VersionId) -> Self {
+    /// Returns the first version of a key, which has this id.
+    pub fn unwritten(id: VersionId) -> Self {
         Self {
-            id: id.at(0),
+            id,
             hash: key::UNWRITTEN,
             signer: None,
             content: None,

@@ -34,6 +34,9 @@ impl Client {
                 .entry(op_id)
                 .and_modify(|it| it.answered.clear());
             self.step(now, op_id, out, |operation, step| {
+                if operation.abandon_if_old(step) {
+                    return Some(Outcome::Refused(Refused::TooOld));
+                }
                 operation.restart(step);
                 None
             });

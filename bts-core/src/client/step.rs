@@ -19,6 +19,7 @@ use crate::codec;
 use crate::configuration::Configuration;
 use crate::content::{EntryPayload, NewTuple, TakeRequest};
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
+use crate::generation::Generation;
 use crate::ids::{ClientId, ContentHash, ReplicaId, RequestId, Seq, SpaceName, VersionId};
 use crate::invalid::{InvalidMessage, Malformed};
 use crate::message::{ClientBody, ClientRequest};
@@ -42,8 +43,10 @@ pub(super) struct Shared {
     /// Operations to begin in the background.
     pub(super) background: Vec<Op>,
     pub(super) batcher: Batcher,
-    /// Number of entries that the session has written.
-    written: u64,
+    /// The latest generation in which a replica was connected. Messages of later generations have not left the client.
+    pub(super) connected_in: Option<u64>,
+    /// The counter of the next entry.
+    next_seq: Seq,
 }
 
 impl Shared {
@@ -56,6 +59,8 @@ impl Shared {
         };
         Self {
             me,
+            connected_in: None,
+            next_seq: options.configuration.generation().first_seq(),
             signer,
             verifier: Verifier::sharing(Arc::clone(&options.configuration), options.roots.clone()),
             options,
@@ -67,7 +72,6 @@ impl Shared {
             prefetch: Prefetch::default(),
             background: Vec::new(),
             batcher: Batcher::default(),
-            written: 0,
         }
     }
 
@@ -77,8 +81,9 @@ impl Shared {
         options.configuration = next;
         let old = std::mem::replace(self, Self::new(options));
         // The state of the session survives the change.
-        (self.takes, self.taken_versions, self.written) =
-            (old.takes, old.taken_versions, old.written);
+        (self.takes, self.taken_versions, self.connected_in) =
+            (old.takes, old.taken_versions, old.connected_in);
+        self.next_seq = self.next_seq.max(old.next_seq);
         (self.background, self.batcher) = (old.background, old.batcher);
         self.requests = Requests::after(&old.requests);
     }
@@ -165,6 +170,10 @@ impl Step<'_> {
     /// Returns the time within which a quorum usually answers.
     pub(super) fn timeout(&self) -> Span {
         self.shared.timeout()
+    }
+
+    pub(super) fn generation(&self) -> Generation {
+        self.shared.options.configuration.generation()
     }
 
     pub(super) fn everyone(&self) -> impl Iterator<Item = ReplicaId> + use<> {
@@ -262,12 +271,12 @@ impl Step<'_> {
     ) -> Result<VersionId, Malformed> {
         let me = self.shared.me;
         let payload = EntryPayload {
-            id: VersionId::written(space, me.key, me.session, Seq(self.shared.written)),
+            id: VersionId::written(space, me.key, me.session, self.shared.next_seq),
             tuple: new.tuple,
             attributes: new.attributes,
         };
         payload.well_formed(&me.key)?;
-        self.shared.written += 1;
+        self.shared.next_seq.0 += 1;
         self.queue_for_signing(Kind::Entry, codec::encode(&payload));
         Ok(payload.id)
     }
@@ -285,6 +294,7 @@ impl Step<'_> {
             client: me.key,
             session: me.session,
             number,
+            generation: self.generation().number,
             id,
             content,
             replacement,

@@ -16,6 +16,7 @@ use crate::consensus::certificate::{
 use crate::consensus::promise::ValidPromise;
 use crate::consensus::value::Value;
 use crate::crypto::sign::{Kind, SignedBytes};
+use crate::generation::Generation;
 use crate::ids::{ClientId, ContentHash, PublicKey, Session, TakeHash, TakeNumber, VersionId};
 use crate::invalid::{InvalidMessage, Malformed};
 use crate::limits::ACCESS_KEYS_MAX;
@@ -128,6 +129,8 @@ pub struct TakeRequest {
     pub client: PublicKey,
     pub session: Session,
     pub number: TakeNumber,
+    /// The generation in which the request was made. It can win only while it is recent.
+    pub generation: u64,
     pub id: VersionId,
     /// The hash of the content to take. A faulty creator may have signed several for version 0.
     pub content: ContentHash,
@@ -147,6 +150,12 @@ impl TakeRequest {
     /// Returns whether the replicas made this take request, to remove or replace an expired content.
     pub fn is_expiry(&self) -> bool {
         self.number == TakeNumber::EXPIRY
+    }
+
+    /// Returns whether the replacement is a key without a value.
+    pub fn deletes_key(&self) -> bool {
+        let new = self.replacement.as_ref().filter(|_| self.id.is_key());
+        matches!(new.and_then(|new| key::parse(&new.tuple)), Some((_, None)))
     }
 
     /// Returns the attributes of the replacement.
@@ -181,8 +190,8 @@ impl TakeRequest {
     }
 
     /// Returns an expiry request.
-    fn expiry(
-        author: PublicKey,
+    pub(crate) fn expiry(
+        (author, generation): (PublicKey, u64),
         id: VersionId,
         content: ContentHash,
         replacement: Option<NewTuple>,
@@ -191,6 +200,7 @@ impl TakeRequest {
             client: author,
             session: Session(0),
             number: TakeNumber::EXPIRY,
+            generation,
             id,
             content,
             replacement,
@@ -326,16 +336,36 @@ impl DecidedTake {
 }
 
 impl Verifier {
-    /// Verifies a signed entry: its signature and form, and that the signer is the creator in its id.
+    /// Verifies a signed entry: its signature and form, that the signer is the creator in its id, and that its generation has
+    /// begun.
     pub fn entry(&self, signed: SignedBytes) -> Result<Verified<EntryPayload>, InvalidMessage> {
         let entry: Verified<EntryPayload> = self.payload(Kind::Entry, signed)?;
         entry.well_formed(&entry.signer())?;
-        Ok(entry)
+        match Generation::of(entry.id.seq()) {
+            future if future > self.generation().number => Err(InvalidMessage::NotRecent(future)),
+            _ => Ok(entry),
+        }
+    }
+
+    /// Verifies a take request that may still get votes: it must also be recent.
+    pub fn take(&self, signed: SignedBytes) -> Result<Verified<TakeRequest>, InvalidMessage> {
+        let (take, current) = (self.take_of_any_age(signed)?, self.generation());
+        match current.is_old(take.generation) || take.generation > current.number {
+            true => Err(InvalidMessage::NotRecent(take.generation)),
+            false => Ok(take),
+        }
+    }
+
+    fn generation(&self) -> Generation {
+        self.configuration().generation()
     }
 
     /// Verifies a signed take request: its signature and form, and that the signer is the client that it names. Also accepts an
     /// expiry request, which is unsigned, without checking it against the content.
-    pub fn take(&self, signed: SignedBytes) -> Result<Verified<TakeRequest>, InvalidMessage> {
+    fn take_of_any_age(
+        &self,
+        signed: SignedBytes,
+    ) -> Result<Verified<TakeRequest>, InvalidMessage> {
         if signed.signer == SignedBytes::NOBODY {
             return self.unsigned_take(&signed);
         }
@@ -350,7 +380,12 @@ impl Verifier {
         let (id, tuple) = (content.id.clone(), &content.tuple);
         let deleted = key::deleted_tuple(&id, tuple).map(NewTuple::from);
         let replacement = deleted.or_else(|| patch::apply(tuple, content.attributes.as_ref()?));
-        let take = TakeRequest::expiry(content.author(), id, content.hash, replacement);
+        let take = TakeRequest::expiry(
+            (content.author(), self.generation().number),
+            id,
+            content.hash,
+            replacement,
+        );
         self.unsigned(take)
     }
 
@@ -372,7 +407,12 @@ impl Verifier {
             let deleted = key::deleted_tuple(&take.id, &new.tuple);
             deleted.map_or(new, NewTuple::from)
         });
-        let expected = TakeRequest::expiry(take.client, take.id, take.content, replacement);
+        let expected = TakeRequest::expiry(
+            (take.client, take.generation),
+            take.id,
+            take.content,
+            replacement,
+        );
         let expected = self.unsigned(expected);
         match expected.signed() == received {
             true => Ok(expected),
@@ -380,7 +420,7 @@ impl Verifier {
         }
     }
 
-    fn unsigned(&self, take: TakeRequest) -> Verified<TakeRequest> {
+    pub(crate) fn unsigned(&self, take: TakeRequest) -> Verified<TakeRequest> {
         let bytes = SignedBytes::unsigned(codec::encode(&take));
         self.assume_verified_own(Kind::Take, take, bytes)
     }
@@ -388,7 +428,7 @@ impl Verifier {
     /// Verifies a decision: its votes, its take request, and that the votes name this request.
     pub fn decision(&self, decision: Decision) -> Result<Arc<DecidedTake>, InvalidMessage> {
         let certificate = self.decision_certificate(decision.certificate)?;
-        let decided = DecidedTake::new(certificate, self.take(decision.take)?)?;
+        let decided = DecidedTake::new(certificate, self.take_of_any_age(decision.take)?)?;
         Ok(Arc::new(decided))
     }
 

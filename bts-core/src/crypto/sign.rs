@@ -13,7 +13,7 @@ use crate::ids::{ClusterId, PublicKey};
 use crate::limits::MERKLE_PATH_MAX;
 
 /// Version of the protocol. Signatures cover it, and both sides of a connection compare it.
-pub const PROTOCOL_VERSION: u16 = 10;
+pub const PROTOCOL_VERSION: u16 = 11;
 
 /// The kinds of signed messages. Every signature covers the kind, so a message of one kind cannot pass for another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -23,6 +23,8 @@ pub enum Kind {
     Entry = 0,
     /// A take request, by its client.
     Take = 1,
+    /// The wish of a replica to begin the next generation.
+    Renewal = 2,
     /// A first vote, by a replica.
     First = 3,
     /// A prepare vote of a higher ballot, by a replica.
@@ -41,7 +43,7 @@ pub enum Kind {
 }
 
 /// The cluster and the configuration that signatures cover. Signatures of clients cover the cluster but not the configuration, so
-/// that entries remain valid when replicas are replaced.
+/// that entries remain valid when replicas are replaced. An approval names the configuration itself, without its generation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SigningContext {
     pub cluster: ClusterId,
@@ -59,13 +61,13 @@ impl SigningContext {
     /// Returns the leaf of a message: the hash of everything that its signature covers.
     pub fn leaf(&self, kind: Kind, signer: &PublicKey, payload: &[u8]) -> Digest {
         let configuration = match kind {
-            Kind::Entry | Kind::Take | Kind::Inherited => [0; 32],
+            Kind::Entry | Kind::Take | Kind::Inherited | Kind::Approval => [0; 32],
             Kind::First
             | Kind::Prepare
             | Kind::Commit
             | Kind::Promise
             | Kind::Snapshot
-            | Kind::Approval => self.configuration.0,
+            | Kind::Renewal => self.configuration.0,
         };
         Hasher::new(Domain::Leaf)
             .part(&[kind as u8])

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::hash::Digest;
+use crate::configuration::ConfigurationId;
 use crate::ids::{ClusterId, Incarnation, Lsn, ReplicaId, Session};
 
 /// The first frame on a connection, from the side that opened it.
@@ -10,8 +10,8 @@ use crate::ids::{ClusterId, Incarnation, Lsn, ReplicaId, Session};
 pub struct Hello {
     pub version: u16,
     pub cluster: ClusterId,
-    /// Hash of the sender's configuration.
-    pub configuration: Digest,
+    /// The sender's configuration.
+    pub configuration: ConfigurationId,
     /// The sender's role. It must match the sender's certificate.
     pub role: HelloRole,
 }

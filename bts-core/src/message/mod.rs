@@ -275,6 +275,9 @@ pub enum Refused {
     Forbidden(String),
     #[error("{0}")]
     Malformed(String),
+    /// The entry or take request has become old, so the client cannot learn its outcome. Correct replicas never send this.
+    #[error("the request is too old")]
+    TooOld,
     /// The request contains a message that does not verify.
     #[error("{0}")]
     Forged(String),
@@ -292,7 +295,11 @@ impl Refused {
     pub(crate) fn is_temporary(&self) -> bool {
         match self {
             Self::Limit(_) | Self::DiskFull(_) => true,
-            Self::Forbidden(_) | Self::Malformed(_) | Self::Forged(_) | Self::Excluded => false,
+            Self::Forbidden(_)
+            | Self::Malformed(_)
+            | Self::TooOld
+            | Self::Forged(_)
+            | Self::Excluded => false,
         }
     }
 }

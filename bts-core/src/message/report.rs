@@ -22,6 +22,8 @@ pub struct StatusReport {
     pub entries: u64,
     /// Decisions that the replica keeps.
     pub kept_decisions: u64,
+    /// The charged bytes that renewals could free.
+    pub forgettable_bytes: u64,
     /// Number of `rd`, `in` and watches that wait for a match.
     pub waiters: u64,
     /// Some blocked `rd` and `in`, in spaces that the client may read. Only operators see those of other client keys.

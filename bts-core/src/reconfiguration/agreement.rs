@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::change::{Successor, Transition};
 use crate::codec;
-use crate::configuration::Configuration;
+use crate::configuration::{Configuration, Genesis};
 use crate::consensus::acceptor::Acceptor;
 use crate::consensus::certificate::{QuorumCertificate, SignedVote, Statement, VoteKind};
 use crate::consensus::choose::Choice;
@@ -65,6 +65,8 @@ pub trait Values {
 #[derive(Debug)]
 pub struct Agreement {
     me: ReplicaId,
+    /// The genesis of the generation that ends.
+    ending: Option<Genesis>,
     signer: Signer,
     verifier: Verifier,
     acceptor: Acceptor,
@@ -112,6 +114,7 @@ impl Agreement {
         let acceptor = restore(&verifier, &own);
         let mut agreement = Self {
             me,
+            ending: ending.genesis(),
             signer,
             verifier,
             acceptor: acceptor.expect("the replica has signed its stored promise and votes"),
@@ -160,6 +163,7 @@ impl Agreement {
         let mut committed = self.committed.values();
         let successor = committed.find(|value| value.hash() == certificate.statement().hash)?;
         Some(Transition {
+            ended: self.ending,
             successor: successor.clone(),
             certificate: certificate.certificate().clone(),
         })
@@ -291,15 +295,16 @@ impl Agreement {
         self.acceptor.promised()
     }
 
-    /// Returns the proposer of a ballot. The first proposer rotates with the number of the configuration, so that a
+    /// Returns the proposer of a ballot. The first proposer rotates with the generation, so that a
     /// crashed replica does not delay every change.
-    pub fn proposer_of(ending: &Configuration, ballot: Ballot) -> ReplicaId {
-        let turn = ending.number().wrapping_add(ballot.0.into());
-        ReplicaId((turn % ending.size().replicas() as u64) as u16)
+    pub fn proposer_of(generation: u64, size: ClusterSize, ballot: Ballot) -> ReplicaId {
+        let turn = generation.wrapping_add(ballot.0.into());
+        ReplicaId((turn % size.replicas() as u64) as u16)
     }
 
     fn proposer(&self) -> ReplicaId {
-        Self::proposer_of(self.verifier.configuration(), self.ballot())
+        let generation = self.ending.map_or(0, |it| it.generation.number);
+        Self::proposer_of(generation, self.size(), self.ballot())
     }
 
     fn size(&self) -> ClusterSize {

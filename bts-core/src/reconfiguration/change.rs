@@ -6,6 +6,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::selection::Selection;
 use crate::codec;
 use crate::configuration::{Configuration, ConfigurationError, Genesis, Policy, ReplicaInfo};
 use crate::consensus::certificate::QuorumCertificate;
@@ -20,7 +21,7 @@ use crate::verified::Verifier;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfigurationChange {
     pub cluster: ClusterId,
-    /// Hash of the configuration that ends.
+    /// The [terms](Configuration::terms) of the configuration that ends.
     pub after: Digest,
     /// Number of the next configuration.
     pub number: u64,
@@ -28,6 +29,8 @@ pub struct ConfigurationChange {
     pub replicas: Vec<ReplicaInfo>,
     pub faults: usize,
     pub policy: Policy,
+    /// The data that the next configuration omits.
+    pub drops: Vec<Selection>,
 }
 
 /// A change with the signatures of operators. They have not been verified, and may be too few.
@@ -39,10 +42,19 @@ pub struct SignedChange {
     pub approvals: Vec<SignedBytes>,
 }
 
+/// The reason why replicas stop, with its proof. The proof has not been verified.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[allow(clippy::large_enum_variant)] // A replica holds only a few causes.
+pub enum Cause {
+    Change(SignedChange),
+    /// Only the generation changes. These are the wishes of replicas.
+    Renewal(#[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")] Vec<SignedBytes>),
+}
+
 /// The value on which stopped replicas agree: the next configuration, and the state with which it begins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Successor {
-    pub approved: SignedChange,
+    pub cause: Cause,
     /// The signed headers of the snapshots whose merge gives `genesis`.
     #[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")]
     pub snapshots: Vec<SignedBytes>,
@@ -52,6 +64,8 @@ pub struct Successor {
 /// A decided successor. Any process that knows a configuration can verify from it which configuration comes next.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transition {
+    /// The genesis of the generation that ended. With it, a process can skip the renewals before this transition.
+    pub ended: Option<Genesis>,
     pub successor: Successor,
     /// Commit votes of `q` replicas of the configuration that ended.
     pub certificate: QuorumCertificate,
@@ -78,6 +92,8 @@ pub enum InvalidChange {
     WrongApproval,
     #[error("the change has {given} of {needed} approvals")]
     TooFewApprovals { given: usize, needed: usize },
+    #[error("too few replicas wish for a renewal")]
+    TooFewWishes,
     #[error("the votes are for another change")]
     WrongVotes,
     #[error(transparent)]
@@ -94,15 +110,16 @@ impl ConfigurationChange {
     ) -> Self {
         Self {
             cluster: ending.signing_context().cluster,
-            after: ending.hash(),
+            after: ending.terms(),
             number: ending.number().saturating_add(1),
             replicas,
             faults,
             policy,
+            drops: Vec::new(),
         }
     }
 
-    /// Signs the change as an operator. `operator` must have the signing context of the configuration that ends.
+    /// Signs the change as an operator. `operator` must have the signing context of the cluster.
     pub fn approve(self, operator: &Signer) -> SignedChange {
         let approval = operator.sign(Kind::Approval, codec::encode(&self.hash()));
         SignedChange {
@@ -114,7 +131,7 @@ impl ConfigurationChange {
     /// Checks that the change may follow this configuration.
     pub fn check(&self, ending: &Configuration) -> Result<(), InvalidChange> {
         let cluster = ending.signing_context().cluster;
-        let expected = (cluster, ending.hash(), ending.number().saturating_add(1));
+        let expected = (cluster, ending.terms(), ending.number().saturating_add(1));
         if (self.cluster, self.after, self.number) != expected {
             return Err(InvalidChange::OtherConfiguration);
         }
@@ -180,6 +197,30 @@ impl SignedChange {
     }
 }
 
+impl Cause {
+    /// Verifies that enough operators have approved the change, or that `n-f` replicas wish for the renewal.
+    pub fn verify(&self, ending: &Verifier) -> Result<(), InvalidChange> {
+        let wishes = match self {
+            Self::Change(approved) => return approved.verify(ending),
+            Self::Renewal(wishes) => wishes.iter().cloned(),
+        };
+        let replicas = wishes.map(|wish| ending.renewal(wish));
+        let replicas: BTreeSet<_> = replicas.collect::<Result<_, _>>()?;
+        match replicas.len() >= ending.configuration().size().all_but_f() {
+            true => Ok(()),
+            false => Err(InvalidChange::TooFewWishes),
+        }
+    }
+
+    /// Returns the change, or `None` for a renewal.
+    pub fn change(&self) -> Option<&ConfigurationChange> {
+        match self {
+            Self::Change(approved) => Some(&approved.change),
+            Self::Renewal(_) => None,
+        }
+    }
+}
+
 impl Successor {
     /// Returns the hash by which votes name this value.
     pub fn hash(&self) -> TakeHash {
@@ -189,24 +230,61 @@ impl Successor {
 }
 
 impl Transition {
-    pub fn change(&self) -> &ConfigurationChange {
-        &self.successor.approved.change
+    /// Returns the change, or `None` for a renewal.
+    pub fn change(&self) -> Option<&ConfigurationChange> {
+        self.successor.cause.change()
     }
 
-    /// Verifies that this transition ends the configuration, and returns the next one.
-    pub fn verify(&self, ending: &Arc<Configuration>) -> Result<Configuration, InvalidChange> {
-        let approved = &self.successor.approved;
-        approved.verify(&Verifier::new(Arc::clone(ending)))?;
+    /// Returns the number of the generation that begins.
+    pub fn generation(&self) -> u64 {
+        self.successor.genesis.generation.number
+    }
+
+    /// Verifies that this transition ends the `known` configuration or a renewal of it, and returns the next one.
+    pub fn verify(&self, known: &Configuration) -> Result<Configuration, InvalidChange> {
+        let ending = Arc::new(known.renewed(self.ended));
+        if *ending != *known && ending.generation().number <= known.generation().number {
+            return Err(InvalidChange::OtherConfiguration);
+        }
+        self.successor
+            .cause
+            .verify(&Verifier::new(Arc::clone(&ending)))?;
         let verifier = Verifier::new(Arc::new(ending.for_agreement()));
         let votes = verifier.decision_certificate(self.certificate.clone())?;
         if votes.statement().hash != self.successor.hash() {
             return Err(InvalidChange::WrongVotes);
         }
-        Ok(self.configuration()?)
+        Ok(self.configuration(known)?)
     }
 
-    /// Returns the configuration that begins. The caller must have verified the transition, now or before it was stored.
-    pub fn configuration(&self) -> Result<Configuration, ConfigurationError> {
-        self.change().configuration(Some(self.successor.genesis))
+    /// Returns the configuration that begins. The caller must have verified the transition for `known`, now or before it was
+    /// stored.
+    pub fn configuration(
+        &self,
+        known: &Configuration,
+    ) -> Result<Configuration, ConfigurationError> {
+        let genesis = Some(self.successor.genesis);
+        match self.change() {
+            Some(change) => change.configuration(genesis),
+            None => Ok(known.renewed(genesis)),
+        }
+    }
+}
+
+/// The transitions that a replica keeps: those of all changes, and that of the last renewal if no change has followed.
+#[derive(Clone, Debug, Default)]
+pub struct Transitions(Vec<Transition>);
+
+impl Transitions {
+    /// Adds the newest transition. Returns the generation of the one that it makes needless, if any.
+    pub fn add(&mut self, transition: Transition) -> Option<u64> {
+        let needless = self.0.pop_if(|last| last.change().is_none());
+        self.0.push(transition);
+        needless.map(|it| it.generation())
+    }
+
+    /// Returns the transition that leads on from this generation, if it has ended.
+    pub fn after(&self, generation: u64) -> Option<&Transition> {
+        self.0.iter().find(|it| it.generation() > generation)
     }
 }

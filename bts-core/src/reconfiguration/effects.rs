@@ -6,9 +6,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::agreement::Ballots;
-use super::change::{SignedChange, Transition};
+use super::change::{Cause, Transition};
 use super::files::FileOp;
 use crate::codec;
+use crate::configuration::ConfigurationId;
 use crate::crypto::sign::SignedBytes;
 use crate::hash::Digest;
 use crate::ids::PublicKey;
@@ -17,10 +18,10 @@ use crate::limits::SIGNED_CHANGE_BYTES_MAX;
 /// A request to a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeRequest {
-    /// Asks whether the replica serves the configuration with this hash, has stopped, or has moved on.
-    Status(Digest),
-    /// Sends approvals of a change. The replica replies as it does to `Status`.
-    Approve(Box<SignedChange>),
+    /// Asks whether the replica serves this configuration, has stopped, or has moved on.
+    Status(ConfigurationId),
+    /// Sends approvals of a change, or wishes for a renewal. The replica replies as it does to `Status`.
+    Approve(ConfigurationId, Box<Cause>),
     /// Requests a part of a snapshot or of an initial state. The replica replies `Part`. Only replicas may send this.
     Fetch { file: Digest, offset: u64 },
 }
@@ -55,8 +56,8 @@ pub enum ChangeReply {
 /// Everything that a stopped replica tells its peers. The replica stores it before it sends it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoppedStatus {
-    /// The change for which the replica has stopped.
-    pub approved: SignedChange,
+    /// Why the replica has stopped.
+    pub cause: Cause,
     /// The signed header of its snapshot.
     pub snapshot: SignedBytes,
     pub ballots: Ballots,
@@ -78,7 +79,7 @@ impl StoppedStatus {
             .chain(commit.iter().map(|(.., value)| value));
         let mut lengths = values
             .map(codec::encoded_len)
-            .chain([codec::encoded_len(&self.approved)]);
+            .chain([codec::encoded_len(&self.cause)]);
         lengths.all(|length| length <= SIGNED_CHANGE_BYTES_MAX)
     }
 }
@@ -107,6 +108,8 @@ pub struct Condition {
     pub has_lost_records: bool,
     /// The replica lacks memory or disk space for a change. This only warns operators. The replica still takes part.
     pub lacks_capacity: bool,
+    /// The generation has lasted long enough, and a renewal would free enough bytes.
+    pub wants_renewal: bool,
 }
 
 /// A task for the driver. The driver completes each before it passes the next input.

@@ -13,7 +13,7 @@ pub const PART_BYTES: u64 = 1 << 20;
 /// A file that a replica stores. Its text form is a legal file name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum FileName {
-    /// The [`Transition`](super::Transition) to the configuration with this number.
+    /// The [`Transition`](super::Transition) to the generation with this number.
     Transition(u64),
     /// The replica's own [`StoppedStatus`](super::StoppedStatus).
     Status,
@@ -25,6 +25,7 @@ pub enum FileName {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FileOp {
     Write(FileName, Vec<u8>),
+    Delete(FileName),
     /// Deletes all snapshots and initial states except the one with this hash.
     KeepOnly(Digest),
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use thiserror::Error;
 
 use super::snapshot::Snapshot;
-use crate::configuration::{Configuration, Policy};
+use crate::configuration::Configuration;
 use crate::consensus::choose::{ReportedVotes, forced};
 use crate::content::{ContentProof, DecidedTake, HeldContent, TakeRequest};
 use crate::ids::{ClientId, ContentHash, TakeNumber, VersionId};
@@ -70,6 +70,14 @@ impl MergedState {
         decided.chain(&self.recovered)
     }
 
+    /// Returns the known take requests that won versions of an entry.
+    pub(super) fn takes_of(&self, id: &VersionId) -> impl Iterator<Item = &Verified<TakeRequest>> {
+        let versions = id.at(0)..=id.at(u64::MAX);
+        let decided = self.decided.range(versions.clone());
+        let recovered = self.recovered.range(versions).map(|(_, take)| take);
+        decided.map(|(_, decided)| decided.take()).chain(recovered)
+    }
+
     /// Returns the take request that won the latest taken version of an entry, if it is known.
     pub fn last_take(&self, id: &VersionId) -> Option<&Verified<TakeRequest>> {
         let versions = id.at(0)..=id.at(u64::MAX);
@@ -98,7 +106,7 @@ pub fn merge(ending: &Configuration, snapshots: &[&Snapshot]) -> Result<MergedSt
     merge.keep_decisions()?;
     merge.recover_instances()?;
     merge.find_removed()?;
-    merge.keep_written(ending.policy());
+    merge.keep_written(ending);
     merge.find_swapped();
     merge.find_settled();
     Ok(merge.merged)
@@ -178,9 +186,10 @@ impl Merge<'_> {
         Ok(())
     }
 
-    /// Keeps a content of version 0 if the policy allows it, or if `f+1` snapshots hold it. The second case preserves the entries
-    /// of excluded clients.
-    fn keep_written(&mut self, policy: &Policy) {
+    /// Keeps a content of version 0 if it is recent and the policy allows it, or if `f+1` snapshots hold it. The second case
+    /// preserves old entries, and those of excluded clients.
+    fn keep_written(&mut self, ending: &Configuration) {
+        let (policy, generation) = (ending.policy(), ending.generation());
         let snapshots = self.snapshots.iter();
         for content in snapshots.clone().flat_map(|snapshot| snapshot.written()) {
             let key = (content.id.clone(), content.hash);
@@ -192,7 +201,8 @@ impl Merge<'_> {
             let is_allowed =
                 matches!(&content.proof, ContentProof::Entry(entry) if policy.allows_entry(entry));
             let holders = snapshots.clone().filter(|it| it.holds(&key.0, &key.1));
-            if is_allowed || holders.count() >= self.size.weak_quorum() {
+            let is_recent = !generation.is_old_tuple(&content.id);
+            if (is_allowed && is_recent) || holders.count() >= self.size.weak_quorum() {
                 self.merged.written.insert(key, content);
             }
         }
@@ -238,8 +248,7 @@ impl Merge<'_> {
         // votes too, so the remaining votes may favor the loser.
         let decided = self.merged.decided.iter();
         for (id, _) in decided.filter(|it| it.1.take().replacement.is_none()) {
-            let (session, seq) = CreatorSession::of(id);
-            confirmed.insert_range(&session, seq.0, seq.0);
+            confirmed.insert(id);
         }
         let unrefuted = RemovedRanges::in_at_least(
             self.size.snapshots_showing_removal_min(reports.len()),

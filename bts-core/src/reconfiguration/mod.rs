@@ -1,10 +1,10 @@
-//! Reconfiguration: how a cluster changes its replicas, `f` and its policy.
+//! Reconfiguration: how a cluster changes its replicas, `f` and its policy, and how it forgets.
 //!
 //! | step | file |
 //! |---|---|
-//! | Operators approve a change. | `change.rs` |
+//! | Operators approve a change, or replicas wish for a renewal. | `change.rs`, `selection.rs`, `approvals.rs` |
 //! | The replicas stop, and exchange snapshots of their write-ahead logs. | `snapshot.rs`, `snapshots.rs` |
-//! | The snapshots are merged into the initial state of the next configuration. | `merge.rs`, `initial_state.rs` |
+//! | The snapshots are merged into the initial state of the next configuration. | `merge.rs`, `forget.rs`, `initial_state.rs` |
 //! | The replicas agree on one change and one initial state. | `agreement.rs` |
 //! | The new replicas fetch this state, and start. | `files.rs` |
 //!
@@ -12,20 +12,26 @@
 //! knows nothing about changes: the driver stops the old `Replica`, and starts a new one.
 
 mod agreement;
+mod approvals;
 mod change;
 mod effects;
 mod files;
+mod forget;
 mod initial_state;
 mod merge;
 mod reconfigurer;
+mod selection;
 mod snapshot;
 mod snapshots;
 
 pub use agreement::{Agreement, Ballots, SuccessorProposal, Values};
-pub use change::{ConfigurationChange, InvalidChange, SignedChange, Successor, Transition};
+pub use change::{
+    Cause, ConfigurationChange, InvalidChange, SignedChange, Successor, Transition, Transitions,
+};
 pub use effects::{Action, ChangeReply, ChangeRequest, Condition, Input, Outputs, StoppedStatus};
 pub use files::{FileName, FileOp, PART_BYTES, decode_records, encode_records};
 pub use initial_state::InitialState;
 pub use merge::{MergeError, MergedState, merge};
 pub use reconfigurer::{Reconfigurer, Stored};
+pub use selection::Selection;
 pub use snapshot::{InvalidSnapshot, Snapshot, SnapshotReader, sign_snapshot};

@@ -1,7 +1,7 @@
 //! The state machine that moves a replica from one configuration to the next.
 //!
 //! ```text
-//! Serving --enough approvals--> Stopping --snapshot--> Stopped
+//! Serving --approvals or wishes--> Stopping --snapshot--> Stopped
 //!
 //! any phase --transition--> Fetching --initial state--> Serving     if the replica is in the next configuration
 //!                           Standby                                 otherwise
@@ -13,7 +13,8 @@ use std::sync::Arc;
 use ed25519_dalek::SigningKey;
 
 use super::agreement::{Agreement, Ballots};
-use super::change::{InvalidChange, SignedChange, Transition};
+use super::approvals::{Approvals, Count};
+use super::change::{Cause, Transition, Transitions};
 use super::effects::{
     Action, ChangeReply, ChangeRequest, Condition, Input, Outputs, StoppedStatus,
 };
@@ -21,8 +22,8 @@ use super::files::{Download, DownloadProgress, FileName, FileOp};
 use super::snapshot::sign_snapshot;
 use super::snapshots::{Snapshots, Successors};
 use crate::codec;
-use crate::configuration::{Configuration, ConfigurationError};
-use crate::crypto::sign::{SignedBytes, Signer};
+use crate::configuration::{Configuration, ConfigurationError, ConfigurationId};
+use crate::crypto::sign::{Kind, Signer};
 use crate::hash::{Digest, FileId};
 use crate::ids::{PublicKey, ReplicaId};
 use crate::time::{Span, Time};
@@ -39,8 +40,8 @@ pub struct Reconfigurer {
     key: SigningKey,
     /// The verifier for the current configuration.
     verifier: Verifier,
-    /// The known transitions, by the hash of the configuration that each has ended.
-    transitions: BTreeMap<Digest, Transition>,
+    transitions: Transitions,
+    approvals: Approvals,
     phase: Phase,
     sources: BTreeMap<PublicKey, Source>,
     snapshot_bytes_max: u64,
@@ -50,19 +51,19 @@ pub struct Reconfigurer {
 /// The stored data from which a reconfigurer starts.
 #[derive(Clone, Debug, Default)]
 pub struct Stored {
-    /// The transitions, in the order of their numbers.
+    /// The transitions, in the order of their generations.
     pub transitions: Vec<Transition>,
     pub status: Option<StoppedStatus>,
-    /// The number of the newest configuration for which a write-ahead log exists. Configuration 0 can start without a log.
+    /// The newest generation for which a write-ahead log exists. Generation 0 can start without a log.
     pub newest_store: u64,
 }
 
 #[derive(Debug)]
 enum Phase {
-    /// The replica runs. It holds at most one approval of each operator. A restart loses the approvals.
-    Serving(BTreeMap<PublicKey, (Digest, SignedBytes)>),
+    /// The replica runs.
+    Serving,
     /// The reconfigurer waits until the driver has stopped the replica.
-    Stopping(Box<SignedChange>),
+    Stopping(Box<Cause>),
     /// The replica takes part in the agreement.
     Stopped(Box<Stopped>),
     /// The replica fetches the initial state.
@@ -101,7 +102,8 @@ impl Reconfigurer {
         let mut machine = Self {
             key,
             verifier: Verifier::new(Arc::clone(&given)),
-            transitions: BTreeMap::new(),
+            transitions: Transitions::default(),
+            approvals: Approvals::default(),
             phase: Phase::Standby,
             sources: BTreeMap::new(),
             snapshot_bytes_max: u64::MAX,
@@ -109,17 +111,21 @@ impl Reconfigurer {
         };
         machine.enter(given);
         for transition in stored.transitions {
-            if transition.change().number > machine.configuration().number() {
-                machine.enter(Arc::new(transition.configuration()?));
+            if transition.generation() > machine.configuration().generation().number {
+                machine.enter(Arc::new(transition.configuration(machine.configuration())?));
             }
-            let ended = transition.change().after;
-            machine.transitions.insert(ended, transition);
+            machine.transitions.add(transition);
         }
-        let current = machine.configuration();
-        let status = stored.status;
-        match status.filter(|status| status.approved.change.after == current.hash()) {
+        let generation = machine.configuration().generation().number;
+        let is_current = |it: &StoppedStatus| {
+            machine
+                .verifier
+                .snapshot::<FileId>(it.snapshot.clone())
+                .is_ok()
+        };
+        match stored.status.filter(is_current) {
             Some(status) => machine.resume(status),
-            None if machine.me().is_some() && stored.newest_store == current.number() => {
+            None if machine.me().is_some() && stored.newest_store == generation => {
                 machine.serve();
             }
             None => {}
@@ -141,7 +147,7 @@ impl Reconfigurer {
 
     /// Returns whether the driver should run the replica.
     pub fn is_serving(&self) -> bool {
-        matches!(self.phase, Phase::Serving(_))
+        matches!(self.phase, Phase::Serving)
     }
 
     /// Handles an input, and adds its effects to `out`.
@@ -153,7 +159,7 @@ impl Reconfigurer {
             }
             Input::Reply(from, reply) => self.on_reply(now, from, reply, out),
             Input::Stopped(records) => self.on_stopped(records, out),
-            Input::Condition(condition) => self.condition = condition,
+            Input::Condition(condition) => self.on_condition(condition),
             Input::Tick => {}
         }
         self.agree(now, out);
@@ -172,11 +178,12 @@ impl Reconfigurer {
                 "it has lost records, so it cannot take part in a change".into(),
             ),
             ChangeRequest::Status(configuration) => self.status(configuration, is_peer),
-            ChangeRequest::Approve(approved) => match self.on_approve(from, &approved, out) {
-                Ok(Some(approvals)) => self.serving(approvals),
-                Ok(None) => self.status(approved.change.after, is_peer),
-                Err(invalid) => ChangeReply::Refused(invalid.to_string()),
-            },
+            ChangeRequest::Approve(of, cause)
+                if self.is_serving() && of == self.configuration().id() =>
+            {
+                self.on_approve(from, *cause, out)
+            }
+            ChangeRequest::Approve(of, _) => self.status(of, is_peer),
             ChangeRequest::Fetch { file, offset } if is_peer => {
                 return Action::ReplyPart { file, offset };
             }
@@ -194,13 +201,13 @@ impl Reconfigurer {
         }
     }
 
-    fn status(&self, configuration: Digest, is_peer: bool) -> ChangeReply {
-        if let Some(transition) = self.transitions.get(&configuration) {
+    fn status(&self, configuration: ConfigurationId, is_peer: bool) -> ChangeReply {
+        if let Some(transition) = self.transitions.after(configuration.generation) {
             return ChangeReply::Ended(Box::new(transition.clone()));
         }
         match &self.phase {
-            _ if configuration != self.configuration().hash() => ChangeReply::Waiting,
-            Phase::Serving(_) => self.serving(0),
+            _ if configuration != self.configuration().id() => ChangeReply::Waiting,
+            Phase::Serving => self.serving(0),
             Phase::Stopped(it) if is_peer => {
                 ChangeReply::Stopped(Some(Box::new(it.status.clone())))
             }
@@ -209,56 +216,40 @@ impl Reconfigurer {
         }
     }
 
-    /// Counts approvals, and stops when there are enough (R-9.1). Returns their number if the replica still serves.
-    fn on_approve(
-        &mut self,
-        from: PublicKey,
-        received: &SignedChange,
-        out: &mut Outputs,
-    ) -> Result<Option<u16>, InvalidChange> {
-        let current = self.verifier.configuration();
-        let Phase::Serving(held) = &mut self.phase else {
-            return Ok(None);
-        };
-        if received.change.after != current.hash() {
-            return Ok(None);
+    /// Counts approvals or wishes, and stops when there are enough.
+    fn on_approve(&mut self, from: PublicKey, received: Cause, out: &mut Outputs) -> ChangeReply {
+        match self.approvals.count(&self.verifier, from, received) {
+            Ok(Count::TooFew(given)) => self.serving(given as u16),
+            Ok(Count::Enough(cause)) => {
+                self.phase = Phase::Stopping(cause);
+                self.sources.clear();
+                out.actions.push(Action::Stop);
+                ChangeReply::Stopped(None)
+            }
+            Err(invalid) => ChangeReply::Refused(invalid.to_string()),
         }
-        if !current.policy().operators.contains(&from) && current.replica_of(&from).is_none() {
-            return Err(InvalidChange::NotAnOperator(from));
+    }
+
+    /// A serving replica polls all replicas while it wishes for a renewal (R-9.10).
+    fn on_condition(&mut self, condition: Condition) {
+        self.condition = condition;
+        let wishes = condition.wants_renewal && !condition.has_lost_records;
+        if self.is_serving() && wishes == self.sources.is_empty() {
+            let current = Arc::clone(self.configuration());
+            self.poll_only(current.keys().iter().filter(|_| wishes));
         }
-        received.operators(&self.verifier)?;
-        let hash = received.change.hash();
-        // Stores only the sender's own approval. Otherwise a replayed approval could displace a newer one.
-        if let Some(own) = received.approvals.iter().find(|it| it.signer == from) {
-            held.insert(from, (hash, own.clone()));
-        }
-        let equal = held.values().filter(|(other, _)| *other == hash);
-        let all = equal
-            .map(|(_, approval)| approval)
-            .chain(&received.approvals);
-        let all: BTreeMap<_, _> = all.map(|it| (it.signer, it.clone())).collect();
-        if all.len() < current.policy().approvals_needed() {
-            return Ok(Some(all.len() as u16));
-        }
-        self.phase = Phase::Stopping(Box::new(SignedChange {
-            change: received.change.clone(),
-            approvals: all.into_values().collect(),
-        }));
-        out.actions.push(Action::Stop);
-        Ok(None)
     }
 
     fn on_stopped(&mut self, records: Vec<u8>, out: &mut Outputs) {
-        let Phase::Stopping(approved) = &self.phase else {
+        let Phase::Stopping(cause) = &self.phase else {
             return;
         };
-        let signer = Signer::new(self.key.clone(), *self.configuration().signing_context());
         let file = FileId::of(&records);
         let name = FileName::Records(file.hash);
         out.files.push(FileOp::Write(name, records));
         self.resume(StoppedStatus {
-            approved: SignedChange::clone(approved),
-            snapshot: sign_snapshot(&signer, file),
+            cause: Cause::clone(cause),
+            snapshot: sign_snapshot(&self.signer(), file),
             ballots: Ballots::default(),
         });
     }
@@ -293,7 +284,7 @@ impl Reconfigurer {
             | ChangeReply::Refused(_) => {}
         }
         let pause = match self.phase {
-            Phase::Standby => REPEAT_AFTER,
+            Phase::Serving | Phase::Standby => REPEAT_AFTER,
             _ => POLL_PAUSE,
         };
         let file_to_fetch = self.file_to_fetch(from).filter(|_| !is_refusal);
@@ -324,7 +315,7 @@ impl Reconfigurer {
                     .snapshots
                     .file_to_fetch(from, proposed, limit.min(bytes_max))
             }
-            Phase::Serving(_) | Phase::Stopping(_) | Phase::Standby => None,
+            Phase::Serving | Phase::Stopping(_) | Phase::Standby => None,
         }
     }
 
@@ -372,7 +363,7 @@ impl Reconfigurer {
                 let proposed = sender.and_then(|sender| stopped.agreement.proposed_by(sender));
                 stopped.snapshots.on_file((file, bytes), proposed, out);
             }
-            Phase::Fetching { .. } | Phase::Serving(_) | Phase::Stopping(_) | Phase::Standby => {}
+            Phase::Fetching { .. } | Phase::Serving | Phase::Stopping(_) | Phase::Standby => {}
         }
     }
 
@@ -383,7 +374,7 @@ impl Reconfigurer {
             return false;
         };
         let (name, state) = (
-            FileName::Transition(next.number()),
+            FileName::Transition(transition.generation()),
             transition.successor.genesis.state,
         );
         out.files
@@ -391,8 +382,8 @@ impl Reconfigurer {
         out.files.push(FileOp::KeepOnly(state.hash));
         out.actions
             .push(Action::Enter(Box::new(transition.clone())));
-        self.transitions
-            .insert(transition.change().after, transition);
+        let needless = self.transitions.add(transition).map(FileName::Transition);
+        out.files.extend(needless.map(FileOp::Delete));
         self.enter(Arc::new(next));
         true
     }
@@ -404,7 +395,7 @@ impl Reconfigurer {
         };
         let mut successors = Successors {
             snapshots: &mut stopped.snapshots,
-            approved: &stopped.status.approved,
+            cause: &stopped.status.cause,
             out,
         };
         let decided = stopped.agreement.advance(now, &mut successors);
@@ -420,7 +411,7 @@ impl Reconfigurer {
 
     /// Sends the requests that are due.
     fn poll(&mut self, now: Time, out: &mut Outputs) {
-        let current = self.configuration().hash();
+        let (current, signer) = (self.configuration().id(), self.signer());
         for (key, source) in self.sources.iter_mut().filter(|(_, it)| it.due <= now) {
             let request = match (&source.download, &self.phase) {
                 (Some(download), _) => ChangeRequest::Fetch {
@@ -428,7 +419,11 @@ impl Reconfigurer {
                     offset: download.offset(),
                 },
                 (None, Phase::Stopped(it)) => {
-                    ChangeRequest::Approve(Box::new(it.status.approved.clone()))
+                    ChangeRequest::Approve(current, Box::new(it.status.cause.clone()))
+                }
+                (None, Phase::Serving) => {
+                    let wish = signer.sign(Kind::Renewal, codec::encode(&()));
+                    ChangeRequest::Approve(current, Box::new(Cause::Renewal(vec![wish])))
                 }
                 (None, _) => ChangeRequest::Status(current),
             };
@@ -441,6 +436,7 @@ impl Reconfigurer {
     /// and otherwise `Standby`.
     fn enter(&mut self, next: Arc<Configuration>) {
         let previous = std::mem::replace(&mut self.verifier, Verifier::new(Arc::clone(&next)));
+        self.approvals.on_next_generation();
         let genesis = next.genesis().filter(|_| self.me().is_some());
         self.phase = genesis.map_or(Phase::Standby, |genesis| Phase::Fetching {
             state: genesis.state,
@@ -452,7 +448,7 @@ impl Reconfigurer {
     }
 
     fn serve(&mut self) {
-        self.phase = Phase::Serving(BTreeMap::new());
+        self.phase = Phase::Serving;
         self.sources.clear();
     }
 
@@ -473,6 +469,10 @@ impl Reconfigurer {
 
     fn poll_only<'a>(&mut self, keys: impl Iterator<Item = &'a PublicKey>) {
         self.sources = keys.map(|key| (*key, Source::default())).collect();
+    }
+
+    fn signer(&self) -> Signer {
+        Signer::new(self.key.clone(), *self.configuration().signing_context())
     }
 
     fn me(&self) -> Option<ReplicaId> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::agreement::Values;
-use super::change::{SignedChange, Successor};
+use super::change::{Cause, Successor};
 use super::effects::Outputs;
 use super::files::{FileName, FileOp, encode_records};
 use super::initial_state::InitialState;
@@ -48,8 +48,8 @@ pub(super) struct Snapshots {
 /// Proposes and checks successors for the agreement, while the reconfigurer handles one input.
 pub(super) struct Successors<'a> {
     pub(super) snapshots: &'a mut Snapshots,
-    /// The change that this replica proposes.
-    pub(super) approved: &'a SignedChange,
+    /// The cause that this replica proposes.
+    pub(super) cause: &'a Cause,
     pub(super) out: &'a mut Outputs,
 }
 
@@ -124,14 +124,17 @@ impl Snapshots {
     }
 
     /// Merges valid snapshots that have arrived. Returns the genesis and the file of the initial state.
-    fn merge(&self, named: &[SnapshotId]) -> Option<(Genesis, FileOp)> {
+    fn merge(&self, named: &[SnapshotId], cause: &Cause) -> Option<(Genesis, FileOp)> {
         let ending = self.verifier.configuration();
         let snapshots = named.iter().map(|named| self.received.get(named)?.as_ref());
         let snapshots: Vec<_> = snapshots.collect::<Option<_>>()?;
-        let merged = merge(ending, &snapshots).ok()?;
+        let mut merged = merge(ending, &snapshots).ok()?;
+        let drops = cause.change().map(|change| change.drops.as_slice());
+        let generation = merged.forget(&self.verifier, drops.unwrap_or_default());
         let state = InitialState::new(&merged, ending.signing_context());
         let bytes = encode_records(state.records);
         let genesis = Genesis {
+            generation,
             decisions_root: state.decisions_root,
             state: FileId::of(&bytes),
         };
@@ -167,12 +170,12 @@ impl Values for Successors<'_> {
         if named.len() <= snapshots.failed_with {
             return None;
         }
-        let Some((genesis, file)) = snapshots.merge(&named) else {
+        let Some((genesis, file)) = snapshots.merge(&named, self.cause) else {
             snapshots.failed_with = named.len();
             return None;
         };
         let successor = Successor {
-            approved: self.approved.clone(),
+            cause: self.cause.clone(),
             snapshots: headers,
             genesis,
         };
@@ -196,9 +199,11 @@ impl Values for Successors<'_> {
             return false;
         }
         // Invalid headers could make the transition too large for clients.
-        let is_approved = successor.approved.verify(&snapshots.verifier).is_ok();
+        let is_approved = successor.cause.verify(&snapshots.verifier).is_ok();
         let is_well_formed = is_approved && named.len() == successor.snapshots.len();
-        let merged = is_well_formed.then(|| snapshots.merge(&named)).flatten();
+        let merged = is_well_formed
+            .then(|| snapshots.merge(&named, &successor.cause))
+            .flatten();
         let merged = merged.filter(|(genesis, _)| *genesis == successor.genesis);
         let is_valid = merged.is_some();
         self.out.files.extend(merged.map(|(_, file)| file));

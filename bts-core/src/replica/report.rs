@@ -71,6 +71,7 @@ impl Replica {
             uptime_us: self.ctx.now.as_micros(),
             entries: self.ctx.state().entry_count(),
             kept_decisions: self.ctx.state().kept_count(),
+            forgettable_bytes: self.ctx.derived.accounts.forgettable_bytes(),
             waiters: self.readers.blocked() as u64,
             blocked: Vec::new(),
             sessions: self.ctx.sessions.connected().len() as u64,

@@ -1,7 +1,9 @@
 //! Tests of operations that continue in the next configuration.
 
 use bts_core::client::{Client, Handle, Input, Outcome, Outputs};
-use bts_core::configuration::{Allow, Policy};
+use bts_core::configuration::{Allow, Genesis, Policy};
+use bts_core::generation::Generation;
+use bts_core::hash::{Digest, FileId};
 use bts_core::ids::{ReplicaId, Session};
 use bts_core::message::{Refused, ReplyBody};
 use bts_core::time::Time;
@@ -89,4 +91,46 @@ fn nobody() -> Policy {
         clients: Allow::Keys([].into()),
         ..Policy::default()
     }
+}
+
+/// Moves the client to this generation, without connections.
+fn enter(harness: &mut Harness, number: u64) {
+    let genesis = Genesis {
+        generation: Generation {
+            number,
+            key_floor: 0,
+        },
+        decisions_root: Digest([0; 32]),
+        state: FileId::of(&[]),
+    };
+    harness.input(Input::Reconfigured(
+        Keys::of_four().renewed(genesis).configuration,
+    ));
+}
+
+/// the replicas would call the entry removed, and the take request lost, whatever has happened to them.
+#[test]
+fn reconfigure_r98_old_requests_end_with_an_unknown_outcome() {
+    let mut harness = Harness::of_four();
+    harness.take(false, None);
+    let entry = harness.entry(1);
+    harness.answer_read(0..3, &entry);
+    harness.out(tuple(1));
+    enter(&mut harness, 1);
+    harness.assert_pending();
+    enter(&mut harness, 2);
+    assert_eq!(harness.done(), vec![Outcome::Refused(Refused::TooOld); 2]);
+}
+
+#[test]
+fn reconfigure_r98_entry_that_never_left_the_client_is_signed_anew() {
+    let mut harness = Harness::of_four();
+    enter(&mut harness, 1);
+    harness.out(tuple(1));
+    enter(&mut harness, 7);
+    harness.sent();
+    harness.input(Input::Connected(ReplicaId(0)));
+    let request = harness.sent().remove(0).request;
+    harness.replies(0..3, request, &ReplyBody::Ack);
+    assert!(matches!(harness.outcome(), Outcome::Written(id, _) if Generation::of(id.seq()) == 7));
 }

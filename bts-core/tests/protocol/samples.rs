@@ -181,7 +181,7 @@ impl Samples {
         let hello = |role| Hello {
             version: PROTOCOL_VERSION,
             cluster: context.cluster,
-            configuration: context.configuration,
+            configuration: self.cluster.configuration.id(),
             role,
         };
         let session = Session(1_700_000_000_000_000);

@@ -3,9 +3,11 @@
 use bts_core::configuration::{Genesis, ReplicaInfo};
 use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::crypto::batch::PathStep;
+use bts_core::crypto::sign::Kind;
+use bts_core::generation::Generation;
 use bts_core::hash::{Digest, FileId};
 use bts_core::reconfiguration::{
-    Ballots, ChangeReply, ChangeRequest, ConfigurationChange, SignedChange, StoppedStatus,
+    Ballots, Cause, ChangeReply, ChangeRequest, ConfigurationChange, Selection, StoppedStatus,
     Successor, Transition, sign_snapshot,
 };
 
@@ -14,11 +16,17 @@ use crate::samples::{Named, Samples};
 impl Samples {
     pub(crate) fn change_requests(&self) -> Vec<Named<ChangeRequest>> {
         let (file, offset) = (Digest([4; 32]), 1 << 20);
+        let current = self.cluster().configuration.id();
+        let wish = self.cluster().replicas[0].sign(Kind::Renewal, Vec::new());
         vec![
-            ("change.status", ChangeRequest::Status(Digest([3; 32]))),
+            (
+                "change.renew",
+                ChangeRequest::Approve(current, Box::new(Cause::Renewal(vec![wish]))),
+            ),
+            ("change.status", ChangeRequest::Status(current)),
             (
                 "change.approve",
-                ChangeRequest::Approve(Box::new(self.approved())),
+                ChangeRequest::Approve(current, Box::new(self.approved())),
             ),
             ("change.fetch", ChangeRequest::Fetch { file, offset }),
         ]
@@ -28,7 +36,7 @@ impl Samples {
         let state = FileId::of(&[9]);
         let snapshot = sign_snapshot(&self.cluster().replicas[0], state);
         let status = StoppedStatus {
-            approved: self.approved(),
+            cause: self.approved(),
             snapshot: snapshot.clone(),
             ballots: Ballots {
                 prepare: Some(self.first_vote()),
@@ -36,14 +44,19 @@ impl Samples {
             },
         };
         let successor = Successor {
-            approved: self.approved(),
+            cause: self.approved(),
             snapshots: vec![snapshot],
             genesis: Genesis {
+                generation: Generation {
+                    number: 2,
+                    key_floor: 7,
+                },
                 decisions_root: Digest([5; 32]),
                 state,
             },
         };
         let transition = Transition {
+            ended: None,
             successor,
             certificate: self.inherited(),
         };
@@ -71,15 +84,17 @@ impl Samples {
         ]
     }
 
-    fn approved(&self) -> SignedChange {
+    fn approved(&self) -> Cause {
         let ending = &self.cluster().configuration;
         let replica = ReplicaInfo {
             name: "paris".into(),
             address: "paris.example:7400".into(),
             key: self.cluster().key(0),
         };
-        let change = ConfigurationChange::new(ending, vec![replica], 0, ending.policy().clone());
-        change.approve(&self.cluster().client(100))
+        let mut change =
+            ConfigurationChange::new(ending, vec![replica], 0, ending.policy().clone());
+        change.drops.push(Selection::Client(self.cluster().key(1)));
+        Cause::Change(change.approve(&self.cluster().client(100)))
     }
 
     pub(crate) fn inherited(&self) -> QuorumCertificate {

@@ -52,6 +52,7 @@ pub(crate) fn take_payload(client: &Signer, id: &VersionId) -> TakeRequest {
         client: client.public(),
         session: Session(5),
         number: TakeNumber(1),
+        generation: 0,
         id: id.clone(),
         content: ContentHash(Digest([4; 32])),
         replacement: Some(NewTuple::from(Tuple(vec!["done".into()]))),

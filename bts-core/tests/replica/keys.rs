@@ -19,7 +19,7 @@ pub(crate) fn unwritten(index: u64) -> Version {
     (key::id(&jobs(), "k", index), key::UNWRITTEN)
 }
 
-fn log_index(index: u64) -> Version {
+pub(crate) fn log_index(index: u64) -> Version {
     (key::log_id(&jobs(), "k", index), key::UNWRITTEN)
 }
 
@@ -36,7 +36,7 @@ impl Client {
         self.forge().take(number, old.0.clone(), old.1, Some(new))
     }
 
-    fn append(&self, index: u64) -> SignedBytes {
+    pub(crate) fn append(&self, index: u64) -> SignedBytes {
         self.put(&log_index(index), 10 + index, Some(Attributes::PERMANENT))
     }
 }

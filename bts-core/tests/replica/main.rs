@@ -11,6 +11,7 @@ mod expiry;
 mod flooding;
 mod full_disk;
 mod gc;
+mod generations;
 mod index;
 mod initial_state;
 mod journal;

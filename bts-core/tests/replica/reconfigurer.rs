@@ -6,8 +6,8 @@ use bts_core::configuration::{Policy, ReplicaInfo};
 use bts_core::hash::{Digest, FileId};
 use bts_core::limits::SIGNED_CHANGE_BYTES_MAX;
 use bts_core::reconfiguration::{
-    Action, Ballots, ChangeReply, ChangeRequest, Condition, ConfigurationChange, Input, Outputs,
-    Reconfigurer, SignedChange, StoppedStatus, Stored, sign_snapshot,
+    Action, Ballots, Cause, ChangeReply, ChangeRequest, Condition, ConfigurationChange, Input,
+    Outputs, Reconfigurer, SignedChange, StoppedStatus, Stored, sign_snapshot,
 };
 use bts_core::time::{Span, Time};
 use bts_test_signing::{CLUSTER, Keys, key, public};
@@ -54,7 +54,10 @@ impl Fixture {
     }
 
     fn approve(&mut self) -> Vec<Action> {
-        let request = ChangeRequest::Approve(Box::new(self.change.clone()));
+        let request = ChangeRequest::Approve(
+            self.keys.configuration.id(),
+            Box::new(Cause::Change(self.change.clone())),
+        );
         self.handle(Input::Request(self.keys.key(1), request))
     }
 
@@ -62,7 +65,7 @@ impl Fixture {
     fn announce(&mut self, peer: u16, length: u64) -> Option<ChangeRequest> {
         let hash = Digest([7; 32]);
         let status = StoppedStatus {
-            approved: self.change.clone(),
+            cause: Cause::Change(self.change.clone()),
             snapshot: sign_snapshot(
                 &self.keys.replicas[usize::from(peer)],
                 FileId { hash, length },
@@ -117,8 +120,9 @@ fn reconfigurer_a8_of_a_replica_without_its_records_does_not_stop() {
         fixture.handle(Input::Condition(Condition {
             has_lost_records,
             lacks_capacity: true,
+            wants_renewal: false,
         }));
-        let status = ChangeRequest::Status(fixture.keys.configuration.hash());
+        let status = ChangeRequest::Status(fixture.keys.configuration.id());
         let warning = Action::Reply(ChangeReply::Serving {
             approvals: 0,
             has_capacity: false,

@@ -102,7 +102,22 @@ impl World {
         let number = if initial.is_some() { 2 } else { 1 };
         let root = initial.map(|(state, _)| state.decisions_root);
         let seeds = 1..1 + plan.n as u8;
-        let keys = Keys::of(seeds, plan.faults, CLUSTER, number, plan.policy, root);
+        let keys = Keys::of(
+            seeds,
+            plan.faults,
+            CLUSTER,
+            number,
+            plan.policy.clone(),
+            root,
+        );
+        Self::with_keys(plan, keys, initial)
+    }
+
+    pub(crate) fn with_keys(
+        plan: Plan,
+        keys: Keys,
+        initial: Option<(&InitialState, &[u16])>,
+    ) -> Self {
         let options = |i: u16| Options {
             limits: plan.limits.clone(),
             ..keys.replica_options(i, BALLOT_TIMEOUT, RESERVATION)

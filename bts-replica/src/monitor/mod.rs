@@ -66,6 +66,14 @@ impl Monitor {
             .collect()
     }
 
+    /// Returns the bytes that renewals could free, according to the last sample.
+    pub(crate) fn forgettable_bytes(&self) -> u64 {
+        match &self.status().phase {
+            Phase::Running(sample) => sample.report.forgettable_bytes,
+            Phase::Replaying | Phase::Waiting | Phase::Stopping => 0,
+        }
+    }
+
     /// Publishes the current phase and configuration of the replica.
     pub(crate) fn enter(&self, cluster: &Cluster, phase: Phase) {
         let status = Status::new(cluster, &self.identity, phase);

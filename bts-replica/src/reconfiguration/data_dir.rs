@@ -2,8 +2,8 @@
 //!
 //! | path | content |
 //! |---|---|
-//! | (the directory itself) | the store of configuration 0 |
-//! | `configuration-N` | the store of configuration N. Its name ends in `.new` until it is complete |
+//! | (the directory itself) | the store of generation 0 |
+//! | `generation-N` | the store of generation N. Its name ends in `.new` until it is complete |
 //! | `changes` | the transitions, and the files of the last reconfiguration |
 
 use std::fs::{self, File};
@@ -22,13 +22,13 @@ use crate::store::{DiskStore, Store, StoreError, StoreIdentity, delete_files, io
 
 /// An initial state is written to the store in batches of about this many bytes.
 const BATCH_BYTES: usize = 1 << 20;
-const STORE_PREFIX: &str = "configuration-";
+const STORE_PREFIX: &str = "generation-";
 
 #[derive(Clone, Debug)]
 pub(crate) struct DataDir(pub(crate) PathBuf);
 
 impl DataDir {
-    /// Returns the directory of a configuration's store.
+    /// Returns the directory of a generation's store.
     pub(crate) fn store(&self, number: u64) -> PathBuf {
         match number {
             0 => self.0.clone(),
@@ -36,7 +36,7 @@ impl DataDir {
         }
     }
 
-    /// Returns the number of the newest configuration that has a store, or 0.
+    /// Returns the newest generation that has a store, or 0.
     pub(crate) fn newest_store(&self) -> Result<u64, StoreError> {
         let numbers = numbers_in(&self.0, STORE_PREFIX)?;
         Ok(numbers.last().copied().unwrap_or(0))
@@ -65,6 +65,10 @@ impl DataDir {
                 let written = self.write(*name, bytes);
                 written.map_err(io_error(&self.path(*name), "write"))
             }
+            FileOp::Delete(name) => match fs::remove_file(self.path(*name)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+                deleted => deleted.map_err(io_error(&self.path(*name), "delete")),
+            },
             FileOp::KeepOnly(hash) => {
                 let kept = FileName::Records(*hash).to_string();
                 let names = names_in(&self.changes())?.into_iter();

@@ -33,8 +33,12 @@ impl Handle {
         request: ChangeRequest,
         condition: Condition,
     ) -> Option<ChangeReply> {
-        self.pass(Input::Condition(condition)).await;
+        self.report(condition).await;
         self.pass(Input::Request(from, request)).await
+    }
+
+    pub(crate) async fn report(&self, condition: Condition) {
+        self.pass(Input::Condition(condition)).await;
     }
 
     pub(crate) async fn pass_reply(&self, from: PublicKey, reply: ChangeReply) {

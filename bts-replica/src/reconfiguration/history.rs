@@ -1,12 +1,9 @@
 //! The current configuration of a replica, and the transitions that have led to it.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
-use bts_core::codec;
-use bts_core::hash::Digest;
 use bts_core::ids::PublicKey;
-use bts_core::reconfiguration::{Stored, Transition};
+use bts_core::reconfiguration::{Stored, Transition, Transitions};
 use bts_link::cluster::{Cluster, ReplicaInfo};
 
 use super::data_dir::DataDir;
@@ -21,8 +18,7 @@ const MEMORY_PER_BYTE: u64 = 3;
 pub(crate) struct History {
     /// The settings, with the current configuration.
     pub(crate) settings: Settings,
-    /// The encoded transitions, by the hash of the configuration that each has ended.
-    pub(crate) ended: BTreeMap<Digest, Arc<[u8]>>,
+    pub(crate) transitions: Transitions,
     /// The replicas of all known configurations, with their latest addresses.
     pub(super) replicas: BTreeMap<PublicKey, ReplicaInfo>,
 }
@@ -31,7 +27,7 @@ impl History {
     pub(crate) fn new(settings: Settings) -> Self {
         Self {
             replicas: replicas_of(&settings.cluster).collect(),
-            ended: BTreeMap::new(),
+            transitions: Transitions::default(),
             settings,
         }
     }
@@ -46,14 +42,17 @@ impl History {
         let mut history = Self::new(settings);
         let wrong = |why: &str| StoreError::Other(format!("{}: {why}", dir.0.display()));
         for transition in &stored.transitions {
-            if transition.change().cluster != history.settings.cluster.id() {
+            if transition
+                .change()
+                .is_some_and(|it| it.cluster != history.settings.cluster.id())
+            {
                 return Err(wrong(
                     "this directory belongs to a replica of another cluster",
                 ));
             }
             history.add(transition);
         }
-        match stored.newest_store > history.settings.cluster.configuration().number() {
+        match stored.newest_store > history.generation() {
             true => Err(wrong(
                 "the data is newer than the cluster file: use the newest cluster file",
             )),
@@ -61,13 +60,17 @@ impl History {
         }
     }
 
+    /// Returns the number of the current generation.
+    pub(crate) fn generation(&self) -> u64 {
+        self.settings.cluster.configuration().generation().number
+    }
+
     /// Measures the store of the current configuration. Returns `None` if there is none.
     pub(crate) fn sizes(&self) -> Option<Sizes> {
         let Durability::Sync(dir) = &self.settings.durability else {
             return None;
         };
-        let number = self.settings.cluster.configuration().number();
-        sizes(&DataDir(dir.clone()).store(number)).ok()
+        sizes(&DataDir(dir.clone()).store(self.generation())).ok()
     }
 
     /// Returns whether a store is too large for a change, given the free disk space and the memory. During a
@@ -81,8 +84,7 @@ impl History {
     }
 
     pub(super) fn add(&mut self, transition: &Transition) {
-        self.ended
-            .insert(transition.change().after, codec::encode(transition).into());
+        self.transitions.add(transition.clone());
         self.settings.follow(transition);
         self.replicas.extend(replicas_of(&self.settings.cluster));
     }

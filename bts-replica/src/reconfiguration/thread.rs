@@ -148,10 +148,7 @@ impl ReconfigurerThread {
         inputs: &mut VecDeque<Input>,
     ) -> Result<Option<ChangeReply>, Shutdown> {
         let settings = &self.history.settings;
-        let (number, owner) = (
-            settings.cluster.configuration().number(),
-            settings.store_identity(),
-        );
+        let (number, owner) = (self.history.generation(), settings.store_identity());
         let owner = || owner.expect("only a replica of the configuration has a store");
         match action {
             Action::Reply(reply) => return Ok(Some(reply)),
@@ -173,7 +170,9 @@ impl ReconfigurerThread {
                 }
             }
             Action::Stop => {
-                tracing::info!("the operators have approved a change: configuration {number} ends");
+                tracing::info!(
+                    "generation {number} ends, for a change by the operators or for a renewal"
+                );
                 self.stop_replica()?;
                 let owner = owner();
                 inputs.push_back(Input::Stopped(

@@ -158,7 +158,7 @@ impl Fixture {
         Hello {
             version: PROTOCOL_VERSION,
             cluster: context.cluster,
-            configuration: context.configuration,
+            configuration: self.cluster.configuration().id(),
             role,
         }
     }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 pub use bts_core::configuration::ReplicaInfo;
 use bts_core::configuration::{Configuration, ConfigurationError, Genesis, Policy};
+use bts_core::generation::Generation;
 use bts_core::hash::{Digest, Domain, FileId, Hasher};
 use bts_core::ids::{ClusterId, PublicKey, ReplicaId};
 use bts_core::quorum::ClusterSize;
@@ -66,18 +67,21 @@ impl Cluster {
         ConfigurationChange::new(current, self.replicas.clone(), faults, policy)
     }
 
-    /// Verifies that a transition ends this configuration, and returns the next one.
+    /// Verifies that a transition ends this configuration or a renewal of it, and returns the next one.
     pub fn after(&self, transition: &Transition) -> Result<Self, InvalidChange> {
         transition.verify(&self.configuration)?;
-        Ok(Self::of_verified(transition)?)
+        Ok(self.after_verified(transition)?)
     }
 
     /// Returns the configuration after a transition that the caller has verified.
-    pub fn of_verified(transition: &Transition) -> Result<Self, ConfigurationError> {
+    pub fn after_verified(&self, transition: &Transition) -> Result<Self, ConfigurationError> {
         Ok(Self {
-            id: transition.change().cluster,
-            replicas: transition.change().replicas.clone(),
-            configuration: Arc::new(transition.configuration()?),
+            id: self.id,
+            replicas: transition
+                .change()
+                .map_or(&self.replicas, |it| &it.replicas)
+                .clone(),
+            configuration: Arc::new(transition.configuration(&self.configuration)?),
         })
     }
 
@@ -98,7 +102,7 @@ impl Cluster {
             Some(id) => ClusterId(bytes_of_hex(file, id)?),
             None => derive_id(&keys, faults, &policy),
         };
-        let number = content.genesis.as_ref().map_or(0, |it| it.number.get());
+        let number = content.genesis.as_ref().map_or(0, |it| it.number);
         let genesis = content.genesis.map(|table| table.parse(file)).transpose()?;
         let configuration = Configuration::with_genesis(id, number, keys, faults, policy, genesis)
             .map_err(|error| wrong_size(error.to_string()))?;
@@ -160,11 +164,13 @@ struct ClusterFile {
     policy: Option<PolicyFile>,
 }
 
-/// The table `[genesis]`. The first configuration of a cluster has none.
+/// The table `[genesis]`. The first generation of a cluster has none.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct GenesisTable {
-    number: NonZeroU64,
+    number: u64,
+    generation: NonZeroU64,
+    key_floor: u64,
     decisions_root: Spanned<String>,
     state_hash: Spanned<String>,
     state_bytes: u64,
@@ -173,6 +179,10 @@ struct GenesisTable {
 impl GenesisTable {
     fn parse(self, file: &TomlFile) -> Result<Genesis, FileError> {
         Ok(Genesis {
+            generation: Generation {
+                number: self.generation.get(),
+                key_floor: self.key_floor,
+            },
             decisions_root: Digest(bytes_of_hex(file, &self.decisions_root)?),
             state: FileId {
                 hash: Digest(bytes_of_hex(file, &self.state_hash)?),
@@ -281,8 +291,10 @@ fn render(
     );
     if let Some((number, genesis)) = genesis {
         text.push_str(&format!(
-            "\n# The number of this configuration, and the state with which it began. Do not edit this table.\n\
-             [genesis]\nnumber = {number}\ndecisions_root = \"{}\"\nstate_hash = \"{}\"\nstate_bytes = {}\n",
+            "\n# The number of this configuration, and the state with which its generation began. Do not edit this table.\n\
+             [genesis]\nnumber = {number}\ngeneration = {}\nkey_floor = {}\ndecisions_root = \"{}\"\nstate_hash = \"{}\"\nstate_bytes = {}\n",
+            genesis.generation.number,
+            genesis.generation.key_floor,
             hex(&genesis.decisions_root.0),
             hex(&genesis.state.hash.0),
             genesis.state.length,

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bts_core::codec::{self, DecodeError};
+use bts_core::configuration::ConfigurationId;
 use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::hash::Digest;
 use bts_core::ids::ClusterId;
@@ -86,7 +87,10 @@ impl Poller {
             version: PROTOCOL_VERSION,
             cluster: self.cluster,
             // A placeholder: the replica ignores this field for the role `Reconfiguration`.
-            configuration: Digest([0; 32]),
+            configuration: ConfigurationId {
+                generation: 0,
+                hash: Digest([0; 32]),
+            },
             role: HelloRole::Reconfiguration,
         };
         link.writer.try_send(codec::encode(&hello))?;

@@ -10,6 +10,7 @@ use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Attributes, Content, EntryPayload, NewTuple, TakeRequest};
 use bts_core::crypto::batch;
 use bts_core::crypto::sign::{BatchSignature, Kind, SignedBytes, Signer, SigningContext};
+use bts_core::generation::Generation;
 use bts_core::ids::{
     ClusterId, ContentHash, PublicKey, ReplicaId, Seq, Session, SpaceName, TakeHash, TakeNumber,
     VersionId,
@@ -94,6 +95,7 @@ pub struct ClientForge {
     signer: Signer,
     context: SigningContext,
     session: Session,
+    generation: Generation,
 }
 
 impl ClientForge {
@@ -102,6 +104,7 @@ impl ClientForge {
             signer: signer(configuration, key),
             context: *configuration.signing_context(),
             session,
+            generation: configuration.generation(),
         }
     }
 
@@ -168,6 +171,7 @@ impl ClientForge {
             client: self.public(),
             session: self.session,
             number: TakeNumber(number),
+            generation: self.generation.number,
             id,
             content,
             replacement,

@@ -11,6 +11,7 @@ use bts_core::consensus::certificate::{
 };
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
+use bts_core::generation::Generation;
 use bts_core::hash::{Digest, FileId};
 use bts_core::ids::{Ballot, ClusterId, PublicKey, ReplicaId, Session, TakeHash, VersionId};
 use bts_core::time::Span;
@@ -57,7 +58,21 @@ impl Keys {
         }
     }
 
-    /// Creates any configuration. With the `root` of earlier decisions, it has a [`Genesis`].
+    /// Returns the same replicas in another generation.
+    pub fn renewed(&self, genesis: Genesis) -> Self {
+        let configuration = Arc::new(self.configuration.renewed(Some(genesis)));
+        let seeds = (self.first_seed..).take(self.replicas.len());
+        Self {
+            first_seed: self.first_seed,
+            replicas: seeds
+                .map(|seed| signer(&configuration, key(seed)))
+                .collect(),
+            verifier: Verifier::new(Arc::clone(&configuration)),
+            configuration,
+        }
+    }
+
+    /// Creates any configuration. With the `root` of earlier decisions, it is in generation 1.
     pub fn of(
         seeds: Range<u8>,
         faults: usize,
@@ -68,6 +83,10 @@ impl Keys {
     ) -> Self {
         let replica_keys = seeds.clone().map(|seed| public(&key(seed))).collect();
         let genesis = root.map(|decisions_root| Genesis {
+            generation: Generation {
+                number: 1,
+                key_floor: 0,
+            },
             decisions_root,
             state: FileId::of(&[]),
         });

@@ -10,7 +10,7 @@ use bts_core::consensus::promise::PromisePayload;
 use bts_core::hash::FileId;
 use bts_core::ids::{Ballot, ReplicaId};
 use bts_core::reconfiguration::{
-    ChangeReply, FileName, SignedChange, StoppedStatus, Successor, Transition, sign_snapshot,
+    Cause, ChangeReply, FileName, StoppedStatus, Successor, Transition, sign_snapshot,
 };
 use bts_core::replica::{Options, Record};
 use bts_test_signing::{public, signer};
@@ -39,7 +39,7 @@ enum Lie {
     Huge,
     /// Proposes different valid values in one ballot, also against a prepared certificate.
     Equivocate,
-    /// Proposes a wrong genesis, or a change that only the stolen operator key approves.
+    /// Proposes a wrong genesis, a change that only the stolen operator key approves, or a renewal for which only it wishes.
     ProposeInvalid,
     /// Shows transitions that were not decided.
     ForgeTransition,
@@ -55,8 +55,8 @@ pub struct ChangeLiar {
     lies: Vec<(Lie, u64)>,
     logs: StoppedWals,
     snapshots: Vec<FileId>,
-    /// The last change for which the replica has stopped.
-    approved: Option<SignedChange>,
+    /// Why the replica has stopped last.
+    cause: Option<Cause>,
     rng: Rng,
 }
 
@@ -83,7 +83,7 @@ impl ChangeLiar {
             lies: lies.collect(),
             logs: StoppedWals::default(),
             snapshots: Vec::new(),
-            approved: None,
+            cause: None,
             rng,
         }
     }
@@ -101,7 +101,8 @@ impl ChangeLiar {
 
     /// Returns a false snapshot. `correct` contains the logs of the correct replicas.
     pub fn snapshot(&mut self, ending: &Configuration, correct: Vec<Vec<Record>>) -> Vec<u8> {
-        (self.logs, self.snapshots) = (StoppedWals { correct }, Vec::new());
+        self.logs.replace(correct);
+        self.snapshots.clear();
         self.logs.lie(ending, &self.key, &mut self.rng)
     }
 
@@ -124,7 +125,7 @@ impl ChangeLiar {
                 }
             }
             ChangeReply::Stopped(Some(status)) => {
-                self.approved = Some(status.approved.clone());
+                self.cause = Some(status.cause.clone());
                 self.edit_snapshot(current, status, files);
                 self.edit_proposal(current, status);
                 shown = self.transition(current, None);
@@ -150,6 +151,7 @@ impl ChangeLiar {
             return genuine;
         }
         let genesis = Genesis {
+            generation: ended.generation(),
             decisions_root: ended.hash(),
             state: FileId::of(&[]),
         };
@@ -158,7 +160,7 @@ impl ChangeLiar {
             return Some(transition);
         }
         let successor = Successor {
-            approved: self.approved.clone()?,
+            cause: self.cause.clone()?,
             snapshots: Vec::new(),
             genesis,
         };
@@ -178,6 +180,7 @@ impl ChangeLiar {
             inherited: None,
         };
         Some(Transition {
+            ended: ended.genesis(),
             successor,
             certificate,
         })
@@ -219,11 +222,14 @@ impl ChangeLiar {
         // The kind of invalid value depends on the replica's private key, so that all peers see the same one.
         match (self.tells(Lie::ProposeInvalid), self.key.as_bytes()[0] % 2) {
             (true, 0) => successor.genesis.state = FileId::of(b"wrong"),
-            (true, _) => {
-                let mut change = successor.approved.change.clone();
-                change.replicas.iter_mut().for_each(|it| it.name.clear());
-                successor.approved = change.approve(&signer(ending, self.stolen.clone()));
-            }
+            (true, _) => match &mut successor.cause {
+                Cause::Change(approved) => {
+                    let mut change = approved.change.clone();
+                    change.replicas.iter_mut().for_each(|it| it.name.clear());
+                    *approved = change.approve(&signer(ending, self.stolen.clone()));
+                }
+                Cause::Renewal(wishes) => wishes.truncate(1),
+            },
             (false, _) => {}
         }
         let statement = Statement {

@@ -19,7 +19,9 @@ use crate::kit::tuples::tuple;
 /// The logs of the correct replicas, which faulty replicas know when a configuration ends.
 #[derive(Debug, Default)]
 pub struct StoppedWals {
-    pub correct: Vec<Vec<Record>>,
+    correct: Vec<Vec<Record>>,
+    /// The entries of earlier generations.
+    earlier: Vec<Record>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -42,6 +44,8 @@ enum Lie {
     Settled,
     /// Adds the records of another replica.
     Mixed,
+    /// Adds the entries of earlier generations, which may be forgotten.
+    Replayed,
     /// Changes a signed record.
     Forged,
     /// Changes the order of the records.
@@ -51,7 +55,7 @@ enum Lie {
 impl Lie {
     fn draw(rng: &mut Rng) -> Self {
         let per_mille = |rng: &mut Rng| rng.one_of([30, 300, 1000]);
-        match rng.below(14) {
+        match rng.below(18) {
             0 => Self::Omit(per_mille(rng)),
             1 => Self::Cut,
             2 | 3 => Self::NoVotes,
@@ -62,12 +66,21 @@ impl Lie {
             10 => Self::Settled,
             11 => Self::Mixed,
             12 => Self::Forged,
+            13..=16 => Self::Replayed,
             _ => Self::Shuffled,
         }
     }
 }
 
 impl StoppedWals {
+    /// Learns the logs of the next generation.
+    pub fn replace(&mut self, correct: Vec<Vec<Record>>) {
+        let ended = std::mem::replace(&mut self.correct, correct);
+        let records = ended.into_iter().flatten();
+        self.earlier
+            .extend(records.filter(|it| matches!(it, Record::Entry(..))));
+    }
+
     /// Returns the file of a false snapshot. It may contain an entry that the policy forbids, signed with `key`.
     pub fn lie(&self, ending: &Configuration, key: &SigningKey, rng: &mut Rng) -> Vec<u8> {
         let mut records = rng.pick(&self.correct).cloned().unwrap_or_default();
@@ -130,6 +143,7 @@ impl StoppedWals {
                     .collect();
                 records.extend(added);
             }
+            Lie::Replayed => drop(records.splice(..0, self.earlier.iter().cloned())),
             Lie::Forged => {
                 let at = rng.index(records.len().max(1));
                 if let Some(record) = records.get_mut(at) {

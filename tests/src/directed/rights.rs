@@ -29,6 +29,7 @@ pub(super) const ALL: &[Schedule] = schedules![
 fn impersonated_take(s: &mut Scenario, item: &Item) -> SignedBytes {
     let victim = s.c.client();
     let payload = TakeRequest {
+        generation: 0,
         client: public(&s.c.world.setup.client_key(victim)),
         session: Session(victim as u64 + 1),
         number: TakeNumber(0),

@@ -158,7 +158,7 @@ impl Source {
         let hello = Hello {
             version: PROTOCOL_VERSION,
             cluster: context.cluster,
-            configuration: context.configuration,
+            configuration: configuration.id(),
             role: HelloRole::Replica {
                 replica: self.settings.id()?,
                 incarnation: self.incarnation,

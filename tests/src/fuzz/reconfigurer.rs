@@ -8,7 +8,7 @@ use bts_core::codec;
 use bts_core::configuration::{Policy, ReplicaInfo};
 use bts_core::ids::PublicKey;
 use bts_core::reconfiguration::{
-    Action, ChangeReply, ChangeRequest, ConfigurationChange, Input, Outputs, Reconfigurer,
+    Action, Cause, ChangeReply, ChangeRequest, ConfigurationChange, Input, Outputs, Reconfigurer,
     SignedChange, Stored,
 };
 use bts_core::time::{Span, Time};
@@ -102,17 +102,16 @@ impl Fixture {
     }
 
     fn serving(&self, number: u8) -> Reconfigurer {
-        let stored = Stored {
-            newest_store: 1,
-            ..Stored::default()
-        };
         let first = self.keys.configuration.clone();
-        Reconfigurer::new(key(number), first, stored).expect("no transition is stored")
+        Reconfigurer::new(key(number), first, Stored::default()).expect("no transition is stored")
     }
 
     fn stopped(&self, number: u8) -> Reconfigurer {
         let mut machine = self.serving(number);
-        let approve = ChangeRequest::Approve(Box::new(self.approved.clone()));
+        let approve = ChangeRequest::Approve(
+            self.keys.configuration.id(),
+            Box::new(Cause::Change(self.approved.clone())),
+        );
         let approve = Input::Request(public(&key(OPERATOR)), approve);
         handle(&mut machine, Time::ZERO, approve);
         handle(&mut machine, Time::ZERO, Input::Stopped(Vec::new()));
@@ -122,8 +121,8 @@ impl Fixture {
     fn check(&self, mut machine: Reconfigurer, input: Input) {
         let mut replies_due = usize::from(matches!(input, Input::Request(..)));
         let is_approval = match &input {
-            Input::Request(_, ChangeRequest::Approve(shown)) => {
-                shown.change == self.approved.change
+            Input::Request(_, ChangeRequest::Approve(_, shown)) => {
+                shown.change() == Some(&self.approved.change)
             }
             _ => false,
         };
@@ -131,7 +130,9 @@ impl Fixture {
             match action {
                 Action::Reply(_) | Action::ReplyPart { .. } => replies_due -= 1,
                 Action::Stop => assert!(is_approval, "it stops without an approval"),
-                Action::Enter(transition) => assert_eq!(*transition.change(), self.approved.change),
+                Action::Enter(transition) => {
+                    assert_eq!(transition.change(), Some(&self.approved.change))
+                }
                 Action::Start(_) => panic!("it starts without an initial state"),
                 Action::Send(..) => {}
             }
@@ -151,7 +152,7 @@ fn handle(machine: &mut Reconfigurer, now: Time, input: Input) -> Vec<Action> {
 fn encoded(input: &Input) -> Option<(&'static str, Vec<u8>)> {
     Some(match input {
         Input::Request(_, it @ ChangeRequest::Status(_)) => ("status", codec::encode(it)),
-        Input::Request(_, it @ ChangeRequest::Approve(_)) => ("approve", codec::encode(it)),
+        Input::Request(_, it @ ChangeRequest::Approve(..)) => ("approve", codec::encode(it)),
         Input::Request(_, it @ ChangeRequest::Fetch { .. }) => ("fetch", codec::encode(it)),
         Input::Reply(_, it @ ChangeReply::Stopped(_)) => ("stopped", codec::encode(it)),
         Input::Reply(_, it @ ChangeReply::Ended(_)) => ("ended", codec::encode(it)),

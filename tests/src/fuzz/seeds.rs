@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use bts_core::codec;
+use bts_core::configuration::ConfigurationId;
 use bts_core::hash::Digest;
 use bts_core::ids::{ClusterId, Incarnation, Lsn, ReplicaId, Session};
 use bts_core::message::{Hello, HelloReply, HelloRole, Reply, ReplyBody};
@@ -202,7 +203,10 @@ fn hellos() -> Seeds {
     let hello = |role| Hello {
         version: 1,
         cluster: ClusterId([1; 32]),
-        configuration: Digest([2; 32]),
+        configuration: ConfigurationId {
+            generation: 0,
+            hash: Digest([2; 32]),
+        },
         role,
     };
     let welcome = HelloReply::Ack {

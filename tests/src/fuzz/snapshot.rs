@@ -7,6 +7,7 @@ use std::sync::{Arc, PoisonError};
 
 use bts_core::codec;
 use bts_core::configuration::{Configuration, Genesis};
+use bts_core::generation::Generation;
 use bts_core::hash::FileId;
 use bts_core::ids::{ClientId, Lsn, ReplicaId, Session, TakeNumber, VersionId};
 use bts_core::reconfiguration::{
@@ -179,6 +180,10 @@ impl Fixture {
     fn start_replica(&self, merged: &MergedState) {
         let initial = InitialState::new(merged, self.configuration.signing_context());
         let genesis = Genesis {
+            generation: Generation {
+                number: 1,
+                key_floor: 0,
+            },
             decisions_root: initial.decisions_root,
             state: FileId::of(&[]),
         };
@@ -284,7 +289,7 @@ impl RecordedRun {
         let messages = heard.lock().unwrap_or_else(PoisonError::into_inner);
         Self {
             messages: messages.clone(),
-            logs: cluster.world.logs_of(1),
+            logs: cluster.world.logs_of(0),
         }
     }
 }

@@ -263,7 +263,7 @@ impl ScriptedClient {
         Hello {
             version: PROTOCOL_VERSION,
             cluster: context.cluster,
-            configuration: context.configuration,
+            configuration: self.configuration().id(),
             role: HelloRole::Client {
                 session: self.forge.session(),
             },

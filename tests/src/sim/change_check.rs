@@ -1,7 +1,8 @@
 //! Checks the changes of the configuration for violations of these invariants:
 //!
-//! * Correct replicas stop only for an approved change, and never serve the old configuration again.
+//! * Correct replicas stop only for an approved change or a wished renewal, and never serve the old configuration again.
 //! * An initial state has every acknowledged entry that was not taken, and none that was removed or is forbidden.
+//! * An initial state keeps nothing old that no present or recent version needs.
 //! * Correct replicas give one prepare vote per ballot, and none against a value that may have been decided.
 //! * `f+1` correct replicas can supply the decided state.
 //! * All processes accept the same transition for each configuration, and its change was approved.
@@ -13,10 +14,15 @@ use std::sync::Arc;
 use bts_core::client::Outcome;
 use bts_core::codec;
 use bts_core::configuration::Configuration;
-use bts_core::content::EntryPayload;
+use bts_core::content::{EntryPayload, TakeRequest};
+use bts_core::crypto::sign::SignedBytes;
+use bts_core::generation::Generation;
+use bts_core::hash::FileId;
 use bts_core::ids::{Lsn, PublicKey, ReplicaId, VersionId};
 use bts_core::message::Refused;
-use bts_core::reconfiguration::{ChangeReply, FileName, Transition};
+use bts_core::reconfiguration::{
+    ChangeReply, FileName, InitialState, SnapshotReader, Transition, merge,
+};
 use bts_core::replica::Record;
 
 use super::host::numbered;
@@ -27,7 +33,8 @@ impl World {
     /// Checks that a replica stops only if operators have approved a change of this configuration.
     pub(super) fn check_stop(&mut self, id: ReplicaId, ending: &Configuration) {
         let check = &self.changes.check;
-        if check.approved.iter().all(|it| it.after != ending.hash()) {
+        let is_approved = check.approved.iter().any(|it| it.after == ending.terms());
+        if !is_approved && !check.renewed.contains(&ending.hash()) {
             self.violation(format!("{id} stops without an approved change"));
         }
     }
@@ -75,6 +82,7 @@ impl World {
                 *outcome == Outcome::Refused(Refused::Excluded)
             }
             Outcome::Refused(Refused::Excluded) => false,
+            Outcome::Refused(Refused::TooOld) => own.generation().number >= 2,
             Outcome::Written(id, _) => self.may_hold(own, id) >= own.size().quorum(),
             _ => true,
         };
@@ -91,20 +99,27 @@ impl World {
     pub(super) fn check_transition(&mut self, by: Node, transition: &Transition) {
         let (check, change) = (&mut self.changes.check, transition.change());
         let successor = transition.successor.clone();
-        let checked = match check.decided.insert(change.after, successor) {
+        let checked = match check.decided.insert(transition.generation(), successor) {
             Some(earlier) if earlier == transition.successor => Ok(()),
             Some(_) => Err("differs from that of another process".to_owned()),
-            None if check.approved.contains(change) => self.end_configuration(transition),
+            None if change.is_none_or(|it| check.approved.contains(it)) => {
+                self.end_configuration(transition)
+            }
             None => Err("was not approved".to_owned()),
         };
         if let Err(why) = checked {
-            let number = change.number;
+            let number = transition.generation();
             self.violation(format!("the transition of {by} to {number} {why}"));
         }
     }
 
     fn end_configuration(&mut self, transition: &Transition) -> Result<(), String> {
-        let next = transition.configuration().map_err(|why| why.to_string())?;
+        let next = transition
+            .configuration(&self.configuration)
+            .map_err(|why| why.to_string())?;
+        transition
+            .verify(&self.configuration)
+            .map_err(|why| why.to_string())?;
         let ending = std::mem::replace(&mut self.configuration, Arc::new(next));
         let name = FileName::Records(transition.successor.genesis.state.hash);
         let hosts = self.replicas.iter().map(|(id, node)| (*id, &node.host));
@@ -115,17 +130,29 @@ impl World {
             .ok_or("names a state that too few correct replicas have")?;
         let records = numbered(state);
         let known = self.observer.decided().count();
-        self.note_contents(holder, &records);
-        self.observer.on_records(self.moment, holder, &records);
+        // A take request may win in the merge, and be forgotten at once.
+        let unforgotten = self
+            .merged(&ending, transition)
+            .ok_or("names snapshots that cannot be merged")?;
+        self.note_contents(holder, &unforgotten);
+        self.observer.on_records(self.moment, holder, &unforgotten);
         let (next, check) = (&self.configuration, &self.changes.check);
-        let rivals = check.approved.iter().filter(|it| it.after == ending.hash());
+        let rivals = check
+            .approved
+            .iter()
+            .filter(|it| it.after == ending.terms());
         let is_new = |key| ending.replica_of(key).is_none();
         let mut liars = self.replicas.values().filter(|it| it.host.liar.is_some());
         let headers = &transition.successor.snapshots;
         let has_lie = liars.any(|liar| headers.iter().any(|it| it.signer == liar.host.key));
         let marks = [
             ("snapshot of a faulty replica merged", has_lie),
-            ("configuration changed", true),
+            ("configuration changed", transition.change().is_some()),
+            ("generation renewed", transition.change().is_none()),
+            (
+                "key forgotten",
+                next.generation().key_floor > ending.generation().key_floor,
+            ),
             (
                 "recovered by a merge",
                 self.observer.decided().count() > known,
@@ -137,7 +164,34 @@ impl World {
         for (mark, _) in marks.into_iter().filter(|(_, is_met)| *is_met) {
             self.observer.coverage.mark(mark);
         }
+        check_forgotten(self.configuration.generation(), &records)?;
         self.check_entries(&records)
+    }
+
+    /// Returns the records of the merge behind a transition, before anything is forgotten.
+    fn merged(
+        &self,
+        ending: &Arc<Configuration>,
+        transition: &Transition,
+    ) -> Option<Vec<(Lsn, Record)>> {
+        let mut reader = SnapshotReader::new(ending);
+        let read = |header: &SignedBytes| {
+            let file: FileId = codec::decode_payload(&header.payload).ok()?;
+            let mut hosts = self.replicas.values();
+            let bytes = hosts.find_map(|it| it.host.files.get(&FileName::Records(file.hash)))?;
+            reader
+                .read(ending.replica_of(&header.signer)?, bytes, true)
+                .ok()
+        };
+        let snapshots: Vec<_> = transition
+            .successor
+            .snapshots
+            .iter()
+            .map(read)
+            .collect::<Option<_>>()?;
+        let merged = merge(ending, &Vec::from_iter(&snapshots)).ok()?;
+        let state = InitialState::new(&merged, ending.signing_context());
+        Some((1..).map(Lsn).zip(state.records).collect())
     }
 
     /// Returns how many replicas of a configuration may have acknowledged an entry.
@@ -150,8 +204,12 @@ impl World {
                 .durable()
                 .iter()
                 .filter_map(|(_, it)| entry_in(it));
-            let holds = node.host.newest_store == within.number() && log.any(|it| it.1 == *id);
-            holds || is_taken || !node.correct || node.host.newest_store > within.number()
+            let holds =
+                node.host.newest_store == within.generation().number && log.any(|it| it.1 == *id);
+            holds
+                || is_taken
+                || !node.correct
+                || node.host.newest_store > within.generation().number
         };
         self.members(within).iter().filter(may_hold).count()
     }
@@ -173,6 +231,37 @@ impl World {
         let lost = missing.find(|id| self.observer.decided_on(id).is_none());
         lost.map_or(Ok(()), |id| Err(format!("loses {id}")))
     }
+}
+
+/// Checks that an initial state has no needless decision of an old take request, and no needless tombstone of an old tuple.
+fn check_forgotten(generation: Generation, state: &[(Lsn, Record)]) -> Result<(), String> {
+    let take_in = |(_, record): &(Lsn, Record)| match record {
+        Record::Decided(it) => codec::decode_payload::<TakeRequest>(&it.take.payload).ok(),
+        _ => None,
+    };
+    let takes: Vec<_> = state.iter().filter_map(take_in).collect();
+    for take in takes.iter().filter(|it| generation.is_old(it.generation)) {
+        if take.replacement.is_none() || takes.iter().any(|it| it.id == take.id.next()) {
+            return Err(format!("keeps the old decision about {}", take.id));
+        }
+    }
+    for (_, record) in state {
+        let Record::Collected(session, ranges) = record else {
+            continue;
+        };
+        let is_swapped = |seq| {
+            takes
+                .iter()
+                .any(|it| (it.id.origin(), it.id.seq().0) == (&session.creator, seq))
+        };
+        if ranges
+            .iter()
+            .any(|(first, _)| *first < generation.first_recent_seq().0 && !is_swapped(*first))
+        {
+            return Err(format!("keeps old tombstones of {session:?}"));
+        }
+    }
+    Ok(())
 }
 
 /// Returns the author and the id of the entry in a record.

@@ -9,6 +9,7 @@ use bts_core::hash::Digest;
 use bts_core::ids::{Ballot, ReplicaId, TakeHash};
 use bts_core::quorum::ClusterSize;
 use bts_core::reconfiguration::{Ballots, ChangeReply, ConfigurationChange, Successor};
+use bts_core::replica::Record;
 
 /// The faults and the checks of the changes in a run.
 #[derive(Debug, Default)]
@@ -18,6 +19,8 @@ pub(super) struct Changes {
     pub(super) crashes_left: u64,
     /// Commit votes of ballots below this one are lost. Later ballots must then continue with a value that may have been decided.
     pub(super) commits_from: Ballot,
+    /// The records of all generations that have ended, which attackers replay.
+    pub(super) past: Vec<Record>,
 }
 
 impl Changes {
@@ -32,8 +35,10 @@ impl Changes {
 #[derive(Debug, Default)]
 pub(super) struct ChangeCheck {
     pub(super) approved: Vec<ConfigurationChange>,
-    /// The successor of each configuration that has ended, by the hash of this configuration.
-    pub(super) decided: BTreeMap<Digest, Successor>,
+    /// The hashes of the configurations in which correct replicas have wished for a renewal.
+    pub(super) renewed: Vec<Digest>,
+    /// The decided successors, by the generation that each begins.
+    pub(super) decided: BTreeMap<u64, Successor>,
     pub(super) agreements: BTreeMap<Digest, Agreement>,
 }
 
@@ -49,6 +54,12 @@ impl ChangeCheck {
     /// Notes that enough operators approve a change.
     pub(super) fn approve(&mut self, change: &ConfigurationChange) {
         self.approved.push(change.clone());
+    }
+
+    /// Returns whether this version is the floor of some generation, at which unwritten keys are.
+    pub(super) fn is_floor(&self, version: u64) -> bool {
+        let mut generations = self.decided.values().map(|it| it.genesis.generation);
+        version == 0 || generations.any(|it| it.key_floor == version)
     }
 
     /// Returns whether a correct replica has announced its snapshot of a configuration.

@@ -1,11 +1,13 @@
-//! The stage of a run in which operators change the configuration 1 to 3 times, while clients work and faults continue.
+//! The stage of a run in which operators change the configuration and replicas renew it, 1 to 5 times in all.
+//! Clients work meanwhile, and faults continue.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
 use bts_core::configuration::{Allow, ReplicaInfo};
+use bts_core::hash::Digest;
 use bts_core::ids::{Ballot, PublicKey, ReplicaId, Session};
-use bts_core::reconfiguration::{ChangeRequest, ConfigurationChange, Input, SignedChange};
+use bts_core::reconfiguration::{Cause, ChangeRequest, ConfigurationChange, Input, SignedChange};
 use bts_test_signing::signer;
 
 use super::faults::plan_faults;
@@ -71,7 +73,7 @@ impl Run {
                 self.world.cut(*node, other);
             }
         }
-        for _ in 0..rng.between(1, 3) {
+        for _ in 0..rng.between(1, 5) {
             self.change(&unreliable, &absent, &mut rng);
         }
         self.run(FAULTS_US, |_| false);
@@ -86,19 +88,30 @@ impl Run {
         });
     }
 
-    /// Plans one change, and runs until a process knows the next configuration. Then adds a [`StaleClient`].
+    /// Plans a change or a renewal, or both, and runs until a process knows the next configuration. Then adds a [`StaleClient`].
     fn change(&mut self, unreliable: &[ReplicaId], absent: &[Node], rng: &mut Rng) {
         let ending = Arc::clone(&self.world.configuration);
         self.plan_work_and_faults(rng);
         let stolen = self.draw_change(unreliable, rng);
         self.world.plan_theft(stolen, rng);
         self.run(rng.below(100_000), |_| false);
-        let logs = self.world.logs_of(ending.number());
-        for group in GROUPS.iter().take(1 + usize::from(rng.chance(300))) {
+        let logs = self.world.logs_of(ending.generation().number);
+        self.world.changes.past.extend(logs.into_iter().flatten());
+        let renews = rng.chance(600);
+        if renews {
+            self.world.changes.check.renewed.push(ending.hash());
+            self.world.keep_wishing(ending.hash());
+        }
+        let groups = usize::from(!renews) + usize::from(rng.chance(300));
+        for group in GROUPS.iter().take(groups) {
             let change = self.draw_change(unreliable, rng);
             self.world.plan_approvals(*group, &change, unreliable, rng);
         }
-        let has_ended = |world: &World| world.configuration.number() > ending.number();
+        // Approvals outlast a renewal.
+        let has_ended = |world: &World| match groups {
+            0 => world.configuration.hash() != ending.hash(),
+            _ => world.configuration.number() > ending.number(),
+        };
         self.run(rng.below(FAULTS_US), has_ended);
         for (from, to) in self.world.network.blocked() {
             if !absent.contains(&from) && !absent.contains(&to) {
@@ -107,8 +120,15 @@ impl Run {
         }
         self.require("an approved change completes", has_ended);
         let next = Arc::clone(&self.world.configuration);
-        let identity = client_id(&self.world.setup.client_key(STALE), Session(next.number()));
-        let machine = Box::new(StaleClient::new(logs.iter().flatten(), &next, rng.fork()));
+        let identity = client_id(
+            &self.world.setup.client_key(STALE),
+            Session(next.generation().number),
+        );
+        let machine = Box::new(StaleClient::new(
+            self.world.changes.past.iter(),
+            &next,
+            rng.fork(),
+        ));
         let stale = self.world.add_client_machine(machine, identity, false);
         self.world.clients[stale].configuration = next;
         self.world.connect_client(stale, 5_000);
@@ -190,6 +210,17 @@ impl World {
         self.node(ReplicaId(number)).host.liar = Some(liar);
     }
 
+    /// Lets the replicas report their condition again and again, until this configuration has ended.
+    fn keep_wishing(&mut self, ending: Digest) {
+        if self.configuration.hash() == ending {
+            for id in self.members(&self.configuration) {
+                let delay_us = self.rng.below(REPEAT_US);
+                self.deliver_to_host(id, delay_us, Input::Tick);
+            }
+            self.after(REPEAT_US, move |world| world.keep_wishing(ending));
+        }
+    }
+
     /// Plans the approvals of a group. Either each operator sends its approval to all replicas, or one of them sends both
     /// approvals to a single replica, and then crashes.
     fn plan_approvals(
@@ -243,14 +274,16 @@ impl World {
 
 impl Operator {
     fn continue_in(mut self, world: &mut World) {
-        let after = self.shown.change.after;
-        let check = &world.changes.check;
-        self.replicas.retain(|id| !check.has_stopped(*id, after));
-        if self.replicas.is_empty() || world.configuration.hash() != after {
+        let current = world.configuration.id();
+        if world.configuration.terms() != self.shown.change.after {
             return;
         }
         for id in &self.replicas {
-            let request = ChangeRequest::Approve(Box::new(self.shown.clone()));
+            if world.changes.check.has_stopped(*id, current.hash) {
+                continue;
+            }
+            let request =
+                ChangeRequest::Approve(current, Box::new(Cause::Change(self.shown.clone())));
             let delay_us = self.rng.below(REPEAT_US / 3);
             world.deliver_to_host(*id, delay_us, Input::Request(self.key, request));
         }

@@ -20,7 +20,7 @@ pub(super) struct Host {
     /// The configuration in which the replica runs. `None` if the replica has stopped for a change, or is on standby.
     pub(super) serves: Option<Arc<Configuration>>,
     pub(super) files: BTreeMap<FileName, Vec<u8>>,
-    /// Number of the configuration to which the disk belongs.
+    /// The generation to which the disk belongs.
     pub(super) newest_store: u64,
     pub(super) liar: Option<ChangeLiar>,
     pub(super) reconfigurer: Reconfigurer,
@@ -62,7 +62,8 @@ impl Host {
 
     /// Returns the transition with which the process answers a Hello for this configuration.
     pub(super) fn shown_transition(&mut self, ended: &Configuration) -> Option<Transition> {
-        let stored = self.files.get(&FileName::Transition(ended.number() + 1));
+        let later = FileName::Transition(ended.generation().number + 1)..FileName::Status;
+        let stored = self.files.range(later).next().map(|(_, bytes)| bytes);
         let stored = stored.filter(|_| !self.is_serving(ended));
         let genuine = stored.map(|bytes| decode(bytes));
         match &mut self.liar {

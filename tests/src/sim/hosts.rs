@@ -101,7 +101,7 @@ impl World {
         self.replicas.get_mut(&id).expect("a replica of this world")
     }
 
-    /// Returns the durable records of the correct replicas of a configuration.
+    /// Returns the durable records of the correct replicas in a generation.
     pub fn logs_of(&self, number: u64) -> Vec<Vec<Record>> {
         let nodes = self.replicas.values();
         let nodes = nodes.filter(|node| node.correct && node.host.newest_store == number);
@@ -114,7 +114,7 @@ impl World {
     }
 
     fn drive_host(&mut self, id: ReplicaId, input: Input) {
-        let now_us = self.now_us();
+        let (now_us, renewed) = (self.now_us(), self.changes.check.renewed.last().copied());
         let node = self.node(id);
         let asker = match &input {
             Input::Request(from, _) => Some(*from),
@@ -126,6 +126,7 @@ impl World {
         let condition = Condition {
             has_lost_records: node.wal_verdict() == WalVerdict::Rejected,
             lacks_capacity: false,
+            wants_renewal: renewed == Some(node.host.reconfigurer.configuration().hash()),
         };
         node.host.tick_us.take_if(|at_us| *at_us <= now_us);
         let (mut out, mut writes) = (Outputs::default(), Vec::new());
@@ -161,6 +162,7 @@ impl World {
                     }
                     self.node(id).host.files.insert(name, bytes);
                 }
+                FileOp::Delete(name) => drop(self.node(id).host.files.remove(&name)),
                 FileOp::KeepOnly(kept) => {
                     let files = &mut self.node(id).host.files;
                     files.retain(|name, _| !matches!(name, FileName::Records(it) if *it != kept));
@@ -252,7 +254,7 @@ impl World {
     fn snapshot(&mut self, id: ReplicaId) -> Vec<u8> {
         let ending = Arc::clone(self.node(id).host.reconfigurer.configuration());
         self.check_stop(id, &ending);
-        let (logs, mut rng) = (self.logs_of(ending.number()), self.rng.fork());
+        let (logs, mut rng) = (self.logs_of(ending.generation().number), self.rng.fork());
         let node = self.node(id);
         match &mut node.host.liar {
             Some(liar) => liar.snapshot(&ending, logs),
@@ -272,7 +274,8 @@ impl World {
             return;
         }
         host.serves = Some(Arc::clone(&next));
-        if next.number() > std::mem::replace(&mut host.newest_store, next.number()) + 1 {
+        let generation = next.generation().number;
+        if generation > std::mem::replace(&mut host.newest_store, generation) + 1 {
             self.observer.coverage.mark("configuration skipped");
         }
         self.observer.clear_votes(id);
@@ -296,6 +299,9 @@ impl World {
             return self.observer.coverage.mark("forged transition detected");
         };
         let next = Arc::new(next);
+        if transition.ended != self.clients[number].configuration.genesis() {
+            self.observer.coverage.mark("renewal skipped");
+        }
         self.check_transition(client, transition);
         self.trace(|| format!("{client} is reconfigured"));
         self.end_links_of(client);

@@ -90,6 +90,7 @@ impl Invocation {
             Outcome::Listed(all, _) => Answer::Listed(all.iter().map(Into::into).collect()),
             Outcome::Unknown | Outcome::Refused(_) => Answer::Open(Vec::new()),
             Outcome::Current(_)
+            | Outcome::Dropped(_)
             | Outcome::Replaced(_)
             | Outcome::Counted(_)
             | Outcome::Spaces(..)

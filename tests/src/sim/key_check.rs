@@ -89,6 +89,14 @@ impl World {
                 )?;
                 &call.id
             }
+            Outcome::None
+                if winner.is_none() && self.configuration.generation().has_forgotten(&call.id) =>
+            {
+                let has_value = self
+                    .version(&call.id)
+                    .is_some_and(|it| it.value().is_some());
+                return ensure(!has_value, "fails although the version has a value");
+            }
             Outcome::None => {
                 // Two operations of one client may have equal replacements.
                 let equal_calls = self
@@ -119,8 +127,13 @@ impl World {
 
     /// Returns a version of a key, according to the decisions that the observer has seen.
     fn version(&self, id: &VersionId) -> Option<KeyVersion> {
-        let Some(previous) = id.previous() else {
-            return Some(KeyVersion::unwritten(id));
+        let previous = id
+            .previous()
+            .filter(|it| self.observer.decided_on(it).is_some());
+        let Some(previous) = previous else {
+            return self
+                .may_be_unwritten(id)
+                .then(|| KeyVersion::unwritten(id.clone()));
         };
         Some(KeyVersion {
             id: id.clone(),
@@ -128,6 +141,22 @@ impl World {
             signer: Some(self.writer_of(id)?.payload.client),
             content: self.writer_of(id)?.payload.replacement.clone(),
         })
+    }
+
+    /// Returns whether a key may begin at this version: it is a floor, and the key had no value before.
+    fn may_be_unwritten(&self, id: &VersionId) -> bool {
+        let earlier = self
+            .observer
+            .decided()
+            .filter(|(it, _)| (id.at(0)..id.clone()).contains(it));
+        let is_floor = match is_in_log(id) {
+            true => id.version() == 0,
+            false => self.changes.check.is_floor(id.version()),
+        };
+        is_floor
+            && earlier
+                .last()
+                .is_none_or(|(_, take)| take.payload.deletes_key())
     }
 
     fn writer_of(&self, id: &VersionId) -> Option<&SeenTake> {

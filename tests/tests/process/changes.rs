@@ -9,7 +9,7 @@ use bts_client::{Client, Config, Error, PublicKey, ReplicaId, Space, template};
 use bts_core::configuration::{Allow, SpacePolicy};
 use bts_core::crypto::sign::Signer;
 use bts_core::ids::SpaceName;
-use bts_core::reconfiguration::{ChangeReply, ChangeRequest, InvalidChange};
+use bts_core::reconfiguration::{Cause, ChangeReply, ChangeRequest, InvalidChange};
 use bts_link::Poller;
 use bts_tests::faulty::Behavior;
 use bts_tests::process::{Cluster, Deployment, TIMEOUT, Workers, until};
@@ -218,7 +218,10 @@ async fn changes_survive_crashed_operators_and_a_replica_that_shows_the_old_conf
             .clone();
         let mut poller = Poller::new(&identity, first.id(), info).expect("a socket");
         poller
-            .request(&ChangeRequest::Approve(Box::new(approved)))
+            .request(&ChangeRequest::Approve(
+                first.configuration().id(),
+                Box::new(Cause::Change(approved)),
+            ))
             .await
             .expect("a reply")
     };
@@ -278,7 +281,7 @@ async fn changes_a8_bring_back_replicas_that_were_down_or_lost_their_data() {
     workers.stop();
     workers.finish().await;
     assert!(
-        !data.join("configuration-3").exists(),
+        !data.join("generation-3").exists(),
         "old stores are deleted"
     );
 }

@@ -63,12 +63,13 @@ async fn keys_counters_and_logs_agree_despite_a_liar_and_a_restart() -> Result<(
         space.key("first").delete().await,
         Err(Error::Permanent { .. })
     ));
-    assert!(!space.key("count").compare_and_set(1, 0).await?);
+    assert_eq!(space.key("count").compare_and_set(1, 0).await?, None);
     assert!(
         space
             .key("count")
             .compare_and_set(CLIENTS * ROUNDS, 0)
             .await?
+            .is_some()
     );
     let index = space.log("events").append("no number").await?;
     space.log("events").append(7).await?;

@@ -10,6 +10,7 @@ mod durable;
 mod farm;
 mod faulty;
 mod full_disks;
+mod generations;
 mod join;
 mod keys;
 mod killed;

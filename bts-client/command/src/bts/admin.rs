@@ -6,13 +6,14 @@ use std::path::PathBuf;
 
 use bts_certs::{JoinCode, JoinRole};
 use bts_client::admin::{ApprovalOutcome, ConfigurationChange, Operator};
-use bts_client::{Config, PublicKey};
+use bts_client::{Client, Config, PublicKey};
 use bts_core::configuration::{Allow, Policy, SpacePolicy};
 use bts_core::quorum::ClusterSize;
 use bts_link::cluster::{Cluster, ReplicaInfo};
-use bts_link::hex;
+use bts_link::{from_hex, hex};
 use clap::Subcommand;
 
+use crate::drops::{Dropped, Target};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -23,7 +24,7 @@ const KEY_DIGITS_MIN: usize = 8;
 pub(crate) enum Admin {
     /// Print the current cluster file.
     Show,
-    /// Approve a change of the replicas, clients, operators or rights.
+    /// Approve a change of the replicas, clients, operators or rights, or drop data.
     ///
     /// The command prints the change and approves it at once. You cannot withdraw an approval, so use --dry-run first.
     ///
@@ -43,6 +44,13 @@ pub(crate) struct ChangeArgs {
     /// Remove a replica, client or operator. Give its name or, for a client, at least 8 leading hex digits of its public key
     #[arg(long, value_name = "NAME|KEY")]
     remove: Vec<String>,
+    /// Drop data, even if it is permanent or protected: client/NAME, space/NAME, or in the space of --space key/NAME,
+    /// counter/NAME, log/NAME, lock/NAME, semaphore/NAME, election/NAME or barrier/NAME
+    #[arg(long, value_name = "KIND/NAME")]
+    drop: Vec<Target>,
+    /// Trim a log: drop only its values below this index
+    #[arg(long, value_name = "INDEX", requires = "drop")]
+    below: Option<u64>,
     /// Number of replicas that may be faulty [default: the maximum if --add or --remove changes the number of replicas]
     #[arg(long, value_name = "F")]
     faults: Option<usize>,
@@ -52,7 +60,7 @@ pub(crate) struct ChangeArgs {
     /// Use the replicas, faults and rights in this file, an edited output of `bts admin show`
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
-    /// Print the change, but do not approve it
+    /// Print the change and the amount of data that it would drop, but do not approve it
     #[arg(long)]
     dry_run: bool,
     /// Approve even if the replicas expect to lack the memory or the disk space for a change
@@ -62,6 +70,7 @@ pub(crate) struct ChangeArgs {
 
 pub(crate) async fn run(
     config: &Config,
+    space: &str,
     command: &Admin,
     output: &Output,
 ) -> Result<Exit, Failure> {
@@ -70,8 +79,20 @@ pub(crate) async fn run(
         output.lines(operator.cluster().to_toml().trim_end().lines())?;
         return Ok(Exit::Done);
     };
-    let change = options.of(operator.cluster());
-    let change = change.map_err(|why| Failure::new(Exit::Usage, why))?;
+    let usage = |why| Failure::new(Exit::Usage, why);
+    let policy = operator.cluster().configuration().policy();
+    let drops = options.drop.iter();
+    let drops = drops.map(|it| it.resolve(space, options.below, |name| client_named(policy, name)));
+    let drops: Vec<_> = drops
+        .collect::<Result<Vec<_>, _>>()
+        .map_err(usage)?
+        .into_iter()
+        .flatten()
+        .collect();
+    let change = ConfigurationChange {
+        drops: drops.iter().map(|it| it.selection.clone()).collect(),
+        ..options.of(operator.cluster()).map_err(usage)?
+    };
     let number = change.number;
     output.line(&format!(
         "change {} (creates configuration {number}):",
@@ -80,6 +101,7 @@ pub(crate) async fn run(
     for line in differences(&operator.cluster().unchanged(), &change) {
         output.line(&format!("  {line}"))?;
     }
+    print_drops(config, &drops, policy, options.dry_run, output).await?;
     if options.dry_run {
         return Ok(Exit::Done);
     }
@@ -93,6 +115,61 @@ pub(crate) async fn run(
         ApprovalOutcome::Done => format!("done: the cluster serves in configuration {number}"),
     })?;
     Ok(Exit::Done)
+}
+
+/// Prints what a change drops. Only a dry run measures it, because a change must also work while the cluster serves no clients.
+async fn print_drops(
+    config: &Config,
+    drops: &[Dropped],
+    policy: &Policy,
+    is_dry_run: bool,
+    output: &Output,
+) -> Result<(), Failure> {
+    let mut measured = None;
+    if is_dry_run && !drops.is_empty() {
+        let client = Client::connect(config.clone()).await?;
+        measured = Some((client.spaces().await?, client));
+    }
+    for dropped in drops {
+        output.line(&format!("  {}", dropped.title(|key| describe(policy, key))))?;
+        if let Some((spaces, client)) = &measured {
+            let amounts = dropped.amounts(client, spaces).await?;
+            output.lines(amounts.iter().map(|line| format!("    {line}")))?;
+        }
+    }
+    Ok(())
+}
+
+/// Returns the client key with this name in the policy, or with these hex digits. A key that the policy does not list needs all 64.
+fn client_named(policy: &Policy, name: &str) -> Result<PublicKey, String> {
+    let whole = from_hex(name).map(PublicKey);
+    match (whole, &clients_named(policy, name)[..]) {
+        (Some(key), _) | (None, &[key]) => Ok(key),
+        (None, _) => Err(format!(
+            "{name} does not name one client of the policy: give all 64 digits of its key, which `bts --json spaces` shows"
+        )),
+    }
+}
+
+/// Returns the clients of the policy that have this name, or whose keys begin with these digits.
+fn clients_named(policy: &Policy, name: &str) -> Vec<PublicKey> {
+    let mut listed: BTreeSet<_> = policy.names.values().copied().collect();
+    if let Allow::Keys(clients) = &policy.clients {
+        listed.extend(clients.union(&policy.operators));
+    }
+    let is_named = |key: &PublicKey| {
+        let is_prefix = name.len() >= KEY_DIGITS_MIN && hex(&key.0).starts_with(name);
+        is_prefix || policy.names.get(name) == Some(key)
+    };
+    listed.into_iter().filter(is_named).collect()
+}
+
+/// Returns a client key with its name, if the policy has one.
+fn describe(policy: &Policy, key: &PublicKey) -> String {
+    match policy.names.iter().find(|(_, named)| *named == key) {
+        Some((name, _)) => format!("{name}, key {}", hex(&key.0)),
+        None => hex(&key.0),
+    }
 }
 
 impl ChangeArgs {
@@ -137,15 +214,10 @@ impl ChangeArgs {
 /// Removes a replica, client or operator. Returns the index of a removed replica.
 fn remove(change: &mut ConfigurationChange, name: &str) -> Result<Option<usize>, String> {
     let policy = &change.policy;
-    let listed = match &policy.clients {
-        Allow::Keys(clients) => Vec::from_iter(clients.union(&policy.operators).copied()),
-        Allow::All => Vec::new(),
-    };
-    let is_named = |key: &PublicKey| {
-        let is_prefix = name.len() >= KEY_DIGITS_MIN && hex(&key.0).starts_with(name);
-        is_prefix || policy.names.get(name) == Some(key)
-    };
-    let clients: Vec<_> = listed.into_iter().filter(is_named).collect();
+    let mut clients = clients_named(policy, name);
+    clients.retain(|key| {
+        policy.clients != Allow::All && (policy.admits(key) || policy.operators.contains(key))
+    });
     let replica = change.replicas.iter().position(|it| it.name == name);
     // Clients choose their own names, so a name may imitate another name or a client key.
     match (replica, &clients[..]) {
@@ -232,10 +304,7 @@ fn statements(change: &ConfigurationChange) -> BTreeSet<String> {
         approvals: _,
         names,
     } = &change.policy;
-    let client = |key: &PublicKey| match names.iter().find(|(_, named)| *named == key) {
-        Some((name, _)) => format!("{name}, key {}", hex(&key.0)),
-        None => hex(&key.0),
-    };
+    let client = |key: &PublicKey| describe(&change.policy, key);
     let mut all = BTreeSet::from([
         format!(
             "faults {} of {} replicas",

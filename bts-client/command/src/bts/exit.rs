@@ -127,6 +127,7 @@ impl From<Error> for Failure {
             ) => Exit::Usage,
             Error::Refused { .. }
             | Error::SealingKey(_)
+            | Error::Dropped { .. }
             | Error::Excluded
             | Error::Permanent { .. }
             | Error::WriteProtected { .. } => Exit::Refused,

@@ -111,7 +111,7 @@ pub(crate) async fn key(
             let key = ttl.apply(space).key(name);
             match *if_version {
                 None => drop(key.set(value).await?),
-                Some(version) if key.compare_and_set(version, value).await? => {}
+                Some(version) if key.compare_and_set(version, value).await?.is_some() => {}
                 Some(version) => {
                     let message = format!(
                         "key {name:?} does not have version {version}; `bts key get --json` shows its version"

@@ -6,6 +6,7 @@ mod args;
 mod authors;
 mod backup;
 mod console;
+mod drops;
 mod dump;
 mod evidence;
 mod exit;
@@ -133,7 +134,7 @@ async fn connect_and_execute(
 ) -> Result<Exit, Failure> {
     if let Command::Admin(command) = &args.command {
         return tokio::select! {
-            done = admin::run(&config, command, output) => done,
+            done = admin::run(&config, args.space(), command, output) => done,
             () = interrupted() => Err(Failure::new(Exit::Interrupted, "interrupted: run it again")),
         };
     }

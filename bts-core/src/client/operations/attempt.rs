@@ -116,6 +116,15 @@ impl Attempt {
         };
     }
 
+    /// Settles the take request if it is old, and returns whether it is.
+    pub(super) fn abandon_if_old(&self, step: &mut Step<'_>) -> bool {
+        let is_old = step.generation().is_old(self.take.generation);
+        if is_old {
+            step.end_take(&self.take);
+        }
+        is_old
+    }
+
     pub(super) fn owns(&self, request: RequestId) -> bool {
         request == self.request
     }

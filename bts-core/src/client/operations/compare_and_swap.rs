@@ -66,6 +66,10 @@ impl Operation for CompareAndSwap {
         }
     }
 
+    fn abandon_if_old(&mut self, step: &mut Step<'_>) -> bool {
+        matches!(self, Self::Taking(attempt) if attempt.abandon_if_old(step))
+    }
+
     fn cancel(&mut self, step: &mut Step<'_>) -> Cancelled {
         match self {
             Self::Waiting(..) => {}

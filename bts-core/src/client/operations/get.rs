@@ -10,15 +10,17 @@ use crate::client::op::{KeyVersion, Outcome};
 use crate::client::replies::Refusals;
 use crate::client::step::Step;
 use crate::content::NewTuple;
-use crate::ids::{ContentHash, ReplicaId, ReplicaSet, VersionId};
+use crate::ids::{ContentHash, ReplicaId, ReplicaSet, Seq, VersionId};
 use crate::message::{ClientBody, Disclosed, Reply, ReplyBody};
 
 #[derive(Debug)]
 pub(super) struct Get {
     id: VersionId,
     answered: ReplicaSet,
-    /// The versions above 0 that replicas have reported, by version number and sender.
+    /// The written versions that replicas have reported, by version number and sender.
     written: BTreeMap<(u64, ReplicaId), (ContentHash, UnverifiedContent)>,
+    /// The replicas that say that this index of a log was dropped, each with the last dropped index.
+    dropped: BTreeMap<ReplicaId, Seq>,
     refusals: Refusals,
 }
 
@@ -29,6 +31,7 @@ impl Get {
             id,
             answered: ReplicaSet::default(),
             written: BTreeMap::new(),
+            dropped: BTreeMap::new(),
             refusals: Refusals::default(),
         }
     }
@@ -56,7 +59,7 @@ impl Get {
                 };
             }
         }
-        KeyVersion::unwritten(&self.id)
+        KeyVersion::unwritten(step.generation().first_version(&self.id))
     }
 }
 
@@ -64,6 +67,12 @@ impl Operation for Get {
     fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) -> Option<Outcome> {
         let current = match reply.body {
             ReplyBody::Current(current) if self.answered.insert(from) => current,
+            ReplyBody::Removed { id } => {
+                self.dropped.insert(from, id.seq());
+                let equal = self.dropped.values().filter(|last| **last == id.seq());
+                let is_true = equal.count() >= step.size().weak_quorum();
+                return is_true.then(|| Outcome::Dropped(id.seq().0));
+            }
             ReplyBody::Refused(refused) => {
                 return self
                     .refusals

@@ -284,6 +284,10 @@ impl Operation for Take {
         }
     }
 
+    fn abandon_if_old(&mut self, step: &mut Step<'_>) -> bool {
+        matches!(&self.stage, Stage::Taking(attempt, _) if attempt.abandon_if_old(step))
+    }
+
     fn cancel(&mut self, step: &mut Step<'_>) -> Cancelled {
         self.reading.close(step);
         self.is_cancelled = true;

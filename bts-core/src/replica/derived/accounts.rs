@@ -11,7 +11,9 @@ use std::sync::Arc;
 use crate::configuration::Configuration;
 use crate::content::DecidedTake;
 use crate::ids::{ContentHash, PublicKey, SpaceName};
-use crate::limits::{CLIENTS_PER_SPACE_MAX, NEAR_LIMIT_PERCENT, TOMBSTONE_RANGE_BYTES};
+use crate::limits::{
+    CLIENTS_PER_SPACE_MAX, DECISION_BYTES, NEAR_LIMIT_PERCENT, TOMBSTONE_RANGE_BYTES,
+};
 use crate::message::{NearLimit, SpaceUsage};
 use crate::replica::kernel::PresentContent;
 use crate::replica::options::Limits;
@@ -94,6 +96,8 @@ pub(in crate::replica) struct Accounts {
     spaces: BTreeMap<SpaceName, Space>,
     /// The contents that are charged as `Copies`, each with the client key that pays.
     copies: BTreeMap<ContentHash, PublicKey>,
+    /// The bytes of the tombstone ranges of tuples, and of all kept decisions except those that prove a tuple or a value.
+    forgettable: i64,
 }
 
 impl Accounts {
@@ -107,6 +111,7 @@ impl Accounts {
             zones: BTreeMap::new(),
             spaces: BTreeMap::new(),
             copies: BTreeMap::new(),
+            forgettable: 0,
         }
     }
 
@@ -118,6 +123,10 @@ impl Accounts {
 
     pub(in crate::replica) fn quota_bytes(&self) -> u64 {
         self.quota_bytes
+    }
+
+    pub(in crate::replica) fn forgettable_bytes(&self) -> u64 {
+        u64::try_from(self.forgettable).unwrap_or(0)
     }
 
     /// Returns the account to which a client key's data in this space is charged.
@@ -195,12 +204,14 @@ impl Accounts {
         self.copies.extend(copy);
         self.change(key, held.space(), charge, held.charge().cast_signed());
         self.count_contents(held.space(), 1);
+        self.forgettable -= needed_as_proof(held);
     }
 
     pub(super) fn remove(&mut self, held: &PresentContent) {
         let (key, charge) = payer(held, self.copies.remove(&held.hash()));
         let (space, bytes) = (held.space(), held.charge().cast_signed());
         self.count_contents(space, -1);
+        self.forgettable += needed_as_proof(held);
         self.change(key, space, charge, -bytes);
         if held.is_replacement() {
             self.change(held.author(), space, Charge::Replaced, bytes);
@@ -220,6 +231,7 @@ impl Accounts {
 
     fn change_decision(&mut self, decided: &DecidedTake, sign: i64) {
         let take = decided.take();
+        self.forgettable += sign * (DECISION_BYTES + charge_of_replacement(take)).cast_signed();
         let mut change = |key, charge, bytes: u64| {
             self.change(key, take.id.space(), charge, sign * bytes.cast_signed());
         };
@@ -238,6 +250,9 @@ impl Accounts {
     pub(super) fn change(&mut self, key: PublicKey, space: &SpaceName, charge: Charge, bytes: i64) {
         if bytes == 0 {
             return;
+        }
+        if charge == Charge::Ranges && !space.holds_keys() {
+            self.forgettable += bytes;
         }
         let id = (key, self.zone_of(space));
         let account = self.accounts.entry(id.clone()).or_default();
@@ -287,6 +302,14 @@ impl Accounts {
         let others = self.zones.keys().filter(|other| *other != zone);
         let borrowed = others.map(|other| self.used_by(other).saturating_sub(share));
         (named > 0).then(|| share + half.saturating_sub(borrowed.sum()))
+    }
+}
+
+/// Returns the bytes of the decision that must stay while this content is present. A deleted key goes with its decision.
+fn needed_as_proof(held: &PresentContent) -> i64 {
+    match held.is_replacement() && !held.is_deleted_key() {
+        true => (DECISION_BYTES + held.charge()).cast_signed(),
+        false => 0,
     }
 }
 

@@ -7,7 +7,7 @@ use super::observer::Observer;
 use super::record::Mutation;
 use crate::ids::{ClientId, ReplicaId, TakeHash, TakeNumber, VersionId};
 use crate::limits::RANGES_PER_RECORD_MAX;
-use crate::tombstones::{CreatorSession, RemovedRanges};
+use crate::tombstones::RemovedRanges;
 
 /// The condition that must hold before the replica may collect a kept decision.
 pub(crate) enum WaitsFor {
@@ -124,8 +124,7 @@ impl Kernel {
             if is_swap {
                 self.state.drop_decision(&id, observer);
             } else {
-                let (session, seq) = CreatorSession::of(&id);
-                removed.insert_range(&session, seq.0, seq.0);
+                removed.insert(&id);
             }
         }
         for (session, ranges) in removed.into_ranges() {

@@ -82,11 +82,13 @@ impl Kernel {
             "the key of replica {} is not the one in the cluster file",
             options.id
         );
+        let mut state = DurableState::default();
+        state.enter(configuration.generation());
         Self {
             me: options.id,
             signer,
             verifier: Verifier::sharing(configuration, options.roots.clone()),
-            state: DurableState::default(),
+            state,
             outbox: Outbox::default(),
             expiry_tallies: ExpiryTallies::default(),
             collected_reports: CollectedReports::new(),

@@ -11,6 +11,7 @@ use super::observer::Observer;
 use super::record::Record;
 use super::state::VerifiedRecord;
 use crate::configuration::Configuration;
+use crate::generation::Generation;
 use crate::ids::{Lsn, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::replica::options::Options;
@@ -78,12 +79,14 @@ impl Kernel {
         observer: &mut dyn Observer,
     ) -> Result<(Self, Vec<(Lsn, VersionId)>), Unreplayable> {
         let (mut kernel, mut decisions) = (Self::new(options), Vec::new());
+        kernel.state.enter(Generation::default());
         for (lsn, logged) in log {
             let decision = logged.0.as_ref().ok().and_then(VerifiedRecord::decision);
             decisions.extend(decision.map(|decided| (lsn, decided.id().clone())));
             let replayed = kernel.replay(lsn, logged, observer);
             replayed.map_err(|why| Unreplayable { lsn, why })?;
         }
+        kernel.state.enter(options.configuration.generation());
         kernel.drop_stale_votes();
         kernel.drop_unused_watermarks(kernel.state.settled_sessions());
         kernel.expiry_tallies = ExpiryTallies::logged_in(&kernel.state, &kernel.verifier);

@@ -53,6 +53,11 @@ impl Kernel {
             return false;
         }
         let id = self.state.current(at_arrival);
+        if let Some(last) = self.state.tombstones().end_of_range(&id) {
+            // Operators have dropped the indexes of a log up to this one.
+            self.reply_removed(to, &last);
+            return true;
+        }
         let content = self.state.contents(&id).next().and_then(disclose);
         let current = content.map(|content| (id.version(), content));
         self.reply(to, ReplyBody::Current(current));

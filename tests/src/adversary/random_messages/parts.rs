@@ -92,7 +92,7 @@ impl RandomMessages<'_> {
 
     /// Returns the hash of a known content. The wide mode invents a hash if there is none.
     pub(crate) fn hash(&mut self, id: &VersionId) -> Option<ContentHash> {
-        let invented = match key::is_unwritten(id) {
+        let invented = match id.is_key() && id.version() == 0 {
             true => key::UNWRITTEN,
             false => ContentHash(Digest([3; 32])),
         };
@@ -445,12 +445,13 @@ impl RandomMessages<'_> {
 
     pub(super) fn refusal(&mut self) -> Refused {
         let why = "because".to_owned();
-        match self.kind(5, 6) {
+        match self.kind(5, 7) {
             0 => Refused::Limit(why),
             1 => Refused::Forbidden(why),
             2 => Refused::Malformed(why),
             3 => Refused::DiskFull(why),
             4 => Refused::Forged(why),
+            5 => Refused::TooOld,
             _ => Refused::Excluded,
         }
     }

@@ -193,6 +193,7 @@ impl RandomMessages<'_> {
             client: client.public(),
             session: client.session(),
             number: TakeNumber(self.number(5)),
+            generation: self.adversaries.configuration().generation().number,
             id: id.clone(),
             content: self.hash(id)?,
             replacement: self.replacement(id, client.public()),

@@ -8,13 +8,12 @@ use bts_core::configuration::{Configuration, Genesis};
 use bts_core::consensus::certificate::{SignedVote, Statement, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::crypto::sign::SignedBytes;
+use bts_core::generation::Generation;
 use bts_core::hash::{Digest, FileId};
 use bts_core::ids::{Ballot, ReplicaId, TakeHash};
-use bts_core::reconfiguration::{
-    Agreement, Ballots, ConfigurationChange, SignedChange, Successor, SuccessorProposal, Values,
-};
+use bts_core::reconfiguration::{Agreement, Ballots, Cause, Successor, SuccessorProposal, Values};
 use bts_core::time::Span;
-use bts_test_signing::{CLUSTER, Keys, key};
+use bts_test_signing::{Keys, key};
 
 use super::steps::{Action, Answers, ReportedVotes};
 use super::{BALLOTS_MAX, Bounds, Pick};
@@ -50,19 +49,10 @@ impl Successors {
     pub(super) fn new(bounds: &Bounds, keys: &Keys) -> Self {
         let ending = Arc::clone(&keys.configuration);
         let successor = |pick: Pick| Successor {
-            approved: SignedChange {
-                change: ConfigurationChange {
-                    cluster: CLUSTER,
-                    after: ending.hash(),
-                    number: ending.number() + 1,
-                    replicas: Vec::new(),
-                    faults: 0,
-                    policy: ending.policy().clone(),
-                },
-                approvals: Vec::new(),
-            },
+            cause: Cause::Renewal(Vec::new()),
             snapshots: Vec::new(),
             genesis: Genesis {
+                generation: Generation::default(),
                 decisions_root: Digest([pick; 32]),
                 state: FileId::of(&[]),
             },
@@ -234,7 +224,7 @@ impl Successors {
     }
 
     fn proposer(&self, ballot: u8) -> ReplicaId {
-        Agreement::proposer_of(&self.ending, Ballot(ballot.into()))
+        Agreement::proposer_of(0, self.ending.size(), Ballot(ballot.into()))
     }
 
     /// Returns a replica that proposes in none of these ballots.

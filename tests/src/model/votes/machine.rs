@@ -168,7 +168,6 @@ const HIDDEN: &[&str] = &[
     "signer",
     "verifier",
     "now",
-    "began",
     "Time",
     "Lsn",
     "readers",

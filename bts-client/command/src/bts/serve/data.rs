@@ -241,8 +241,8 @@ async fn set_key(
         return answer(json!({ "version": key.set(value).await? }));
     };
     match key.compare_and_set(version, value).await? {
-        true => answer(json!({ "version": version + 1 })),
-        false => Err(Kind::Conflict.because(format!(
+        Some(version) => answer(json!({ "version": version })),
+        None => Err(Kind::Conflict.because(format!(
             "the key does not have version {version}: read it again"
         ))),
     }

@@ -178,6 +178,7 @@ impl From<Error> for Problem {
             | Error::Permanent { .. }
             | Error::WriteProtected { .. }
             | Error::Sealed { .. }
+            | Error::Dropped { .. }
             | Error::Excluded => Kind::Refused,
             Error::Malformed(_) | Error::NotATuple(_) | Error::BadValue { .. } => Kind::Invalid,
             Error::WrongType { .. } | Error::Unreadable { .. } => Kind::Unreadable,

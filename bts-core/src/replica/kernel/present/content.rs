@@ -111,6 +111,10 @@ impl PresentContent {
         }
     }
 
+    pub(crate) fn is_deleted_key(&self) -> bool {
+        matches!(&self.packed, Packed::Replacement(_, swap) if swap.take().deletes_key())
+    }
+
     pub(crate) fn is_replacement(&self) -> bool {
         matches!(self.packed, Packed::Replacement(..))
     }

@@ -15,6 +15,7 @@ use crate::consensus::acceptor::Acceptor;
 use crate::consensus::certificate::Statement;
 use crate::consensus::promise::SignedPromise;
 use crate::content::{Attributes, DecidedTake, HeldContent, TakeRequest};
+use crate::generation::Generation;
 use crate::ids::{
     Ballot, ClientId, ContentHash, Lsn, PublicKey, Seq, Session, SpaceName, TakeHash, TakeNumber,
     VersionId,
@@ -56,6 +57,8 @@ pub(crate) struct DurableState {
     /// For each session, the number below which its take requests are settled, and the record that says so.
     settled: BTreeMap<ClientId, (TakeNumber, Lsn)>,
     obsolete: Vec<Lsn>,
+    /// It is generation 0 during a replay, because the records contain old entries too.
+    generation: Generation,
 }
 
 impl DurableState {
@@ -101,6 +104,11 @@ impl DurableState {
         }
     }
 
+    /// Sets the generation. Entries that are old in it, and not present, count as removed.
+    pub(super) fn enter(&mut self, generation: Generation) {
+        self.generation = generation;
+    }
+
     /// Returns the records that have become obsolete since the last call.
     pub(super) fn take_obsolete(&mut self) -> Vec<Lsn> {
         std::mem::take(&mut self.obsolete)
@@ -141,11 +149,13 @@ impl DurableState {
         self.present.find(id, hash).is_some() || self.is_unwritten_key(id, hash)
     }
 
-    /// Returns whether this is version 0 of a key (a named entry), and is present. Replicas hold this version without anybody
+    /// Returns whether this is the first version of a key (a named entry), and is present. Replicas hold this version without anybody
     /// writing it.
     fn is_unwritten_key(&self, id: &VersionId, hash: &ContentHash) -> bool {
-        key::is_unwritten(id)
+        id.is_key()
             && *hash == key::UNWRITTEN
+            && *id == self.generation.first_version(id)
+            && !self.present.has(id)
             && !self.is_removed(id)
             && self.undecided_before(id).is_none()
     }
@@ -238,14 +248,18 @@ impl DurableState {
     pub(crate) fn is_removed(&self, id: &VersionId) -> bool {
         match self.present.version_of(id) {
             Some(present) => id.version() < present,
-            None => self.removed.is_fully_removed(id),
+            None => self.generation.has_forgotten(id) || self.removed.is_fully_removed(id),
         }
     }
 
-    /// Returns the present version of the entry, or version 0 if none is present. As far as this replica knows, the next decision
+    /// Returns the present version of the entry, or its first version if none is present. As far as this replica knows, the next decision
     /// is about this version.
     pub(crate) fn current(&self, id: &VersionId) -> VersionId {
-        id.at(self.present.version_of(id).unwrap_or(0))
+        let present = self.present.version_of(id);
+        present.map_or_else(
+            || self.generation.first_version(id),
+            |version| id.at(version),
+        )
     }
 
     pub(crate) fn is_present(&self, id: &VersionId) -> bool {
@@ -315,7 +329,7 @@ impl DurableState {
             self.removed.kept(id).is_none(),
             "a version is decided once: {id}"
         );
-        if !self.present.has(id) && !key::is_unwritten(id) {
+        if !self.present.has(id) && decided.take().content != key::UNWRITTEN {
             observer.on_indirect_removal(lsn);
         }
         self.remove_present(lsn, id, observer);

@@ -1,0 +1,62 @@
+//! Generations. Signatures are valid for ever, so a replica can forget a removal only if it refuses old messages. Each
+//! entry and take request therefore names the generation in which it was signed. It is *recent* in this generation and the next,
+//! and *old* afterwards.
+
+use serde::{Deserialize, Serialize};
+
+use crate::ids::{EntryKind, KeyId, Seq, VersionId};
+
+/// The generation of an entry is the high part of its counter. These low bits count the entries of a session within a generation.
+const COUNTER_BITS: u32 = 40;
+
+/// The time between two stops of the replicas. A cluster begins in generation 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Generation {
+    pub number: u64,
+    /// The version at which unwritten keys are. It exceeds the versions of all keys that were forgotten.
+    pub key_floor: u64,
+}
+
+impl Generation {
+    /// The number of the last generation that a counter can name.
+    pub const NUMBER_MAX: u64 = u64::MAX >> COUNTER_BITS;
+
+    /// Returns the number of the generation in which an entry with this counter was signed.
+    pub fn of(seq: Seq) -> u64 {
+        seq.0 >> COUNTER_BITS
+    }
+
+    /// Returns the counter of the first entry that a session writes in this generation.
+    pub fn first_seq(self) -> Seq {
+        Seq(self.number << COUNTER_BITS)
+    }
+
+    /// Returns the lowest counter of a recent entry.
+    pub fn first_recent_seq(self) -> Seq {
+        Seq(self.number.saturating_sub(1) << COUNTER_BITS)
+    }
+
+    /// Returns whether a message of the generation `signed_in` is old in this one.
+    pub fn is_old(self, signed_in: u64) -> bool {
+        signed_in.saturating_add(1) < self.number
+    }
+
+    /// Returns whether the entry is a tuple, and old.
+    pub fn is_old_tuple(self, id: &VersionId) -> bool {
+        !id.is_key() && self.is_old(Self::of(id.seq()))
+    }
+
+    /// Returns the version with which an entry begins if nothing is stored about it. Logs are never forgotten, so their keys
+    /// always begin with version 0.
+    pub fn first_version(self, id: &VersionId) -> VersionId {
+        match id.kind() {
+            EntryKind::Key(KeyId { is_log: false, .. }) => id.at(self.key_floor),
+            EntryKind::Key(_) | EntryKind::Tuple => id.at(0),
+        }
+    }
+
+    /// Returns whether this version counts as removed if nothing is stored about its entry.
+    pub fn has_forgotten(self, id: &VersionId) -> bool {
+        self.is_old_tuple(id) || id.version() < self.first_version(id).version()
+    }
+}

@@ -1,0 +1,124 @@
+//! Removes from a merged state what operators have dropped, and what the next generation need not know.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::merge::MergedState;
+use super::selection::Selection;
+use crate::content::{NewTuple, TakeRequest};
+use crate::generation::Generation;
+use crate::ids::{ContentHash, EntryKind, KeyId};
+use crate::key;
+use crate::tombstones::{CreatorSession, RemovedRanges};
+use crate::verified::{Verified, Verifier};
+
+impl MergedState {
+    /// Turns the state of the configuration that ends into that of the next generation, and returns this generation.
+    pub fn forget(&mut self, ending: &Verifier, drops: &[Selection]) -> Generation {
+        let mut next = ending.configuration().generation();
+        next.number += 1;
+        let mut removed = RemovedRanges::from_ranges(std::mem::take(&mut self.removed));
+        self.drop_selected(ending, drops, &mut removed);
+        self.forget_keys(&mut next);
+        self.forget_decisions(next, &mut removed);
+        self.removed = self.needed_tombstones(next, removed);
+        let winners: BTreeSet<_> = self.takes().map(|(_, take)| take.taker()).collect();
+        self.settled.retain(|session, _| winners.contains(session));
+        next
+    }
+
+    /// Removes the selected tuples and values of logs, and deletes the selected keys as if they had expired.
+    fn drop_selected(
+        &mut self,
+        ending: &Verifier,
+        drops: &[Selection],
+        removed: &mut RemovedRanges,
+    ) {
+        self.written.retain(|(id, _), content| {
+            let (author, attributes) = (content.author(), content.attributes.as_ref());
+            let is_dropped = drops.iter().any(|it| it.contains(id, &author, attributes));
+            if is_dropped {
+                removed.insert(id);
+            }
+            !is_dropped
+        });
+        let is_selected = |swap: &&Verified<TakeRequest>| {
+            let contains =
+                |it: &Selection| it.contains(&swap.id, &swap.client, swap.replacement_attributes());
+            !swap.deletes_key() && drops.iter().any(contains)
+        };
+        let swaps = self.swapped.iter().filter_map(|id| self.last_take(id));
+        for swap in swaps.filter(is_selected).cloned().collect::<Vec<_>>() {
+            let id = swap.id.next();
+            self.swapped.remove(&id);
+            let is_key = matches!(id.kind(), EntryKind::Key(KeyId { is_log: false, .. }));
+            let value = swap.replacement.as_ref().filter(|_| is_key);
+            let Some(deleted) = value.and_then(|it| key::deleted_tuple(&id, &it.tuple)) else {
+                removed.insert(&id);
+                continue;
+            };
+            // The deletion is as old as the value, so nothing remains of a key that was written long ago.
+            let (by, content) = ((swap.client, swap.generation), ContentHash(swap.hash().0));
+            let expiry =
+                TakeRequest::expiry(by, id.clone(), content, Some(NewTuple::from(deleted)));
+            self.swapped.insert(id.next());
+            self.recovered.insert(id, ending.unsigned(expiry));
+        }
+    }
+
+    /// Forgets the deleted keys whose take requests are all old, and raises the floor above their versions. A key stays while its
+    /// name has one with a higher index, because clients search such keys only up to the first unwritten one.
+    fn forget_keys(&mut self, next: &mut Generation) {
+        let mut forgotten = Vec::new();
+        let mut kept_name = None;
+        for id in self.swapped.iter().rev().filter(|id| id.is_key()) {
+            let name = Some(CreatorSession::of(id).0);
+            let is_deleted = self.last_take(id).is_some_and(|take| take.deletes_key());
+            let is_old = self.takes_of(id).all(|take| next.is_old(take.generation));
+            match is_deleted && is_old && name != kept_name {
+                true => forgotten.push(id.clone()),
+                false => kept_name = name,
+            }
+        }
+        for id in forgotten {
+            self.swapped.remove(&id);
+            next.key_floor = next.key_floor.max(id.next().version());
+        }
+    }
+
+    /// Forgets the decisions of old take requests, unless they prove a present replacement. A tuple that such a decision has
+    /// ended gets a tombstone.
+    fn forget_decisions(&mut self, next: Generation, removed: &mut RemovedRanges) {
+        let swapped = &self.swapped;
+        let mut is_kept = |take: &TakeRequest| {
+            let is_kept = !next.is_old(take.generation) || swapped.contains(&take.id.next());
+            if !is_kept && take.replacement.is_none() {
+                removed.insert(&take.id);
+            }
+            is_kept
+        };
+        self.decided.retain(|_, decided| is_kept(decided.take()));
+        self.recovered.retain(|_, take| is_kept(take));
+    }
+
+    /// Returns the tombstones of recent tuples, of logs, and of old tuples that a kept swap would otherwise make present.
+    fn needed_tombstones(
+        &self,
+        next: Generation,
+        removed: RemovedRanges,
+    ) -> BTreeMap<CreatorSession, Vec<(u64, u64)>> {
+        let mut needed = RemovedRanges::default();
+        for (id, _) in self.takes().filter(|(id, _)| removed.contains(id)) {
+            needed.insert(id);
+        }
+        for (session, ranges) in removed.into_ranges() {
+            let oldest = match session.space.holds_keys() {
+                true => 0,
+                false => next.first_recent_seq().0,
+            };
+            for (first, last) in ranges {
+                needed.insert_range(&session, first.max(oldest), last);
+            }
+        }
+        needed.into_ranges().collect()
+    }
+}

@@ -1,0 +1,62 @@
+//! The data that operators drop with a change.
+
+use serde::{Deserialize, Serialize};
+
+use crate::content::Attributes;
+use crate::expiry::Expiry;
+use crate::hash::Digest;
+use crate::ids::{EntryKind, PublicKey, SpaceName, VersionId};
+
+/// Selects present versions, regardless of their access lists. It never selects a key that expires soon by itself: it may be a
+/// lock, whose holder would not learn of the loss in time.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Selection {
+    /// The tuples that this client key has created, and the keys that it has written last. Also the tuples of others that it has
+    /// swapped and protected by an access list, unless a patch will hand them back. Its values in logs stay, because others depend
+    /// on them: the sealing keys of a space are in logs.
+    Client(PublicKey),
+    /// A space with its keys, logs and pieces.
+    Space(SpaceName),
+    /// The keys and the values of the log with this [hash of a name](crate::key::hash_of), at indexes below `below`.
+    Keys {
+        space: SpaceName,
+        name_hash: Digest,
+        below: u64,
+    },
+}
+
+impl Selection {
+    /// Returns whether this selects a version that `author` has written with these attributes.
+    pub fn contains(
+        &self,
+        id: &VersionId,
+        author: &PublicKey,
+        attributes: Option<&Attributes>,
+    ) -> bool {
+        let expiry = attributes.and_then(|it| it.expiry.as_ref());
+        match (self, id.kind()) {
+            (_, EntryKind::Key(_)) if expiry.is_some_and(Expiry::is_short) => false,
+            (Self::Client(client), EntryKind::Key(key)) => author == client && !key.is_log,
+            (Self::Client(key), EntryKind::Tuple) => {
+                let is_protected = |it: &Attributes| {
+                    (it.take.is_some() || it.read.is_some()) && it.patch.is_none()
+                };
+                id.origin() == key || (author == key && attributes.is_some_and(is_protected))
+            }
+            (Self::Space(space), _) => space.base() == id.space().base(),
+            (
+                Self::Keys {
+                    space,
+                    name_hash,
+                    below,
+                },
+                EntryKind::Key(key),
+            ) => {
+                space.base() == id.space().base()
+                    && key.name_hash == *name_hash
+                    && key.index < *below
+            }
+            (Self::Keys { .. }, EntryKind::Tuple) => false,
+        }
+    }
+}

@@ -1,0 +1,288 @@
+//! Tests of what a generation forgets, and of what operators drop.
+
+use bts_core::configuration::Genesis;
+use bts_core::content::{Attributes, NewTuple};
+use bts_core::expiry::Expiry;
+use bts_core::generation::Generation;
+use bts_core::hash::FileId;
+use bts_core::invalid::InvalidMessage;
+use bts_core::key;
+use bts_core::message::{ClientBody, PeerMessage, ReplyBody};
+use bts_core::reconfiguration::{InitialState, MergedState, Selection};
+use bts_core::replica::Record;
+
+use crate::keys::{Version, log_index, unwritten};
+use crate::merge::{merge_logs, merged};
+use crate::queries::{State, assert_refused};
+use crate::signed_messages::{Client, Target, jobs, task};
+use crate::support::{ALL, Plan, SECOND, World};
+
+impl World {
+    /// Begins the next generation with this state. Client 1 is connected there.
+    fn begin_next(&mut self, mut state: MergedState, drops: &[Selection]) -> Client {
+        let generation = state.forget(&self.keys.verifier, drops);
+        let initial = InitialState::new(&state, self.keys.configuration.signing_context());
+        let keys = self.keys.renewed(Genesis {
+            generation,
+            decisions_root: initial.decisions_root,
+            state: FileId::of(&[]),
+        });
+        *self = Self::with_keys(Plan::default(), keys, Some((&initial, &[])));
+        self.client(1)
+    }
+
+    fn renew(&mut self) -> Client {
+        self.drop_data(&[])
+    }
+
+    fn drop_data(&mut self, drops: &[Selection]) -> Client {
+        self.begin_next(merge_logs(self, &[3]), drops)
+    }
+
+    fn generation(&self) -> Generation {
+        self.keys.configuration.generation()
+    }
+
+    fn delete(&mut self, client: &Client, old: &Version, number: u64) -> Version {
+        let deleted = Some(key::tuple("k", None).into());
+        self.submit(
+            client,
+            &client.forge().take(number, old.0.clone(), old.1, deleted),
+            &ALL,
+        )
+    }
+
+    /// Returns whether replica 0 has a version of this key.
+    fn knows(&mut self, client: &Client, key: &Version) -> bool {
+        self.get(client, 0, key)
+            .is_some_and(|it| it.1 != key::UNWRITTEN)
+    }
+}
+
+/// Returns a cluster with a present entry, and one that was taken by a client that never settles.
+fn with_present_and_taken() -> (World, Target, Target) {
+    let mut world = World::of_four();
+    let client = world.client(1);
+    let [present, taken] = [1, 2].map(|n| world.out(&client, n, task(n), &ALL));
+    world.submit(&client, &client.take(&taken, 0), &ALL);
+    (world, present, taken)
+}
+
+#[test]
+fn generation_r99_keeps_an_outcome_while_it_is_recent_and_then_only_what_is_present() {
+    let (mut world, present, taken) = with_present_and_taken();
+    let client = world.renew();
+    assert_eq!(world.state(&client, 0, &taken), State::Decided);
+    assert!(world.report(&client, 0).forgettable_bytes > 0);
+    let client = world.renew();
+    assert_eq!(world.records(0).len(), 1);
+    assert_eq!(world.report(&client, 0).forgettable_bytes, 0);
+    assert_eq!(world.state(&client, 0, &present), State::Present);
+}
+
+#[test]
+fn generation_r98_forgotten_entry_cannot_be_replayed() {
+    let (mut world, _, taken) = with_present_and_taken();
+    let Some(entry @ Record::Entry(signed, _)) = &world.records(0).get(1).cloned() else {
+        panic!("the second record is the entry");
+    };
+    world.renew();
+    let client = world.renew();
+    world.peer(
+        3,
+        0,
+        PeerMessage::Relay {
+            entry: signed.clone(),
+        },
+    );
+    world.ask(&client, 0, taken.write_back());
+    world.ask(
+        &client,
+        0,
+        ClientBody::Out {
+            entry: signed.clone(),
+        },
+    );
+    assert_eq!(world.state(&client, 0, &taken), State::Collected);
+    let with_lie = merged(&world, &[2], |i| {
+        if i == 3 {
+            vec![entry.clone()]
+        } else {
+            world.records(i)
+        }
+    });
+    assert_eq!(with_lie.expect("one is faulty").present(), 1);
+}
+
+#[test]
+fn generation_r98_only_recent_messages_are_accepted() {
+    let (mut world, present, _) = with_present_and_taken();
+    let client = world.client(1);
+    let (take, future) = (client.take(&present, 1), client.entry(1 << 40, task(3)));
+    let invalid = world.keys.verifier.entry(future.clone());
+    assert_eq!(invalid.err(), Some(InvalidMessage::NotRecent(1)));
+    world.renew();
+    assert!(
+        world.keys.verifier.entry(future).is_ok() && world.keys.verifier.take(take.clone()).is_ok()
+    );
+    let client = world.renew();
+    assert_refused!(world.ask_vote(&client, 0, &take), Forged(_));
+    world.submit(&client, &client.take(&present, 2), &ALL);
+    world.pass(SECOND);
+    assert_eq!(world.state(&client, 0, &present), State::Decided);
+}
+
+/// The decision of a swap would make its replacement present again, so the tombstone outlasts the entry's own age.
+#[test]
+fn generation_r99_old_entry_with_a_recent_swap_stays_removed() {
+    let (mut world, present, _) = with_present_and_taken();
+    world.renew();
+    let (swapper, taker) = (world.renew(), world.client(2));
+    let (id, hash) = world.submit(
+        &swapper,
+        &swapper.take_and_replace(&present, 1, task(7)),
+        &ALL,
+    );
+    world.submit(&taker, &taker.forge().take(0, id.clone(), hash, None), &ALL);
+    world.settled.insert(taker.at, 1);
+    ALL.into_iter().for_each(|i| _ = world.report(&taker, i));
+    world.pass(SECOND.times(10));
+    assert_eq!(world.report(&taker, 0).kept_decisions, 1);
+    let client = world.renew();
+    assert!(world.is_removed(&client, 0, &id));
+    world.renew();
+    assert_eq!(world.records(0), []);
+}
+
+#[test]
+fn generation_r99_forgotten_key_begins_above_all_its_versions() {
+    let mut world = World::of_four();
+    let client = world.client(1);
+    let set = world.submit(&client, &client.put(&unwritten(0), 0, None), &ALL);
+    let deleted = world.delete(&client, &set, 1);
+    let client = world.renew();
+    world.assert_current(&client, &deleted);
+    let client = world.renew();
+    assert_eq!(
+        (world.records(0), world.generation().key_floor),
+        (vec![], 3)
+    );
+    for stale in [unwritten(0), deleted] {
+        let answer = world.ask_vote(&client, 0, &client.put(&stale, 2, None));
+        assert_eq!(answer, Some(ReplyBody::Removed { id: stale.0 }));
+    }
+    let first = (unwritten(0).0.at(3), key::UNWRITTEN);
+    let set = world.submit(&client, &client.put(&first, 3, None), &ALL);
+    world.pass(SECOND);
+    world.restart_with(0, &[&client]);
+    world.assert_current(&client, &set);
+}
+
+#[test]
+fn generation_r99_deleted_key_stays_below_a_higher_index() {
+    let mut world = World::of_four();
+    let client = world.client(1);
+    let set = [0, 1, 2]
+        .map(|index| world.submit(&client, &client.put(&unwritten(index), index, None), &ALL));
+    world.delete(&client, &set[0], 3);
+    world.delete(&client, &set[2], 4);
+    world.renew();
+    let client = world.renew();
+    assert_eq!(set.map(|it| world.knows(&client, &it)), [true, true, false]);
+}
+
+#[test]
+fn drop_r911_of_a_client_removes_what_it_has_made_permanent() {
+    let (mut world, present, _) = with_present_and_taken();
+    let (alice, mallory) = (world.client(1), world.client(2));
+    let own = world.out(&mallory, 1, task(1), &ALL);
+    let spoiled = world.out(&alice, 3, task(3), &ALL);
+    let permanent = NewTuple {
+        tuple: task(4),
+        attributes: Some(Attributes::PERMANENT),
+    };
+    let (spoiled, _) = world.submit(
+        &mallory,
+        &mallory.take_or_swap(&spoiled, 0, Some(permanent)),
+        &ALL,
+    );
+    let passed_on = world.submit(
+        &mallory,
+        &mallory.take_and_replace(&present, 1, task(5)),
+        &ALL,
+    );
+    let key = world.submit(
+        &mallory,
+        &mallory.put(&unwritten(0), 2, Some(Attributes::PERMANENT)),
+        &ALL,
+    );
+    let alice = world.drop_data(&[Selection::Client(mallory.at.key)]);
+    world.ask(&alice, 0, own.write_back());
+    assert!(world.is_removed(&alice, 0, &own.id) && world.is_removed(&alice, 0, &spoiled));
+    assert!(
+        world
+            .replica(0)
+            .present_contents()
+            .any(|it| it == passed_on)
+    );
+    let deleted = world.get(&alice, 0, &key).expect("a version");
+    assert_eq!(deleted.0, key.0.next());
+    let set = world.submit(&alice, &alice.put(&deleted, 1, None), &ALL);
+    world.pass(SECOND);
+    world.assert_current(&alice, &set);
+}
+
+#[test]
+fn drop_r911_of_a_space_leaves_nothing_of_old_data() {
+    let (mut world, ..) = with_present_and_taken();
+    let client = world.client(1);
+    world.submit(&client, &client.put(&unwritten(0), 1, None), &ALL);
+    world.renew();
+    world.drop_data(&[Selection::Space(jobs())]);
+    assert_eq!(
+        (world.records(0), world.generation().key_floor),
+        (vec![], 3)
+    );
+}
+
+#[test]
+fn drop_r911_trims_a_log_whose_indexes_are_never_reused() {
+    let mut world = World::of_four();
+    let client = world.client(1);
+    (0..3).for_each(|index| _ = world.submit(&client, &client.append(index), &ALL));
+    let (space, name_hash) = (jobs(), key::hash_of("k"));
+    world.drop_data(&[Selection::Keys {
+        space,
+        name_hash,
+        below: 2,
+    }]);
+    world.renew();
+    let client = world.renew();
+    assert_eq!(world.records(0).len(), 2);
+    world.submit(&client, &client.append(0), &ALL);
+    let answer = world.ask(&client, 0, ClientBody::Get { id: log_index(0).0 });
+    assert_eq!(answer, Some(ReplyBody::Removed { id: log_index(1).0 }));
+    let appended = world.submit(&client, &client.append(3), &ALL);
+    world.pass(SECOND);
+    world.assert_current(&client, &appended);
+}
+
+#[test]
+fn drop_r911_spares_held_locks_and_the_values_of_a_client_in_logs() {
+    let mut world = World::of_four();
+    let client = world.client(1);
+    let expiry = Some(Expiry {
+        ttl_ms: 15_000,
+        written_at_ms: 0,
+        parent: None,
+    });
+    let lease = Attributes {
+        expiry,
+        ..Attributes::default()
+    };
+    let held = world.submit(&client, &client.put(&unwritten(0), 0, Some(lease)), &ALL);
+    let appended = world.submit(&client, &client.append(0), &ALL);
+    let client = world.drop_data(&[Selection::Client(client.at.key)]);
+    world.assert_current(&client, &held);
+    world.assert_current(&client, &appended);
+}

@@ -1,0 +1,91 @@
+//! Renewals and drops with real processes.
+
+use bts_client::admin::{ApprovalOutcome, Operator, Selection};
+use bts_client::{Client, Error, SpaceName, backup};
+use bts_core::key;
+use bts_tests::process::{Cluster, Deployment, TIMEOUT};
+
+use crate::NODE;
+
+/// Each name uses over 2 KiB, so these need more than a quota.
+const NAMES: usize = 600;
+
+type Outcome = Result<(), Box<dyn std::error::Error>>;
+
+async fn connect(cluster: &Cluster, number: usize) -> Client {
+    let config = cluster.deployment().config(number);
+    let client = Client::connect(config.with_connect_timeout(TIMEOUT));
+    client.await.expect("a quorum")
+}
+
+#[tokio::test]
+async fn renewals_free_the_quota_of_released_locks_while_a_replica_is_down() -> Outcome {
+    let limits = "stored_bytes_per_client = 1048576\n[timing]\ngeneration_ms = 1000";
+    let deployment = Deployment::new(4, 1, 1).durable().with_limits(limits);
+    let mut cluster = Cluster::start(NODE, deployment, &[]).await;
+    let client = connect(&cluster, 0).await;
+    let space = client.space("jobs")?;
+    let reused = space.mutex("reused");
+    let first = reused.lock().await?;
+    let token = first.token();
+    first.release().await?;
+    cluster.node(3).kill();
+    for name in 0..NAMES {
+        let lock = space.mutex(&format!("job-{name}")).lock().await?;
+        lock.release().await?;
+    }
+    assert!(client.cluster().configuration().generation().key_floor > 0);
+    assert!(reused.lock().await?.token() > token);
+    // The replica and a new client know only generation 0.
+    cluster.restart(3);
+    cluster.node(0).kill();
+    let late = connect(&cluster, 0).await;
+    assert!(
+        late.space("jobs")?
+            .key("new")
+            .compare_and_set(0, 1)
+            .await?
+            .is_some()
+    );
+    Ok(())
+}
+
+/// Follows "A client has misbehaved" in docs/operations.md.
+#[tokio::test]
+async fn drops_repair_a_permanent_key_and_trim_a_log() -> Outcome {
+    let deployment = Deployment::with_operators(4, 1, 2, 1).durable();
+    let cluster = Cluster::start(NODE, deployment, &[]).await;
+    let (space, mallory) = (
+        connect(&cluster, 0).await.space("jobs")?,
+        connect(&cluster, 1).await,
+    );
+    mallory.space("jobs")?.key("owner").once(1).await?;
+    assert!(matches!(
+        space.key("owner").set(2).await,
+        Err(Error::Permanent { .. })
+    ));
+    for value in 0..5 {
+        space.log("events").append(value).await?;
+    }
+    let config = cluster.deployment().config(0).with_connect_timeout(TIMEOUT);
+    let mut operator = Operator::connect(&config).await?;
+    let mut change = operator.cluster().unchanged();
+    change.policy.remove(&mallory.public_key());
+    let front = Selection::Keys {
+        space: SpaceName::new("jobs")?,
+        name_hash: key::hash_of("log/events"),
+        below: 4,
+    };
+    change.drops = vec![Selection::Client(mallory.public_key()), front];
+    assert_eq!(operator.approve(change).await?, ApprovalOutcome::Done);
+    assert_eq!(space.key("owner").set(2).await?, 3);
+    assert_eq!(space.log("events").append(5).await?, 5);
+    let mut values = space.log("events").read_from::<u64>(0);
+    for expected in [Some((4, 4)), Some((5, 5)), None] {
+        assert_eq!(values.next().await.transpose()?, expected);
+    }
+    let file = cluster.deployment().path().join("backup");
+    let saved = backup::save(&connect(&cluster, 0).await, &file, &[], u64::MAX).await?;
+    assert_eq!((saved.log_values, saved.problems.len()), (2, 0));
+    Ok(())
+}
