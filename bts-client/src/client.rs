@@ -296,12 +296,12 @@ impl Shared {
         self.connections.cluster()
     }
 
-    /// Returns the name in the client's certificate.
     /// Returns the number of the latest generation that the client knows.
     pub(crate) fn generation(&self) -> u64 {
         self.cluster().configuration().generation().number
     }
 
+    /// Returns the name in the client's certificate.
     pub(crate) fn name(&self) -> &str {
         &self.config.identity().name
     }

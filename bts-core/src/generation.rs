@@ -18,9 +18,6 @@ pub struct Generation {
 }
 
 impl Generation {
-    /// The number of the last generation that a counter can name.
-    pub const NUMBER_MAX: u64 = u64::MAX >> COUNTER_BITS;
-
     /// Returns the number of the generation in which an entry with this counter was signed.
     pub fn of(seq: Seq) -> u64 {
         seq.0 >> COUNTER_BITS
