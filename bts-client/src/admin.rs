@@ -24,6 +24,7 @@ use std::time::Duration;
 use bts_core::configuration::Allow;
 use bts_core::crypto::sign::Signer;
 use bts_core::hash::Digest;
+use bts_core::ids::PublicKey;
 use bts_core::quorum::{ClusterSize, reached_by};
 use bts_core::reconfiguration::{Cause, ChangeReply, ChangeRequest, InvalidChange, SignedChange};
 use bts_core::verified::Verifier;
@@ -51,7 +52,7 @@ pub struct Operator {
     identity: LocalIdentity,
     connect_timeout: Duration,
     change_timeout: Duration,
-    /// The replicas that report too little memory or disk space for a change.
+    /// The replicas that report too little disk space for a change.
     lacking_resources: Vec<String>,
 }
 
@@ -87,16 +88,17 @@ pub enum AdminError {
     /// Replicas of the new configuration do not answer. Nothing was approved.
     #[error("start the replicas of the new configuration first: {0}")]
     NotStarted(Unanswered),
-    /// The data is too large for the memory or the disks of the replicas. Nothing was approved.
-    #[error(
-        "these replicas lack the memory or the disk space for a change, which would stop the cluster: {0}"
-    )]
+    /// Other programs have filled the disks of the replicas. Nothing was approved.
+    #[error("these replicas lack the disk space for a change, which would stop the cluster: {0}")]
     LackOfResources(String),
     /// The approval may have arrived, and the replicas may still complete the change.
     #[error(
         "the change is not confirmed, but your approval may have arrived: check with `bts admin show`; {0}"
     )]
     Incomplete(Unanswered),
+    /// The replicas have not agreed on their state in time.
+    #[error("the replicas have not agreed on their state in time, so raise the timeout: {0}")]
+    NotRenewed(Unanswered),
     /// The replicas have decided on a change by other operators.
     #[error(
         "another change has led to configuration {0}: check it, and repeat yours if it is still needed"
@@ -157,7 +159,7 @@ impl Operator {
         }
     }
 
-    /// Lets [`approve`](Self::approve) continue even if replicas report too little memory or disk space for a change.
+    /// Lets [`approve`](Self::approve) continue even if replicas report too little disk space for a change.
     pub fn ignore_lack_of_resources(&mut self) {
         self.lacking_resources.clear();
     }
@@ -206,6 +208,57 @@ impl Operator {
             )),
             Polled::TimedOut(unanswered) => Err(AdminError::Incomplete(unanswered)),
         }
+    }
+
+    /// Asks for a renewal, and waits until a generation begins that has all earlier operations in its initial state.
+    pub(crate) async fn renew(&mut self) -> Result<(), AdminError> {
+        let me = PublicKey(self.identity.identity().key);
+        if !self
+            .cluster
+            .configuration()
+            .policy()
+            .operators
+            .contains(&me)
+        {
+            return Err(InvalidChange::NotAnOperator(me).into());
+        }
+        // While `n-f` replicas serve a generation, no later one can have begun.
+        let is_serving = |reply: &ChangeReply| matches!(reply, ChangeReply::Serving { .. });
+        loop {
+            let enough = (self.size().all_but_f(), is_serving);
+            match self.poll_all(None, self.change_timeout, enough).await? {
+                Polled::Enough(_) => break,
+                Polled::Ended(_) => {}
+                Polled::TimedOut(unanswered) => return Err(AdminError::NoQuorum(unanswered)),
+            }
+        }
+        let (identity, replicas) = (self.identity.clone(), self.replicas());
+        let request = ChangeRequest::Renew(self.cluster.configuration().id());
+        let never = (1, |_: &ChangeReply| false);
+        let polled =
+            self.poll_generation((&identity, &replicas), request, self.change_timeout, never);
+        match polled.await? {
+            Some(Polled::TimedOut(unanswered)) => Err(AdminError::NotRenewed(unanswered)),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// Returns a poller for each replica.
+    pub(crate) fn pollers(&self) -> Result<Vec<Poller>, AdminError> {
+        let poller = |replica| Poller::new(&self.identity, self.cluster.id(), replica);
+        Ok(self
+            .replicas()
+            .into_iter()
+            .map(poller)
+            .collect::<Result<_, _>>()?)
+    }
+
+    pub(crate) fn timeout(&self) -> Duration {
+        self.change_timeout
+    }
+
+    fn replicas(&self) -> Vec<ReplicaInfo> {
+        self.cluster.replicas().map(|(_, it)| it.clone()).collect()
     }
 
     /// Checks that all new or moved replicas answer, and at least `n-f` replicas of the new configuration. Returns the hash of
@@ -258,7 +311,7 @@ impl Operator {
         timeout: Duration,
         enough: (usize, impl Fn(&ChangeReply) -> bool),
     ) -> Result<Polled, AdminError> {
-        let replicas: Vec<_> = self.cluster.replicas().map(|(_, it)| it.clone()).collect();
+        let replicas = self.replicas();
         self.poll(
             (&self.identity.clone(), &replicas),
             approved,
@@ -377,6 +430,11 @@ impl Unanswered {
             }
             Ok(ChangeReply::Waiting) => "it has not begun this configuration".into(),
             Ok(ChangeReply::Refused(why)) => printable(&why),
+            Ok(ChangeReply::Serving {
+                has_capacity: false,
+                ..
+            }) => "it lacks disk space".into(),
+            Ok(ChangeReply::Serving { .. }) => "it still serves clients".into(),
             Ok(_) => "unexpected reply".into(),
             Err(why) => why,
         };

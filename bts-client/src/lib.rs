@@ -29,7 +29,7 @@
 //! `docs/guide/` in the repository is a programming guide with more examples.
 
 // The modules form layers. Each layer uses only those before it in this list:
-// `driver`, `client`, `entries`, `watch` and `lease`, `large` and `keys`, `seal`, `space`, `tasks`, `backup`.
+// `driver`, `client`, `entries`, `watch` and `lease`, `large` and `keys`, `seal`, `space`, `tasks`.
 
 #![warn(missing_docs)]
 

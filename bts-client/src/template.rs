@@ -86,7 +86,7 @@ pub trait Query {
 pub struct Authored<T> {
     /// The public key of the client that wrote the value. For the new tuple of a swap, this is the client that swapped.
     ///
-    /// `None` if the client only passed the value on: it put back a taken tuple, or restored a backup. Any client can write such a
+    /// `None` if the client only passed the value on: it put back a taken tuple. Any client can write such a
     /// value, so do not trust it.
     pub author: Option<PublicKey>,
     /// The tuple, or the value of a key or log.

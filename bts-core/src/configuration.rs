@@ -248,7 +248,7 @@ impl Configuration {
         self.terms
     }
 
-    /// Returns how many changes operators have made before this configuration.
+    /// Returns the number of the configuration. It grows by one with each change by operators, and jumps at a restore.
     pub fn number(&self) -> u64 {
         self.number
     }

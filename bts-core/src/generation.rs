@@ -28,6 +28,11 @@ impl Generation {
         Seq(self.number << COUNTER_BITS)
     }
 
+    /// Returns whether counters have no room for the number of a further generation.
+    pub fn is_last(self) -> bool {
+        self.number >= Self::of(Seq(u64::MAX))
+    }
+
     /// Returns the lowest counter of a recent entry.
     pub fn first_recent_seq(self) -> Seq {
         Seq(self.number.saturating_sub(1) << COUNTER_BITS)

@@ -163,6 +163,7 @@ impl WalVerdict {
             | Input::PeerConnected(..)
             | Input::PeerDisconnected(_)
             | Input::Peer(..)
+            | Input::ResumeTtls(_)
             | Input::Tick => self == Self::Accepted,
         }
     }

@@ -115,7 +115,7 @@ impl Verifier {
     }
 
     /// Creates a verifier that checks everything except signatures. Use it only for bytes that this replica has verified before:
-    /// its own write-ahead log, and records that it has seen in another snapshot.
+    /// its own write-ahead log and initial state, and what `f+1` snapshots contain.
     pub(crate) fn assume_verified_signatures(configuration: Arc<Configuration>) -> Self {
         Self {
             signature_checks: SignatureChecks::Skipped,

@@ -1,23 +1,28 @@
 //! The condition of the running replica, as the reconfigurer needs it. This decides when the replica wishes for a renewal.
 
+use std::time::Duration;
+
 use bts_core::peer_wals::WalVerdict;
 use bts_core::reconfiguration::Condition;
 
 use crate::monitor::Monitor;
 use crate::reconfiguration::History;
 use crate::shared::Shared;
+use crate::store::Sizes;
 
 /// A renewal is due when it would free this part of a quota, long before a client is locked out.
 const QUOTA_FRACTION: u64 = 8;
 /// It is also due when it would free more than the length of the log, and at least this much. So its cost is amortized.
 const FORGETTABLE_BYTES_MIN: u64 = 8 << 20;
+/// Operators cannot make a generation shorter than this, so that operations in progress can end.
+const REQUESTED_GENERATION_MIN: Duration = Duration::from_secs(5);
 
 pub(crate) fn condition(history: &History, running: &Shared, monitor: &Monitor) -> Condition {
     let (sizes, capacity) = {
         let host = monitor.host.borrow();
         (host.sizes, host.capacity)
     };
-    let lacks_capacity = sizes.is_some_and(|it| history.lacks_capacity(it));
+    let lacks_capacity = sizes.is_some_and(Sizes::lacks_room_for_change);
     let is_due = sizes.zip(capacity).is_some_and(|(sizes, capacity)| {
         is_worthwhile(
             monitor.forgettable_bytes(),
@@ -25,11 +30,14 @@ pub(crate) fn condition(history: &History, running: &Shared, monitor: &Monitor) 
             capacity.quota_bytes,
         )
     });
-    let is_old_enough = running.started.elapsed() >= history.settings.generation;
+    let (age, age_min) = (running.started.elapsed(), history.settings.generation);
+    let generation = history.settings.cluster.configuration().generation();
+    let can_renew = !lacks_capacity && !generation.is_last();
     Condition {
         has_lost_records: *running.wal_verdict.borrow() == WalVerdict::Rejected,
         lacks_capacity,
-        wants_renewal: is_due && is_old_enough && !lacks_capacity,
+        wants_renewal: is_due && age >= age_min && can_renew,
+        allows_renewal: age >= age_min.min(REQUESTED_GENERATION_MIN) && can_renew,
     }
 }
 

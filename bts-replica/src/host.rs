@@ -33,8 +33,6 @@ pub(crate) struct Host {
     pub(crate) sizes: Option<Sizes>,
     pub(crate) is_disk_filling: bool,
     pub(crate) is_disk_failing: bool,
-    /// Whether a change of the cluster would fail if the store were a quarter larger.
-    pub(crate) is_outgrowing_changes: bool,
     /// Since when the thread has been waiting for the disk.
     pub(crate) busy_since: Option<Instant>,
 }
@@ -70,7 +68,6 @@ impl Host {
             sizes: None,
             is_disk_filling: false,
             is_disk_failing: false,
-            is_outgrowing_changes: false,
             busy_since: None,
         }
     }
@@ -89,18 +86,14 @@ impl Host {
             self.is_disk_failing = LockedDir::probe(dir).is_err_and(|error| !is_full(&error));
         }
         let sizes = history.sizes();
-        let total = |it: Sizes| {
-            (it.used.saturating_add(it.free)).min(settings.store_bytes().unwrap_or(u64::MAX))
-        };
+        let limit = history
+            .dir()
+            .map(|it| it.store_limit(settings.store_bytes()));
+        let total =
+            |it: Sizes| limit.map_or(0, |limit| limit.with(it.used.saturating_add(it.free)));
         self.sizes = sizes;
         self.capacity = sizes.map(|it| Capacity::of(total(it), settings));
         self.is_disk_filling = sizes.is_some_and(|it| is_filling(it, total(it)));
-        self.is_outgrowing_changes = sizes.is_some_and(|it| {
-            history.lacks_capacity(Sizes {
-                used: it.used + it.used / 4,
-                ..it
-            })
-        });
     }
 }
 

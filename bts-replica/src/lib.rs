@@ -50,6 +50,7 @@ mod writer;
 
 pub use check::{StoreSummary, check};
 pub use liar::Liar;
+pub use reconfiguration::create_data_dir;
 pub use restore::replica;
 pub use run::{run, serve};
 pub use run_error::RunError;

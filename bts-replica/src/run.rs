@@ -7,14 +7,15 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bts_core::hash::FileId;
 use bts_core::ids::Incarnation;
 use bts_core::peer_wals::Peers;
-use bts_core::replica::Unreplayable;
+use bts_core::replica::{RemainingTtls, Replica, Unreplayable};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::driver::{Driver, MachineFactory, Opened};
+use crate::driver::{Driver, Opened};
 use crate::endpoint::{Endpoint, ServerState, listen};
 use crate::host::{Capacity, keep_measuring};
 use crate::monitor::{Monitor, Phase, serve_http};
@@ -24,7 +25,7 @@ use crate::run_error::RunError;
 use crate::session_registry::SessionRegistry;
 use crate::settings::{Durability, Settings};
 use crate::shared::Shared;
-use crate::state_machine::{Start, StateMachine, options};
+use crate::state_machine::{MachineFactory, Start, StateMachine, options};
 use crate::store::{DiskStore, LockedDir, MemoryStore, StateAtOpen, StoreError};
 
 /// Maximum time for closing all connections.
@@ -84,16 +85,13 @@ pub async fn run<M: StateMachine>(
         monitor,
         reconfiguration: endpoint.reconfiguration.clone(),
         tasks,
+        paused_ttls: None,
     };
     process.tasks.spawn(endpoint.accept(listener));
-    let mut shutdown = pin!(shutdown);
+    let shutdown = pin!(shutdown);
     let result = match &mut reconfiguration {
-        Some(it) => {
-            process
-                .follow(&mut it.instructions, make, &mut shutdown)
-                .await
-        }
-        None => process.run_replica(make, shutdown).await,
+        Some(it) => process.follow(&mut it.instructions, make, shutdown).await,
+        None => process.run_replica(make, shutdown).await.map(drop),
     };
     tracing::info!("stopping");
     drop(process.state);
@@ -141,6 +139,8 @@ struct Process {
     reconfiguration: Option<Handle>,
     /// The tasks that own sockets.
     tasks: JoinSet<()>,
+    /// The timers of the replica that has stopped last.
+    paused_ttls: Option<RemainingTtls>,
 }
 
 impl Process {
@@ -159,17 +159,27 @@ impl Process {
                     instruction = instructions.recv() => instruction.map(Some).ok_or(RunError::Reconfigurer),
                 }
             };
-            let instruction = match serves {
-                true => self.run_replica(&mut make, next).await?,
+            let (instruction, stopped) = match serves {
+                true => {
+                    let (instruction, stopped) = self.run_replica(&mut make, next).await?;
+                    (instruction, Some(stopped))
+                }
                 false => {
                     self.enter(Phase::Waiting);
-                    next.await
+                    (next.await, None)
                 }
             };
             serves = match instruction? {
                 None => return Ok(()),
                 Some(Instruction::Serve) => true,
                 Some(Instruction::Stop(_stopped)) => false,
+                Some(Instruction::Snapshot(stored)) => {
+                    let replica = stopped.as_ref().and_then(M::replica);
+                    replica
+                        .and_then(|it| self.snapshot(it))
+                        .map(|it| stored.send(it));
+                    false
+                }
                 Some(Instruction::Enter(history)) => {
                     self.state
                         .send_modify(|state| state.history = history.into());
@@ -180,17 +190,23 @@ impl Process {
         }
     }
 
+    /// Stores the snapshot of a replica that has stopped. If this fails, the reconfigurer tries again from the write-ahead log.
+    fn snapshot(&self, replica: &Replica) -> Option<FileId> {
+        let dir = self.state.borrow().history.dir()?;
+        dir.snapshot(replica).ok()
+    }
+
     fn enter(&self, phase: Phase) {
         let state = self.state.borrow();
         self.monitor.enter(&state.history.settings.cluster, phase);
     }
 
-    /// Runs the replica in the current configuration until `end` completes.
+    /// Runs the replica in the current configuration until `end` completes. Returns the stopped machine too.
     async fn run_replica<M: StateMachine, T>(
         &mut self,
         make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
         end: impl Future<Output = T>,
-    ) -> Result<T, RunError> {
+    ) -> Result<(T, M), RunError> {
         self.enter(Phase::Replaying);
         let mut settings = self.state.borrow().history.settings.clone();
         let opened = open_store(&mut settings)?;
@@ -200,6 +216,7 @@ impl Process {
         let options = options(&shared.settings);
         let factory = MachineFactory { options, make };
         let mut driver = Driver::start(shared.clone(), opened, factory, self.monitor.clone())?;
+        driver.paused_ttls = self.paused_ttls.take();
         self.state
             .send_modify(|state| state.running = Some(shared.clone()));
         for peer in shared.is_up.keys() {
@@ -216,7 +233,10 @@ impl Process {
         self.state.send_modify(|state| state.running = None);
         self.enter(Phase::Stopping);
         let closed = match ended {
-            Ok(ended) => driver.close().await.map(|()| ended),
+            Ok(ended) => driver.close().await.map(|machine| {
+                self.paused_ttls = machine.replica().map(Replica::remaining_ttls);
+                (ended, machine)
+            }),
             Err(error) => Err(error),
         };
         shared.stop.send_replace(Some(
@@ -255,13 +275,15 @@ fn open_store(settings: &mut Settings) -> Result<Opened, StoreError> {
             is_accepted: false,
         });
     };
-    let dir = DataDir(data_dir.clone()).store(settings.cluster.configuration().generation().number);
+    let data_dir = DataDir(data_dir.clone());
+    let dir = data_dir.store(settings.cluster.configuration().generation().number);
     let owner = settings
         .store_identity()
         .expect("only a replica of the configuration runs");
     let (mut store, found) = DiskStore::open(&dir, &owner)?;
     log_state_at_open(&dir, &store, &found);
-    let capacity = Capacity::of(store.limit_disk_space(settings.store_bytes())?, settings);
+    let limit = data_dir.store_limit(settings.store_bytes());
+    let capacity = Capacity::of(store.limit_disk_space(limit)?, settings);
     settings.limits.stored_bytes_per_client = capacity.quota_bytes;
     settings.limits.store_bytes = capacity.store_bytes;
     Ok(Opened {

@@ -22,10 +22,8 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use crate::memory_limit::host_memory;
-use crate::store::StoreIdentity;
+use crate::store::{STORE_BYTES_MIN, StoreIdentity};
 
-/// Minimum for `store_bytes`: the smallest headroom, and some disk space for entries.
-const STORE_BYTES_MIN: u64 = 48 << 20;
 /// The default for `store_bytes` is at most the host's memory divided by this, because all stored data is also in memory.
 const MEMORY_FRACTION: u64 = 3;
 /// Minimum for `stored_bytes_per_client`: enough for the largest swap.
@@ -47,7 +45,7 @@ pub(crate) const CLIENT_BYTES_MIN: u64 = 1 << 20;
 /// [limits]                                  # optional, like each setting below
 /// open_votes_per_client = 1024              # undecided take requests of one client key; can only be lowered
 /// waiting_bytes_per_client = 16777216       # memory for the waiters and absence checks of one client key
-/// store_bytes = 8589934592                  # default: all free disk space, but at most a third of the memory
+/// store_bytes = 8589934592                  # default: a third of the memory; at most a third of the disk
 /// stored_bytes_per_client = 2147483648      # quota of a client key in a zone; default: a quarter of store_bytes
 /// sessions = 4096                           # connected client sessions
 /// sessions_per_client = 256                 # connected sessions of one client key

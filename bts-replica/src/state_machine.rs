@@ -1,15 +1,16 @@
 //! The interface between the server and the replica of bts-core.
 
 use std::fmt;
-use std::time::SystemTime;
+use std::time::{Instant, SystemTime};
 
 use bts_core::ids::{Lsn, ReplicaId};
 use bts_core::message::StatusReport;
-use bts_core::replica::{Input, Options, Outputs, Record, Replica};
+use bts_core::replica::{Input, Options, Outputs, Record, Replica, Unreplayable};
 use bts_core::time::{Span, Time};
 use bts_core::verified::VerifiedRoots;
 
 use crate::settings::Settings;
+use crate::store::{Store, StoreError};
 
 /// The state machine that a server runs: a replica, or in tests a faulty one.
 ///
@@ -30,6 +31,11 @@ pub trait StateMachine {
     /// never becomes ready.
     fn summary(&self) -> StatusReport {
         StatusReport::default()
+    }
+
+    /// Returns the replica inside the machine. Without it, a change of the cluster must replay the write-ahead log once more.
+    fn replica(&self) -> Option<&Replica> {
+        None
     }
 }
 
@@ -71,6 +77,10 @@ impl<M: StateMachine + ?Sized> StateMachine for Box<M> {
     fn summary(&self) -> StatusReport {
         M::summary(self)
     }
+
+    fn replica(&self) -> Option<&Replica> {
+        M::replica(self)
+    }
 }
 
 impl StateMachine for Replica {
@@ -88,6 +98,56 @@ impl StateMachine for Replica {
 
     fn summary(&self) -> StatusReport {
         Self::summary(self)
+    }
+
+    fn replica(&self) -> Option<&Replica> {
+        Some(self)
+    }
+}
+
+/// Creates the state machine from the write-ahead log, at the start and after the disk was full.
+pub(crate) struct MachineFactory<F> {
+    pub(crate) options: Options,
+    /// Creates a machine from its records.
+    pub(crate) make: F,
+}
+
+impl<F> MachineFactory<F> {
+    /// Restores the machine from the store. Returns it with the number of its last record.
+    pub(crate) fn make<M>(
+        &mut self,
+        store: &mut dyn Store,
+        now: Time,
+        out: &mut Outputs,
+    ) -> Result<(M, Lsn), StoreError>
+    where
+        F: FnMut(Start<'_>) -> Result<M, Unreplayable>,
+    {
+        let Self { options, make } = self;
+        // Absence checks are lost in a restart. A new run number ensures that an earlier check is not mistaken for a new one.
+        options.run = rand::random();
+        let (mut made, mut last) = (None, Lsn(0));
+        let began = Instant::now();
+        let count = store.replay(&mut |log| {
+            let mut log = log.inspect(|(lsn, _)| last = *lsn);
+            made = Some(make(Start {
+                options: options.clone(),
+                now,
+                log: &mut log,
+                out: &mut *out,
+            }));
+        })?;
+        if count > 0 {
+            tracing::info!(
+                "replayed {count} records of the write-ahead log in {:.1?}",
+                began.elapsed()
+            );
+        }
+        match made {
+            Some(Ok(machine)) => Ok((machine, last)),
+            Some(Err(why)) => Err(store.unreplayable(why)),
+            None => unreachable!("`replay` calls its argument"),
+        }
     }
 }
 

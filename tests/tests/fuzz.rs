@@ -8,15 +8,16 @@ use std::time::{Duration, Instant};
 use bts_core::codec::{self, DecodeError};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{EntryPayload, TakeRequest};
-use bts_core::hash::Digest;
-use bts_core::ids::{Ballot, ReplicaId, Seq, Session, SpaceName, TakeHash, VersionId};
+use bts_core::ids::{ReplicaId, Session, SpaceName};
 use bts_core::message::{
     ClientRequest, Hello, HelloReply, PeerMessage, Reply, ReplyBody, StatusReport,
 };
-use bts_core::reconfiguration::{self, SnapshotReader, encode_records};
+use bts_core::reconfiguration::{self, Snapshot, write_snapshot};
 use bts_core::replica::Record;
 use bts_core::tombstones::CreatorSession;
 use bts_core::tuple::{Field, Tuple};
+use bts_core::verified::Verifier;
+use bts_test_signing::archives::MemoryFiles;
 use bts_tests::fuzz::faulty::message_from;
 use bts_tests::fuzz::seeds::encode;
 use bts_tests::fuzz::{TARGETS, Target};
@@ -139,23 +140,14 @@ fn fuzz_time_to_verify_a_snapshot_is_linear() {
         creator: public(&setup.client_key(0)),
         session: Session(1),
     };
-    let entry = VersionId::written(
-        session.space.clone(),
-        session.creator,
-        session.session,
-        Seq(1),
-    );
-    let prepared = (0..u64::from(MANY)).map(|version| {
-        let id = entry.at(version);
-        Record::PrepareVote(id, Ballot(1), TakeHash(Digest([1; 32])))
-    });
     let tombstones = (2..u64::from(MANY)).map(|last| {
         let ranges = vec![(2, last)];
         Record::Collected(session.clone(), ranges)
     });
-    let file = encode_records(prepared.chain(tombstones));
+    let files = MemoryFiles::default();
+    let named = [(ReplicaId(3), write_snapshot(tombstones, &files))];
     let began = Instant::now();
-    let snapshot = SnapshotReader::new(&configuration).read(ReplicaId(3), &file, false);
+    let snapshot = Snapshot::read_all(&Verifier::new(configuration), &named, &files);
     assert!(snapshot.is_ok());
     assert!(began.elapsed() < Duration::from_secs(120));
 }

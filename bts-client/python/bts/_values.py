@@ -26,7 +26,7 @@ class Tuple(tuple[Any, ...]):
     """A tuple from a space, with its author. It is always true, so ``if found := space.rdp(...)`` works."""
 
     author: str | None
-    """The name of the client in the cluster file, or else its public key. None if the tuple was put back or restored."""
+    """The name of the client in the cluster file, or else its public key. None if the tuple was put back."""
     author_key: str | None
     """The public key of the client, in hexadecimal."""
     is_taken: bool = False

@@ -161,14 +161,6 @@ pub(crate) fn key_number(stored: &Tuple) -> Option<usize> {
     u64::from_le_bytes(*number).try_into().ok()
 }
 
-/// Returns whether the last field of a tuple has the form of an envelope.
-pub(crate) fn has_envelope(stored: &Tuple) -> bool {
-    // The shortest envelope has the number of the sealing key, a nonce and an authentication tag. The number is below 2048, because
-    // one record of at most 64 KiB contains all sealing keys, with 32 bytes each.
-    matches!(stored.fields().last(), Some(Field::Bytes(it)) if it.len() >= 8 + 24 + 16)
-        && key_number(stored).is_some_and(|number| number < 64 * 1024 / 32)
-}
-
 /// Returns a random nonce, followed by the ciphertext.
 pub(crate) fn encrypt(key: &SymmetricKey, aad: &[u8], msg: &[u8]) -> Vec<u8> {
     let nonce: [u8; 24] = rand::random();

@@ -320,11 +320,6 @@ impl fmt::Debug for Keyring {
     }
 }
 
-/// Returns whether a log with this name may have records.
-pub(crate) fn is_log_of_records(name: &str) -> bool {
-    name.starts_with(LOG_NAME) || (name.starts_with(key::OWNED) && name.ends_with(LOG_NAME))
-}
-
 /// Returns the name of the log for the record that replaces this sealing key.
 fn log_after(key: &SymmetricKey) -> String {
     let secret = Sha256::digest([b"BTS next log ", &key[..]].concat());

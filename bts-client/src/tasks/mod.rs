@@ -40,7 +40,6 @@
 //! | running | waiting, unless the worker renews its claim |
 //! | done, failed | none: the replicas remove the task |
 
-pub(crate) mod backup;
 mod batch;
 mod checked;
 mod claim;

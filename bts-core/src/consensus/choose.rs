@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::acceptor::Acceptor;
 use super::certificate::ValidQuorumCertificate;
 use super::promise::ValidPromise;
 use super::value::Value;
@@ -64,11 +63,6 @@ pub struct ReportedVotes {
 }
 
 impl ReportedVotes {
-    /// Returns the votes of an acceptor that does not vote any more.
-    pub fn of(stopped: &Acceptor) -> Self {
-        Self::new(stopped.first(), stopped.prepared())
-    }
-
     fn new(first: Option<TakeHash>, prepared: Option<&ValidQuorumCertificate>) -> Self {
         let prepared = prepared.map(|prepared| prepared.statement());
         Self {

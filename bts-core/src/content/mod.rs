@@ -208,6 +208,11 @@ impl TakeRequest {
     }
 }
 
+/// Returns whether a request only deletes a key. Only a restore makes other unsigned requests about keys.
+fn is_plain_deletion(take: &TakeRequest) -> bool {
+    take.deletes_key() && take.replacement_attributes().is_none()
+}
+
 fn check_body(tuple: &Tuple, attributes: Option<&Attributes>) -> Result<(), Malformed> {
     tuple.check()?;
     let ranks = attributes.map(|it| [it.rank, it.patch.as_ref().and_then(|patch| patch.rank)]);
@@ -350,6 +355,9 @@ impl Verifier {
     /// Verifies a take request that may still get votes: it must also be recent.
     pub fn take(&self, signed: SignedBytes) -> Result<Verified<TakeRequest>, InvalidMessage> {
         let (take, current) = (self.take_of_any_age(signed)?, self.generation());
+        if take.is_expiry() && take.id.is_key() && !is_plain_deletion(&take) {
+            return Err(Malformed::BadExpiry.into());
+        }
         match current.is_old(take.generation) || take.generation > current.number {
             true => Err(InvalidMessage::NotRecent(take.generation)),
             false => Ok(take),
@@ -362,7 +370,7 @@ impl Verifier {
 
     /// Verifies a signed take request: its signature and form, and that the signer is the client that it names. Also accepts an
     /// expiry request, which is unsigned, without checking it against the content.
-    fn take_of_any_age(
+    pub(crate) fn take_of_any_age(
         &self,
         signed: SignedBytes,
     ) -> Result<Verified<TakeRequest>, InvalidMessage> {
@@ -403,15 +411,11 @@ impl Verifier {
         if attributes.is_some_and(|attributes| attributes.patch.is_some()) {
             return Err(Malformed::BadExpiry.into());
         }
-        let replacement = take.replacement.map(|new| {
-            let deleted = key::deleted_tuple(&take.id, &new.tuple);
-            deleted.map_or(new, NewTuple::from)
-        });
         let expected = TakeRequest::expiry(
             (take.client, take.generation),
             take.id,
             take.content,
-            replacement,
+            take.replacement,
         );
         let expected = self.unsigned(expected);
         match expected.signed() == received {

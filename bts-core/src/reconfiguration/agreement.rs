@@ -17,7 +17,7 @@ use crate::consensus::instance::{Instance, justify};
 use crate::consensus::promise::{PromisePayload, ValidPromise};
 use crate::consensus::value::Value;
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
-use crate::ids::{Ballot, PublicKey, ReplicaId, SpaceName, TakeHash, VersionId};
+use crate::ids::{Ballot, PublicKey, ReplicaId, ReplicaSet, SpaceName, TakeHash, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::key;
 use crate::limits::REPLICAS_MAX;
@@ -72,8 +72,10 @@ pub struct Agreement {
     acceptor: Acceptor,
     /// The signed form of the acceptor's state, which the replica stores and shows to its peers.
     pub own: Ballots,
-    /// When the current ballot times out. `None` until `P` replicas have reached it.
-    timeout_at: Option<Time>,
+    /// Since when `P` replicas have been in the current ballot.
+    reached_at: Option<Time>,
+    /// The replicas that have shown their ballots, so they have stopped too.
+    stopped: ReplicaSet,
     /// The first justified proposal of the current ballot, and whether a prepared certificate forces its value.
     proposed: Option<(Successor, bool)>,
     instance: Instance<Successor>,
@@ -119,7 +121,8 @@ impl Agreement {
             verifier,
             acceptor: acceptor.expect("the replica has signed its stored promise and votes"),
             own,
-            timeout_at: None,
+            reached_at: None,
+            stopped: ReplicaSet::default(),
             proposed: None,
             instance: Instance::default(),
             committed: BTreeMap::new(),
@@ -133,6 +136,7 @@ impl Agreement {
 
     /// Counts the promise, proposal and votes of a replica. Ignores invalid ones.
     pub fn on_ballots(&mut self, from: ReplicaId, ballots: Ballots) {
+        self.stopped.insert(from);
         if let Some((signed, value)) = ballots.promise {
             self.on_promise(signed, value);
         }
@@ -155,7 +159,7 @@ impl Agreement {
 
     /// Takes all steps that are possible now. Returns the transition once it is decided.
     pub fn advance(&mut self, now: Time, values: &mut impl Values) -> Option<Transition> {
-        self.change_ballot(now, BALLOT_TIMEOUT.max(values.merge_time()));
+        self.change_ballot(now, values.merge_time());
         self.propose(values);
         self.prepare(values);
         self.commit();
@@ -204,8 +208,14 @@ impl Agreement {
         Some((proposal.successor, matches!(choice, Choice::Forced(_))))
     }
 
-    fn change_ballot(&mut self, now: Time, first_timeout: Span) {
-        let (size, has_timed_out) = (self.size(), self.timeout_at.is_some_and(|at| at <= now));
+    /// Only a proposer that has stopped gets the time for a merge. Often a change replaces a replica that is down.
+    fn change_ballot(&mut self, now: Time, merge_time: Span) {
+        let first_timeout = match self.stopped.contains(self.proposer()) {
+            true => BALLOT_TIMEOUT.max(merge_time),
+            false => BALLOT_TIMEOUT,
+        };
+        let (size, timeout) = (self.size(), first_timeout.times(1 << self.doublings()));
+        let has_timed_out = self.reached_at.is_some_and(|at| at + timeout <= now);
         if let Some((next, _)) =
             self.instance
                 .next_ballot(size, &self.acceptor, has_timed_out, None)
@@ -213,8 +223,7 @@ impl Agreement {
             self.enter(next);
         }
         if self.instance.is_reached(size, self.ballot()) {
-            let timeout = first_timeout.times(1 << self.doublings());
-            self.timeout_at.get_or_insert(now + timeout);
+            self.reached_at.get_or_insert(now);
         }
     }
 
@@ -224,7 +233,7 @@ impl Agreement {
         let signed = self.signer.sign(Kind::Promise, codec::encode(&payload));
         let value = self.own.commit.as_ref().map(|(.., value)| value.clone());
         (self.own.promise, self.own.proposal) = (Some((signed, value)), None);
-        (self.timeout_at, self.proposed) = (None, None);
+        (self.reached_at, self.proposed) = (None, None);
         self.count_own();
     }
 

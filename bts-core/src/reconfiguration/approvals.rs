@@ -15,6 +15,8 @@ pub(super) struct Approvals {
     of_operators: BTreeMap<PublicKey, (Digest, SignedBytes)>,
     /// The wishes in the current generation.
     wishes: BTreeMap<ReplicaId, SignedBytes>,
+    /// Whether an operator has asked for a renewal of the current generation.
+    pub(super) is_renewal_requested: bool,
 }
 
 /// The result of a count.
@@ -26,6 +28,7 @@ pub(super) enum Count {
 impl Approvals {
     pub(super) fn on_next_generation(&mut self) {
         self.wishes.clear();
+        self.is_renewal_requested = false;
     }
 
     /// Adds what an operator or a replica has sent.
@@ -39,6 +42,9 @@ impl Approvals {
         let policy = configuration.policy();
         if !policy.operators.contains(&from) && configuration.replica_of(&from).is_none() {
             return Err(InvalidChange::NotAnOperator(from));
+        }
+        if configuration.generation().is_last() {
+            return Err(InvalidChange::LastGeneration);
         }
         let (cause, given, needed) = match received {
             Cause::Change(received) => {

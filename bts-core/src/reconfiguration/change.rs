@@ -94,6 +94,8 @@ pub enum InvalidChange {
     TooFewApprovals { given: usize, needed: usize },
     #[error("too few replicas wish for a renewal")]
     TooFewWishes,
+    #[error("the cluster has reached its last generation: move its data to a new cluster")]
+    LastGeneration,
     #[error("the votes are for another change")]
     WrongVotes,
     #[error(transparent)]
@@ -200,6 +202,9 @@ impl SignedChange {
 impl Cause {
     /// Verifies that enough operators have approved the change, or that `n-f` replicas wish for the renewal.
     pub fn verify(&self, ending: &Verifier) -> Result<(), InvalidChange> {
+        if ending.configuration().generation().is_last() {
+            return Err(InvalidChange::LastGeneration);
+        }
         let wishes = match self {
             Self::Change(approved) => return approved.verify(ending),
             Self::Renewal(wishes) => wishes.iter().cloned(),

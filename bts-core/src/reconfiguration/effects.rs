@@ -11,7 +11,7 @@ use super::files::FileOp;
 use crate::codec;
 use crate::configuration::ConfigurationId;
 use crate::crypto::sign::SignedBytes;
-use crate::hash::Digest;
+use crate::hash::{Digest, FileId};
 use crate::ids::PublicKey;
 use crate::limits::SIGNED_CHANGE_BYTES_MAX;
 
@@ -22,8 +22,10 @@ pub enum ChangeRequest {
     Status(ConfigurationId),
     /// Sends approvals of a change, or wishes for a renewal. The replica replies as it does to `Status`.
     Approve(ConfigurationId, Box<Cause>),
-    /// Requests a part of a snapshot or of an initial state. The replica replies `Part`. Only replicas may send this.
+    /// Requests a part of a manifest or of a chunk. The replica replies `Part`. Only replicas and operators may send this.
     Fetch { file: Digest, offset: u64 },
+    /// An operator asks the replica to wish for a renewal, for a backup. The replica replies as it does to `Status`.
+    Renew(ConfigurationId),
 }
 
 /// The reply to a [`ChangeRequest`].
@@ -33,7 +35,7 @@ pub enum ChangeReply {
     Serving {
         /// How many approvals of the requested change the replica holds.
         approvals: u16,
-        /// Whether it has the memory and the disk space for a change.
+        /// Whether it has the disk space for a change.
         has_capacity: bool,
     },
     /// The replica has stopped. Only its peers get the details.
@@ -91,9 +93,8 @@ pub enum Input {
     Request(PublicKey, ChangeRequest),
     /// A reply of the replica with this public key.
     Reply(PublicKey, ChangeReply),
-    /// The answer to [`Action::Stop`]: the durable records of the replica, in the form of
-    /// [`encode_records`](super::encode_records).
-    Stopped(Vec<u8>),
+    /// The answer to [`Action::Stop`]: the snapshot that the driver has [stored](super::write_snapshot).
+    Stopped(FileId),
     /// The driver reports the condition of the running replica.
     Condition(Condition),
     /// Only time has passed: the deadline is reached.
@@ -106,10 +107,12 @@ pub struct Condition {
     /// Its peers have rejected its write-ahead log. It then takes no part in a change, because its snapshot could lack
     /// votes that it has given.
     pub has_lost_records: bool,
-    /// The replica lacks memory or disk space for a change. This only warns operators. The replica still takes part.
+    /// The replica lacks disk space for a change. This only warns operators. The replica still takes part.
     pub lacks_capacity: bool,
     /// The generation has lasted long enough, and a renewal would free enough bytes.
     pub wants_renewal: bool,
+    /// The generation has lasted long enough for a renewal that an operator asks for.
+    pub allows_renewal: bool,
 }
 
 /// A task for the driver. The driver completes each before it passes the next input.
@@ -123,12 +126,13 @@ pub enum Action {
         file: Digest,
         offset: u64,
     },
-    /// Stops the replica, and passes [`Input::Stopped`].
+    /// Stops the replica, stores its snapshot, and passes [`Input::Stopped`].
     Stop,
     /// Moves on to the configuration after this verified transition. The replica stops if it still runs.
     Enter(Box<Transition>),
-    /// Creates a write-ahead log for the current configuration from the records in this file, and starts the replica.
-    Start(Vec<u8>),
+    /// Creates a write-ahead log for the current configuration from its [initial state](super::read_initial_state), and starts
+    /// the replica.
+    Start,
 }
 
 /// The effects of an input.

@@ -1,11 +1,12 @@
-//! The files of a reconfiguration. Snapshots and initial states are lists of records. They are named by their hash, so a replica
-//! can fetch them from anybody.
+//! The files of a reconfiguration. Those of [archives](super::archive) are named by their hash, so a replica can fetch them from
+//! anybody.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::codec::{self, DecodeError};
+use thiserror::Error;
+
 use crate::hash::{Digest, FileId};
-use crate::replica::Record;
 
 /// Length of each part in which a file is fetched, except the last one.
 pub const PART_BYTES: u64 = 1 << 20;
@@ -17,7 +18,7 @@ pub enum FileName {
     Transition(u64),
     /// The replica's own [`StoppedStatus`](super::StoppedStatus).
     Status,
-    /// A snapshot or an initial state with this hash.
+    /// A manifest or a chunk with this hash.
     Records(Digest),
 }
 
@@ -26,51 +27,36 @@ pub enum FileName {
 pub enum FileOp {
     Write(FileName, Vec<u8>),
     Delete(FileName),
-    /// Deletes all snapshots and initial states except the one with this hash.
-    KeepOnly(Digest),
+    /// Deletes all manifests and chunks except those with these hashes.
+    KeepOnly(BTreeSet<Digest>),
 }
 
-/// Returns the file that contains these records, each prefixed with its length.
-pub fn encode_records(records: impl IntoIterator<Item = Record>) -> Vec<u8> {
-    let mut file = Vec::new();
-    for record in records {
-        let length = u32::try_from(codec::encoded_len(&record));
-        file.extend(length.expect("a record fits into a frame").to_be_bytes());
-        codec::encode_into(&record, &mut file);
-    }
-    file
+/// The stored manifests and chunks. Archives are too large for memory, so the state machine reads and writes them piece by piece.
+pub trait Files {
+    fn has(&self, file: FileId) -> bool;
+
+    /// Returns the bytes of a file, if they have its hash. A damaged file is deleted, so that the replica fetches it again.
+    fn read(&self, file: FileId) -> Result<Vec<u8>, Unreadable>;
+
+    /// Stores a file. No later [`FileOp`] may take effect unless this file is durable.
+    fn write(&self, file: FileId, bytes: &[u8]);
 }
 
-/// Returns the records in a file, each with its encoding.
-pub fn decode_records(
-    mut file: &[u8],
-) -> impl Iterator<Item = Result<(Record, &[u8]), DecodeError>> {
-    std::iter::from_fn(move || {
-        if file.is_empty() {
-            return None;
-        }
-        let split = std::mem::take(&mut file).split_first_chunk();
-        let split = split
-            .and_then(|(length, rest)| rest.split_at_checked(u32::from_be_bytes(*length) as usize));
-        let Some((bytes, rest)) = split else {
-            return Some(Err(DecodeError::Malformed(
-                "the last record is truncated".into(),
-            )));
-        };
-        file = rest;
-        Some(codec::decode_peer(bytes).map(|record| (record, bytes)))
-    })
-}
+/// A file is missing or damaged.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+#[error("the file {} is missing or damaged", FileName::Records(.0.hash))]
+pub struct Unreadable(pub FileId);
 
 /// A file that is being fetched from one replica.
 #[derive(Debug)]
-pub(super) struct Download {
+pub struct Download {
     pub(super) file: FileId,
     bytes: Vec<u8>,
 }
 
 /// The state of a download after a part has arrived.
-pub(super) enum DownloadProgress {
+#[derive(Debug)]
+pub enum DownloadProgress {
     Incomplete(Download),
     /// The bytes have the expected hash.
     Complete(Vec<u8>),
@@ -79,17 +65,17 @@ pub(super) enum DownloadProgress {
 }
 
 impl Download {
-    pub(super) fn new(file: FileId) -> Self {
+    pub fn new(file: FileId) -> Self {
         let bytes = Vec::new();
         Self { file, bytes }
     }
 
     /// Returns the offset of the next part.
-    pub(super) fn offset(&self) -> u64 {
+    pub fn offset(&self) -> u64 {
         self.bytes.len() as u64
     }
 
-    pub(super) fn add(mut self, part: &[u8]) -> DownloadProgress {
+    pub fn with_part(mut self, part: &[u8]) -> DownloadProgress {
         if part.len() as u64 != PART_BYTES.min(self.file.length - self.offset()) {
             return DownloadProgress::Failed;
         }

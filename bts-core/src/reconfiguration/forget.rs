@@ -18,6 +18,13 @@ impl MergedState {
         next.number += 1;
         let mut removed = RemovedRanges::from_ranges(std::mem::take(&mut self.removed));
         self.drop_selected(ending, drops, &mut removed);
+        self.removed = removed.into_ranges().collect();
+        self.forget_before(next)
+    }
+
+    /// Forgets what is old in the generation `next`. Returns it with its floor.
+    pub(super) fn forget_before(&mut self, mut next: Generation) -> Generation {
+        let mut removed = RemovedRanges::from_ranges(std::mem::take(&mut self.removed));
         self.forget_keys(&mut next);
         self.forget_decisions(next, &mut removed);
         self.removed = self.needed_tombstones(next, removed);
@@ -26,21 +33,13 @@ impl MergedState {
         next
     }
 
-    /// Removes the selected tuples and values of logs, and deletes the selected keys as if they had expired.
+    /// Removes the selected replacements of tuples and values of logs, and deletes the selected keys as if they had expired.
     fn drop_selected(
         &mut self,
         ending: &Verifier,
         drops: &[Selection],
         removed: &mut RemovedRanges,
     ) {
-        self.written.retain(|(id, _), content| {
-            let (author, attributes) = (content.author(), content.attributes.as_ref());
-            let is_dropped = drops.iter().any(|it| it.contains(id, &author, attributes));
-            if is_dropped {
-                removed.insert(id);
-            }
-            !is_dropped
-        });
         let is_selected = |swap: &&Verified<TakeRequest>| {
             let contains =
                 |it: &Selection| it.contains(&swap.id, &swap.client, swap.replacement_attributes());
@@ -96,7 +95,7 @@ impl MergedState {
             }
             is_kept
         };
-        self.decided.retain(|_, decided| is_kept(decided.take()));
+        self.decided.retain(|_, take| is_kept(take));
         self.recovered.retain(|_, take| is_kept(take));
     }
 

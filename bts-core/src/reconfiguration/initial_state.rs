@@ -1,73 +1,102 @@
-//! The initial state of the next configuration, as the records of a write-ahead log. Votes of the old configuration are not
-//! valid in the next one. Instead, each decision contains a path in a Merkle tree whose root is part of the new configuration. So
-//! replicas can verify old decisions without knowing earlier configurations.
+//! The initial state of the next configuration: an [archive](super::archive), from which each replica fills its new
+//! write-ahead log. Votes of the old configuration are not valid in the next one. Instead, each decision contains a path in a
+//! Merkle tree whose root is part of the new configuration. So replicas can verify old decisions without knowing earlier
+//! configurations.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
+use super::archive::{ArchiveWriter, List, Manifest, Note};
+use super::files::{Files, Unreadable};
 use super::merge::MergedState;
 use crate::codec;
+use crate::configuration::{Configuration, Genesis};
 use crate::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
-use crate::content::{ContentProof, Decision, TakeRequest};
-use crate::crypto::batch;
+use crate::content::{Decision, TakeRequest};
+use crate::crypto::batch::{self, PathStep};
 use crate::crypto::sign::SigningContext;
+use crate::generation::Generation;
 use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::Ballot;
-use crate::limits::RANGES_PER_RECORD_MAX;
 use crate::replica::Record;
-use crate::verified::Verified;
+use crate::verified::{Verified, Verifier};
 
-/// The initial state of a configuration.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InitialState {
-    /// Root of the Merkle tree over the decisions of earlier configurations. It becomes part of the next
-    /// configuration's [`Genesis`](crate::configuration::Genesis).
-    pub decisions_root: Digest,
-    /// The first records of each replica's write-ahead log, numbered from 1.
-    pub records: Vec<Record>,
+impl MergedState {
+    /// Stores this state as the initial state of a generation. The result depends only on the state, and on the cluster in `context`.
+    pub fn store(
+        self,
+        generation: Generation,
+        context: &SigningContext,
+        files: &dyn Files,
+    ) -> Genesis {
+        let mut archive = ArchiveWriter::after(self.written.clone(), files);
+        // Sorted by id, so the versions of each entry are in order.
+        let takes: BTreeMap<_, _> = self.takes().collect();
+        for take in takes.values() {
+            archive.add(List::Winners, take.signed());
+        }
+        for (session, ranges) in &self.removed {
+            archive.add_removed(session, ranges);
+        }
+        for (session, below) in &self.settled {
+            archive.add(List::Notes, &Note::Settled(*session, *below));
+        }
+        Genesis {
+            generation,
+            decisions_root: merkle_tree(takes.into_values(), context).0,
+            state: archive.finish(),
+        }
+    }
 }
 
-impl InitialState {
-    /// Creates the initial state. It depends only on `merged` and on the cluster in `context`, the signing context of the
-    /// configuration that ended.
-    pub fn new(merged: &MergedState, context: &SigningContext) -> Self {
-        // Sorted by id, so the versions of each entry are in order.
-        let takes: BTreeMap<_, _> = merged.takes().collect();
-        let statements: Vec<_> = takes.values().map(|take| statement_of(take)).collect();
-        let leaves: Vec<_> = statements
-            .iter()
-            .map(|one| context.inherited_leaf(one))
-            .collect();
-        let (decisions_root, paths) = match leaves.is_empty() {
-            true => (Hasher::new(Domain::Reconfiguration).finish(), Vec::new()),
-            false => batch::build(&leaves),
+/// Passes the first records of a configuration's write-ahead log to `log`. `files` must have the initial state of its genesis.
+pub fn read_initial_state<E: From<Unreadable>>(
+    configuration: &Arc<Configuration>,
+    files: &dyn Files,
+    mut log: impl FnMut(Record) -> Result<(), E>,
+) -> Result<(), E> {
+    let Some(genesis) = configuration.genesis() else {
+        return Ok(());
+    };
+    let manifest = Manifest::read(genesis.state, files)?;
+    let trusting = Verifier::assume_verified_signatures(Arc::clone(configuration));
+    let mut takes = Vec::new();
+    for take in manifest.items(List::Winners, files) {
+        takes.extend(trusting.take_of_any_age(take?));
+    }
+    let (_, paths) = merkle_tree(&takes, configuration.signing_context());
+    for (take, path) in takes.into_iter().zip(paths) {
+        let certificate = QuorumCertificate {
+            kind: VoteKind::Commit,
+            payload: statement_of(&take),
+            votes: Vec::new(),
+            inherited: Some(path.into_boxed_slice()),
         };
-        let proven = takes.values().zip(statements).zip(paths);
-        let decided = proven.map(|((take, payload), path)| Decision {
-            certificate: QuorumCertificate {
-                kind: VoteKind::Commit,
-                payload,
-                votes: Vec::new(),
-                inherited: Some(path.into_boxed_slice()),
-            },
-            take: take.signed().clone(),
-        });
-        let mut records: Vec<_> = decided.map(Record::Decided).collect();
-        // These records follow the decisions, because the replacements of swaps may be removed too.
-        for (session, ranges) in &merged.removed {
-            let parts = ranges.chunks(RANGES_PER_RECORD_MAX);
-            records.extend(parts.map(|part| Record::Collected(session.clone(), part.to_vec())));
+        let take = take.signed().clone();
+        log(Record::Decided(Decision { certificate, take }))?;
+    }
+    // The tombstones follow the decisions, because the replacements of swaps may be removed too.
+    for note in manifest.items(List::Notes, files) {
+        match note? {
+            Note::Removed(session, ranges) => log(Record::Collected(session, ranges))?,
+            Note::Settled(session, below) => log(Record::Settled(session, below))?,
+            Note::Certificate(_) | Note::FirstVote(_) | Note::Prepared(..) => {}
         }
-        for content in merged.written.values() {
-            if let ContentProof::Entry(entry) = &content.proof {
-                records.push(Record::Entry(entry.signed().clone(), None));
-            }
-        }
-        let settled = merged.settled.iter();
-        records.extend(settled.map(|(session, below)| Record::Settled(*session, *below)));
-        Self {
-            decisions_root,
-            records,
-        }
+    }
+    let mut entries = manifest.items(List::Entries, files);
+    entries.try_for_each(|entry| log(Record::Entry(entry?, None)))
+}
+
+/// Returns the root of the Merkle tree over the decisions with these winners, and the path of each.
+fn merkle_tree<'a>(
+    takes: impl IntoIterator<Item = &'a Verified<TakeRequest>>,
+    context: &SigningContext,
+) -> (Digest, Vec<Vec<PathStep>>) {
+    let leaf = |take| context.inherited_leaf(&statement_of(take));
+    let leaves: Vec<_> = takes.into_iter().map(leaf).collect();
+    match leaves.is_empty() {
+        true => (Hasher::new(Domain::Reconfiguration).finish(), Vec::new()),
+        false => batch::build(&leaves),
     }
 }
 

@@ -1,18 +1,20 @@
 //! Merges snapshots into one state, which depends only on the snapshots. docs/protocol-extensions.md has the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use thiserror::Error;
 
+use super::archive::{ArchiveWriter, List, Manifest};
+use super::files::{Files, Unreadable};
+use super::held_entries::{HeldEntries, HeldEntry};
+use super::selection::Selection;
 use super::snapshot::Snapshot;
-use crate::configuration::Configuration;
 use crate::consensus::choose::{ReportedVotes, forced};
-use crate::content::{ContentProof, DecidedTake, HeldContent, TakeRequest};
-use crate::ids::{ClientId, ContentHash, TakeNumber, VersionId};
+use crate::content::TakeRequest;
+use crate::ids::{ClientId, TakeNumber, VersionId};
 use crate::quorum::{ClusterSize, reached_by};
 use crate::tombstones::{CreatorSession, RemovedRanges};
-use crate::verified::Verified;
+use crate::verified::{Verified, Verifier};
 
 /// The reason why snapshots cannot be merged.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -29,19 +31,22 @@ pub enum MergeError {
         "more replicas are faulty than this cluster tolerates: their data about entry {0} is contradictory"
     )]
     TooManyFaults(VersionId),
+    /// This replica's disk has lost a file of a snapshot.
+    #[error(transparent)]
+    Unreadable(#[from] Unreadable),
 }
 
 /// The state with which the next configuration begins.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct MergedState {
     /// Tombstones: removed entries whose decisions were garbage-collected, as ranges of their counters within a session.
     pub removed: BTreeMap<CreatorSession, Vec<(u64, u64)>>,
-    /// Decisions with their votes.
-    pub decided: BTreeMap<VersionId, Arc<DecidedTake>>,
+    /// Take requests that win because a snapshot has their decision.
+    pub decided: BTreeMap<VersionId, Verified<TakeRequest>>,
     /// Take requests that win because the votes in the snapshots determine them. They have no certificate.
     pub recovered: BTreeMap<VersionId, Verified<TakeRequest>>,
-    /// The present contents of version 0.
-    pub written: BTreeMap<(VersionId, ContentHash), HeldContent>,
+    /// The stored chunks with the present contents of version 0.
+    pub written: Manifest,
     /// The later versions that are present. Each is the replacement of a swap in `decided` or `recovered`.
     pub swapped: BTreeSet<VersionId>,
     /// The settled watermark of each session with a take request in `decided` or `recovered`.
@@ -49,64 +54,59 @@ pub struct MergedState {
 }
 
 impl MergedState {
-    /// Returns whether this version of an entry is present.
-    pub fn is_present(&self, id: &VersionId) -> bool {
-        let first = (id.clone(), ContentHash(crate::hash::Digest([0; 32])));
-        let written = self.written.range(first..).next();
-        self.swapped.contains(id) || written.is_some_and(|((present, _), _)| present == id)
-    }
-
-    /// Returns the number of present contents.
-    pub fn present(&self) -> usize {
-        self.written.len() + self.swapped.len()
-    }
-
     /// Returns all known take requests that won, each with the version that it removed.
     pub fn takes(&self) -> impl Iterator<Item = (&VersionId, &Verified<TakeRequest>)> {
-        let decided = self
-            .decided
-            .iter()
-            .map(|(id, decided)| (id, decided.take()));
-        decided.chain(&self.recovered)
+        self.decided.iter().chain(&self.recovered)
+    }
+
+    /// Returns the next version of each entry whose last take request is a swap. It is present, unless the entry was removed.
+    pub(super) fn replacements(&self) -> impl Iterator<Item = VersionId> {
+        let swaps = self.takes().filter(|(_, take)| take.replacement.is_some());
+        let last = swaps.filter(|(id, _)| self.last_take(id).is_some_and(|last| last.id == **id));
+        last.map(|(id, _)| id.next())
     }
 
     /// Returns the known take requests that won versions of an entry.
     pub(super) fn takes_of(&self, id: &VersionId) -> impl Iterator<Item = &Verified<TakeRequest>> {
         let versions = id.at(0)..=id.at(u64::MAX);
         let decided = self.decided.range(versions.clone());
-        let recovered = self.recovered.range(versions).map(|(_, take)| take);
-        decided.map(|(_, decided)| decided.take()).chain(recovered)
+        let takes = decided.chain(self.recovered.range(versions));
+        takes.map(|(_, take)| take)
     }
 
     /// Returns the take request that won the latest taken version of an entry, if it is known.
     pub fn last_take(&self, id: &VersionId) -> Option<&Verified<TakeRequest>> {
         let versions = id.at(0)..=id.at(u64::MAX);
         let decided = self.decided.range(versions.clone()).next_back();
-        let decided = decided.map(|(_, decided)| decided.take());
         let recovered = self.recovered.range(versions).next_back();
-        let recovered = recovered.map(|(_, take)| take);
-        decided
-            .into_iter()
-            .chain(recovered)
-            .max_by_key(|take| take.id.version())
+        let takes = decided.into_iter().chain(recovered).map(|(_, take)| take);
+        takes.max_by_key(|take| take.id.version())
     }
 }
 
-/// Merges the snapshots of at least `P` replicas of the configuration that ends.
-pub fn merge(ending: &Configuration, snapshots: &[&Snapshot]) -> Result<MergedState, MergeError> {
-    let by_replica: BTreeMap<_, _> = snapshots.iter().map(|it| (it.replica(), *it)).collect();
-    if by_replica.len() != snapshots.len() || snapshots.len() < ending.size().all_but_f() {
+/// Merges the snapshots of at least `P` replicas of the configuration that ends. Stores the present contents of version 0 in
+/// `files`, except those that `drops` select.
+pub fn merge(
+    ending: &Verifier,
+    snapshots: &[&Snapshot],
+    drops: &[Selection],
+    files: &dyn Files,
+) -> Result<MergedState, MergeError> {
+    let size = ending.configuration().size();
+    let by_replica: BTreeMap<_, _> = snapshots.iter().map(|it| (it.replica, *it)).collect();
+    if by_replica.len() != snapshots.len() || snapshots.len() < size.all_but_f() {
         return Err(MergeError::TooFew);
     }
     let mut merge = Merge {
-        size: ending.size(),
+        size,
         snapshots: by_replica.into_values().collect(),
         merged: MergedState::default(),
     };
     merge.keep_decisions()?;
     merge.recover_instances()?;
-    merge.find_removed()?;
-    merge.keep_written(ending);
+    let mut removed = merge.find_removed()?;
+    merge.keep_written(ending, drops, &mut removed, files)?;
+    merge.merged.removed = removed.into_ranges().collect();
     merge.find_swapped();
     merge.find_settled();
     Ok(merge.merged)
@@ -131,18 +131,14 @@ impl Merge<'_> {
     }
 
     fn keep_decisions(&mut self) -> Result<(), MergeError> {
-        for decided in self
-            .snapshots
-            .iter()
-            .flat_map(|snapshot| snapshot.decided())
-        {
-            let id = decided.id();
+        for decided in self.snapshots.iter().flat_map(|it| &it.decided) {
+            let id = &decided.id;
             match self.merged.decided.get(id) {
                 Some(known) if known.hash() == decided.hash() => {}
                 Some(_) => return Err(MergeError::TooManyFaults(id.clone())),
                 None if self.is_removed(id) => {}
                 None => {
-                    self.merged.decided.insert(id.clone(), Arc::clone(decided));
+                    self.merged.decided.insert(id.clone(), decided.clone());
                 }
             }
         }
@@ -188,37 +184,37 @@ impl Merge<'_> {
 
     /// Keeps a content of version 0 if it is recent and the policy allows it, or if `f+1` snapshots hold it. The second case
     /// preserves old entries, and those of excluded clients.
-    fn keep_written(&mut self, ending: &Configuration) {
-        let (policy, generation) = (ending.policy(), ending.generation());
-        let snapshots = self.snapshots.iter();
-        for content in snapshots.clone().flat_map(|snapshot| snapshot.written()) {
-            let key = (content.id.clone(), content.hash);
-            let is_known = self.merged.written.contains_key(&key);
-            let is_taken = self.merged.last_take(&content.id).is_some();
-            if is_known || is_taken || self.is_removed(&content.id) {
+    fn keep_written(
+        &mut self,
+        ending: &Verifier,
+        drops: &[Selection],
+        removed: &mut RemovedRanges,
+        files: &dyn Files,
+    ) -> Result<(), Unreadable> {
+        let configuration = ending.configuration();
+        let (policy, generation) = (configuration.policy(), configuration.generation());
+        let mut held = HeldEntries::new(ending, &self.snapshots, files);
+        let mut written = ArchiveWriter::after(Manifest::default(), files);
+        while let Some(HeldEntry { entry, holders }) = held.next()? {
+            let id = &entry.id;
+            let is_new = || policy.allows_entry(&entry) && !generation.is_old_tuple(id);
+            let is_kept = holders >= self.size.weak_quorum() || is_new();
+            if !is_kept || self.merged.last_take(id).is_some() || removed.contains(id) {
                 continue;
             }
-            let is_allowed =
-                matches!(&content.proof, ContentProof::Entry(entry) if policy.allows_entry(entry));
-            let holders = snapshots.clone().filter(|it| it.holds(&key.0, &key.1));
-            let is_recent = !generation.is_old_tuple(&content.id);
-            if (is_allowed && is_recent) || holders.count() >= self.size.weak_quorum() {
-                self.merged.written.insert(key, content);
+            let (author, attributes) = (entry.signer(), entry.attributes.as_ref());
+            match drops.iter().any(|it| it.contains(id, &author, attributes)) {
+                true => removed.insert(id),
+                false => written.add(List::Entries, entry.signed()),
             }
         }
+        self.merged.written = written.into_manifest();
+        Ok(())
     }
 
-    /// Finds the present replacements. An entry has one if its last take request is a swap, unless the entry was removed.
+    /// Finds the present replacements.
     fn find_swapped(&mut self) {
-        let is_last = |take: &&Verified<TakeRequest>| {
-            let last = self.merged.last_take(&take.id);
-            last.is_some_and(|last| last.id == take.id)
-        };
-        let takes = self.merged.takes().map(|(_, take)| take);
-        let swaps = takes
-            .filter(|take| take.replacement.is_some())
-            .filter(is_last);
-        let present = swaps.map(|take| take.id.next());
+        let present = self.merged.replacements();
         self.merged.swapped = present.filter(|id| !self.is_removed(id)).collect();
     }
 
@@ -240,14 +236,14 @@ impl Merge<'_> {
 
     /// Finds the entries that `f+1` snapshots report as removed. Fails if a removal report is neither confirmed nor refuted
     ///
-    fn find_removed(&mut self) -> Result<(), MergeError> {
-        let reports: Vec<_> = self.snapshots.iter().map(|it| it.removed()).collect();
+    fn find_removed(&self) -> Result<RemovedRanges, MergeError> {
+        let reports: Vec<_> = self.snapshots.iter().map(|it| &it.removed).collect();
         let removed = RemovedRanges::in_at_least(self.size.weak_quorum(), &reports);
         let mut confirmed = removed.clone();
         // A recovered take request does not confirm a removal report. A replica that has collected the decision has dropped its
         // votes too, so the remaining votes may favor the loser.
         let decided = self.merged.decided.iter();
-        for (id, _) in decided.filter(|it| it.1.take().replacement.is_none()) {
+        for (id, _) in decided.filter(|it| it.1.replacement.is_none()) {
             confirmed.insert(id);
         }
         let unrefuted = RemovedRanges::in_at_least(
@@ -260,7 +256,6 @@ impl Merge<'_> {
                 return Err(MergeError::UnconfirmedRemoval(session.id(seq)));
             }
         }
-        self.merged.removed = removed.into_ranges().collect();
-        Ok(())
+        Ok(removed)
     }
 }

@@ -1,37 +1,43 @@
-//! Reconfiguration: how a cluster changes its replicas, `f` and its policy, and how it forgets.
+//! Reconfiguration: how a cluster changes its replicas, `f` and its policy, and how it forgets.
 //!
 //! | step | file |
 //! |---|---|
 //! | Operators approve a change, or replicas wish for a renewal. | `change.rs`, `selection.rs`, `approvals.rs` |
-//! | The replicas stop, and exchange snapshots of their write-ahead logs. | `snapshot.rs`, `snapshots.rs` |
-//! | The snapshots are merged into the initial state of the next configuration. | `merge.rs`, `forget.rs`, `initial_state.rs` |
+//! | The replicas stop, and exchange snapshots of their state. | `snapshot.rs`, `snapshots.rs`, `archive.rs` |
+//! | The snapshots are merged into the initial state of the next configuration. | `merge.rs`, `held_entries.rs`, `forget.rs`, `initial_state.rs` |
 //! | The replicas agree on one change and one initial state. | `agreement.rs` |
 //! | The new replicas fetch this state, and start. | `files.rs` |
+//! | An operator saves an initial state as a backup, and begins a new cluster with it. | `restore.rs` |
 //!
 //! [`Reconfigurer`] is the state machine that takes these steps. It runs beside the [`Replica`](crate::replica::Replica), which
 //! knows nothing about changes: the driver stops the old `Replica`, and starts a new one.
 
 mod agreement;
 mod approvals;
+mod archive;
 mod change;
 mod effects;
 mod files;
 mod forget;
+mod held_entries;
 mod initial_state;
 mod merge;
 mod reconfigurer;
+mod restore;
 mod selection;
 mod snapshot;
 mod snapshots;
 
 pub use agreement::{Agreement, Ballots, SuccessorProposal, Values};
+pub use archive::{ArchiveWriter, List, Manifest, Note};
 pub use change::{
     Cause, ConfigurationChange, InvalidChange, SignedChange, Successor, Transition, Transitions,
 };
 pub use effects::{Action, ChangeReply, ChangeRequest, Condition, Input, Outputs, StoppedStatus};
-pub use files::{FileName, FileOp, PART_BYTES, decode_records, encode_records};
-pub use initial_state::InitialState;
+pub use files::{Download, DownloadProgress, FileName, FileOp, Files, PART_BYTES, Unreadable};
+pub use initial_state::read_initial_state;
 pub use merge::{MergeError, MergedState, merge};
 pub use reconfigurer::{Reconfigurer, Stored};
+pub use restore::{RestoreError, restore};
 pub use selection::Selection;
-pub use snapshot::{InvalidSnapshot, Snapshot, SnapshotReader, sign_snapshot};
+pub use snapshot::{Snapshot, sign_snapshot, write_snapshot};

@@ -14,11 +14,12 @@ use ed25519_dalek::SigningKey;
 
 use super::agreement::{Agreement, Ballots};
 use super::approvals::{Approvals, Count};
+use super::archive::{Fetch, keep_only};
 use super::change::{Cause, Transition, Transitions};
 use super::effects::{
     Action, ChangeReply, ChangeRequest, Condition, Input, Outputs, StoppedStatus,
 };
-use super::files::{Download, DownloadProgress, FileName, FileOp};
+use super::files::{Download, DownloadProgress, FileName, FileOp, Files};
 use super::snapshot::sign_snapshot;
 use super::snapshots::{Snapshots, Successors};
 use crate::codec;
@@ -67,11 +68,7 @@ enum Phase {
     /// The replica takes part in the agreement.
     Stopped(Box<Stopped>),
     /// The replica fetches the initial state.
-    Fetching {
-        state: FileId,
-        /// Whether the replica's own disk lacks the file, so that it must ask other replicas.
-        is_remote: bool,
-    },
+    Fetching(Fetch),
     /// The replica does not belong to the configuration. It passes on transitions and files.
     Standby,
 }
@@ -93,11 +90,13 @@ struct Source {
 }
 
 impl Reconfigurer {
-    /// Starts in the newest configuration that is known: `given`, or the one after the last stored transition.
+    /// Starts in the newest configuration that is known: `given`, or the one after the last stored transition. The limits on
+    /// fetched snapshots do not grow beyond `snapshot_bytes_max`, unless correct replicas announce that much.
     pub fn new(
         key: SigningKey,
         given: Arc<Configuration>,
         stored: Stored,
+        snapshot_bytes_max: u64,
     ) -> Result<Self, ConfigurationError> {
         let mut machine = Self {
             key,
@@ -106,7 +105,7 @@ impl Reconfigurer {
             approvals: Approvals::default(),
             phase: Phase::Standby,
             sources: BTreeMap::new(),
-            snapshot_bytes_max: u64::MAX,
+            snapshot_bytes_max,
             condition: Condition::default(),
         };
         machine.enter(given);
@@ -117,28 +116,18 @@ impl Reconfigurer {
             machine.transitions.add(transition);
         }
         let generation = machine.configuration().generation().number;
-        let is_current = |it: &StoppedStatus| {
-            machine
-                .verifier
-                .snapshot::<FileId>(it.snapshot.clone())
-                .is_ok()
+        let with_snapshot = |status: StoppedStatus| {
+            let header = machine.verifier.snapshot::<FileId>(status.snapshot.clone());
+            Some((status, *header.ok()?.1))
         };
-        match stored.status.filter(is_current) {
-            Some(status) => machine.resume(status),
+        match stored.status.and_then(with_snapshot) {
+            Some((status, snapshot)) => machine.resume(status, snapshot),
             None if machine.me().is_some() && stored.newest_store == generation => {
                 machine.serve();
             }
             None => {}
         }
         Ok(machine)
-    }
-
-    /// Caps the limit on the size of fetched snapshots, which grows with the ballot timeout. The cap never lowers the limit below
-    /// its value in the first ballot.
-    #[must_use]
-    pub fn with_snapshot_limit(mut self, bytes: u64) -> Self {
-        self.snapshot_bytes_max = bytes;
-        self
     }
 
     pub fn configuration(&self) -> &Arc<Configuration> {
@@ -151,18 +140,19 @@ impl Reconfigurer {
     }
 
     /// Handles an input, and adds its effects to `out`.
-    pub fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
+    pub fn handle(&mut self, now: Time, input: Input, files: &dyn Files, out: &mut Outputs) {
         match input {
             Input::Request(from, request) => {
                 let answer = self.on_request(from, request, out);
                 return out.actions.push(answer);
             }
-            Input::Reply(from, reply) => self.on_reply(now, from, reply, out),
-            Input::Stopped(records) => self.on_stopped(records, out),
+            Input::Reply(from, reply) => self.on_reply(now, (from, reply), files, out),
+            Input::Stopped(snapshot) => self.on_stopped(snapshot),
             Input::Condition(condition) => self.on_condition(condition),
             Input::Tick => {}
         }
-        self.agree(now, out);
+        self.agree(now, files, out);
+        self.start_if_fetched(files, out);
         self.poll(now, out);
     }
 
@@ -173,6 +163,7 @@ impl Reconfigurer {
 
     fn on_request(&mut self, from: PublicKey, request: ChangeRequest, out: &mut Outputs) -> Action {
         let is_peer = self.configuration().replica_of(&from).is_some();
+        let is_operator = self.configuration().policy().operators.contains(&from);
         Action::Reply(match request {
             _ if self.is_serving() && self.condition.has_lost_records => ChangeReply::Refused(
                 "it has lost records, so it cannot take part in a change".into(),
@@ -184,11 +175,15 @@ impl Reconfigurer {
                 self.on_approve(from, *cause, out)
             }
             ChangeRequest::Approve(of, _) => self.status(of, is_peer),
-            ChangeRequest::Fetch { file, offset } if is_peer => {
+            ChangeRequest::Fetch { file, offset } if is_peer || is_operator => {
                 return Action::ReplyPart { file, offset };
             }
-            ChangeRequest::Fetch { .. } => {
-                ChangeReply::Refused("only replicas may fetch files".into())
+            ChangeRequest::Renew(of) if is_operator => {
+                self.approvals.is_renewal_requested |= of == self.configuration().id();
+                self.status(of, is_peer)
+            }
+            ChangeRequest::Fetch { .. } | ChangeRequest::Renew(_) => {
+                ChangeReply::Refused("only operators may make a backup".into())
             }
         })
     }
@@ -212,7 +207,7 @@ impl Reconfigurer {
                 ChangeReply::Stopped(Some(Box::new(it.status.clone())))
             }
             Phase::Stopping(_) | Phase::Stopped(_) => ChangeReply::Stopped(None),
-            Phase::Fetching { .. } | Phase::Standby => ChangeReply::Waiting,
+            Phase::Fetching(_) | Phase::Standby => ChangeReply::Waiting,
         }
     }
 
@@ -233,37 +228,41 @@ impl Reconfigurer {
     /// A serving replica polls all replicas while it wishes for a renewal.
     fn on_condition(&mut self, condition: Condition) {
         self.condition = condition;
-        let wishes = condition.wants_renewal && !condition.has_lost_records;
+        let is_asked = self.approvals.is_renewal_requested && condition.allows_renewal;
+        let wishes = (condition.wants_renewal || is_asked) && !condition.has_lost_records;
         if self.is_serving() && wishes == self.sources.is_empty() {
             let current = Arc::clone(self.configuration());
             self.poll_only(current.keys().iter().filter(|_| wishes));
         }
     }
 
-    fn on_stopped(&mut self, records: Vec<u8>, out: &mut Outputs) {
-        let Phase::Stopping(cause) = &self.phase else {
-            return;
-        };
-        let file = FileId::of(&records);
-        let name = FileName::Records(file.hash);
-        out.files.push(FileOp::Write(name, records));
-        self.resume(StoppedStatus {
-            cause: Cause::clone(cause),
-            snapshot: sign_snapshot(&self.signer(), file),
-            ballots: Ballots::default(),
-        });
+    fn on_stopped(&mut self, snapshot: FileId) {
+        if let Phase::Stopping(cause) = &self.phase {
+            let status = StoppedStatus {
+                cause: Cause::clone(cause),
+                snapshot: sign_snapshot(&self.signer(), snapshot),
+                ballots: Ballots::default(),
+            };
+            self.resume(status, snapshot);
+        }
     }
 
-    fn on_reply(&mut self, now: Time, from: PublicKey, reply: ChangeReply, out: &mut Outputs) {
+    fn on_reply(
+        &mut self,
+        now: Time,
+        (from, reply): (PublicKey, ChangeReply),
+        files: &dyn Files,
+        out: &mut Outputs,
+    ) {
         let is_refusal = matches!(reply, ChangeReply::Refused(_));
         match reply {
             ChangeReply::Part {
                 file,
                 offset,
                 bytes,
-            } => return self.on_part(now, from, (file, offset), &bytes, out),
+            } => return self.on_part(now, from, (file, offset), &bytes, files),
             ChangeReply::Ended(transition) => {
-                if self.on_transition(*transition, out) {
+                if self.on_transition(*transition, files, out) {
                     return;
                 }
             }
@@ -275,6 +274,7 @@ impl Reconfigurer {
                 let sender = self.configuration().replica_of(&from);
                 if let (Phase::Stopped(stopped), Some(sender)) = (&mut self.phase, sender) {
                     stopped.snapshots.on_announced(status.snapshot);
+                    stopped.snapshots.update(files);
                     stopped.agreement.on_ballots(sender, status.ballots);
                 }
             }
@@ -283,37 +283,39 @@ impl Reconfigurer {
             | ChangeReply::Waiting
             | ChangeReply::Refused(_) => {}
         }
+        let is_downloading = |it: &Source| it.download.is_some();
+        // During a download, this is the reply to a repeated request from before it.
+        if is_refusal || !self.sources.get(&from).is_some_and(is_downloading) {
+            let file = self.file_to_fetch(from, files).filter(|_| !is_refusal);
+            self.ask_next(now, from, file);
+        }
+    }
+
+    /// Plans the next request to a source: for this file at once, or for its status after a pause.
+    fn ask_next(&mut self, now: Time, from: PublicKey, file: Option<FileId>) {
         let pause = match self.phase {
+            _ if file.is_some() => Span::from_millis(0),
             Phase::Serving | Phase::Standby => REPEAT_AFTER,
             _ => POLL_PAUSE,
         };
-        let file_to_fetch = self.file_to_fetch(from).filter(|_| !is_refusal);
-        let Some(source) = self.sources.get_mut(&from) else {
-            return;
-        };
-        match (&source.download, file_to_fetch) {
-            // This is the reply to a repeated request from before the download.
-            (Some(download), Some(file)) if download.file == file => {}
-            (_, Some(file)) => (source.due, source.download) = (now, Some(Download::new(file))),
-            (_, None) => (source.due, source.download) = (now + pause, None),
+        if let Some(source) = self.sources.get_mut(&from) {
+            (source.due, source.download) = (now + pause, file.map(Download::new));
         }
     }
 
     /// Returns the file to fetch from a source.
-    fn file_to_fetch(&self, from: PublicKey) -> Option<FileId> {
-        match &self.phase {
-            Phase::Fetching { state, is_remote } => {
-                (*is_remote || from == self.public_key()).then_some(*state)
+    fn file_to_fetch(&mut self, from: PublicKey, files: &dyn Files) -> Option<FileId> {
+        let downloads = self.sources.values().flat_map(|it| &it.download);
+        let underway: Vec<_> = downloads.map(|it| it.file).collect();
+        let sender = self.configuration().replica_of(&from);
+        match &mut self.phase {
+            Phase::Fetching(state) => {
+                state.update(files);
+                state.next(files, &underway)
             }
             Phase::Stopped(stopped) => {
-                let (from, agreement) =
-                    (self.configuration().replica_of(&from)?, &stopped.agreement);
-                let proposed = agreement.proposed_by(from);
-                let bytes_max = self.snapshot_bytes_max.max(stopped.snapshots.limit(0));
-                let limit = stopped.snapshots.limit(agreement.doublings());
-                stopped
-                    .snapshots
-                    .file_to_fetch(from, proposed, limit.min(bytes_max))
+                let sender = (sender?, stopped.agreement.proposed_by(sender?));
+                stopped.snapshots.file_to_fetch(sender, files, &underway)
             }
             Phase::Serving | Phase::Stopping(_) | Phase::Standby => None,
         }
@@ -325,7 +327,7 @@ impl Reconfigurer {
         from: PublicKey,
         position: (Digest, u64),
         part: &[u8],
-        out: &mut Outputs,
+        files: &dyn Files,
     ) {
         let Some(source) = self.sources.get_mut(&from) else {
             return;
@@ -335,41 +337,37 @@ impl Reconfigurer {
             return;
         };
         let file = download.file;
-        source.due = now;
-        match download.add(part) {
-            DownloadProgress::Incomplete(download) => source.download = Some(download),
-            DownloadProgress::Failed => {
-                source.due = now + POLL_PAUSE;
-                if let Phase::Fetching { is_remote, .. } = &mut self.phase {
-                    *is_remote = true;
-                }
+        match download.with_part(part) {
+            DownloadProgress::Incomplete(rest) => (source.due, source.download) = (now, Some(rest)),
+            DownloadProgress::Failed => self.ask_next(now, from, None),
+            DownloadProgress::Complete(bytes) => {
+                files.write(file, &bytes);
+                let next = self.file_to_fetch(from, files);
+                self.ask_next(now, from, next);
             }
-            DownloadProgress::Complete(bytes) => self.on_file(from, (file, bytes), out),
         }
     }
 
-    fn on_file(&mut self, from: PublicKey, (file, bytes): (FileId, Vec<u8>), out: &mut Outputs) {
-        let sender = self.configuration().replica_of(&from);
-        match &mut self.phase {
-            Phase::Fetching { state, .. } if *state == file => {
-                if from != self.public_key() {
-                    let name = FileName::Records(file.hash);
-                    out.files.push(FileOp::Write(name, bytes.clone()));
-                }
-                out.actions.push(Action::Start(bytes));
+    /// Starts the replica once it has the initial state, and deletes all other archives.
+    fn start_if_fetched(&mut self, files: &dyn Files, out: &mut Outputs) {
+        if let Phase::Fetching(state) = &mut self.phase {
+            state.update(files);
+            if state.is_complete() {
+                out.files.extend(keep_only(state.archive, files));
+                out.actions.push(Action::Start);
                 self.serve();
             }
-            Phase::Stopped(stopped) => {
-                let proposed = sender.and_then(|sender| stopped.agreement.proposed_by(sender));
-                stopped.snapshots.on_file((file, bytes), proposed, out);
-            }
-            Phase::Fetching { .. } | Phase::Serving | Phase::Stopping(_) | Phase::Standby => {}
         }
     }
 
     /// Moves on to the next configuration. Returns false if the transition is invalid, or does not end the current
     /// configuration.
-    fn on_transition(&mut self, transition: Transition, out: &mut Outputs) -> bool {
+    fn on_transition(
+        &mut self,
+        transition: Transition,
+        files: &dyn Files,
+        out: &mut Outputs,
+    ) -> bool {
         let Ok(next) = transition.verify(self.configuration()) else {
             return false;
         };
@@ -379,7 +377,7 @@ impl Reconfigurer {
         );
         out.files
             .push(FileOp::Write(name, codec::encode(&transition)));
-        out.files.push(FileOp::KeepOnly(state.hash));
+        out.files.extend(keep_only(state, files));
         out.actions
             .push(Action::Enter(Box::new(transition.clone())));
         let needless = self.transitions.add(transition).map(FileName::Transition);
@@ -389,14 +387,16 @@ impl Reconfigurer {
     }
 
     /// Continues the agreement, and stores the new promises and votes of this replica.
-    fn agree(&mut self, now: Time, out: &mut Outputs) {
+    fn agree(&mut self, now: Time, files: &dyn Files, out: &mut Outputs) {
         let Phase::Stopped(stopped) = &mut self.phase else {
             return;
         };
+        stopped.snapshots.doublings = stopped.agreement.doublings();
+        stopped.snapshots.update(files);
         let mut successors = Successors {
             snapshots: &mut stopped.snapshots,
             cause: &stopped.status.cause,
-            out,
+            files,
         };
         let decided = stopped.agreement.advance(now, &mut successors);
         if stopped.status.ballots != stopped.agreement.own {
@@ -405,7 +405,7 @@ impl Reconfigurer {
             out.files.push(FileOp::Write(FileName::Status, bytes));
         }
         if let Some(transition) = decided {
-            self.on_transition(transition, out);
+            self.on_transition(transition, files, out);
         }
     }
 
@@ -438,10 +438,8 @@ impl Reconfigurer {
         let previous = std::mem::replace(&mut self.verifier, Verifier::new(Arc::clone(&next)));
         self.approvals.on_next_generation();
         let genesis = next.genesis().filter(|_| self.me().is_some());
-        self.phase = genesis.map_or(Phase::Standby, |genesis| Phase::Fetching {
-            state: genesis.state,
-            is_remote: false,
-        });
+        let fetching = genesis.map(|genesis| Phase::Fetching(Fetch::new(genesis.state)));
+        self.phase = fetching.unwrap_or(Phase::Standby);
         // At first, only replicas of the previous configuration have the initial state.
         let holders = genesis.map(|_| previous.configuration().keys());
         self.poll_only(next.keys().iter().chain(holders.unwrap_or_default()));
@@ -452,8 +450,8 @@ impl Reconfigurer {
         self.sources.clear();
     }
 
-    /// Begins or continues the agreement. The replica polls itself too, to read its own snapshot.
-    fn resume(&mut self, status: StoppedStatus) {
+    /// Begins or continues the agreement. The replica polls itself too, like any other.
+    fn resume(&mut self, status: StoppedStatus, snapshot: FileId) {
         let ending = Arc::clone(self.configuration());
         let me = self
             .me()
@@ -462,7 +460,7 @@ impl Reconfigurer {
         self.phase = Phase::Stopped(Box::new(Stopped {
             status,
             agreement,
-            snapshots: Snapshots::new(&ending, me),
+            snapshots: Snapshots::new(&ending, snapshot, self.snapshot_bytes_max),
         }));
         self.poll_only(ending.keys().iter());
     }

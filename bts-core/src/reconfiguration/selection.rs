@@ -12,8 +12,8 @@ use crate::ids::{EntryKind, PublicKey, SpaceName, VersionId};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Selection {
     /// The tuples that this client key has created, and the keys that it has written last. Also the tuples of others that it has
-    /// swapped and protected by an access list, unless a patch will hand them back. Its values in logs stay, because others depend
-    /// on them: the sealing keys of a space are in logs.
+    /// swapped and protected by an access list, unless a patch will hand them back to their creator. Its values in logs stay,
+    /// because others depend on them: the sealing keys of a space are in logs.
     Client(PublicKey),
     /// A space with its keys, logs and pieces.
     Space(SpaceName),
@@ -39,7 +39,9 @@ impl Selection {
             (Self::Client(client), EntryKind::Key(key)) => author == client && !key.is_log,
             (Self::Client(key), EntryKind::Tuple) => {
                 let is_protected = |it: &Attributes| {
-                    (it.take.is_some() || it.read.is_some()) && it.patch.is_none()
+                    // A patch keeps the access lists.
+                    let mut lists = it.take.iter().chain(&it.read);
+                    lists.any(|list| it.patch.is_none() || !list.contains(id.origin()))
                 };
                 id.origin() == key || (author == key && attributes.is_some_and(is_protected))
             }

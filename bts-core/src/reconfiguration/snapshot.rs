@@ -1,141 +1,213 @@
-//! Snapshots: the write-ahead log of a stopped replica, under one signature. A faulty replica can leave out records. It can
-//! also lie about its votes, about removed entries, and about settled watermarks. It cannot forge entries, the take requests of
-//! clients, or decisions, because their signatures are verified here.
+//! Snapshots: the durable state of a stopped replica, as an [archive](super::archive) under one signature. A faulty replica
+//! can leave out items. It can also lie about its votes, about removed entries, and about settled watermarks. It cannot forge
+//! entries, the take requests of clients, or decisions: an item that is invalid counts as left out.
+//!
+//! What `f+1` snapshots contain needs no check of signatures, because a correct replica has checked them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use thiserror::Error;
-
-use super::files::decode_records;
-use crate::codec::{self, DecodeError};
-use crate::configuration::Configuration;
+use super::archive::{ArchiveWriter, List, Manifest, Note, items_in};
+use super::files::{Files, Unreadable};
+use crate::codec;
+use crate::consensus::certificate::Statement;
 use crate::consensus::choose::ReportedVotes;
-use crate::content::{DecidedTake, HeldContent, TakeRequest};
+use crate::content::{Decision, PreparedTake, TakeRequest};
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
 use crate::hash::{Digest, FileId};
-use crate::ids::{ClientId, ContentHash, Lsn, ReplicaId, TakeHash, TakeNumber, VersionId};
-use crate::invalid::InvalidMessage;
-use crate::replica::kernel::{DurableState, VerifiedRecord};
+use crate::ids::{Ballot, ClientId, ReplicaId, ReplicaSet, TakeHash, TakeNumber, VersionId};
+use crate::replica::Record;
 use crate::tombstones::RemovedRanges;
 use crate::verified::{Verified, Verifier};
 
-/// Returns the header of a snapshot: the signed statement that the replica has stopped with the records in this file.
-pub fn sign_snapshot(signer: &Signer, file: FileId) -> SignedBytes {
-    signer.sign(Kind::Snapshot, codec::encode(&file))
-}
-
-/// The reason why a snapshot is invalid. Its replica is faulty.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum InvalidSnapshot {
-    #[error("record {0} cannot be read: {1}")]
-    Undecodable(Lsn, DecodeError),
-    #[error("record {0} is forged: {1}")]
-    Forged(Lsn, InvalidMessage),
-    #[error("record {0} contradicts those before it: {1}")]
-    Contradicts(Lsn, &'static str),
-}
-
-/// Verifies the snapshots of one configuration. They have many records in common, whose signatures are checked only once.
-#[derive(Debug)]
-pub struct SnapshotReader {
-    checking: Verifier,
-    trusting: Verifier,
-    /// Hashes of the records that were verified.
-    verified: BTreeSet<Digest>,
-}
-
-impl SnapshotReader {
-    pub fn new(ending: &Arc<Configuration>) -> Self {
-        Self {
-            checking: Verifier::new(Arc::clone(ending)),
-            trusting: Verifier::assume_verified_signatures(Arc::clone(ending)),
-            verified: BTreeSet::new(),
+/// Stores the snapshot of a replica with these [live records](crate::replica::Replica::live_records). Returns its manifest.
+pub fn write_snapshot(records: impl IntoIterator<Item = Record>, files: &dyn Files) -> FileId {
+    let mut archive = ArchiveWriter::after(Manifest::default(), files);
+    for record in records {
+        match record {
+            Record::Entry(entry, _) => archive.add(List::Entries, &entry),
+            Record::Decided(Decision { certificate, take }) => {
+                archive.add(List::Winners, &take);
+                archive.add(List::Notes, &Note::Certificate(certificate));
+            }
+            Record::FirstVote(take) => archive.add(List::Notes, &Note::FirstVote(take)),
+            Record::CommitVote(prepared, take) => {
+                archive.add(List::Notes, &Note::Prepared(prepared, take));
+            }
+            Record::Collected(session, ranges) => archive.add_removed(&session, &ranges),
+            Record::Settled(session, below) => {
+                archive.add(List::Notes, &Note::Settled(session, below));
+            }
+            Record::Promise(..) | Record::PrepareVote(..) | Record::Expired(..) => {}
         }
     }
-
-    /// Verifies the snapshot of `replica`. If `is_own`, the caller wrote the file, so the signature checks are skipped.
-    pub fn read(
-        &mut self,
-        replica: ReplicaId,
-        file: &[u8],
-        is_own: bool,
-    ) -> Result<Snapshot, InvalidSnapshot> {
-        let mut state = DurableState::default();
-        for (lsn, record) in (1..).map(Lsn).zip(decode_records(file)) {
-            let (record, bytes) = record.map_err(|why| InvalidSnapshot::Undecodable(lsn, why))?;
-            let hash = FileId::of(bytes).hash;
-            let verifier = match is_own || self.verified.contains(&hash) {
-                true => &self.trusting,
-                false => &self.checking,
-            };
-            let record = VerifiedRecord::new(verifier, record)
-                .map_err(|invalid| InvalidSnapshot::Forged(lsn, invalid))?;
-            self.verified.insert(hash);
-            let replayed = state.replay(lsn, record, &mut ());
-            replayed.map_err(|why| InvalidSnapshot::Contradicts(lsn, why))?;
-        }
-        Ok(Snapshot { replica, state })
-    }
+    archive.finish()
 }
 
-/// The verified snapshot of one replica.
-#[derive(Debug)]
+/// Returns the header of a snapshot: the signed statement that the replica has stopped with the archive of this manifest.
+pub fn sign_snapshot(signer: &Signer, manifest: FileId) -> SignedBytes {
+    signer.sign(Kind::Snapshot, codec::encode(&manifest))
+}
+
+/// The verified snapshot of one replica. Its entries stay in their files.
+#[derive(Clone, Debug)]
 pub struct Snapshot {
-    replica: ReplicaId,
-    state: DurableState,
+    pub(super) replica: ReplicaId,
+    pub(super) manifest: Manifest,
+    /// The winners of the decisions that the replica kept.
+    pub(super) decided: Vec<Verified<TakeRequest>>,
+    /// The entries that the replica reports as removed, and whose last decisions it has garbage-collected.
+    pub(super) removed: RemovedRanges,
+    /// The versions of such entries whose decisions it still has.
+    decided_before_removal: BTreeSet<VersionId>,
+    votes: BTreeMap<VersionId, Votes>,
+    settled: BTreeMap<ClientId, TakeNumber>,
 }
+
+#[derive(Clone, Debug, Default)]
+struct Votes {
+    first: Option<Verified<TakeRequest>>,
+    prepared: Option<(Ballot, Verified<TakeRequest>)>,
+}
+
+/// The winners that a snapshot names and that still need their certificates, by the hashes of their take requests.
+type Unproven = BTreeMap<TakeHash, Verified<TakeRequest>>;
 
 impl Snapshot {
-    /// Returns the replica that signed the snapshot.
-    pub fn replica(&self) -> ReplicaId {
-        self.replica
-    }
-
-    pub(super) fn holds(&self, id: &VersionId, hash: &ContentHash) -> bool {
-        self.state.holds(id, hash)
+    /// Reads snapshots of the configuration that ends. They share the memory for their winners.
+    pub fn read_all(
+        ending: &Verifier,
+        named: &[(ReplicaId, FileId)],
+        files: &dyn Files,
+    ) -> Result<Vec<Self>, Unreadable> {
+        let empty = |(replica, manifest): &(ReplicaId, FileId)| {
+            Ok(Self {
+                replica: *replica,
+                manifest: Manifest::read(*manifest, files)?,
+                decided: Vec::new(),
+                removed: RemovedRanges::default(),
+                decided_before_removal: BTreeSet::new(),
+                votes: BTreeMap::new(),
+                settled: BTreeMap::new(),
+            })
+        };
+        let mut snapshots: Vec<_> = named.iter().map(empty).collect::<Result<_, _>>()?;
+        let winners = named_winners(ending, &snapshots, files)?;
+        let weak_quorum = ending.configuration().size().weak_quorum();
+        for snapshot in &mut snapshots {
+            let mut unproven = Unproven::new();
+            for (take, named_by) in winners.values() {
+                match (named_by.contains(snapshot.replica), named_by.len()) {
+                    (true, names) if names >= weak_quorum => snapshot.decided.push(take.clone()),
+                    (true, _) => drop(unproven.insert(take.hash(), take.clone())),
+                    (false, _) => {}
+                }
+            }
+            for note in snapshot.manifest.clone().items(List::Notes, files) {
+                snapshot.add(ending, note?, &mut unproven);
+            }
+            snapshot.apply_tombstones();
+        }
+        Ok(snapshots)
     }
 
     /// Returns whether the replica reports that the entry was removed, without a decision about this version.
     pub(super) fn reports_removed(&self, id: &VersionId) -> bool {
-        self.state.tombstones().contains(id) && self.state.kept(id).is_none()
+        self.removed.contains(id) && !self.decided_before_removal.contains(id)
     }
 
-    /// Returns the decisions that the replica kept.
-    pub(super) fn decided(&self) -> impl Iterator<Item = &Arc<DecidedTake>> {
-        self.state.kept_from(Lsn(0)).map(|(_, kept)| &kept.decided)
-    }
-
-    /// Returns the present contents of version 0. The decisions contain those of later versions.
-    pub(super) fn written(&self) -> impl Iterator<Item = HeldContent> {
-        let written = self.state.present_after(None);
-        let written = written.filter(|(id, _)| id.version() == 0);
-        let contents = written.flat_map(|(_, contents)| contents);
-        contents.map(|held| held.content())
-    }
-
-    /// Returns the entries that the replica reports as removed, and whose decisions it has garbage-collected.
-    pub(super) fn removed(&self) -> &RemovedRanges {
-        self.state.tombstones()
-    }
-
-    /// Returns the instances in which the replica has voted or promised.
+    /// Returns the instances in which the replica has voted.
     pub(super) fn instances(&self) -> impl Iterator<Item = &VersionId> {
-        self.state.instances()
+        self.votes.keys()
     }
 
     /// Returns how the replica voted in an instance.
     pub(super) fn reported_votes(&self, id: &VersionId) -> ReportedVotes {
-        ReportedVotes::of(self.state.acceptor(id))
+        let Votes { first, prepared } = self.votes.get(id).cloned().unwrap_or_default();
+        ReportedVotes {
+            prepared: prepared.map(|(ballot, take)| (ballot, take.hash())),
+            first: first.map(|take| take.hash()),
+        }
     }
 
     /// Returns the number below which the take requests of a session are settled.
     pub(super) fn settled(&self, session: &ClientId) -> TakeNumber {
-        self.state.settled(session)
+        self.settled.get(session).copied().unwrap_or(TakeNumber(0))
     }
 
     /// Returns a take request for which the replica voted, or for which it holds a prepared certificate.
     pub(super) fn take(&self, id: &VersionId, hash: TakeHash) -> Option<&Verified<TakeRequest>> {
-        self.state.acceptor_state(id)?.take(&hash)
+        let Votes { first, prepared } = self.votes.get(id)?;
+        let mut takes = first.iter().chain(prepared.iter().map(|(_, take)| take));
+        takes.find(|take| take.hash() == hash)
     }
+
+    /// Adds a note. Returns `None` if it is invalid or needless.
+    fn add(&mut self, ending: &Verifier, note: Note, unproven: &mut Unproven) -> Option<()> {
+        match note {
+            Note::Certificate(certificate) => {
+                let statement: Statement = codec::decode_payload(&certificate.payload).ok()?;
+                let winner = unproven.remove(&statement.hash)?;
+                let take = winner.signed().clone();
+                ending.decision(Decision { certificate, take }).ok()?;
+                self.decided.push(winner);
+            }
+            Note::FirstVote(take) => {
+                let take = ending.take(take).ok()?;
+                let votes = self.votes.entry(take.id.clone()).or_default();
+                votes.first = Some(take);
+            }
+            Note::Prepared(certificate, take) => {
+                let (certificate, take) = (ending.certificate(certificate), ending.take(take));
+                let prepared = PreparedTake::new(certificate.ok()?, take.ok()?).ok()?;
+                let (ballot, take) = (prepared.certificate().statement().ballot, prepared.take());
+                let votes = self.votes.entry(take.id.clone()).or_default();
+                votes.prepared = Some((ballot, take.clone()));
+            }
+            Note::Removed(session, ranges) => {
+                for (first, last) in ranges {
+                    self.removed.insert_range(&session, first, last);
+                }
+            }
+            Note::Settled(session, below) => drop(self.settled.insert(session, below)),
+        }
+        Some(())
+    }
+
+    /// A tombstone replaces the decision that ended its entry, so that no entry is both taken and removed.
+    fn apply_tombstones(&mut self) {
+        self.decided.retain(|take| {
+            let is_removed = self.removed.contains(&take.id);
+            if is_removed && take.replacement.is_some() {
+                self.decided_before_removal.insert(take.id.clone());
+            }
+            !is_removed || take.replacement.is_some()
+        });
+    }
+}
+
+/// Returns the well-formed winners, each with the replicas that name it in exactly this form. Signatures are not checked yet.
+fn named_winners(
+    ending: &Verifier,
+    snapshots: &[Snapshot],
+    files: &dyn Files,
+) -> Result<BTreeMap<Digest, (Verified<TakeRequest>, ReplicaSet)>, Unreadable> {
+    let trusting = Verifier::assume_verified_signatures(Arc::clone(ending.configuration()));
+    let mut chunks = BTreeMap::<_, Vec<_>>::new();
+    for snapshot in snapshots {
+        for chunk in snapshot.manifest.chunks(List::Winners) {
+            chunks.entry(chunk).or_default().push(snapshot.replica);
+        }
+    }
+    let mut winners = BTreeMap::new();
+    for (chunk, replicas) in chunks {
+        for signed in items_in::<SignedBytes>(&files.read(chunk)?) {
+            let form = FileId::of(&codec::encode(&signed)).hash;
+            if let Ok(take) = trusting.take_of_any_age(signed) {
+                let (_, named_by) = winners.entry(form).or_insert((take, ReplicaSet::default()));
+                replicas.iter().for_each(|it| _ = named_by.insert(*it));
+            }
+        }
+    }
+    Ok(winners)
 }

@@ -4,12 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::agreement::Values;
+use super::archive::{Fetch, List};
 use super::change::{Cause, Successor};
-use super::effects::Outputs;
-use super::files::{FileName, FileOp, encode_records};
-use super::initial_state::InitialState;
-use super::merge::merge;
-use super::snapshot::{Snapshot, SnapshotReader};
+use super::files::Files;
+use super::merge::{MergeError, merge};
+use super::snapshot::Snapshot;
 use crate::configuration::{Configuration, Genesis};
 use crate::crypto::sign::SignedBytes;
 use crate::hash::FileId;
@@ -18,25 +17,36 @@ use crate::quorum::reached_by;
 use crate::time::Span;
 use crate::verified::Verifier;
 
-/// The margin that the limit on snapshots adds to the announced length.
+/// The margin that the limits on snapshots add to the announced lengths.
 const MARGIN_BYTES: u64 = 1 << 20;
 
-/// The assumed speed of a merge. The first ballot timeout suffices for a snapshot of the largest size at this speed.
+/// The assumed speed of fetching and merging. The first ballot timeout suffices for the replica's own snapshot at this speed.
 const BYTES_PER_MICROSECOND: u64 = 20;
+
+/// The limits grow by this factor whenever the ballot timeout doubles. While a replica is down, a change needs the largest snapshot
+/// of the others too.
+const GROWTH: u64 = 16;
+
+/// A manifest is shorter than its lists divided by this. It is held in memory as a whole.
+const MANIFEST_FRACTION: u64 = 1000;
+
+const LISTS: [List; 3] = [List::Entries, List::Winners, List::Notes];
 
 /// A snapshot, as its signed header names it.
 type SnapshotId = (ReplicaId, FileId);
 
-/// Tracks the snapshots that replicas announce, and verifies those that arrive.
+/// Tracks the snapshots that replicas announce, and fetches them.
 #[derive(Debug)]
 pub(super) struct Snapshots {
-    me: ReplicaId,
+    own: FileId,
     verifier: Verifier,
-    reader: SnapshotReader,
     /// The first snapshot that each replica has announced, with its header.
     announced: BTreeMap<ReplicaId, (FileId, SignedBytes)>,
-    /// The snapshots that have arrived. `None` stands for an invalid one.
-    received: BTreeMap<SnapshotId, Option<Snapshot>>,
+    /// The snapshots that were announced or proposed, by their manifests.
+    fetches: BTreeMap<FileId, Fetch>,
+    /// How often the ballot timeout has doubled, and the length beyond which the limits do not grow.
+    pub(super) doublings: u32,
+    bytes_max: u64,
     /// Number of snapshots in the last merge that failed. The replica tries again only when it has more.
     failed_with: usize,
     /// The last value that has failed the check.
@@ -50,17 +60,19 @@ pub(super) struct Successors<'a> {
     pub(super) snapshots: &'a mut Snapshots,
     /// The cause that this replica proposes.
     pub(super) cause: &'a Cause,
-    pub(super) out: &'a mut Outputs,
+    pub(super) files: &'a dyn Files,
 }
 
 impl Snapshots {
-    pub(super) fn new(ending: &Arc<Configuration>, me: ReplicaId) -> Self {
+    /// Begins with the replica's own snapshot.
+    pub(super) fn new(ending: &Arc<Configuration>, own: FileId, bytes_max: u64) -> Self {
         Self {
-            me,
+            own,
             verifier: Verifier::new(Arc::clone(ending)),
-            reader: SnapshotReader::new(ending),
             announced: BTreeMap::new(),
-            received: BTreeMap::new(),
+            fetches: BTreeMap::from([(own, Fetch::new(own))]),
+            doublings: 0,
+            bytes_max,
             failed_with: 0,
             invalid: None,
             valid: None,
@@ -73,80 +85,88 @@ impl Snapshots {
         }
     }
 
-    /// Returns a file to fetch from a replica: its own snapshot, or one in the value that it has proposed.
+    /// Notes the files that have arrived.
+    pub(super) fn update(&mut self, files: &dyn Files) {
+        for (file, _) in self.announced.values() {
+            self.fetches.entry(*file).or_insert(Fetch::new(*file));
+        }
+        self.fetches.values_mut().for_each(|it| it.update(files));
+    }
+
+    /// Returns a file to fetch from a replica: one of its own snapshot, or of a snapshot in the value that it has proposed.
     pub(super) fn file_to_fetch(
-        &self,
-        from: ReplicaId,
-        proposed: Option<&Successor>,
-        limit: u64,
-    ) -> Option<FileId> {
-        let own = self.announced.get(&from).map(|(file, _)| (from, *file));
-        let mut named = own.into_iter().chain(self.named_in(proposed));
-        let file_to_fetch =
-            named.find(|it| !self.received.contains_key(it) && it.1.length <= limit);
-        file_to_fetch.map(|(_, file)| file)
-    }
-
-    /// Verifies a fetched file. Stores it if it is a valid snapshot of another replica, because peers may need it to check a
-    /// proposal.
-    pub(super) fn on_file(
         &mut self,
-        (file, bytes): (FileId, Vec<u8>),
-        proposed: Option<&Successor>,
-        out: &mut Outputs,
-    ) {
-        let announced = self.announced.iter().map(|(by, (file, _))| (*by, *file));
-        let named: Vec<_> = announced.chain(self.named_in(proposed)).collect();
-        let mut is_needed = false;
-        for (replica, _) in named.into_iter().filter(|(_, named)| *named == file) {
-            self.received.entry((replica, file)).or_insert_with(|| {
-                let is_own = replica == self.me;
-                let snapshot = self.reader.read(replica, &bytes, is_own).ok();
-                is_needed |= snapshot.is_some() && !is_own;
-                snapshot
-            });
-        }
-        if is_needed {
-            let name = FileName::Records(file.hash);
-            out.files.push(FileOp::Write(name, bytes));
-        }
+        (from, proposed): (ReplicaId, Option<&Successor>),
+        files: &dyn Files,
+        underway: &[FileId],
+    ) -> Option<FileId> {
+        let own = self.announced.get(&from).map(|(file, _)| *file);
+        let proposed = self.named_in(proposed).into_iter().map(|(_, file)| file);
+        own.into_iter().chain(proposed).find_map(|file| {
+            let is_within_limits = self.update_one(file, files);
+            let next = self.fetches.get_mut(&file)?.next(files, underway);
+            next.filter(|_| is_within_limits)
+        })
     }
 
-    /// Returns the length of the largest snapshot to fetch. It depends on the `(f+1)`-th largest announced length, so faulty
-    /// replicas cannot raise it arbitrarily.
-    pub(super) fn limit(&self, doublings: u32) -> u64 {
-        let lengths = self.announced.values().map(|(file, _)| file.length);
+    /// Returns whether a snapshot has arrived, and is not too large.
+    fn is_usable(&mut self, file: FileId, files: &dyn Files) -> bool {
+        self.update_one(file, files) && self.fetches.get(&file).is_some_and(Fetch::is_complete)
+    }
+
+    /// Notes the files of a snapshot that have arrived. Returns whether it is within the limits, as far as its lengths are known.
+    fn update_one(&mut self, file: FileId, files: &dyn Files) -> bool {
+        if file.length > self.limit(|it| Some(it.archive.length), MANIFEST_FRACTION) {
+            return false;
+        }
+        let fetch = self.fetches.entry(file).or_insert(Fetch::new(file));
+        fetch.update(files);
+        let lengths = LISTS.map(|list| (list, length_of(fetch, list)));
+        let is_within = |(list, length)| length <= Some(self.limit(|it| length_of(it, list), 1));
+        lengths.into_iter().all(is_within)
+    }
+
+    /// Returns the limit on one length of a snapshot. It depends on the `(f+1)`-th largest such length of the announced snapshots,
+    /// so faulty replicas cannot raise it arbitrarily. Later it grows, but only by this `fraction` as much as the limit of a list.
+    fn limit(&self, length: impl Fn(&Fetch) -> Option<u64>, fraction: u64) -> u64 {
+        let announced = self.announced.values();
+        let lengths = announced.filter_map(|(file, _)| length(self.fetches.get(file)?));
         let weak_quorum = self.verifier.configuration().size().weak_quorum();
         let length = reached_by(weak_quorum, lengths).unwrap_or(0);
-        length
-            .saturating_add(MARGIN_BYTES)
-            .saturating_mul(2 << doublings)
+        let first = length.saturating_add(MARGIN_BYTES).saturating_mul(2);
+        let grown = first.saturating_mul(GROWTH.saturating_pow(self.doublings));
+        first.max(grown.min(self.bytes_max) / fraction)
     }
 
-    /// Merges valid snapshots that have arrived. Returns the genesis and the file of the initial state.
-    fn merge(&self, named: &[SnapshotId], cause: &Cause) -> Option<(Genesis, FileOp)> {
-        let ending = self.verifier.configuration();
-        let snapshots = named.iter().map(|named| self.received.get(named)?.as_ref());
-        let snapshots: Vec<_> = snapshots.collect::<Option<_>>()?;
-        let mut merged = merge(ending, &snapshots).ok()?;
-        let drops = cause.change().map(|change| change.drops.as_slice());
-        let generation = merged.forget(&self.verifier, drops.unwrap_or_default());
-        let state = InitialState::new(&merged, ending.signing_context());
-        let bytes = encode_records(state.records);
-        let genesis = Genesis {
-            generation,
-            decisions_root: state.decisions_root,
-            state: FileId::of(&bytes),
-        };
-        let name = FileName::Records(genesis.state.hash);
-        Some((genesis, FileOp::Write(name, bytes)))
+    /// Merges snapshots that have arrived, and stores the initial state.
+    fn merge(
+        &mut self,
+        named: &[SnapshotId],
+        cause: &Cause,
+        files: &dyn Files,
+    ) -> Result<Genesis, MergeError> {
+        let ending = &self.verifier;
+        if named.len() < ending.configuration().size().all_but_f() {
+            return Err(MergeError::TooFew);
+        }
+        let drops = cause.change().map_or(&[][..], |change| &change.drops);
+        let merged = Snapshot::read_all(ending, named, files)
+            .map_err(MergeError::from)
+            .and_then(|snapshots| merge(ending, &Vec::from_iter(&snapshots), drops, files));
+        if let Err(MergeError::Unreadable(_)) = merged {
+            // The replica fetches the lost file again.
+            self.fetches.clear();
+        }
+        let mut merged = merged?;
+        let generation = merged.forget(ending, drops);
+        Ok(merged.store(generation, ending.configuration().signing_context(), files))
     }
 
     /// Returns the snapshots that a value names, at most one of each replica.
-    fn named_in(&self, successor: Option<&Successor>) -> impl Iterator<Item = SnapshotId> {
+    fn named_in(&self, successor: Option<&Successor>) -> Vec<SnapshotId> {
         let headers = successor.into_iter().flat_map(|it| &it.snapshots);
         let named = headers.filter_map(|header| self.named_by(header));
-        named.collect::<BTreeMap<_, _>>().into_iter()
+        named.collect::<BTreeMap<_, _>>().into_iter().collect()
     }
 
     fn named_by(&self, header: &SignedBytes) -> Option<SnapshotId> {
@@ -155,37 +175,44 @@ impl Snapshots {
     }
 }
 
+/// Returns the length of a list in a snapshot, if its manifest has arrived.
+fn length_of(fetch: &Fetch, list: List) -> Option<u64> {
+    Some(fetch.manifest.as_ref()?.length(list))
+}
+
 impl Values for Successors<'_> {
-    /// Merges all valid snapshots that their own replicas have announced.
+    /// Merges all snapshots that their own replicas have announced, and that have arrived.
     fn propose(&mut self) -> Option<Successor> {
         let snapshots = &mut *self.snapshots;
         if snapshots.valid.is_some() {
             return snapshots.valid.clone();
         }
-        let announced = snapshots.announced.iter();
+        let announced = snapshots.announced.clone().into_iter();
         let (named, headers): (Vec<_>, Vec<_>) = announced
-            .map(|(replica, (file, header))| ((*replica, *file), header.clone()))
-            .filter(|(named, _)| matches!(snapshots.received.get(named), Some(Some(_))))
+            .map(|(replica, (file, header))| ((replica, file), header))
+            .filter(|((_, file), _)| snapshots.is_usable(*file, self.files))
             .unzip();
         if named.len() <= snapshots.failed_with {
             return None;
         }
-        let Some((genesis, file)) = snapshots.merge(&named, self.cause) else {
-            snapshots.failed_with = named.len();
-            return None;
-        };
-        let successor = Successor {
-            cause: self.cause.clone(),
-            snapshots: headers,
-            genesis,
-        };
-        self.out.files.push(file);
-        snapshots.valid = Some(successor.clone());
-        Some(successor)
+        match snapshots.merge(&named, self.cause, self.files) {
+            Ok(genesis) => {
+                snapshots.valid = Some(Successor {
+                    cause: self.cause.clone(),
+                    snapshots: headers,
+                    genesis,
+                })
+            }
+            Err(MergeError::Unreadable(_)) => {}
+            Err(_) => snapshots.failed_with = named.len(),
+        }
+        snapshots.valid.clone()
     }
 
     fn merge_time(&self) -> Span {
-        Span::from_micros(self.snapshots.limit(0) / BYTES_PER_MICROSECOND)
+        let own = self.snapshots.fetches.get(&self.snapshots.own);
+        let lengths = LISTS.iter().filter_map(|list| length_of(own?, *list));
+        Span::from_micros(lengths.fold(0, u64::saturating_add) / BYTES_PER_MICROSECOND)
     }
 
     /// Repeats the merge once all snapshots have arrived, and stores its result.
@@ -194,23 +221,22 @@ impl Values for Successors<'_> {
         if snapshots.valid.as_ref() == Some(successor) || snapshots.invalid == Some(hash) {
             return snapshots.invalid != Some(hash);
         }
-        let named: Vec<_> = snapshots.named_in(Some(successor)).collect();
-        if !named.iter().all(|it| snapshots.received.contains_key(it)) {
+        let (named, files) = (snapshots.named_in(Some(successor)), self.files);
+        if !named.iter().all(|it| snapshots.is_usable(it.1, files)) {
             return false;
         }
         // Invalid headers could make the transition too large for clients.
         let is_approved = successor.cause.verify(&snapshots.verifier).is_ok();
         let is_well_formed = is_approved && named.len() == successor.snapshots.len();
-        let merged = is_well_formed
-            .then(|| snapshots.merge(&named, &successor.cause))
-            .flatten();
-        let merged = merged.filter(|(genesis, _)| *genesis == successor.genesis);
-        let is_valid = merged.is_some();
-        self.out.files.extend(merged.map(|(_, file)| file));
-        match is_valid {
-            true => snapshots.valid = Some(successor.clone()),
-            false => snapshots.invalid = Some(hash),
+        let merged = is_well_formed.then(|| snapshots.merge(&named, &successor.cause, files));
+        match merged {
+            Some(Ok(genesis)) if genesis == successor.genesis => {
+                snapshots.valid = Some(successor.clone());
+                return true;
+            }
+            Some(Err(MergeError::Unreadable(_))) => {}
+            Some(_) | None => snapshots.invalid = Some(hash),
         }
-        is_valid
+        false
     }
 }

@@ -31,6 +31,7 @@ use crate::message::{ClientBody, ClientRequest, PeerMessage, ReplyBody};
 use crate::time::{Span, Time};
 
 pub use context::DiskState;
+pub use expiries::RemainingTtls;
 pub use kernel::{BadRecord, DecodedRecord, Outgoing, Record, Unreplayable, WalReader};
 pub use options::{Limits, Options};
 pub use outputs::{Event, Outputs, Principal};
@@ -77,6 +78,8 @@ pub enum Input {
     Disk(DiskState),
     /// The disk has grown or shrunk: these are the sizes of a quota and of the store from now on.
     Capacity { quota_bytes: u64, store_bytes: u64 },
+    /// The replica begins to serve, and continues the timers of the previous generation.
+    ResumeTtls(RemainingTtls),
 }
 
 #[derive(Debug)]
@@ -148,6 +151,7 @@ impl Replica {
             Input::Synced(lsn) => self.ctx.kernel.on_synced(lsn),
             Input::Tick => self.on_tick(),
             Input::Behind(span) => self.ctx.backlog.set_behind(span),
+            Input::ResumeTtls(ttls) => self.expiries.resume(&mut self.ctx, ttls),
             Input::Disk(disk) => self.on_disk_state(disk),
             Input::Capacity {
                 quota_bytes,
@@ -232,6 +236,11 @@ impl Replica {
     /// Returns where this peer should continue its stream of decisions. The driver sends it in the answer to the peer's Hello.
     pub fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.streams.expected_next(peer)
+    }
+
+    /// Returns the time that each running TTL had left at the last input, for [`Input::ResumeTtls`].
+    pub fn remaining_ttls(&self) -> RemainingTtls {
+        self.expiries.remaining(self.ctx.now)
     }
 
     fn on_client(&mut self, from: ClientId, message: ClientRequest) {

@@ -10,6 +10,11 @@ use crate::ids::Lsn;
 use crate::time::Time;
 
 impl Replica {
+    /// Returns the records for a [snapshot](crate::reconfiguration::write_snapshot) of the replica, which must have stopped.
+    pub fn live_records(&self) -> impl Iterator<Item = Record> {
+        self.ctx.state().live_records()
+    }
+
     /// Restores a replica from the records of its write-ahead log. All of them must be durable.
     pub fn restore(
         options: Options,

@@ -29,6 +29,7 @@ impl Samples {
                 ChangeRequest::Approve(current, Box::new(self.approved())),
             ),
             ("change.fetch", ChangeRequest::Fetch { file, offset }),
+            ("change.backup", ChangeRequest::Renew(current)),
         ]
     }
 

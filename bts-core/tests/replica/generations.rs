@@ -2,41 +2,38 @@
 
 use bts_core::configuration::Genesis;
 use bts_core::content::{Attributes, NewTuple};
-use bts_core::expiry::Expiry;
+use bts_core::crypto::sign::Kind;
+use bts_core::expiry::{Expiry, Patch};
 use bts_core::generation::Generation;
 use bts_core::hash::FileId;
 use bts_core::invalid::InvalidMessage;
 use bts_core::key;
 use bts_core::message::{ClientBody, PeerMessage, ReplyBody};
-use bts_core::reconfiguration::{InitialState, MergedState, Selection};
-use bts_core::replica::Record;
+use bts_core::reconfiguration::{Cause, InvalidChange, Selection};
+use bts_core::replica::{Input, Outputs, Record};
+use bts_core::time::Span;
+use bts_test_signing::Keys;
 
 use crate::keys::{Version, log_index, unwritten};
-use crate::merge::{merge_logs, merged};
+use crate::merge::{merge_dropping, merged};
 use crate::queries::{State, assert_refused};
 use crate::signed_messages::{Client, Target, jobs, task};
 use crate::support::{ALL, Plan, SECOND, World};
 
 impl World {
-    /// Begins the next generation with this state. Client 1 is connected there.
-    fn begin_next(&mut self, mut state: MergedState, drops: &[Selection]) -> Client {
+    /// Begins the next generation without s3, and without this data. Client 1 is connected there.
+    fn drop_data(&mut self, drops: &[Selection]) -> Client {
+        let merged = merge_dropping(self, (&[0, 1, 2], drops), |i| self.records(i));
+        let mut state = merged.expect("nobody lies");
         let generation = state.forget(&self.keys.verifier, drops);
-        let initial = InitialState::new(&state, self.keys.configuration.signing_context());
-        let keys = self.keys.renewed(Genesis {
-            generation,
-            decisions_root: initial.decisions_root,
-            state: FileId::of(&[]),
-        });
+        let initial = state.initial_state(&self.keys.configuration, generation);
+        let keys = self.keys.renewed(initial.genesis);
         *self = Self::with_keys(Plan::default(), keys, Some((&initial, &[])));
         self.client(1)
     }
 
     fn renew(&mut self) -> Client {
         self.drop_data(&[])
-    }
-
-    fn drop_data(&mut self, drops: &[Selection]) -> Client {
-        self.begin_next(merge_logs(self, &[3]), drops)
     }
 
     fn generation(&self) -> Generation {
@@ -80,6 +77,55 @@ fn generation_r99_keeps_an_outcome_while_it_is_recent_and_then_only_what_is_pres
     assert_eq!(world.state(&client, 0, &present), State::Present);
 }
 
+/// Renews the generation as a process does: the timers pause until the new replicas serve.
+fn renew_with_timers(world: &mut World, pause: Span) {
+    let ttls = ALL.map(|i| {
+        world.step(i, Input::Tick);
+        (i, world.replica(i).remaining_ttls())
+    });
+    world.renew();
+    let (now, out) = (world.now + pause, &mut Outputs::default());
+    world.now = now;
+    for (i, ttls) in ttls {
+        world.replica(i).handle(now, Input::ResumeTtls(ttls), out);
+    }
+}
+
+#[test]
+fn generation_r84_timers_continue_after_renewals_and_the_pauses_do_not_count() {
+    let mut world = World::of_four();
+    let client = world.client(1);
+    let [taken, present] = [1, 2].map(|n| world.out(&client, n, task(n), &ALL).id);
+    let parents = [(3, None), (4, Some(taken.clone())), (5, Some(present))];
+    let ids = parents.map(|(n, parent)| {
+        let attributes = Attributes {
+            expiry: Some(Expiry {
+                ttl_ms: 3_000,
+                written_at_ms: 0,
+                parent: parent.map(Box::new),
+            }),
+            ..Attributes::default()
+        };
+        let id = client.id_in("jobs", n);
+        let entry = client.key.entry_with(id.clone(), task(n), Some(attributes));
+        for i in ALL {
+            world.ask(&client, i, world.target(entry.clone()).write_back());
+        }
+        id
+    });
+    let taken = world.target(client.key.entry_with(taken, task(1), None));
+    world.submit(&client, &client.take(&taken, 0), &ALL);
+    for _ in 0..2 {
+        world.pass(SECOND);
+        renew_with_timers(&mut world, SECOND.times(60));
+    }
+    for (ms, expected) in [(990, [false; 3]), (20, [true, true, false])] {
+        world.pass_ms(ms);
+        let is_removed = |id| world.is_removed(&client, 0, id);
+        assert_eq!(ids.each_ref().map(is_removed), expected);
+    }
+}
+
 #[test]
 fn generation_r98_forgotten_entry_cannot_be_replayed() {
     let (mut world, _, taken) = with_present_and_taken();
@@ -111,7 +157,33 @@ fn generation_r98_forgotten_entry_cannot_be_replayed() {
             world.records(i)
         }
     });
-    assert_eq!(with_lie.expect("one is faulty").present(), 1);
+    assert_eq!(with_lie.expect("one is faulty").present().len(), 1);
+}
+
+#[test]
+fn generation_r910_the_last_one_never_ends() {
+    let last = (1 << 24) - 1;
+    for (number, expected) in [
+        (last - 1, None),
+        (last, Some(InvalidChange::LastGeneration)),
+    ] {
+        let key_floor = 0;
+        let keys = Keys::of_four().renewed(Genesis {
+            generation: Generation { number, key_floor },
+            decisions_root: FileId::of(&[]).hash,
+            state: FileId::of(&[]),
+        });
+        assert_eq!(
+            Generation::of(keys.configuration.generation().first_seq()),
+            number
+        );
+        let wishes = keys
+            .replicas
+            .iter()
+            .map(|it| it.sign(Kind::Renewal, Vec::new()));
+        let renewal = Cause::Renewal(wishes.collect());
+        assert_eq!(renewal.verify(&keys.verifier).err(), expected);
+    }
 }
 
 #[test]
@@ -230,6 +302,39 @@ fn drop_r911_of_a_client_removes_what_it_has_made_permanent() {
     let set = world.submit(&alice, &alice.put(&deleted, 1, None), &ALL);
     world.pass(SECOND);
     world.assert_current(&alice, &set);
+}
+
+/// A claim keeps the access lists of its task, which contain the creator. A patch must not shield other lists from the drop.
+#[test]
+fn drop_r911_of_a_client_spares_only_claims_that_the_creator_can_still_take() {
+    let mut world = World::of_four();
+    let (alice, mallory) = (world.client(1), world.client(2));
+    let (own, both) = (vec![mallory.at.key], vec![alice.at.key, mallory.at.key]);
+    let lists = [(1, &both, &both), (2, &own, &both), (3, &both, &own)];
+    let claims = lists.map(|(n, read, take)| {
+        let attributes = Some(Attributes {
+            read: Some(read.clone()),
+            take: Some(take.clone()),
+            expiry: Some(Expiry {
+                ttl_ms: u64::MAX,
+                written_at_ms: 0,
+                parent: None,
+            }),
+            patch: Some(Box::new(Patch {
+                fields: vec![(0, "late".into())],
+                expiry: None,
+                rank: None,
+            })),
+            ..Attributes::default()
+        });
+        let (target, tuple) = (world.out(&alice, n, task(n), &ALL), task(n));
+        let claim = mallory.take_or_swap(&target, n, Some(NewTuple { tuple, attributes }));
+        world.submit(&mallory, &claim, &ALL)
+    });
+    assert_eq!(world.replica(0).present_contents().count(), 3);
+    world.drop_data(&[Selection::Client(mallory.at.key)]);
+    let present: Vec<_> = world.replica(0).present_contents().collect();
+    assert_eq!(present, claims[..1]);
 }
 
 #[test]

@@ -11,9 +11,9 @@ use bts_core::ids::{TakeHash, TakeNumber, VersionId};
 use bts_core::invalid::InvalidMessage;
 use bts_core::limits::RANGES_PER_RECORD_MAX;
 use bts_core::message::{PeerMessage, ReadMode, ReplyBody};
-use bts_core::reconfiguration::{InitialState, MergedState};
 use bts_core::replica::Record;
 use bts_core::tombstones::CreatorSession;
+use bts_test_signing::archives::Merged;
 use bts_test_signing::statement;
 
 use crate::merge::{merge_logs, merged};
@@ -31,16 +31,14 @@ struct Summary {
 }
 
 impl Summary {
-    fn of(merged: &MergedState) -> Self {
-        let written = merged.written.keys().map(|(id, _)| id);
-        let present = written.chain(&merged.swapped);
+    fn of(merged: &Merged) -> Self {
         let mut taken: Vec<_> = merged
             .takes()
             .map(|(id, t)| (id.clone(), t.hash()))
             .collect();
         taken.sort();
         Self {
-            present: present.cloned().collect(),
+            present: merged.present(),
             taken,
             removed: format!("{:?}", merged.removed),
         }
@@ -48,8 +46,8 @@ impl Summary {
 }
 
 /// Creates the replicas of the next configuration. Those in `empty` begin with an empty log.
-pub(crate) fn next_configuration(world: &World, state: &MergedState, empty: &[u16]) -> World {
-    let initial = InitialState::new(state, world.keys.configuration.signing_context());
+pub(crate) fn next_configuration(world: &World, state: &Merged, empty: &[u16]) -> World {
+    let initial = state.unforgotten(&world.keys.configuration);
     World::with_initial_state(Plan::default(), Some((&initial, empty)))
 }
 
@@ -69,7 +67,7 @@ fn initial_state_c7_gaps_of_one_session_fill_several_records() {
         .map(|ranges| Record::Collected(session.clone(), ranges.to_vec()))
         .collect();
     let merged = merged(&world, &[], |_| records.clone()).expect("nobody lies");
-    let initial = InitialState::new(&merged, world.keys.configuration.signing_context());
+    let initial = merged.unforgotten(&world.keys.configuration);
     let ranges = initial.records.iter().map(|record| match record {
         Record::Collected(_, ranges) => ranges.len(),
         other => panic!("{other:?}"),
@@ -153,7 +151,7 @@ fn initial_state_c7_only_its_own_certificates_are_valid() {
     let inherited = second.decided(0, &swapped).expect("an inherited decision");
     let good = &inherited.certificate;
     assert_eq!(check(good), None);
-    let elsewhere = next_configuration(&world, &MergedState::default(), &[]);
+    let elsewhere = next_configuration(&world, &Merged::default(), &[]);
     let not_inherited = Some(InvalidMessage::NotInherited);
     let there = elsewhere.keys.verifier.certificate(good.clone()).err();
     assert_eq!(there, not_inherited, "another initial state");
@@ -204,7 +202,7 @@ fn initial_state_c7_settled_takes_stay_settled() {
         0 => second.records(0),
         _ => Vec::new(),
     });
-    let settled = faulty.expect("no contradiction").settled;
+    let settled = faulty.expect("no contradiction").settled.clone();
     assert!(settled.is_empty(), "one snapshot does not suffice");
 }
 
@@ -212,15 +210,15 @@ fn initial_state_c7_settled_takes_stay_settled() {
 #[test]
 fn initial_state_depends_only_on_the_merged_state() {
     let (world, _, _, _) = cluster_with_swap();
-    let context = world.keys.configuration.signing_context();
-    let of = |lost: &[u16]| {
-        let state = merge_logs(&world, lost);
-        InitialState::new(&state, context)
-    };
+    let ending = &world.keys.configuration;
+    let of = |lost: &[u16]| merge_logs(&world, lost).unforgotten(ending);
     assert_eq!(of(&[3]), of(&[3]));
     assert_eq!(of(&[3]), of(&[]), "s3 held nothing that others lack");
-    let nothing = InitialState::new(&MergedState::default(), context);
-    assert_ne!(of(&[]).decisions_root, nothing.decisions_root);
+    let nothing = Merged::default().unforgotten(ending);
+    assert_ne!(
+        of(&[]).genesis.decisions_root,
+        nothing.genesis.decisions_root
+    );
     assert_ne!(of(&[]).records, nothing.records);
-    assert_ne!(nothing.decisions_root, Digest([0; 32]));
+    assert_ne!(nothing.genesis.decisions_root, Digest([0; 32]));
 }

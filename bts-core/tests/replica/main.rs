@@ -2,6 +2,7 @@
 //! that it checks.
 
 mod anti_entropy;
+mod archives;
 mod catch_up;
 mod compaction;
 mod counts;

@@ -1,49 +1,72 @@
-//! Tests of merging the snapshots of a configuration that ends: the resulting state of an entry, and which snapshots are
-//! invalid.
+//! Tests of merging the snapshots of a configuration that ends: the resulting state of an entry, and which items do not
+//! count.
 
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Lsn, ReplicaId};
-use bts_core::invalid::InvalidMessage;
+use bts_core::hash::FileId;
+use bts_core::ids::ReplicaId;
 use bts_core::reconfiguration::{
-    InvalidSnapshot, MergeError, MergedState, Snapshot, SnapshotReader, encode_records, merge,
+    Files, List, Manifest, MergeError, Selection, Snapshot, write_snapshot,
 };
 use bts_core::replica::Record;
+use bts_test_signing::archives::{MemoryFiles, Merged};
 use bts_test_signing::statement;
 
 use crate::signed_messages::{Client, Target, task};
 use crate::support::{ALL, World};
 
-/// Returns the snapshot of a replica with these records, which need not be its own.
-pub(crate) fn snapshot(
+/// Merges the snapshots with these manifests.
+pub(crate) fn merge_stored(
     world: &World,
-    replica: u16,
-    records: &[Record],
-) -> Result<Snapshot, InvalidSnapshot> {
-    let file = encode_records(records.iter().cloned());
-    SnapshotReader::new(&world.keys.configuration).read(ReplicaId(replica), &file, false)
+    named: &[(ReplicaId, FileId)],
+    drops: &[Selection],
+    files: &MemoryFiles,
+) -> Result<Merged, MergeError> {
+    let snapshots = Snapshot::read_all(&world.keys.verifier, named, files)?;
+    Merged::of(
+        &world.keys.verifier,
+        &Vec::from_iter(&snapshots),
+        drops,
+        files,
+    )
 }
 
-/// Merges the snapshots of all replicas that are not lost. `records` returns the log of each.
+/// Merges the snapshots of these replicas. `records` returns the log of each, which need not be its own.
+pub(crate) fn merge_dropping(
+    world: &World,
+    (replicas, drops): (&[u16], &[Selection]),
+    records: impl Fn(u16) -> Vec<Record>,
+) -> Result<Merged, MergeError> {
+    let files = MemoryFiles::default();
+    let store = |i: &u16| {
+        let options = world.options[usize::from(*i)].clone();
+        (ReplicaId(*i), files.snapshot_of_log(options, &records(*i)))
+    };
+    merge_stored(
+        world,
+        &Vec::from_iter(replicas.iter().map(store)),
+        drops,
+        &files,
+    )
+}
+
+/// Merges the snapshots of all replicas that are not lost.
 pub(crate) fn merged(
     world: &World,
     lost: &[u16],
     records: impl Fn(u16) -> Vec<Record>,
-) -> Result<MergedState, MergeError> {
-    let all = ALL.into_iter().filter(|i| !lost.contains(i));
-    let snapshots: Vec<_> = all
-        .map(|i| snapshot(world, i, &records(i)).expect("a legal log"))
-        .collect();
-    merge(&world.keys.configuration, &Vec::from_iter(&snapshots))
+) -> Result<Merged, MergeError> {
+    let replicas: Vec<_> = ALL.into_iter().filter(|i| !lost.contains(i)).collect();
+    merge_dropping(world, (&replicas, &[]), records)
 }
 
 /// Merges the true logs of all replicas that are not lost.
-pub(crate) fn merge_logs(world: &World, lost: &[u16]) -> MergedState {
+pub(crate) fn merge_logs(world: &World, lost: &[u16]) -> Merged {
     merged(world, lost, |i| world.records(i)).expect("at most f are missing")
 }
 
 /// Merges the true logs of three replicas with a false one.
-fn with_faulty(world: &World, faulty: u16, lie: &[Record]) -> Result<MergedState, MergeError> {
+fn with_faulty(world: &World, faulty: u16, lie: &[Record]) -> Result<Merged, MergeError> {
     merged(world, &[], |i| match i == faulty {
         true => lie.to_vec(),
         false => world.records(i),
@@ -214,11 +237,7 @@ fn merge_c7_single_removal_report_needs_further_snapshots() {
 #[test]
 fn merge_needs_snapshots_of_enough_different_replicas() {
     let (world, _, _) = World::with_entry(&ALL);
-    let all = ALL.map(|i| snapshot(&world, i, &world.records(i)).expect("legal"));
-    let refused = |of: &[usize]| {
-        let snapshots: Vec<_> = of.iter().map(|i| &all[*i]).collect();
-        merge(&world.keys.configuration, &snapshots).err()
-    };
+    let refused = |of: &[u16]| merge_dropping(&world, (of, &[]), |i| world.records(i)).err();
     assert_eq!(refused(&[3, 0, 1]), None);
     for too_few in [&[0, 1][..], &[0, 1, 1], &[0, 1, 2, 2]] {
         assert_eq!(refused(too_few), Some(MergeError::TooFew));
@@ -245,56 +264,90 @@ fn merge_two_decisions_are_too_many_faults() {
     assert_eq!(result.err(), fault);
 }
 
+/// Merges a snapshot of s0, which `lie` stores, with the true ones of s1 and s2.
+fn with_stored_lie(world: &World, lie: impl Fn(&MemoryFiles) -> FileId) -> Merged {
+    let files = MemoryFiles::default();
+    let of = |i: u16| match i {
+        0 => lie(&files),
+        _ => files.snapshot_of_log(world.options[usize::from(i)].clone(), &world.records(i)),
+    };
+    let named = [0, 1, 2].map(|i| (ReplicaId(i), of(i)));
+    merge_stored(world, &named, &[], &files).expect("one is faulty")
+}
+
 #[test]
-fn merge_snapshot_that_is_cut_off_is_invalid() {
-    let (world, _, _) = World::with_entry(&ALL);
-    let file = encode_records(world.records(0));
-    for length in 1..file.len() {
-        let mut reader = SnapshotReader::new(&world.keys.configuration);
-        let read = reader.read(ReplicaId(0), &file[..length], false);
-        assert!(matches!(read, Err(InvalidSnapshot::Undecodable(..))));
+fn merge_ignores_an_item_that_is_cut_off() {
+    let (world, client, _) = World::with_entry(&ALL);
+    let (whole, entry) = (MemoryFiles::default(), client.entry(5, task(5)));
+    let manifest = write_snapshot([Record::Entry(entry, None)], &whole);
+    let chunk = Manifest::read(manifest, &whole).map(|it| it.all().next());
+    let chunk = whole.read(chunk.expect("stored").expect("one chunk"));
+    let chunk = chunk.expect("stored");
+    for length in 0..=chunk.len() {
+        let merged = with_stored_lie(&world, |files| {
+            let cut = FileId::of(&chunk[..length]);
+            let named = bts_core::codec::encode(&(List::Entries, cut));
+            let manifest = [&(named.len() as u32).to_be_bytes()[..], &named].concat();
+            files.write(cut, &chunk[..length]);
+            files.write(FileId::of(&manifest), &manifest);
+            FileId::of(&manifest)
+        });
+        assert_eq!(merged.written.len(), 1 + usize::from(length == chunk.len()));
     }
 }
 
-/// A faulty replica can leave out records, or report that it has collected entries. All other false records are detected.
+/// A faulty replica can leave out records, or report that it has collected entries. All other false records are ignored.
 #[test]
-fn merge_forged_records_are_detected() {
+fn merge_forged_records_are_ignored() {
     let (world, client, target) = World::with_entry(&ALL);
-    let take = client.take(&target, 1);
-    let other = client.take(&target, 2);
-    let value = world.hash(&take);
-    let stmt = statement(&target.id, 0, value);
+    let (take, other) = (client.take(&target, 1), client.take(&target, 2));
+    let stmt = statement(&target.id, 0, world.hash(&take));
     let record = |kind, by: &[u16], take: &SignedBytes| {
         let certificate = world.keys.certificate(kind, &stmt, by.to_vec());
         Record::CommitVote(certificate, take.clone())
     };
-    let forged = |record: Record| match snapshot(&world, 0, &[record]) {
-        Err(InvalidSnapshot::Forged(Lsn(1), forgery)) => forgery,
-        other => panic!("{other:?}"),
+    let counts = |record: Record| {
+        let merged = with_stored_lie(&world, |files| write_snapshot([record.clone()], files));
+        merged.written != [target.id.clone()]
     };
-    let prepared = |take| record(VoteKind::First, &[0, 1, 2], take);
-    assert!(snapshot(&world, 0, &[prepared(&take)]).is_ok());
-    assert_eq!(forged(prepared(&other)), InvalidMessage::TakeMismatch);
-    let few = record(VoteKind::First, &[0, 1], &take);
-    assert_eq!(forged(few), InvalidMessage::TooFewVotes(2));
-    let commits = record(VoteKind::Commit, &[0, 1, 2], &take);
-    assert_eq!(forged(commits), InvalidMessage::NotPrepared);
+    assert!(counts(record(VoteKind::First, &[0, 1, 2], &take)));
+    assert!(!counts(record(VoteKind::First, &[0, 1, 2], &other)));
+    assert!(!counts(record(VoteKind::First, &[0, 1], &take)));
+    assert!(!counts(record(VoteKind::Commit, &[0, 1, 2], &take)));
     let mut decision = world.decision(&take);
+    assert!(counts(Record::Decided(decision.clone())));
     decision.certificate.votes.pop();
-    let few = forged(Record::Decided(decision));
-    assert_eq!(few, InvalidMessage::TooFewVotes(2));
+    assert!(!counts(Record::Decided(decision)));
+    let mut decision = world.decision(&take);
+    decision.take.signature.of_root[0] ^= 1;
+    assert!(!counts(Record::Decided(decision)));
     let mut entry = client.entry(5, task(5));
-    entry.payload[40] ^= 1;
-    assert_eq!(
-        forged(Record::Entry(entry, None)),
-        InvalidMessage::BadSignature(client.at.key)
-    );
-    let twice = [Record::FirstVote(take), Record::FirstVote(other)];
-    let result = snapshot(&world, 0, &twice);
-    assert!(matches!(
-        result,
-        Err(InvalidSnapshot::Contradicts(Lsn(2), _))
-    ));
+    assert!(counts(Record::Entry(entry.clone(), None)));
+    entry.signature.of_root[0] ^= 1;
+    assert!(!counts(Record::Entry(entry, None)));
+}
+
+/// A faulty replica repeats entries, lists them backwards, and spoils their signatures. Each is merged once, with a valid signature.
+#[test]
+fn merge_keeps_each_entry_once_whatever_a_liar_lists() {
+    let (mut world, client) = World::with_client(&ALL);
+    for number in 1..=3 {
+        world.out(&client, number, task(number), &[0, 1, 3]);
+    }
+    let (log, ending) = (world.records(1), &world.keys.configuration);
+    let mut spoiled = log.clone();
+    for record in &mut spoiled {
+        if let Record::Entry(entry, _) = record {
+            entry.signature.of_root[0] ^= 1;
+        }
+    }
+    let truth = with_stored_lie(&world, |files| write_snapshot([], files));
+    assert_eq!(truth.written.len(), 3);
+    let backwards = log.iter().rev().cloned().collect();
+    for lie in [spoiled, backwards, [log.clone(), log].concat()] {
+        let merged = with_stored_lie(&world, |files| write_snapshot(lie.clone(), files));
+        assert_eq!(merged.unforgotten(ending), truth.unforgotten(ending));
+    }
 }
 
 /// s0 has collected the decision that Alice won, and dropped its vote. s3 has voted for Bob, and s2 claims so too. Without

@@ -1,13 +1,13 @@
 //! Merges the snapshots of random histories. No entry may be lost or present twice, even if one replica lies.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bts_core::ids::{Seq, VersionId};
-use bts_core::reconfiguration::{InvalidSnapshot, MergedState};
 use bts_core::replica::Record;
 use bts_core::tombstones::CreatorSession;
+use bts_test_signing::archives::Merged;
 
-use crate::merge::{merge_logs, merged, snapshot};
+use crate::merge::{merge_logs, merged};
 use crate::queries::statement_of;
 use crate::random_history::{Facts, RandomHistory, Rng};
 use crate::support::World;
@@ -26,7 +26,7 @@ fn lie(world: &World, faulty: u16, rng: &mut Rng) -> Vec<Record> {
     if rng.below(2) == 0 {
         lie.extend(all.iter().filter_map(|record| removed(world, record, rng)));
     }
-    without_invalid_records(world, faulty, lie)
+    lie
 }
 
 /// Sometimes returns a false report that the entry of this record, or all entries of its session, were removed.
@@ -50,21 +50,8 @@ fn removed(world: &World, record: &Record, rng: &mut Rng) -> Option<Record> {
     Some(Record::Collected(session, vec![range]))
 }
 
-/// Removes the records that no replica can have logged.
-fn without_invalid_records(world: &World, faulty: u16, mut lie: Vec<Record>) -> Vec<Record> {
-    loop {
-        let bad = match snapshot(world, faulty, &lie) {
-            Ok(_) => return lie,
-            Err(InvalidSnapshot::Forged(lsn, _) | InvalidSnapshot::Contradicts(lsn, _)) => lsn,
-            Err(other) => panic!("{other}"),
-        };
-        lie.remove(bad.0 as usize - 1);
-    }
-}
-
-fn present_version(merged: &MergedState, id: &VersionId) -> Option<u64> {
-    let written = merged.written.keys().map(|(id, _)| id);
-    let all: BTreeSet<_> = written.chain(&merged.swapped).collect();
+fn present_version(merged: &Merged, id: &VersionId) -> Option<u64> {
+    let all = merged.present();
     let mut versions = all.range(id.at(0)..=id.at(u64::MAX));
     let version = versions.next().map(|id| id.version());
     assert!(versions.next().is_none(), "{id} is present twice");
@@ -72,7 +59,7 @@ fn present_version(merged: &MergedState, id: &VersionId) -> Option<u64> {
 }
 
 /// Asserts that no entry is lost or present twice.
-fn check_state(facts: &Facts, merged: &MergedState, case: &str) {
+fn check_state(facts: &Facts, merged: &Merged, case: &str) {
     let takes: BTreeMap<_, _> = merged.takes().collect();
     // The first version that is not known to be taken; `None` if the entry has ended.
     let next_of = |id: &VersionId| {
@@ -155,7 +142,7 @@ struct Coverage {
 }
 
 impl Coverage {
-    fn note(&mut self, merged: &MergedState) {
+    fn note(&mut self, merged: &Merged) {
         self.present += merged.written.len();
         self.swapped += merged.swapped.len();
         self.decided += merged.decided.len();

@@ -2,14 +2,17 @@
 
 use std::convert::Infallible;
 
+use bts_core::codec;
 use bts_core::configuration::{Policy, ReplicaInfo};
 use bts_core::hash::{Digest, FileId};
 use bts_core::limits::SIGNED_CHANGE_BYTES_MAX;
 use bts_core::reconfiguration::{
-    Action, Ballots, Cause, ChangeReply, ChangeRequest, Condition, ConfigurationChange, Input,
-    Outputs, Reconfigurer, SignedChange, StoppedStatus, Stored, sign_snapshot,
+    Action, Ballots, Cause, ChangeReply, ChangeRequest, Condition, ConfigurationChange, Files,
+    Input, List, Outputs, Reconfigurer, SignedChange, StoppedStatus, Stored, sign_snapshot,
+    write_snapshot,
 };
 use bts_core::time::{Span, Time};
+use bts_test_signing::archives::MemoryFiles;
 use bts_test_signing::{CLUSTER, Keys, key, public};
 
 const OPERATOR: u8 = 100;
@@ -18,6 +21,7 @@ const OPERATOR: u8 = 100;
 struct Fixture {
     keys: Keys,
     machine: Reconfigurer,
+    files: MemoryFiles,
     change: SignedChange,
     now: Time,
 }
@@ -35,11 +39,15 @@ impl Fixture {
             key: keys.key(0),
         };
         let change = ConfigurationChange::new(&keys.configuration, vec![replica], 0, policy);
-        let machine = Reconfigurer::new(key(0), keys.configuration.clone(), Stored::default());
+        let machine = Reconfigurer::new(
+            key(0),
+            keys.configuration.clone(),
+            Stored::default(),
+            snapshot_limit,
+        );
         Self {
-            machine: machine
-                .expect("no transitions")
-                .with_snapshot_limit(snapshot_limit),
+            machine: machine.expect("no transitions"),
+            files: MemoryFiles::default(),
             change: change.approve(&keys.client(OPERATOR)),
             keys,
             now: Time::ZERO,
@@ -49,7 +57,7 @@ impl Fixture {
     fn stopped(snapshot_limit: u64) -> Self {
         let mut fixture = Self::serving(snapshot_limit);
         assert!(fixture.approve().contains(&Action::Stop));
-        fixture.handle(Input::Stopped(Vec::new()));
+        fixture.handle(Input::Stopped(write_snapshot([], &fixture.files)));
         fixture
     }
 
@@ -61,14 +69,21 @@ impl Fixture {
         self.handle(Input::Request(self.keys.key(1), request))
     }
 
-    /// Lets a peer announce a snapshot of this length, and then a second pass. Returns the next request to this peer.
-    fn announce(&mut self, peer: u16, length: u64) -> Option<ChangeRequest> {
-        let hash = Digest([7; 32]);
+    /// Lets a peer announce a snapshot whose manifest has arrived, and then a second pass. Returns the next request to this peer.
+    fn announce(&mut self, peer: u16, list: List, chunks: &[u64]) -> Option<ChangeRequest> {
+        let mut manifest = Vec::new();
+        for length in chunks.iter().copied() {
+            let hash = Digest([peer as u8; 32]);
+            let item = codec::encode(&(list, FileId { hash, length }));
+            manifest.extend((item.len() as u32).to_be_bytes());
+            manifest.extend(item);
+        }
+        self.files.write(FileId::of(&manifest), &manifest);
         let status = StoppedStatus {
             cause: Cause::Change(self.change.clone()),
             snapshot: sign_snapshot(
                 &self.keys.replicas[usize::from(peer)],
-                FileId { hash, length },
+                FileId::of(&manifest),
             ),
             ballots: Ballots::default(),
         };
@@ -87,7 +102,7 @@ impl Fixture {
 
     fn handle(&mut self, input: Input) -> Vec<Action> {
         let mut out = Outputs::default();
-        self.machine.handle(self.now, input, &mut out);
+        self.machine.handle(self.now, input, &self.files, &mut out);
         let Ok(actions) = out.persist(|_| Ok::<_, Infallible>(()));
         actions
     }
@@ -99,17 +114,29 @@ fn reconfigurer_fetches_a_large_snapshot_only_if_a_correct_replica_has_one() {
     // The limit of the replica's own store does not matter if `f + 1` peers announce such a snapshot. Otherwise the cluster could
     // never start again.
     let mut fixture = Fixture::stopped(1 << 20);
-    assert!(is_fetch(fixture.announce(1, 1000)));
-    assert!(!is_fetch(fixture.announce(3, 1 << 30)));
-    assert!(is_fetch(fixture.announce(2, 1 << 30)));
+    let large = [1 << 20; 1024];
+    assert!(is_fetch(fixture.announce(1, List::Entries, &[1000])));
+    assert!(!is_fetch(fixture.announce(3, List::Entries, &large)));
+    assert!(is_fetch(fixture.announce(2, List::Entries, &large)));
+    // Neither another list, nor one long chunk, nor many short ones get around the limit.
+    for (list, chunks) in [
+        (List::Notes, &large[..]),
+        (List::Entries, &[1 << 30]),
+        (List::Entries, &[1; 30_000]),
+    ] {
+        let mut fixture = Fixture::stopped(1 << 20);
+        fixture.announce(1, List::Entries, &large);
+        assert!(is_fetch(fixture.announce(2, List::Entries, &large)));
+        assert!(!is_fetch(fixture.announce(3, list, chunks)), "{list:?}");
+    }
 }
 
 #[test]
 fn reconfigurer_stops_polling_a_peer_whose_status_is_too_large() {
     let mut fixture = Fixture::stopped(u64::MAX);
-    assert!(fixture.announce(1, 0).is_some());
+    assert!(fixture.announce(1, List::Notes, &[]).is_some());
     fixture.change.change.replicas[0].name = "x".repeat(SIGNED_CHANGE_BYTES_MAX);
-    assert_eq!(fixture.announce(1, 0), None);
+    assert_eq!(fixture.announce(1, List::Notes, &[]), None);
 }
 
 /// A8: the snapshot of a replica that has lost records would be a lie. Lack of capacity only causes a warning.
@@ -120,7 +147,7 @@ fn reconfigurer_a8_of_a_replica_without_its_records_does_not_stop() {
         fixture.handle(Input::Condition(Condition {
             has_lost_records,
             lacks_capacity: true,
-            wants_renewal: false,
+            ..Condition::default()
         }));
         let status = ChangeRequest::Status(fixture.keys.configuration.id());
         let warning = Action::Reply(ChangeReply::Serving {
@@ -130,5 +157,25 @@ fn reconfigurer_a8_of_a_replica_without_its_records_does_not_stop() {
         let actions = fixture.handle(Input::Request(fixture.keys.key(1), status));
         assert_eq!(actions.contains(&warning), !has_lost_records);
         assert_eq!(fixture.approve().contains(&Action::Stop), !has_lost_records);
+    }
+}
+
+/// A backup bypasses access lists, and stops the cluster for a moment.
+#[test]
+fn reconfigurer_r912_renews_and_shows_files_only_for_operators() {
+    for (seed, is_operator) in [(OPERATOR, true), (50, false)] {
+        let (mut fixture, from) = (Fixture::serving(u64::MAX), public(&key(seed)));
+        let (file, offset) = (Digest([1; 32]), 0);
+        let part = fixture.handle(Input::Request(from, ChangeRequest::Fetch { file, offset }));
+        assert_eq!(part == [Action::ReplyPart { file, offset }], is_operator);
+        let renew = ChangeRequest::Renew(fixture.keys.configuration.id());
+        fixture.handle(Input::Request(from, renew));
+        for allows_renewal in [false, true] {
+            let wishes = fixture.handle(Input::Condition(Condition {
+                allows_renewal,
+                ..Condition::default()
+            }));
+            assert_eq!(!wishes.is_empty(), is_operator && allows_renewal);
+        }
     }
 }

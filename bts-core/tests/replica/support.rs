@@ -11,11 +11,11 @@ use bts_core::ids::{
     ClientId, ContentHash, Lsn, ReplicaId, RequestId, Session, TakeHash, TakeNumber,
 };
 use bts_core::message::{ClientBody, ClientRequest, PeerMessage, ReplyBody};
-use bts_core::reconfiguration::InitialState;
 use bts_core::replica::{Event, Input, Limits, Options, Outgoing, Outputs, Record, Replica};
 use bts_core::time::{Span, Time};
 use bts_core::tuple::Tuple;
 use bts_core::verified::Verified;
+use bts_test_signing::archives::InitialState;
 use bts_test_signing::{CLUSTER, Keys, statement};
 
 use crate::signed_messages::{Client, Target};
@@ -45,7 +45,7 @@ pub(crate) struct World {
     pub(crate) logged: Vec<u64>,
     /// The log of each replica, and how many of its records are durable.
     disks: Vec<(Vec<(Lsn, Record)>, usize)>,
-    options: Vec<Options>,
+    pub(crate) options: Vec<Options>,
     /// Replicas whose disk is slow: their records become durable only when the test calls `sync`.
     pub(crate) slow: BTreeSet<u16>,
     /// One-way links that lose everything.
@@ -100,7 +100,7 @@ impl World {
     /// Creates a cluster whose real replicas begin with an initial state. The replicas listed with it begin with an empty log.
     pub(crate) fn with_initial_state(plan: Plan, initial: Option<(&InitialState, &[u16])>) -> Self {
         let number = if initial.is_some() { 2 } else { 1 };
-        let root = initial.map(|(state, _)| state.decisions_root);
+        let root = initial.map(|(state, _)| state.genesis.decisions_root);
         let seeds = 1..1 + plan.n as u8;
         let keys = Keys::of(
             seeds,

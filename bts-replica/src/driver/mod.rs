@@ -18,7 +18,7 @@ use bts_core::codec;
 use bts_core::ids::{ClientId, PublicKey, ReplicaId};
 use bts_core::message::PeerMessage;
 use bts_core::peer_wals::WalVerdict;
-use bts_core::replica::{Event, Input, Outgoing, Outputs, Principal, Unreplayable};
+use bts_core::replica::{Event, Input, Outgoing, Outputs, Principal, RemainingTtls, Unreplayable};
 use bts_core::supervisor::{Action, Supervisor};
 use bts_core::time::{Span, Time};
 use bts_link::SendError;
@@ -28,12 +28,12 @@ use crate::event_log::EventKind;
 use crate::handshake::WalPositions;
 use crate::monitor::Monitor;
 use crate::shared::{Arrival, Connection, ConnectionId, PositionsRequest, Shared, WAL_REJECTED};
-use crate::state_machine::{Start, StateMachine};
+use crate::state_machine::{MachineFactory, Start, StateMachine};
 use crate::store::StoreError;
 use crate::writer::Writer;
 
 use observing::Observations;
-pub(crate) use storing::{MachineFactory, Opened};
+pub(crate) use storing::Opened;
 
 /// After handling inputs for this long, the driver sends their outputs before it handles more.
 const HANDLING_TIME_MAX: Duration = Duration::from_millis(2);
@@ -64,6 +64,8 @@ pub(crate) struct Driver<M, F> {
     /// Bytes of answers that were queued since the queue limits were checked.
     unchecked_bytes: usize,
     observed: Observations,
+    /// The timers of the previous generation. They pause until the replica serves, because clients cannot renew leases before.
+    pub(crate) paused_ttls: Option<RemainingTtls>,
 }
 
 impl<M: StateMachine, F> Driver<M, F>
@@ -95,6 +97,7 @@ where
             clients: BTreeMap::new(),
             peers: BTreeMap::new(),
             unchecked_bytes: 0,
+            paused_ttls: None,
             shared,
         })
     }
@@ -319,6 +322,9 @@ where
                         "enough peers have accepted the write-ahead log: this replica starts to vote and to serve clients"
                     );
                     self.shared.wal_verdict.send_replace(WalVerdict::Accepted);
+                    if let Some(ttls) = self.paused_ttls.take() {
+                        self.supervisor.on_input(Input::ResumeTtls(ttls));
+                    }
                 }
                 Action::Refuse => {
                     tracing::error!(

@@ -1,10 +1,10 @@
 //! Runs the supervisor's jobs on the store, and restores the machine from the store.
 
-use bts_core::ids::{Incarnation, Lsn};
+use bts_core::ids::Incarnation;
 use bts_core::peer_wals::Peers;
-use bts_core::replica::{Options, Outputs, Unreplayable};
+use bts_core::replica::{Outputs, Unreplayable};
 use bts_core::supervisor::Job;
-use bts_core::time::{Span, Time};
+use bts_core::time::Span;
 use tokio::time::Instant;
 
 use super::Driver;
@@ -24,52 +24,6 @@ pub(crate) struct Opened {
     pub(crate) peers: Peers,
     /// Whether enough peers have accepted the write-ahead log in an earlier run.
     pub(crate) is_accepted: bool,
-}
-
-/// Creates the state machine from the write-ahead log, at the start and after the disk was full.
-pub(crate) struct MachineFactory<F> {
-    pub(crate) options: Options,
-    /// Creates a machine from its records.
-    pub(crate) make: F,
-}
-
-impl<F> MachineFactory<F> {
-    /// Restores the machine from the store. Returns it with the number of its last record.
-    pub(super) fn make<M>(
-        &mut self,
-        store: &mut dyn Store,
-        now: Time,
-        out: &mut Outputs,
-    ) -> Result<(M, Lsn), StoreError>
-    where
-        F: FnMut(Start<'_>) -> Result<M, Unreplayable>,
-    {
-        let Self { options, make } = self;
-        // Absence checks are lost in a restart. A new run number ensures that an earlier check is not mistaken for a new one.
-        options.run = rand::random();
-        let (mut made, mut last) = (None, Lsn(0));
-        let began = Instant::now();
-        let count = store.replay(&mut |log| {
-            let mut log = log.inspect(|(lsn, _)| last = *lsn);
-            made = Some(make(Start {
-                options: options.clone(),
-                now,
-                log: &mut log,
-                out: &mut *out,
-            }));
-        })?;
-        if count > 0 {
-            tracing::info!(
-                "replayed {count} records of the write-ahead log in {:.1?}",
-                began.elapsed()
-            );
-        }
-        match made {
-            Some(Ok(machine)) => Ok((machine, last)),
-            Some(Err(why)) => Err(store.unreplayable(why)),
-            None => unreachable!("`replay` calls its argument"),
-        }
-    }
 }
 
 impl<M: StateMachine, F> Driver<M, F>
@@ -135,17 +89,17 @@ where
         Ok(())
     }
 
-    /// Writes the remaining records, and closes the store.
-    pub(crate) async fn close(mut self) -> Result<(), StoreError> {
+    /// Writes the remaining records, and closes the store. Returns the stopped machine.
+    pub(crate) async fn close(mut self) -> Result<M, StoreError> {
         self.start_job();
         while self.supervisor.is_busy() {
             let done = self.writer.done().await;
             self.on_done(done)?;
             self.start_job();
         }
-        match self.writer.end().await {
-            Some(store) => store.close(),
-            None => Ok(()),
+        if let Some(store) = self.writer.end().await {
+            store.close()?;
         }
+        Ok(self.machine)
     }
 }

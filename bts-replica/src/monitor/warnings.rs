@@ -9,6 +9,7 @@ use bts_core::replica::DiskState;
 use super::status::{Phase, Status};
 use crate::host::Host;
 use crate::session_registry::ClientWarning;
+use crate::store::Sizes;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Warning {
@@ -75,8 +76,8 @@ pub(super) fn of(status: &Status, host: &Host, with_names: bool) -> Vec<(Warning
         let text = "little disk space, or few inodes, are left for new tuples: take some, free up disk space, or raise `store_bytes`";
         warn(Warning::DiskFilling, text);
     }
-    if host.is_outgrowing_changes {
-        let text = "the store is too large for a change of the cluster, or soon will be: take tuples, or add memory and disk space";
+    if host.sizes.is_some_and(Sizes::lacks_room_for_change) {
+        let text = "other programs have left too little disk space for a change of the cluster or a renewal: free up disk space";
         warn(Warning::TooLargeForChange, text);
     }
     let policy = configuration.policy();

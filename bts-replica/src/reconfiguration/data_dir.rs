@@ -3,22 +3,30 @@
 //! | path | content |
 //! |---|---|
 //! | (the directory itself) | the store of generation 0 |
-//! | `generation-N` | the store of generation N. Its name ends in `.new` until it is complete |
-//! | `changes` | the transitions, and the files of the last reconfiguration |
+//! | `generation-N` | the store of generation N. Its name is `generation.new` until it is complete |
+//! | `changes` | the transitions, and the archives of the last reconfiguration |
 
+use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use bts_core::codec;
+use bts_core::configuration::Configuration;
 use bts_core::hash::{Digest, FileId};
 use bts_core::ids::Lsn;
 use bts_core::reconfiguration::{
-    FileName, FileOp, PART_BYTES, Stored, decode_records, encode_records,
+    FileName, FileOp, Files, PART_BYTES, Stored, Unreadable, read_initial_state, write_snapshot,
 };
+use bts_core::replica::Replica;
 use bts_core::supervisor::WriteBatch;
 
-use crate::store::{DiskStore, Store, StoreError, StoreIdentity, delete_files, io_error, sync_dir};
+use crate::store::{
+    DiskStore, LockedDir, Store, StoreError, StoreIdentity, StoreLimit, delete_files, io_error,
+    sync_dir,
+};
 
 /// An initial state is written to the store in batches of about this many bytes.
 const BATCH_BYTES: usize = 1 << 20;
@@ -26,6 +34,56 @@ const STORE_PREFIX: &str = "generation-";
 
 #[derive(Clone, Debug)]
 pub(crate) struct DataDir(pub(crate) PathBuf);
+
+/// An access to the disk that may be repeated.
+pub(super) type Access<'a> = &'a dyn Fn() -> Result<(), StoreError>;
+
+/// The archives in a data directory.
+pub(super) struct Archives<'a> {
+    pub(super) dir: &'a DataDir,
+    /// Runs each write, and deals with its failure.
+    pub(super) attempt: &'a dyn Fn(Access<'_>),
+}
+
+impl Files for Archives<'_> {
+    fn has(&self, file: FileId) -> bool {
+        let found = fs::metadata(self.dir.path(FileName::Records(file.hash)));
+        found.is_ok_and(|it| it.len() == file.length)
+    }
+
+    fn read(&self, file: FileId) -> Result<Vec<u8>, Unreadable> {
+        let path = self.dir.path(FileName::Records(file.hash));
+        // A faulty replica may name a stored file with a wrong length.
+        let bytes = self.has(file).then(|| fs::read(&path));
+        match bytes.ok_or(Unreadable(file))? {
+            Ok(bytes) if FileId::of(&bytes) == file => return Ok(bytes),
+            // Other errors, such as too many open files, may pass. This may be the only copy.
+            Err(error) if !is_damage(&error) => {
+                tracing::error!("cannot read {}: {error}", path.display())
+            }
+            Ok(_) | Err(_) => {
+                tracing::error!("{} is damaged, and is deleted", path.display());
+                (self.attempt)(&|| {
+                    self.dir
+                        .apply(&FileOp::Delete(FileName::Records(file.hash)))
+                });
+            }
+        }
+        Err(Unreadable(file))
+    }
+
+    fn write(&self, file: FileId, bytes: &[u8]) {
+        let name = FileName::Records(file.hash);
+        let path = self.dir.path(name);
+        if !fs::read(&path).is_ok_and(|stored| stored == bytes) {
+            (self.attempt)(&|| {
+                self.dir
+                    .write(name, bytes)
+                    .map_err(io_error(&path, "write"))
+            });
+        }
+    }
+}
 
 impl DataDir {
     /// Returns the directory of a generation's store.
@@ -40,6 +98,13 @@ impl DataDir {
     pub(crate) fn newest_store(&self) -> Result<u64, StoreError> {
         let numbers = numbers_in(&self.0, STORE_PREFIX)?;
         Ok(numbers.last().copied().unwrap_or(0))
+    }
+
+    /// Returns the limit of a store here, given the setting `store_bytes`.
+    pub(crate) fn store_limit(&self, bytes: Option<u64>) -> StoreLimit {
+        let files = fs::read_dir(self.changes()).into_iter().flatten().flatten();
+        let archived = files.flat_map(|it| it.metadata()).map(|it| it.len()).sum();
+        StoreLimit { bytes, archived }
     }
 
     /// Reads the state from which the reconfigurer starts.
@@ -69,10 +134,11 @@ impl DataDir {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
                 deleted => deleted.map_err(io_error(&self.path(*name), "delete")),
             },
-            FileOp::KeepOnly(hash) => {
-                let kept = FileName::Records(*hash).to_string();
+            FileOp::KeepOnly(hashes) => {
+                let name = |hash: &Digest| FileName::Records(*hash).to_string();
+                let kept: BTreeSet<_> = hashes.iter().map(name).collect();
                 let names = names_in(&self.changes())?.into_iter();
-                for name in names.filter(|name| name.starts_with("records-") && *name != kept) {
+                for name in names.filter(|it| it.starts_with("records-") && !kept.contains(it)) {
                     let path = self.changes().join(name);
                     fs::remove_file(&path).map_err(io_error(&path, "delete"))?;
                 }
@@ -81,7 +147,7 @@ impl DataDir {
         }
     }
 
-    /// Returns a part of a snapshot or of an initial state, or no bytes if the file cannot be read.
+    /// Returns a part of a manifest or of a chunk, or no bytes if the file cannot be read.
     pub(super) fn part(&self, file: Digest, offset: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
         let read = File::open(self.path(FileName::Records(file))).and_then(|mut file| {
@@ -91,39 +157,46 @@ impl DataDir {
         read.map(|_| bytes).unwrap_or_default()
     }
 
-    /// Encodes all records of a closed store as a snapshot.
-    pub(super) fn snapshot(
-        &self,
-        number: u64,
-        owner: &StoreIdentity,
-    ) -> Result<Vec<u8>, StoreError> {
-        let (mut store, _) = DiskStore::open(&self.store(number), owner)?;
-        let mut file = Vec::new();
-        store.replay(&mut |log| file = encode_records(log.map(|(_, record)| record)))?;
-        store.close()?;
-        Ok(file)
+    /// Stores the snapshot of a stopped replica.
+    pub(crate) fn snapshot(&self, replica: &Replica) -> Result<FileId, StoreError> {
+        self.with_archives(|files| Ok(write_snapshot(replica.live_records(), files)))
     }
 
-    /// Creates the store of a configuration from its initial state, and deletes the older stores.
-    pub(super) fn create_store(
+    /// Creates the store of a configuration from its initial state. Deletes the older stores first, to make room: their
+    /// configurations have ended.
+    pub(crate) fn create_store(
         &self,
-        number: u64,
+        configuration: &Arc<Configuration>,
         owner: &StoreIdentity,
-        state: &[u8],
     ) -> Result<(), StoreError> {
-        let (dir, new) = (self.store(number), self.store(number).with_extension("new"));
-        if !dir.exists() {
-            remove_dir(&new)?;
-            fill(&new, owner, state)?;
-            fs::rename(new, &dir).map_err(io_error(&dir, "create"))?;
-        }
-        sync_dir(&self.0).map_err(io_error(&dir, "create"))?;
+        let number = configuration.generation().number;
         for older in numbers_in(&self.0, STORE_PREFIX)? {
             if older < number {
                 remove_dir(&self.store(older))?;
             }
         }
-        delete_files(&self.0).map_err(io_error(&self.0, "delete the first store"))
+        delete_files(&self.0).map_err(io_error(&self.0, "delete the first store"))?;
+        let (dir, new) = (self.store(number), self.0.join("generation.new"));
+        if !dir.exists() {
+            remove_dir(&new)?;
+            self.with_archives(|files| fill(&new, owner, configuration, files))?;
+            fs::rename(new, &dir).map_err(io_error(&dir, "create"))?;
+        }
+        sync_dir(&self.0).map_err(io_error(&dir, "create"))
+    }
+
+    /// Runs a job on the archives. Fails if one of its writes fails.
+    fn with_archives<T>(
+        &self,
+        job: impl FnOnce(&dyn Files) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let written = RefCell::new(Ok(()));
+        let attempt = &|access: Access<'_>| {
+            let so_far = written.replace(Ok(()));
+            *written.borrow_mut() = so_far.and_then(|()| access());
+        };
+        let done = job(&Archives { dir: self, attempt });
+        written.into_inner().and(done)
     }
 
     fn write(&self, name: FileName, bytes: &[u8]) -> io::Result<()> {
@@ -134,7 +207,7 @@ impl DataDir {
         let new = self.changes().join("unfinished");
         let mut file = File::create(&new)?;
         file.write_all(bytes)?;
-        // Snapshots and initial states need no checksum at the end, because their file names contain their hash.
+        // Manifests and chunks need no checksum at the end, because their file names contain their hash.
         if !matches!(name, FileName::Records(_)) {
             file.write_all(&FileId::of(bytes).hash.0)?;
         }
@@ -163,21 +236,54 @@ impl DataDir {
     }
 }
 
-/// Creates a store with these records.
-fn fill(dir: &Path, owner: &StoreIdentity, state: &[u8]) -> Result<(), StoreError> {
+/// Creates a data directory with the archives that `fill` writes. A replica that starts with it has them, and passes them on to
+/// its peers. Fails if the directory exists and is not empty.
+pub fn create_data_dir<T>(
+    path: &Path,
+    fill: impl FnOnce(&dyn Files) -> T,
+) -> Result<T, StoreError> {
+    if !names_in(path)?.is_empty() {
+        let why = "it is not empty: move it away, or name another directory";
+        return Err(StoreError::Other(format!("{}: {why}", path.display())));
+    }
+    let _lock = LockedDir::for_process(path)?;
+    DataDir(path.to_owned()).with_archives(|files| Ok(fill(files)))
+}
+
+/// Creates a store with the initial state of a configuration.
+fn fill(
+    dir: &Path,
+    owner: &StoreIdentity,
+    configuration: &Arc<Configuration>,
+    files: &dyn Files,
+) -> Result<(), StoreError> {
     let (mut store, _) = DiskStore::open(dir, owner)?;
     store.replay(&mut |log| log.for_each(drop))?;
-    let mut batch = WriteBatch::default();
-    for (lsn, record) in (1..).map(Lsn).zip(decode_records(state)) {
-        let (record, bytes) = record.map_err(|error| StoreError::Other(error.to_string()))?;
-        batch.records.push((lsn, record));
-        batch.bytes += bytes.len();
-        if batch.bytes >= BATCH_BYTES {
-            store.write(std::mem::take(&mut batch))?;
+    let (mut batch, mut last) = (WriteBatch::default(), 0);
+    read_initial_state(configuration, files, |record| {
+        last += 1;
+        batch.bytes += codec::encoded_len(&record);
+        batch.records.push((Lsn(last), record));
+        match batch.bytes >= BATCH_BYTES {
+            true => store.write(std::mem::take(&mut batch)).map(drop),
+            false => Ok(()),
         }
-    }
+    })?;
     store.write(batch)?;
     store.close()
+}
+
+impl From<Unreadable> for StoreError {
+    fn from(unreadable: Unreadable) -> Self {
+        Self::Other(format!(
+            "{unreadable}: restart the replica, so that it fetches the file again"
+        ))
+    }
+}
+
+/// Returns whether the disk cannot deliver the bytes of a file (`EIO`).
+fn is_damage(error: &io::Error) -> bool {
+    cfg!(unix) && error.raw_os_error() == Some(5)
 }
 
 fn remove_dir(dir: &Path) -> Result<(), StoreError> {

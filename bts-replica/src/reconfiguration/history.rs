@@ -7,12 +7,8 @@ use bts_core::reconfiguration::{Stored, Transition, Transitions};
 use bts_link::cluster::{Cluster, ReplicaInfo};
 
 use super::data_dir::DataDir;
-use crate::memory_limit::host_memory;
 use crate::settings::{Durability, Settings};
 use crate::store::{Sizes, StoreError, sizes};
-
-/// Estimated bytes of memory that a change needs for each byte of a snapshot.
-const MEMORY_PER_BYTE: u64 = 3;
 
 #[derive(Clone, Debug)]
 pub(crate) struct History {
@@ -65,22 +61,17 @@ impl History {
         self.settings.cluster.configuration().generation().number
     }
 
-    /// Measures the store of the current configuration. Returns `None` if there is none.
-    pub(crate) fn sizes(&self) -> Option<Sizes> {
-        let Durability::Sync(dir) = &self.settings.durability else {
-            return None;
-        };
-        sizes(&DataDir(dir.clone()).store(self.generation())).ok()
+    /// Returns the data directory, unless the replica stores nothing.
+    pub(crate) fn dir(&self) -> Option<DataDir> {
+        match &self.settings.durability {
+            Durability::Sync(dir) => Some(DataDir(dir.clone())),
+            Durability::Memory => None,
+        }
     }
 
-    /// Returns whether a store is too large for a change, given the free disk space and the memory. During a
-    /// change, the replica holds the snapshots of all replicas, the merged state, and the new store.
-    pub(crate) fn lacks_capacity(&self, sizes: Sizes) -> bool {
-        let copies = self.settings.cluster.configuration().size().replicas() as u64 + 2;
-        let needed = sizes.used.saturating_mul(copies);
-        sizes.lacks_inodes
-            || needed > sizes.free
-            || host_memory().is_some_and(|memory| needed.saturating_mul(MEMORY_PER_BYTE) > memory)
+    /// Measures the store of the current configuration. Returns `None` if there is none.
+    pub(crate) fn sizes(&self) -> Option<Sizes> {
+        sizes(&self.dir()?.store(self.generation())).ok()
     }
 
     pub(super) fn add(&mut self, transition: &Transition) {

@@ -4,16 +4,18 @@ use std::collections::VecDeque;
 use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
+use bts_core::hash::FileId;
 use bts_core::reconfiguration::{Action, ChangeReply, Input, Outputs, Reconfigurer, Transition};
 use bts_core::time::Time;
 use tokio::sync::{mpsc, oneshot};
 
-use super::data_dir::DataDir;
+use super::data_dir::{Access, Archives, DataDir};
 use super::handle::{Handle, Inputs};
 use super::history::History;
 use super::pollers::Pollers;
 use crate::settings::Settings;
-use crate::store::StoreError;
+use crate::state_machine::{MachineFactory, options};
+use crate::store::{DiskStore, Store, StoreError, StoreIdentity};
 
 /// Pause before a failed access to the disk is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
@@ -33,6 +35,8 @@ pub(crate) enum Instruction {
     Serve,
     /// Stops the replica if it runs, and closes its store. The sender is dropped when this is done.
     Stop(oneshot::Sender<()>),
+    /// Like `Stop`, and stores the snapshot of the replica. The sender is dropped if this fails.
+    Snapshot(oneshot::Sender<FileId>),
     /// Makes this the current configuration.
     Enter(Box<History>),
 }
@@ -60,7 +64,7 @@ impl Reconfiguration {
         );
         let history = History::restore(settings, &dir, &stored)?;
         let limit = history.settings.store_bytes().unwrap_or(u64::MAX);
-        let machine = Reconfigurer::new(key, given, stored).map(|it| it.with_snapshot_limit(limit));
+        let machine = Reconfigurer::new(key, given, stored, limit);
         let (handle, inputs) = Handle::channel();
         let ((sender, instructions), (end, ended)) =
             (mpsc::unbounded_channel(), oneshot::channel());
@@ -130,8 +134,12 @@ impl ReconfigurerThread {
         while let Some(input) = inputs.pop_front() {
             let is_own = matches!(input, Input::Request(from, _) if from == me);
             let mut out = Outputs::default();
-            self.machine.handle(self.now(), input, &mut out);
-            for action in out.persist(|file| self.retry(|| self.dir.apply(&file)))? {
+            // A write fails only at the shutdown, and then so do all file operations that depend on it.
+            let attempt = &|access: Access<'_>| _ = retry(&self.instructions, access);
+            let (now, dir) = (self.now(), &self.dir);
+            self.machine
+                .handle(now, input, &Archives { dir, attempt }, &mut out);
+            for action in out.persist(|file| retry(&self.instructions, || self.dir.apply(&file)))? {
                 match self.execute(action, &mut inputs)? {
                     Some(reply) if is_own => inputs.push_back(Input::Reply(me, reply)),
                     Some(reply) => answer = Some(reply),
@@ -173,21 +181,35 @@ impl ReconfigurerThread {
                 tracing::info!(
                     "generation {number} ends, for a change by the operators or for a renewal"
                 );
-                self.stop_replica()?;
-                let owner = owner();
-                inputs.push_back(Input::Stopped(
-                    self.retry(|| self.dir.snapshot(number, &owner))?,
-                ));
+                let (owner, (sender, stored)) = (owner(), oneshot::channel());
+                self.instruct(Instruction::Snapshot(sender))?;
+                let snapshot = match stored.blocking_recv() {
+                    Ok(snapshot) => snapshot,
+                    Err(_) => retry(&self.instructions, || self.snapshot_from_log(&owner))?,
+                };
+                inputs.push_back(Input::Stopped(snapshot));
             }
             Action::Enter(transition) => self.enter(&transition)?,
-            Action::Start(state) => {
-                let owner = owner();
+            Action::Start => {
+                let (owner, next) = (owner(), settings.cluster.configuration());
                 self.pollers.clear();
-                self.retry(|| self.dir.create_store(number, &owner, &state))?;
+                retry(&self.instructions, || self.dir.create_store(next, &owner))?;
                 self.instruct(Instruction::Serve)?;
             }
         }
         Ok(None)
+    }
+
+    /// Restores the stopped replica from its store, and stores its snapshot.
+    fn snapshot_from_log(&self, owner: &StoreIdentity) -> Result<FileId, StoreError> {
+        let (mut store, _) = DiskStore::open(&self.dir.store(self.history.generation()), owner)?;
+        let mut factory = MachineFactory {
+            options: options(&self.history.settings),
+            make: crate::restore::replica,
+        };
+        let (replica, _) = factory.make(&mut store, Time::ZERO, &mut Default::default())?;
+        Box::new(store).close()?;
+        self.dir.snapshot(&replica)
     }
 
     fn enter(&mut self, transition: &Transition) -> Result<(), Shutdown> {
@@ -221,23 +243,6 @@ impl ReconfigurerThread {
         }
     }
 
-    /// Repeats an access to the disk until it succeeds or the process shuts down. The change cannot be undone, so giving up would
-    /// not help.
-    fn retry<T>(&self, access: impl Fn() -> Result<T, StoreError>) -> Result<T, Shutdown> {
-        while !self.instructions.is_closed() {
-            match access() {
-                Ok(done) => return Ok(done),
-                Err(error) => {
-                    tracing::error!(
-                        "cannot continue the change of the configuration, and will retry: {error}"
-                    )
-                }
-            }
-            std::thread::sleep(RETRY_INTERVAL);
-        }
-        Err(Shutdown)
-    }
-
     fn instruct(&self, instruction: Instruction) -> Result<(), Shutdown> {
         self.instructions.send(instruction).map_err(|_| Shutdown)
     }
@@ -245,4 +250,24 @@ impl ReconfigurerThread {
     fn now(&self) -> Time {
         Time::from_micros(u64::try_from(self.started.elapsed().as_micros()).unwrap_or(u64::MAX))
     }
+}
+
+/// Repeats an access to the disk until it succeeds or the process shuts down. The change cannot be undone, so giving up would
+/// not help.
+fn retry<T>(
+    instructions: &mpsc::UnboundedSender<Instruction>,
+    access: impl Fn() -> Result<T, StoreError>,
+) -> Result<T, Shutdown> {
+    while !instructions.is_closed() {
+        match access() {
+            Ok(done) => return Ok(done),
+            Err(error) => {
+                tracing::error!(
+                    "cannot continue the change of the configuration, and will retry: {error}"
+                )
+            }
+        }
+        std::thread::sleep(RETRY_INTERVAL);
+    }
+    Err(Shutdown)
 }

@@ -16,11 +16,34 @@ const HEADROOM_MAX: u64 = 128 * SEGMENT_BYTES;
 /// Hysteresis: a low disk stays low until its free disk space reaches `headroom + headroom / MARGIN_FRACTION`.
 const MARGIN_FRACTION: u64 = 4;
 
+/// The smallest limit of a store: the smallest headroom, and some disk space for entries.
+pub(crate) const STORE_BYTES_MIN: u64 = 48 << 20;
+/// A store may use its disk divided by this. A change needs room for it, for its initial state, and for its snapshot.
+const DISK_FRACTION: u64 = 3;
+
+/// What limits the length of the write-ahead log. The cluster can change with every store within this limit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct StoreLimit {
+    /// The setting, or the default that follows from the memory.
+    pub(crate) bytes: Option<u64>,
+    /// The disk space that the initial state uses.
+    pub(crate) archived: u64,
+}
+
+impl StoreLimit {
+    /// Returns the limit if the log and the free disk space have this many bytes together.
+    pub(crate) fn with(self, on_disk: u64) -> u64 {
+        let share = on_disk.saturating_add(self.archived) / DISK_FRACTION;
+        let limit = self.bytes.unwrap_or(u64::MAX).min(on_disk);
+        limit.min(share.max(STORE_BYTES_MIN))
+    }
+}
+
 /// The total and the free disk space of one store.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct DiskSpace {
-    /// The maximum length of the write-ahead log, if there is a limit besides the size of the disk.
-    limit: Option<u64>,
+    /// `None` if only the size of the disk limits the store.
+    limit: Option<StoreLimit>,
     total: u64,
     /// The free disk space at the last check.
     free: u64,
@@ -32,10 +55,10 @@ impl DiskSpace {
     pub(super) fn measure(
         dir: &dyn Directory,
         state: &State,
-        limit: Option<u64>,
+        limit: Option<StoreLimit>,
     ) -> io::Result<Self> {
         let on_disk = dir.free()?.saturating_add(state.bytes());
-        let total = limit.map_or(on_disk, |limit| limit.min(on_disk));
+        let total = limit.map_or(on_disk, |limit| limit.with(on_disk));
         Ok(Self {
             limit,
             total,
@@ -71,8 +94,9 @@ impl DiskSpace {
         state: &State,
         has_ballast: bool,
     ) -> io::Result<DiskState> {
-        let within = |limit: u64| limit.saturating_sub(state.bytes());
-        self.free = dir.free()?.min(self.limit.map_or(u64::MAX, within));
+        let on_disk = dir.free()?.saturating_add(state.bytes());
+        let total = self.limit.map_or(on_disk, |limit| limit.with(on_disk));
+        self.free = total.saturating_sub(state.bytes());
         // The disk may have been full at the start.
         self.total = self.total.max(self.free.saturating_add(state.bytes()));
         let headroom = self.headroom();
@@ -94,4 +118,26 @@ impl DiskSpace {
 /// Returns the headroom of a store with this much disk space.
 pub(crate) fn headroom_of(total: u64) -> u64 {
     (total / HEADROOM_FRACTION).clamp(HEADROOM_MIN, HEADROOM_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn store_limit_leaves_room_for_a_change_before_and_after_one() {
+        let limit = |bytes: Option<u64>, archived: u64, on_disk: u64| {
+            let (bytes, archived) = (bytes.map(|mib| mib << 20), archived << 20);
+            StoreLimit { bytes, archived }.with(on_disk << 20) >> 20
+        };
+        assert_eq!(limit(None, 0, 900), 300);
+        assert_eq!(
+            limit(None, 300, 600),
+            300,
+            "the initial state is on the same disk"
+        );
+        assert_eq!(limit(Some(500), 0, 900), 300);
+        assert_eq!(limit(Some(100), 0, 900), 100);
+        assert_eq!(limit(None, 0, 60), 48);
+    }
 }

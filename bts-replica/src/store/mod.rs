@@ -54,7 +54,7 @@ use bts_core::supervisor::WriteBatch;
 pub(crate) use directory::sync_dir;
 use directory::{Directory, OsDirectory};
 pub(crate) use disk::{DiskStore, StateAtOpen};
-pub(crate) use disk_space::headroom_of;
+pub(crate) use disk_space::{STORE_BYTES_MIN, StoreLimit, headroom_of};
 pub use error::StoreError;
 pub(crate) use format::StoreIdentity;
 pub(crate) use locked_dir::{LockedDir, io_error};
@@ -70,6 +70,13 @@ pub(crate) struct Sizes {
     pub(crate) file_system: u64,
     /// Whether the file system has room for only a few more files.
     pub(crate) lacks_inodes: bool,
+}
+
+impl Sizes {
+    /// Returns whether other programs have left too little of the disk for a snapshot of the store.
+    pub(crate) fn lacks_room_for_change(self) -> bool {
+        self.lacks_inodes || self.used > self.free
+    }
 }
 
 pub(crate) fn sizes(dir: &Path) -> io::Result<Sizes> {

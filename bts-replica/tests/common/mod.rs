@@ -69,6 +69,7 @@ impl StateMachine for Echo {
             | Input::Tick
             | Input::Disk(_)
             | Input::Capacity { .. }
+            | Input::ResumeTtls(_)
             | Input::Behind(_) => return,
         });
         if let Input::Client(client, ClientRequest { request, body, .. }) = input {

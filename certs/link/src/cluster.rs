@@ -85,6 +85,25 @@ impl Cluster {
         })
     }
 
+    /// Returns these replicas and this policy as the continuation of the cluster `saved`, from a restored state. The id
+    /// is that of `saved`, because the signatures of clients cover it. The number of the configuration follows from the clock, like
+    /// the floor. So no approval or transition from after the backup fits it.
+    pub fn restored(&self, saved: &Self, genesis: Genesis) -> Result<Self, FileError> {
+        let (own, start) = (
+            &self.configuration,
+            (genesis.generation.key_floor / 1000, genesis),
+        );
+        let faults = own.size().faults();
+        let text = render(
+            Some(&saved.id),
+            Some(start),
+            faults,
+            &self.replicas,
+            own.policy(),
+        );
+        Self::parse(&TomlFile::given("cluster.toml", text))
+    }
+
     pub fn load(path: &Path) -> Result<Self, FileError> {
         Self::parse(&TomlFile::read(path)?)
     }

@@ -1,5 +1,6 @@
 //! Keys and signed messages for tests. [`Keys`] signs for all processes of a cluster, and [`forge`] for a single one.
 
+pub mod archives;
 pub mod forge;
 
 use std::ops::Range;

@@ -1,8 +1,6 @@
 //! A faulty replica during changes of the configuration. It runs a correct reconfigurer, gives it a
 //! [false snapshot](super::false_snapshots), and edits its replies.
 
-use std::collections::BTreeMap;
-
 use bts_core::codec;
 use bts_core::configuration::{Configuration, Genesis};
 use bts_core::consensus::certificate::{QuorumCertificate, SignedVote, Statement, VoteKind};
@@ -10,9 +8,10 @@ use bts_core::consensus::promise::PromisePayload;
 use bts_core::hash::FileId;
 use bts_core::ids::{Ballot, ReplicaId};
 use bts_core::reconfiguration::{
-    Cause, ChangeReply, FileName, StoppedStatus, Successor, Transition, sign_snapshot,
+    Cause, ChangeReply, StoppedStatus, Successor, Transition, sign_snapshot,
 };
 use bts_core::replica::{Options, Record};
+use bts_test_signing::archives::MemoryFiles;
 use bts_test_signing::{public, signer};
 use ed25519_dalek::SigningKey;
 
@@ -100,19 +99,19 @@ impl ChangeLiar {
     }
 
     /// Returns a false snapshot. `correct` contains the logs of the correct replicas.
-    pub fn snapshot(&mut self, ending: &Configuration, correct: Vec<Vec<Record>>) -> Vec<u8> {
+    pub fn snapshot(
+        &mut self,
+        ending: &Configuration,
+        correct: Vec<Vec<Record>>,
+        files: &MemoryFiles,
+    ) -> FileId {
         self.logs.replace(correct);
         self.snapshots.clear();
-        self.logs.lie(ending, &self.key, &mut self.rng)
+        self.logs.lie(ending, &self.key, files, &mut self.rng)
     }
 
     /// Edits a reply of the reconfigurer. May add snapshots to its `files`.
-    pub fn edit(
-        &mut self,
-        current: &Configuration,
-        reply: &mut ChangeReply,
-        files: &mut BTreeMap<FileName, Vec<u8>>,
-    ) {
+    pub fn edit(&mut self, current: &Configuration, reply: &mut ChangeReply, files: &MemoryFiles) {
         if self.tells(Lie::Withhold) {
             *reply = ChangeReply::Waiting;
         }
@@ -190,16 +189,14 @@ impl ChangeLiar {
         &mut self,
         ending: &Configuration,
         status: &mut StoppedStatus,
-        files: &mut BTreeMap<FileName, Vec<u8>>,
+        files: &MemoryFiles,
     ) {
         if !self.tells(Lie::OtherSnapshots) && !self.tells(Lie::Huge) {
             return;
         }
         if self.snapshots.len() < SNAPSHOTS_MAX {
-            let bytes = self.logs.lie(ending, &self.key, &mut self.rng);
-            let file = FileId::of(&bytes);
+            let file = self.logs.lie(ending, &self.key, files, &mut self.rng);
             self.snapshots.push(file);
-            files.insert(FileName::Records(file.hash), bytes);
         }
         let mut file = *self.rng.pick(&self.snapshots).expect("a snapshot");
         if self.tells(Lie::Huge) {

@@ -5,10 +5,12 @@ use bts_core::configuration::Configuration;
 use bts_core::consensus::certificate::Statement;
 use bts_core::content::{EntryPayload, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
+use bts_core::hash::FileId;
 use bts_core::ids::{Session, TakeNumber, VersionId};
-use bts_core::reconfiguration::encode_records;
+use bts_core::reconfiguration::write_snapshot;
 use bts_core::replica::Record;
 use bts_core::tombstones::CreatorSession;
+use bts_test_signing::archives::MemoryFiles;
 use ed25519_dalek::SigningKey;
 
 use super::forge::ClientForge;
@@ -81,8 +83,14 @@ impl StoppedWals {
             .extend(records.filter(|it| matches!(it, Record::Entry(..))));
     }
 
-    /// Returns the file of a false snapshot. It may contain an entry that the policy forbids, signed with `key`.
-    pub fn lie(&self, ending: &Configuration, key: &SigningKey, rng: &mut Rng) -> Vec<u8> {
+    /// Stores a false snapshot. It may contain an entry that the policy forbids, signed with `key`.
+    pub fn lie(
+        &self,
+        ending: &Configuration,
+        key: &SigningKey,
+        files: &MemoryFiles,
+        rng: &mut Rng,
+    ) -> FileId {
         let mut records = rng.pick(&self.correct).cloned().unwrap_or_default();
         for _ in 0..rng.below(4) {
             let lie = Lie::draw(rng);
@@ -93,11 +101,10 @@ impl StoppedWals {
             let entry = forge.entry(forge.id(&trusted(), 1), tuple("forbidden".into(), 1, 2));
             records.push(Record::Entry(entry, None));
         }
-        let mut file = encode_records(records);
-        if rng.chance(30) {
-            file.pop();
+        match rng.chance(100) {
+            true => write_snapshot(records, files),
+            false => files.snapshot_of_records(ending, records),
         }
-        file
     }
 
     fn tell(&self, lie: Lie, records: &mut Vec<Record>, rng: &mut Rng) {

@@ -42,8 +42,8 @@ async fn work(program: &Path, plan: &Plan) -> Tally {
     }
     let seconds = began.elapsed().as_secs_f64();
     println!(
-        "{} replicas killed, {} tuples left; {} rounds checked exactly, {} by the fast checker alone",
-        tally.killed, tally.left, tally.checked.0, tally.checked.1
+        "{} replicas killed, {} changes, {} tuples left; {} rounds checked exactly, {} by the fast checker alone",
+        tally.killed, tally.changes, tally.left, tally.checked.0, tally.checked.1
     );
     println!(
         "{seconds:.0} s, {:.3} s a cycle",

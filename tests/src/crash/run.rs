@@ -8,8 +8,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
+use bts_client::Config;
+use bts_client::admin::Operator;
 use bts_core::ids::SpaceName;
-use tokio::time::sleep;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
 use super::accounts::Accounts;
 use super::client_pool::{ClientPool, RoundState, counter_in, list};
@@ -21,6 +24,8 @@ use crate::process::{CheckedBy, Cluster, Deployment, number_of, positive};
 const REPLICAS: u16 = 4;
 /// Time limit for an operation to end, on a busy machine.
 const PROGRESS: Duration = Duration::from_secs(120);
+/// Replicas are killed at most this many milliseconds after an operator has begun a change. It is about as long as the change.
+const CHANGE_MAX_MS: u64 = 300;
 /// A replica logs this text if its peers remember a longer log than its store contains.
 const LOST_RECORDS: &str = "LOST RECORDS";
 
@@ -52,6 +57,8 @@ pub struct Tally {
     /// Number of rounds that the exact checker accepted, and of rounds that only the fast checker could check.
     pub checked: (u64, u64),
     pub killed: u64,
+    /// Changes of the configuration, one in each round.
+    pub changes: u64,
     /// Tuples that are present in the end.
     pub left: u64,
     /// Why the run ended early, if it did, and where the files of its replicas are.
@@ -87,7 +94,7 @@ impl fmt::Display for Tally {
 /// Runs all rounds. `program` must be able to run as a replica, like `bts-node`. `on_progress` receives the results after each round
 /// that succeeded.
 pub async fn run(program: &Path, plan: &Plan, mut on_progress: impl FnMut(&Tally)) -> Tally {
-    let deployment = Deployment::new(u32::from(REPLICAS), 1, plan.clients + 1);
+    let deployment = Deployment::with_operators(u32::from(REPLICAS), 1, plan.clients + 1, 1);
     let deployment = deployment.durable().keep_files();
     let directory = deployment.path().to_owned();
     let mut run = Run {
@@ -162,10 +169,20 @@ impl Run {
         round: &RoundState,
         pool: &mut ClientPool,
     ) -> Result<(), String> {
+        let (changing, mut change) = (draws.below(cycles), JoinSet::new());
         for cycle in 0..cycles {
-            let kills = KillSchedule::draw(draws, REPLICAS);
+            let mut kills = KillSchedule::draw(draws, REPLICAS);
+            if cycle == changing {
+                let config = self.cluster.deployment().config(0);
+                change.spawn(timeout(PROGRESS, change_to(config, self.tally.changes + 1)));
+                kills.when = Trigger::Time(Duration::from_millis(draws.below(CHANGE_MAX_MS)));
+            }
             let done = self.cycle(&kills, round, pool).await;
             done.map_err(|why| format!("cycle {cycle}, {kills:?}: {why}"))?;
+        }
+        for changed in change.join_all().await {
+            changed.map_err(|_| "the change does not end")?;
+            self.tally.changes += 1;
         }
         pool.finish().await
     }
@@ -250,6 +267,20 @@ impl Run {
             node.clear_log();
         }
         Ok(())
+    }
+}
+
+/// Approves a change until the configuration has this number. Replicas that restart may lose the approval.
+async fn change_to(config: Config, number: u64) {
+    loop {
+        if let Ok(mut operator) = Operator::connect(&config).await {
+            let change = operator.cluster().unchanged();
+            if change.number > number {
+                return;
+            }
+            let _ = operator.approve(change).await;
+        }
+        sleep(Duration::from_millis(10)).await;
     }
 }
 

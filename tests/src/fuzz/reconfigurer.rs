@@ -6,12 +6,14 @@ use std::convert::Infallible;
 
 use bts_core::codec;
 use bts_core::configuration::{Policy, ReplicaInfo};
+use bts_core::hash::FileId;
 use bts_core::ids::PublicKey;
 use bts_core::reconfiguration::{
     Action, Cause, ChangeReply, ChangeRequest, ConfigurationChange, Input, Outputs, Reconfigurer,
-    SignedChange, Stored,
+    SignedChange, Stored, write_snapshot,
 };
 use bts_core::time::{Span, Time};
+use bts_test_signing::archives::MemoryFiles;
 use bts_test_signing::{CLUSTER, Keys, key, public};
 
 use super::decode::round_trip;
@@ -47,7 +49,22 @@ pub(super) fn messages() -> BTreeMap<&'static str, Vec<u8>> {
     let fixture = Fixture::new();
     let mut machines: Vec<_> = (0..4).map(|number| fixture.stopped(number)).collect();
     let place = |key: PublicKey| fixture.keys.configuration.replica_of(&key).expect("a peer");
-    let mut longest = BTreeMap::<_, Vec<u8>>::new();
+    // Empty replicas fetch nothing from each other.
+    let (file, offset, bytes) = (FileId::of(&[]).hash, 0, Vec::new());
+    let mut longest = BTreeMap::from([
+        (
+            "fetch",
+            codec::encode(&ChangeRequest::Fetch { file, offset }),
+        ),
+        (
+            "part",
+            codec::encode(&ChangeReply::Part {
+                file,
+                offset,
+                bytes,
+            }),
+        ),
+    ]);
     for round in 1..20 {
         let now = Time::ZERO + Span::from_millis(20 * round);
         let mut inputs: VecDeque<_> = (0..4).map(|to| (to, to, Input::Tick)).collect();
@@ -61,17 +78,8 @@ pub(super) fn messages() -> BTreeMap<&'static str, Vec<u8>> {
                 inputs.push_back(match action {
                     Action::Send(peer, request) => (to, place(peer).0, Input::Request(me, request)),
                     Action::Reply(reply) => (to, from, Input::Reply(me, reply)),
-                    Action::ReplyPart { file, offset } => {
-                        let bytes = Vec::new();
-                        let part = ChangeReply::Part {
-                            file,
-                            offset,
-                            bytes,
-                        };
-                        (to, from, Input::Reply(me, part))
-                    }
                     Action::Enter(next) => (to, to, Input::Reply(me, ChangeReply::Ended(next))),
-                    Action::Stop | Action::Start(_) => continue,
+                    Action::Stop | Action::Start | Action::ReplyPart { .. } => continue,
                 });
             }
         }
@@ -103,7 +111,8 @@ impl Fixture {
 
     fn serving(&self, number: u8) -> Reconfigurer {
         let first = self.keys.configuration.clone();
-        Reconfigurer::new(key(number), first, Stored::default()).expect("no transition is stored")
+        Reconfigurer::new(key(number), first, Stored::default(), u64::MAX)
+            .expect("no transition is stored")
     }
 
     fn stopped(&self, number: u8) -> Reconfigurer {
@@ -114,7 +123,7 @@ impl Fixture {
         );
         let approve = Input::Request(public(&key(OPERATOR)), approve);
         handle(&mut machine, Time::ZERO, approve);
-        handle(&mut machine, Time::ZERO, Input::Stopped(Vec::new()));
+        handle(&mut machine, Time::ZERO, Input::Stopped(FileId::of(&[])));
         machine
     }
 
@@ -126,14 +135,16 @@ impl Fixture {
             }
             _ => false,
         };
+        let mut has_entered = false;
         for action in handle(&mut machine, Time::ZERO, input) {
             match action {
                 Action::Reply(_) | Action::ReplyPart { .. } => replies_due -= 1,
                 Action::Stop => assert!(is_approval, "it stops without an approval"),
                 Action::Enter(transition) => {
-                    assert_eq!(transition.change(), Some(&self.approved.change))
+                    assert_eq!(transition.change(), Some(&self.approved.change));
+                    has_entered = true;
                 }
-                Action::Start(_) => panic!("it starts without an initial state"),
+                Action::Start => assert!(has_entered, "it starts without a transition"),
                 Action::Send(..) => {}
             }
         }
@@ -143,7 +154,10 @@ impl Fixture {
 
 fn handle(machine: &mut Reconfigurer, now: Time, input: Input) -> Vec<Action> {
     let mut out = Outputs::default();
-    machine.handle(now, input, &mut out);
+    // All replicas are empty. So they have the same snapshot, which is the initial state too.
+    let files = MemoryFiles::default();
+    write_snapshot([], &files);
+    machine.handle(now, input, &files, &mut out);
     let Ok(actions) = out.persist::<Infallible>(|_| Ok(()));
     actions
 }
@@ -153,10 +167,8 @@ fn encoded(input: &Input) -> Option<(&'static str, Vec<u8>)> {
     Some(match input {
         Input::Request(_, it @ ChangeRequest::Status(_)) => ("status", codec::encode(it)),
         Input::Request(_, it @ ChangeRequest::Approve(..)) => ("approve", codec::encode(it)),
-        Input::Request(_, it @ ChangeRequest::Fetch { .. }) => ("fetch", codec::encode(it)),
         Input::Reply(_, it @ ChangeReply::Stopped(_)) => ("stopped", codec::encode(it)),
         Input::Reply(_, it @ ChangeReply::Ended(_)) => ("ended", codec::encode(it)),
-        Input::Reply(_, it @ ChangeReply::Part { .. }) => ("part", codec::encode(it)),
-        Input::Reply(..) | Input::Stopped(_) | Input::Condition(_) | Input::Tick => return None,
+        _ => return None,
     })
 }

@@ -6,16 +6,17 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, PoisonError};
 
 use bts_core::codec;
-use bts_core::configuration::{Configuration, Genesis};
-use bts_core::generation::Generation;
+use bts_core::configuration::Configuration;
 use bts_core::hash::FileId;
 use bts_core::ids::{ClientId, Lsn, ReplicaId, Session, TakeNumber, VersionId};
 use bts_core::reconfiguration::{
-    InitialState, MergedState, Snapshot, SnapshotReader, encode_records, merge,
+    ArchiveWriter, List, Manifest, MergeError, Snapshot, write_snapshot,
 };
 use bts_core::replica::{Outputs, Record, Replica};
 use bts_core::time::Time;
 use bts_core::tombstones::CreatorSession;
+use bts_core::verified::Verifier;
+use bts_test_signing::archives::{MemoryFiles, Merged};
 
 use super::faulty::{Faulty, HAS_KEYS};
 use crate::adversary::random_messages::RandomMessages;
@@ -52,12 +53,14 @@ pub fn snapshot(bytes: &[u8]) {
 struct Fixture {
     setup: Setup,
     configuration: Arc<Configuration>,
-    /// The snapshots of all replicas except [`FAULTY`].
-    correct: Vec<Snapshot>,
+    verifier: Verifier,
+    /// The snapshots of all replicas except [`FAULTY`], and their files.
+    correct: Vec<(ReplicaId, FileId)>,
+    files: MemoryFiles,
     faulty: Faulty,
     logs: Vec<Vec<Record>>,
     /// The merged state without the snapshot of the faulty replica.
-    truth: MergedState,
+    truth: Merged,
     /// Entries on which some replica has voted.
     contested: BTreeSet<VersionId>,
 }
@@ -76,47 +79,60 @@ impl Fixture {
                 _ => faulty.adversaries.learn(message),
             }
         }
-        let mut reader = SnapshotReader::new(&configuration);
+        let files = MemoryFiles::default();
         let correct = (0..)
             .map(ReplicaId)
             .zip(&run.logs)
             .filter(|it| it.0 != FAULTY);
-        let correct = correct.map(|(id, log)| reader.read(id, &encode_records(log.clone()), false));
+        let options = |id: ReplicaId| setup.replica_options(&configuration, id.0);
+        let correct = correct.map(|(id, log)| (id, files.snapshot_of_log(options(id), log)));
         let mut fixture = Self {
-            correct: correct.collect::<Result<_, _>>().expect("correct logs"),
+            verifier: Verifier::new(Arc::clone(&configuration)),
+            correct: correct.collect(),
+            files,
             faulty,
             logs: run.logs.clone(),
-            truth: MergedState::default(),
+            truth: Merged::default(),
             contested: run.logs.iter().flatten().filter_map(bound_in).collect(),
             configuration,
             setup,
         };
-        fixture.truth = fixture.merged(None);
+        let truth = fixture.merged(&fixture.correct, &fixture.files);
+        fixture.truth = truth.expect("nobody lies");
         fixture
     }
 
-    /// Merges the snapshots of the correct replicas, and that of the faulty one if there is one.
-    fn merged(&self, lie: Option<Snapshot>) -> MergedState {
-        let snapshots: Vec<_> = self.correct.iter().chain(&lie).collect();
-        merge(&self.configuration, &snapshots).expect("all correct snapshots settle any doubt")
+    fn merged(
+        &self,
+        named: &[(ReplicaId, FileId)],
+        files: &MemoryFiles,
+    ) -> Result<Merged, MergeError> {
+        let snapshots = Snapshot::read_all(&self.verifier, named, files)?;
+        Merged::of(&self.verifier, &Vec::from_iter(&snapshots), &[], files)
     }
 
-    /// Returns a snapshot that the bytes determine, if it is valid.
-    fn made_up(&self, rng: &mut Rng, replica: ReplicaId) -> Option<Snapshot> {
-        let (mut file, mut copied) = (Vec::new(), [0; REPLICAS as usize]);
-        for _ in 0..RECORDS_MAX {
-            let record = (!rng.is_exhausted()).then(|| self.record(rng, &mut copied));
-            let Some(record) = record.flatten() else {
+    /// Stores a snapshot that the bytes determine.
+    fn made_up(&self, rng: &mut Rng, files: &MemoryFiles) -> FileId {
+        let (mut records, mut copied) = (Vec::new(), [0; REPLICAS as usize]);
+        while records.len() < RECORDS_MAX && !rng.is_exhausted() {
+            let Some(record) = self.record(rng, &mut copied) else {
                 break;
             };
-            file.extend((record.len() as u32).to_be_bytes());
-            file.extend(record);
+            records.extend(codec::decode_peer::<Record>(&record));
         }
+        let snapshot = match rng.once_in(4) {
+            true => write_snapshot(records, files),
+            false => files.snapshot_of_records(&self.configuration, records),
+        };
+        let mut archive =
+            ArchiveWriter::after(Manifest::read(snapshot, files).expect("stored"), files);
         if rng.once_in(16) {
-            file.extend(rng.chunk());
+            archive.add(
+                rng.one_of([List::Entries, List::Winners, List::Notes]),
+                &rng.chunk(),
+            );
         }
-        let mut reader = SnapshotReader::new(&self.configuration);
-        reader.read(replica, &file, false).ok()
+        archive.finish()
     }
 
     /// Returns a record: one of a real log, an invented one, or any bytes. `None` ends the log.
@@ -139,11 +155,17 @@ impl Fixture {
     }
 
     fn one_lies(&self, rng: &mut Rng) {
-        let Some(lie) = self.made_up(rng, FAULTY) else {
-            return;
-        };
-        let merged = self.merged(Some(lie));
-        for id in present(&self.truth).filter(|id| !self.is_open_before(id)) {
+        let files = MemoryFiles::default();
+        files.0.replace(self.files.0.borrow().clone());
+        let named = [&self.correct[..], &[(FAULTY, self.made_up(rng, &files))]].concat();
+        let merged = self.merged(&named, &files);
+        let merged = merged.expect("all correct snapshots settle any doubt");
+        for id in self
+            .truth
+            .present()
+            .iter()
+            .filter(|id| !self.is_open_before(id))
+        {
             let is_there = merged.is_present(id);
             let last = merged.last_take(id).map(|take| &take.id);
             let may_be_taken = self.contested.contains(id) && last == Some(id);
@@ -168,35 +190,26 @@ impl Fixture {
     }
 
     fn all_lie(&self, rng: &mut Rng) {
-        let replicas = (0..REPLICAS).map(ReplicaId);
-        let snapshots: Vec<_> = replicas.filter_map(|it| self.made_up(rng, it)).collect();
-        if let Ok(merged) = merge(&self.configuration, &Vec::from_iter(&snapshots)) {
-            let initial = InitialState::new(&merged, self.configuration.signing_context());
+        let (replicas, files) = ((0..REPLICAS).map(ReplicaId), MemoryFiles::default());
+        let named: Vec<_> = replicas.map(|it| (it, self.made_up(rng, &files))).collect();
+        if let Ok(merged) = self.merged(&named, &files) {
+            let initial = merged.unforgotten(&self.configuration);
             assert!(initial.records.len() >= merged.written.len());
         }
     }
 
     /// Asserts that a replica can start from this state, and then holds all present entries.
-    fn start_replica(&self, merged: &MergedState) {
-        let initial = InitialState::new(merged, self.configuration.signing_context());
-        let genesis = Genesis {
-            generation: Generation {
-                number: 1,
-                key_floor: 0,
-            },
-            decisions_root: initial.decisions_root,
-            state: FileId::of(&[]),
-        };
-        let (ending, policy) = (&self.configuration, self.setup.policy.clone());
-        let (cluster, keys) = (ending.signing_context().cluster, ending.keys().to_vec());
-        let next = Configuration::with_genesis(cluster, 2, keys, 1, policy, Some(genesis));
-        let options = self
-            .setup
-            .replica_options(&Arc::new(next.expect("the same replicas")), 0);
+    fn start_replica(&self, merged: &Merged) {
+        let initial = merged.unforgotten(&self.configuration);
+        let next = Arc::new(self.configuration.renewed(Some(initial.genesis)));
+        let options = self.setup.replica_options(&next, 0);
         let log = (1..).map(Lsn).zip(initial.records);
         let replica = Replica::restore(options, Time::ZERO, log, &mut Outputs::default());
         let replica = replica.expect("it is a log");
-        assert_eq!(replica.present_contents().count(), merged.present());
+        assert_eq!(
+            replica.present_contents().count(),
+            merged.written.len() + merged.swapped.len()
+        );
     }
 }
 
@@ -239,11 +252,6 @@ fn bound_in(record: &Record) -> Option<VersionId> {
         Record::PrepareVote(id, ..) => Some(id.clone()),
         _ => None,
     }
-}
-
-fn present(merged: &MergedState) -> impl Iterator<Item = &VersionId> {
-    let written = merged.written.keys().map(|(id, _)| id);
-    written.chain(&merged.swapped)
 }
 
 /// The logs of a cluster, and all messages in it, until it stopped.

@@ -10,11 +10,10 @@ use bts_core::content::{Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ContentHash, ReplicaId, Session, VersionId};
 use bts_core::quorum::ClusterSize;
-use bts_core::reconfiguration::{
-    MergeError, MergedState, Snapshot, SnapshotReader, encode_records, merge,
-};
+use bts_core::reconfiguration::{MergeError, Snapshot};
 use bts_core::replica::Record;
 use bts_core::tombstones::CreatorSession;
+use bts_test_signing::archives::{MemoryFiles, Merged};
 use bts_test_signing::forge::take_hash_of;
 use bts_test_signing::{CLUSTER, Keys, key, public, statement};
 
@@ -190,7 +189,8 @@ impl Messages {
         .concat();
         lies.sort();
         lies.dedup();
-        let snapshots = self.snapshots(&lies);
+        let files = MemoryFiles::default();
+        let snapshots = self.snapshots(&lies, &files);
         let subsets = (0..1_u32 << n).filter(|subset| subset.count_ones() as usize >= n - f);
         let subsets: Vec<_> = subsets.collect();
         let all_correct = (1 << (n - f)) - 1;
@@ -204,7 +204,12 @@ impl Messages {
                 let of = |at: usize| {
                     &snapshots[(at + shift) % n][lies.partition_point(|it| *it < logs[at])]
                 };
-                let merged = merge(&self.keys.configuration, &Vec::from_iter(chosen.map(of)));
+                let merged = Merged::of(
+                    &self.keys.verifier,
+                    &Vec::from_iter(chosen.map(of)),
+                    &[],
+                    &files,
+                );
                 let (met, checked) = match merged {
                     Ok(merged) => ("merged", self.check(fate, &merged)),
                     Err(MergeError::UnconfirmedRemoval(_)) => {
@@ -231,7 +236,7 @@ impl Messages {
         Ok(())
     }
 
-    fn check(&self, fate: Fate, merged: &MergedState) -> Result<(), Violation> {
+    fn check(&self, fate: Fate, merged: &Merged) -> Result<(), Violation> {
         let (id, winner) = (&self.id, merged.last_take(&self.id).map(|it| it.signed()));
         let present = [merged.is_present(id), merged.is_present(&id.next())];
         match fate {
@@ -271,15 +276,17 @@ impl Messages {
     }
 
     /// Returns the snapshots of each replica with each of these logs.
-    fn snapshots(&self, logs: &[Log]) -> Vec<Vec<Snapshot>> {
-        let mut reader = SnapshotReader::new(&self.keys.configuration);
-        let files: Vec<_> = logs
-            .iter()
-            .map(|log| encode_records(self.records(*log)))
-            .collect();
+    fn snapshots(&self, logs: &[Log], files: &MemoryFiles) -> Vec<Vec<Snapshot>> {
+        let store =
+            |log: &Log| files.snapshot_of_records(&self.keys.configuration, self.records(*log));
+        let stored: Vec<_> = logs.iter().map(store).collect();
         let of = |replica: ReplicaId| {
-            let read = |file: &Vec<u8>| reader.read(replica, file, false).expect("a valid log");
-            files.iter().map(read).collect()
+            let read =
+                |file: &_| Snapshot::read_all(&self.keys.verifier, &[(replica, *file)], files);
+            stored
+                .iter()
+                .flat_map(|file| read(file).expect("it is stored"))
+                .collect()
         };
         self.keys.configuration.replicas().map(of).collect()
     }

@@ -20,12 +20,11 @@ use bts_core::generation::Generation;
 use bts_core::hash::FileId;
 use bts_core::ids::{Lsn, PublicKey, ReplicaId, VersionId};
 use bts_core::message::Refused;
-use bts_core::reconfiguration::{
-    ChangeReply, FileName, InitialState, SnapshotReader, Transition, merge,
-};
+use bts_core::reconfiguration::{ChangeReply, Files, Manifest, Snapshot, Transition};
 use bts_core::replica::Record;
+use bts_core::verified::Verifier;
+use bts_test_signing::archives::{MemoryFiles, Merged};
 
-use super::host::numbered;
 use super::world::World;
 use crate::kit::node::Node;
 
@@ -121,14 +120,16 @@ impl World {
             .verify(&self.configuration)
             .map_err(|why| why.to_string())?;
         let ending = std::mem::replace(&mut self.configuration, Arc::new(next));
-        let name = FileName::Records(transition.successor.genesis.state.hash);
+        let state = transition.successor.genesis.state;
+        let has_state = |files: &MemoryFiles| {
+            Manifest::read(state, files).is_ok_and(|it| it.all().all(|chunk| files.has(chunk)))
+        };
         let hosts = self.replicas.iter().map(|(id, node)| (*id, &node.host));
         let hosts = hosts.filter(|(_, host)| host.liar.is_none());
-        let copies = hosts.filter_map(|(id, host)| Some((id, host.files.get(&name)?)));
-        let copies: Vec<_> = copies.collect();
-        let (holder, state) = *(copies.get(ending.size().faults()))
+        let mut holders = hosts.filter(|(_, host)| has_state(&host.archives));
+        let (holder, host) = (holders.nth(ending.size().faults()))
             .ok_or("names a state that too few correct replicas have")?;
-        let records = numbered(state);
+        let records = numbered(host.archives.initial_records(&self.configuration));
         let known = self.observer.decided().count();
         // A take request may win in the merge, and be forgotten at once.
         let unforgotten = self
@@ -174,24 +175,19 @@ impl World {
         ending: &Arc<Configuration>,
         transition: &Transition,
     ) -> Option<Vec<(Lsn, Record)>> {
-        let mut reader = SnapshotReader::new(ending);
-        let read = |header: &SignedBytes| {
+        let files = MemoryFiles::default();
+        for node in self.replicas.values() {
+            (files.0.borrow_mut()).extend(node.host.archives.0.borrow().clone());
+        }
+        let name = |header: &SignedBytes| {
             let file: FileId = codec::decode_payload(&header.payload).ok()?;
-            let mut hosts = self.replicas.values();
-            let bytes = hosts.find_map(|it| it.host.files.get(&FileName::Records(file.hash)))?;
-            reader
-                .read(ending.replica_of(&header.signer)?, bytes, true)
-                .ok()
+            Some((ending.replica_of(&header.signer)?, file))
         };
-        let snapshots: Vec<_> = transition
-            .successor
-            .snapshots
-            .iter()
-            .map(read)
-            .collect::<Option<_>>()?;
-        let merged = merge(ending, &Vec::from_iter(&snapshots)).ok()?;
-        let state = InitialState::new(&merged, ending.signing_context());
-        Some((1..).map(Lsn).zip(state.records).collect())
+        let named: Option<Vec<_>> = transition.successor.snapshots.iter().map(name).collect();
+        let verifier = Verifier::new(Arc::clone(ending));
+        let snapshots = Snapshot::read_all(&verifier, &named?, &files).ok()?;
+        let merged = Merged::of(&verifier, &Vec::from_iter(&snapshots), &[], &files).ok()?;
+        Some(numbered(merged.unforgotten(ending).records))
     }
 
     /// Returns how many replicas of a configuration may have acknowledged an entry.
@@ -262,6 +258,10 @@ fn check_forgotten(generation: Generation, state: &[(Lsn, Record)]) -> Result<()
         }
     }
     Ok(())
+}
+
+fn numbered(records: Vec<Record>) -> Vec<(Lsn, Record)> {
+    (1..).map(Lsn).zip(records).collect()
 }
 
 /// Returns the author and the id of the entry in a record.

@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bts_core::codec;
 use bts_core::configuration::Configuration;
-use bts_core::ids::{Lsn, PublicKey};
-use bts_core::reconfiguration::{FileName, Reconfigurer, Stored, Transition, decode_records};
-use bts_core::replica::Record;
+use bts_core::ids::PublicKey;
+use bts_core::reconfiguration::{FileName, Reconfigurer, Stored, Transition};
+use bts_test_signing::archives::MemoryFiles;
 use ed25519_dalek::SigningKey;
 
 use super::setup::public;
@@ -20,6 +20,7 @@ pub(super) struct Host {
     /// The configuration in which the replica runs. `None` if the replica has stopped for a change, or is on standby.
     pub(super) serves: Option<Arc<Configuration>>,
     pub(super) files: BTreeMap<FileName, Vec<u8>>,
+    pub(super) archives: MemoryFiles,
     /// The generation to which the disk belongs.
     pub(super) newest_store: u64,
     pub(super) liar: Option<ChangeLiar>,
@@ -32,7 +33,7 @@ impl Host {
     pub(super) fn start(
         key: SigningKey,
         first: &Arc<Configuration>,
-        files: BTreeMap<FileName, Vec<u8>>,
+        (files, archives): (BTreeMap<FileName, Vec<u8>>, MemoryFiles),
         newest_store: u64,
     ) -> Self {
         let transitions = files.range(..FileName::Status);
@@ -41,13 +42,14 @@ impl Host {
             status: files.get(&FileName::Status).map(|bytes| decode(bytes)),
             newest_store,
         };
-        let reconfigurer = Reconfigurer::new(key.clone(), Arc::clone(first), stored);
+        let reconfigurer = Reconfigurer::new(key.clone(), Arc::clone(first), stored, u64::MAX);
         let reconfigurer = reconfigurer.expect("stored transitions are valid");
         let configuration = Arc::clone(reconfigurer.configuration());
         Self {
             key: public(&key),
             serves: reconfigurer.is_serving().then_some(configuration),
             files,
+            archives,
             newest_store,
             liar: None,
             reconfigurer,
@@ -71,12 +73,6 @@ impl Host {
             None => genuine,
         }
     }
-}
-
-/// Returns the records of an initial state, with their numbers in the new log.
-pub(super) fn numbered(state: &[u8]) -> Vec<(Lsn, Record)> {
-    let records = decode_records(state).map(|record| record.expect("a valid initial state").0);
-    (1..).map(Lsn).zip(records).collect()
 }
 
 pub(super) fn decode<T: codec::Payload>(bytes: &[u8]) -> T {

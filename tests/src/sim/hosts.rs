@@ -7,18 +7,18 @@ use std::convert::Infallible;
 use std::sync::Arc;
 
 use bts_core::configuration::Configuration;
-use bts_core::ids::{Incarnation, PublicKey, ReplicaId};
+use bts_core::hash::FileId;
+use bts_core::ids::{Incarnation, Lsn, PublicKey, ReplicaId};
 use bts_core::peer_wals::WalVerdict;
 use bts_core::reconfiguration::{
     Action, ChangeReply, Condition, FileName, FileOp, Input, Outputs, PART_BYTES, Transition,
-    encode_records,
 };
 use bts_core::replica::Record;
 use bts_core::time::Time;
 use bts_core::{client, codec};
 
 use super::disk::Disk;
-use super::host::{decode, numbered};
+use super::host::decode;
 use super::network::Link;
 use super::world::{ReplicaNode, World};
 use crate::adversary::change_liar::ChangeLiar;
@@ -126,13 +126,14 @@ impl World {
         let condition = Condition {
             has_lost_records: node.wal_verdict() == WalVerdict::Rejected,
             lacks_capacity: false,
+            allows_renewal: false,
             wants_renewal: renewed == Some(node.host.reconfigurer.configuration().hash()),
         };
         node.host.tick_us.take_if(|at_us| *at_us <= now_us);
         let (mut out, mut writes) = (Outputs::default(), Vec::new());
-        let reconfigurer = &mut node.host.reconfigurer;
+        let (reconfigurer, archives) = (&mut node.host.reconfigurer, &node.host.archives);
         for input in [Input::Condition(condition), input] {
-            reconfigurer.handle(Time::from_micros(now_us), input, &mut out);
+            reconfigurer.handle(Time::from_micros(now_us), input, archives, &mut out);
         }
         let Ok(actions) = out.persist::<Infallible>(|change| {
             writes.push(change);
@@ -164,8 +165,8 @@ impl World {
                 }
                 FileOp::Delete(name) => drop(self.node(id).host.files.remove(&name)),
                 FileOp::KeepOnly(kept) => {
-                    let files = &mut self.node(id).host.files;
-                    files.retain(|name, _| !matches!(name, FileName::Records(it) if *it != kept));
+                    let mut archives = self.node(id).host.archives.0.borrow_mut();
+                    archives.retain(|hash, _| kept.contains(hash));
                 }
             }
         }
@@ -186,8 +187,10 @@ impl World {
             Action::Send(to, request) => self.transmit(id, to, Input::Request(key, request)),
             Action::Reply(reply) => self.reply(id, asker, reply),
             Action::ReplyPart { file, offset } => {
-                let stored = node.host.files.get(&FileName::Records(file));
-                let rest = stored.and_then(|bytes| bytes.get(offset as usize..));
+                let stored = node.host.archives.0.borrow().get(&file).cloned();
+                let rest = stored
+                    .as_ref()
+                    .and_then(|bytes| bytes.get(offset as usize..));
                 let bytes = rest.into_iter().flatten().take(PART_BYTES as usize);
                 let part = ChangeReply::Part {
                     file,
@@ -205,7 +208,7 @@ impl World {
                 self.stop_replica(id);
                 self.dial_all_of(id);
             }
-            Action::Start(state) => self.start_replica(id, &state),
+            Action::Start => self.start_replica(id),
         }
     }
 
@@ -214,7 +217,7 @@ impl World {
         let host = &mut self.node(id).host;
         let (key, current) = (host.key, Arc::clone(host.reconfigurer.configuration()));
         match &mut host.liar {
-            Some(liar) if asker != key => liar.edit(&current, &mut reply, &mut host.files),
+            Some(liar) if asker != key => liar.edit(&current, &mut reply, &host.archives),
             Some(_) => {}
             None => self.check_reply(id, &current, &reply),
         }
@@ -251,22 +254,24 @@ impl World {
         }
     }
 
-    fn snapshot(&mut self, id: ReplicaId) -> Vec<u8> {
+    fn snapshot(&mut self, id: ReplicaId) -> FileId {
         let ending = Arc::clone(self.node(id).host.reconfigurer.configuration());
         self.check_stop(id, &ending);
         let (logs, mut rng) = (self.logs_of(ending.generation().number), self.rng.fork());
+        let options = self.setup.replica_options(&ending, id.0);
         let node = self.node(id);
         match &mut node.host.liar {
-            Some(liar) => liar.snapshot(&ending, logs),
+            Some(liar) => liar.snapshot(&ending, logs, &node.host.archives),
             None => {
                 let mut disk = node.disk.copy();
                 disk.clean(&mut rng);
-                encode_records(disk.records())
+                let log: Vec<_> = disk.records().collect();
+                node.host.archives.snapshot_of_log(options, &log)
             }
         }
     }
 
-    fn start_replica(&mut self, id: ReplicaId, state: &[u8]) {
+    fn start_replica(&mut self, id: ReplicaId) {
         let (mut disk, run) = (Disk::new(Incarnation(self.rng.number())), self.rng.number());
         let host = &mut self.node(id).host;
         let next = Arc::clone(host.reconfigurer.configuration());
@@ -285,7 +290,8 @@ impl World {
             node.machine = liar.replica(options);
             self.drop_notices(Node::Replica(id));
         } else {
-            disk.append(numbered(state));
+            let records = node.host.archives.initial_records(&next);
+            disk.append((1..).map(Lsn).zip(records).collect());
             (node.disk, node.lost) = (disk, false);
             self.recover(id, run);
         }

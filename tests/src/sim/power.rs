@@ -68,7 +68,8 @@ impl World {
             return;
         };
         let deleted = node.disk.clean(&mut self.rng);
-        let (key, files) = (self.setup.replica_key(id.0), node.host.files.clone());
+        let files = (node.host.files.clone(), node.host.archives.clone());
+        let key = self.setup.replica_key(id.0);
         node.host = Host::start(key, &self.first, files, node.host.newest_store);
         node.alive = true;
         self.check_restart(id);

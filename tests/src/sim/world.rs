@@ -171,7 +171,7 @@ impl World {
         let disk = self.settled_disk(ReplicaId(number));
         let key = self.setup.replica_key(number);
         let node = ReplicaNode {
-            host: Host::start(key, &self.first, BTreeMap::new(), 0),
+            host: Host::start(key, &self.first, Default::default(), 0),
             machine,
             correct,
             alive: true,

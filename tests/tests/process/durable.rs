@@ -272,16 +272,16 @@ async fn durable_replica_without_free_space_answers_reads_and_recovers() {
     stop_and_start(&mut cluster, 2).await;
 }
 
-/// the default quota is a quarter of the disk space, also if another program had most of the disk at the start.
+/// the default quota follows the disk space, also if another program had most of the disk at the start.
 #[tokio::test]
 async fn durable_quota_grows_when_the_disk_is_cleaned() -> Result<(), Box<dyn std::error::Error>> {
     let deployment = Deployment::new(1, 0, 2).durable();
     let data = deployment.data_of(ReplicaId(0));
-    let Some(_disk) = SmallDisk::mount(&data, 200) else {
+    let Some(_disk) = SmallDisk::mount(&data, 400) else {
         eprintln!("skipped: mounting a small disk takes rights that this process lacks");
         return Ok(());
     };
-    fs::write(data.join("hog"), vec![1; 130 << 20])?;
+    fs::write(data.join("hog"), vec![1; 330 << 20])?;
     let cluster = Cluster::start(NODE, deployment, &[]).await;
     let space = cluster.client(1).await.space("jobs")?;
     fs::remove_file(data.join("hog"))?;

@@ -1,9 +1,11 @@
 //! Renewals and drops with real processes.
 
 use bts_client::admin::{ApprovalOutcome, Operator, Selection};
-use bts_client::{Client, Error, SpaceName, backup};
+use bts_client::{Client, Error, SpaceName, template};
+use bts_core::ids::ReplicaId;
 use bts_core::key;
-use bts_tests::process::{Cluster, Deployment, TIMEOUT};
+use bts_tests::process::{Cluster, Deployment, SmallDisk, TIMEOUT};
+use std::time::Duration;
 
 use crate::NODE;
 
@@ -84,8 +86,31 @@ async fn drops_repair_a_permanent_key_and_trim_a_log() -> Outcome {
     for expected in [Some((4, 4)), Some((5, 5)), None] {
         assert_eq!(values.next().await.transpose()?, expected);
     }
-    let file = cluster.deployment().path().join("backup");
-    let saved = backup::save(&connect(&cluster, 0).await, &file, &[], u64::MAX).await?;
-    assert_eq!((saved.log_values, saved.problems.len()), (2, 0));
+    Ok(())
+}
+
+/// Clients fill the store to its limit, and then replace a part of it, so that its snapshot differs from the initial state.
+#[tokio::test]
+async fn changes_succeed_with_the_largest_store_that_a_disk_allows() -> Outcome {
+    let deployment = Deployment::with_operators(1, 0, 1, 1).durable();
+    let deployment = deployment.with_limits("stored_bytes_per_client = 1000000000");
+    let Some(_disk) = SmallDisk::mount(&deployment.data_of(ReplicaId(0)), 240) else {
+        eprintln!("skipped: mounting a small disk takes rights that this process lacks");
+        return Ok(());
+    };
+    let cluster = Cluster::start(NODE, deployment, &[]).await;
+    let space = connect(&cluster, 0).await.space("jobs")?;
+    let config = cluster.deployment().config(0).with_connect_timeout(TIMEOUT);
+    for _ in 0..2 {
+        let impatient = space.with_timeout(Duration::from_secs(3));
+        let block = || (0..20).map(|_| ("x".repeat(60_000),));
+        while impatient.out_all(block()).await.is_ok() {}
+        let mut operator = Operator::connect(&config).await?;
+        let change = operator.cluster().unchanged();
+        assert_eq!(operator.approve(change).await?, ApprovalOutcome::Done);
+        for _ in 0..100 {
+            space.inp(template![?String]).await?;
+        }
+    }
     Ok(())
 }

@@ -2,7 +2,6 @@
 //! faults, and their history is checked.
 
 mod away;
-mod backup;
 mod changes;
 mod clients;
 mod crash;

@@ -74,7 +74,10 @@ const MAY_ASSUME_VERIFIED: &[&str] = &[
     "client/operations/attempt.rs",     // the client has just signed the request
     "replica/kernel/restore.rs",        // the replica's own write-ahead log
     "replica/kernel/present/packed.rs", // the replica's own memory
-    "reconfiguration/snapshot.rs",      // records that were verified in another snapshot
+    "reconfiguration/snapshot.rs",      // winners that f+1 snapshots name
+    "reconfiguration/held_entries.rs",  // entries that f+1 snapshots contain
+    "reconfiguration/initial_state.rs", // the state that the configuration names
+    "reconfiguration/restore.rs",       // the backup that an operator has chosen
 ];
 
 #[test]

@@ -8,18 +8,17 @@ use bts_bench::Bench;
 use bts_client::text::{
     ParseError, SwapTuple, escape, parse_replacement, parse_template, parse_tuple,
 };
-use bts_client::{Client, Config, SpaceName, Template, Tuple};
+use bts_client::{Config, SpaceName, Template, Tuple};
 use clap::{Parser, Subcommand};
 
 use crate::admin::Admin;
 use crate::authors::ShowAuthors;
-use crate::backup::{self, Backup, Restore};
+use crate::backup::{Backup, Restore};
 use crate::console::ConsoleOptions;
 use crate::evidence::Evidence;
 use crate::exit::{Exit, Failure};
 use crate::hold::{Lock, Program};
 use crate::keys::{CounterCommand, KeyCommand, LogCommand, NamedValue};
-use crate::output::Output;
 use crate::seal::{self, SealCommand};
 use crate::tasks;
 use crate::up::{self, LIAR_COMMAND, Up, demo};
@@ -134,9 +133,9 @@ pub(crate) enum Command {
     /// Check that enough owners vouch for the output of a checked task. Needs no cluster
     #[command(after_help = verify::EXAMPLE)]
     Verify(verify::Verify),
-    /// Save the tuples, tasks, keys and logs of all spaces in a new file
+    /// Save all data of the cluster, as of one instant, in a new file. Only for operators
     Backup(Backup),
-    /// Write the data of a backup into the cluster. Run it again if it was interrupted
+    /// Prepare a new cluster that begins with the data of a backup. Needs no running cluster
     Restore(Restore),
     /// Show the state of each replica. Operators of the cluster see more than other clients
     ///
@@ -341,12 +340,20 @@ impl Args {
         }
     }
 
+    /// Refuses `--space` for commands that always cover all spaces.
+    pub(crate) fn check_space(&self) -> Result<(), Failure> {
+        let why = "a backup has all spaces: for a single one, use `bts dump` and `bts load`";
+        match self.space.is_some()
+            && matches!(self.command, Command::Backup(_) | Command::Restore(_))
+        {
+            true => Err(Failure::new(Exit::Usage, why)),
+            false => Ok(()),
+        }
+    }
+
     /// Refuses `--sealed` for commands that do not support it. Some of them would write their data unencrypted.
     pub(crate) fn check_sealed(&self) -> Result<(), Failure> {
-        let can_seal = matches!(
-            self.command,
-            Command::Tuples(_) | Command::Seal(_) | Command::Backup(_) | Command::Restore(_)
-        );
+        let can_seal = matches!(self.command, Command::Tuples(_) | Command::Seal(_));
         match self.sealed.is_none() || can_seal {
             true => Ok(()),
             false => Err(Failure::new(
@@ -356,25 +363,9 @@ impl Args {
         }
     }
 
-    /// Returns the value of `--space`, or `default`. `bench`, `backup` and `restore` have other defaults.
+    /// Returns the value of `--space`, or `default`. `bench` has another default.
     pub(crate) fn space(&self) -> &str {
         self.space.as_deref().unwrap_or("default")
-    }
-
-    /// Returns the context in which `backup` and `restore` run.
-    pub(crate) fn backup_context<'a>(
-        &'a self,
-        client: &'a Client,
-        output: &'a Output,
-    ) -> backup::Context<'a> {
-        backup::Context {
-            client,
-            output,
-            space: self.space.as_deref(),
-            sealed: self.sealed.as_deref(),
-            raw: self.raw,
-            size_limit: self.size_limit,
-        }
     }
 
     /// Returns the log level that applies if `RUST_LOG` is not set. `bench` and `up` log only errors, because their replicas may

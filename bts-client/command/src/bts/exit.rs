@@ -108,7 +108,7 @@ impl From<AdminError> for Failure {
                 Exit::Usage
             }
             AdminError::NoQuorum(_) | AdminError::NotStarted(_) => Exit::NoQuorum,
-            AdminError::Incomplete(_) => Exit::Timeout,
+            AdminError::Incomplete(_) | AdminError::NotRenewed(_) => Exit::Timeout,
             _ => Exit::Failed,
         };
         Self::new(exit, error)

@@ -43,7 +43,7 @@ Exit codes:
      disputed; verify: the receipt is refused;
      tasks cancel, retry, rm: a task is in the wrong state;
      status: a problem, but with a quorum; evidence: none was found, or the
-     file proves nothing; backup, restore: done, but some data was left out
+     file proves nothing
   2  mistake in the arguments, the settings or a file; there is no such task
   3  timeout; if a limit was reached, the message names it
   4  refused: by the policy, by a permanent or held key, by a sealed space, or

@@ -40,6 +40,7 @@ use std::process::ExitCode;
 use bts_bench::BenchError;
 use bts_client::{Client, Config, Error, Space};
 use clap::FromArgMatches;
+use futures_util::FutureExt;
 use tracing_subscriber::filter::Targets;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
@@ -81,11 +82,13 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
 
 fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     args.check_sealed()?;
+    args.check_space()?;
     match &args.command {
         Command::Evidence(Evidence {
             check: Some(check), ..
         }) => return evidence::check(check, &args.config, output),
         Command::Verify(it) => return it.run(args.space.clone(), output),
+        Command::Restore(it) => return it.run(output),
         Command::Busy => {
             bts_bench::busy::run();
             return Ok(Exit::Done);
@@ -132,12 +135,18 @@ async fn connect_and_execute(
     config: Config,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    if let Command::Admin(command) = &args.command {
+    let as_operator = match &args.command {
+        Command::Admin(it) => Some(admin::run(&config, args.space(), it, output).left_future()),
+        Command::Backup(it) => Some(it.run(&config, output).right_future()),
+        _ => None,
+    };
+    if let Some(command) = as_operator {
         return tokio::select! {
-            done = admin::run(&config, args.space(), command, output) => done,
+            done = command => done,
             () = interrupted() => Err(Failure::new(Exit::Interrupted, "interrupted: run it again")),
         };
     }
+    drop(as_operator);
     let client = match args.command {
         Command::Status { .. }
         | Command::Evidence(_)
@@ -198,8 +207,6 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         Command::Barrier { name, parties } => {
             output.value(Some(space.barrier(name, *parties).wait().await?.into()))
         }
-        Command::Backup(it) => it.run(args.backup_context(client, output)).await,
-        Command::Restore(it) => it.run(args.backup_context(client, output)).await,
         Command::Status { ready } => {
             status::run(client, args.status_timeout(), *ready, output).await
         }
@@ -209,6 +216,8 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         Command::Serve(it) => it.run(client, args.size_limit, output).await,
         Command::DemoWorker(options) => up::demo::work(&space, *options).await,
         Command::Admin(_)
+        | Command::Backup(_)
+        | Command::Restore(_)
         | Command::Up(_)
         | Command::Verify(_)
         | Command::DemoLiar

@@ -1,57 +1,62 @@
-//! A cluster with its own keys, and the clients `ann`, `bob` and `eve`. One of its four replicas lies.
+//! A cluster with the operator `ann`, and the clients `bob` and `eve`. One of its four replicas lies.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use bts_certs::deployment::{DeploymentPlan, create_deployment, settings_path};
 use bts_certs::directory::Existing;
-use bts_client::{Client, Config, SpaceName};
-use bts_core::ids::ReplicaId;
-use bts_core::message::{ReplyBody, SpaceUsage};
-use bts_core::replica::{Input, Outgoing, Outputs};
-use bts_core::time::Time;
+use bts_client::{Client, Config};
 use bts_examples::cluster::{Machine, Running};
 use bts_examples::faults::Liar;
-use bts_replica::{Settings, Start, StateMachine, replica};
+use bts_replica::{Settings, Start, replica};
 use tempfile::TempDir;
 
 pub(crate) struct Site {
     replicas: Vec<Running>,
     directory: TempDir,
-    /// The directory in which `bts` runs.
-    files: PathBuf,
 }
 
 impl Site {
-    /// Starts a cluster. `rights` is added to the cluster file.
-    pub(crate) fn start(files: &Path, rights: &str) -> Self {
+    pub(crate) fn start() -> Self {
         let directory = tempfile::tempdir().expect("a temporary directory");
         let clients = ["ann", "bob", "eve"].map(String::from).to_vec();
-        let plan = DeploymentPlan::temporary(4, clients).expect("free ports");
+        let mut plan = DeploymentPlan::durable(4, clients).expect("free ports");
+        plan.operators = vec!["ann".into()];
         create_deployment(directory.path(), &plan, Existing::Keep).expect("an empty directory");
-        let cluster = settings_path(directory.path(), "cluster");
-        let text = fs::read_to_string(&cluster).expect("it was just written");
-        fs::write(cluster, format!("{text}\n{rights}\n")).expect("the directory is ours");
+        let replicas = Vec::new();
+        let mut site = Self {
+            replicas,
+            directory,
+        };
+        site.start_replicas();
+        site
+    }
+
+    /// Loses all data, and follows "Backup" in docs/operations.md.
+    pub(crate) fn restore(&mut self, backup: &str) {
+        for (index, mut replica) in self.replicas.drain(..).enumerate() {
+            replica.stop().expect("it was running");
+            let data = self.directory.path().join(format!("replica-{index}.data"));
+            fs::remove_dir_all(data).expect("it has stored data");
+        }
+        let restore = format!("restore {backup} --cluster cluster.toml --data-dir replica-2.data");
+        self.expect("nobody", &restore, 0, &["restored: give cluster.toml"]);
+        self.start_replicas();
+    }
+
+    fn start_replicas(&mut self) {
         let start = |index: u32| {
-            let settings = settings_path(directory.path(), &format!("replica-{index}"));
+            let settings = settings_path(self.directory.path(), &format!("replica-{index}"));
             let settings = Settings::load(&settings).expect("settings");
             Running::start(settings, move |start: Start<'_>| {
                 Ok::<Machine, _>(match (index, replica(start)?) {
-                    (0, replica) => Box::new(FalseReports(Liar::to_readers(replica))),
+                    (0, replica) => Box::new(Liar::to_readers(replica)),
                     (_, replica) => Box::new(replica),
                 })
             })
         };
-        Self {
-            replicas: (0..4).map(start).collect(),
-            directory,
-            files: files.into(),
-        }
-    }
-
-    pub(crate) fn stop(&mut self, replica: usize) {
-        self.replicas[replica].stop().expect("it was running");
+        self.replicas = (0..4).map(start).collect();
     }
 
     /// Returns the path of a file of the deployment.
@@ -61,12 +66,16 @@ impl Site {
 
     pub(crate) async fn client(&self, name: &str) -> Client {
         let config = Config::load(settings_path(self.directory.path(), name)).expect("settings");
-        Client::connect(config).await.expect("a quorum")
+        Client::connect(config.with_connect_timeout(crate::PATIENCE))
+            .await
+            .expect("a quorum")
     }
 
     pub(crate) fn command(&self, client: &str, arguments: &str) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_bts"));
-        command.current_dir(&self.files).args(arguments.split(' '));
+        command
+            .current_dir(self.directory.path())
+            .args(arguments.split(' '));
         command.env("BTS_CONFIG", settings_path(self.directory.path(), client));
         command
     }
@@ -81,35 +90,5 @@ impl Site {
         for expected in texts {
             assert!(text.contains(expected), "{expected:?} is missing");
         }
-    }
-}
-
-/// A replica that hides all data and all spaces, and reports a space that does not exist.
-struct FalseReports(Liar);
-
-impl StateMachine for FalseReports {
-    fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
-        self.0.handle(now, input, out);
-        for outgoing in &mut out.send {
-            if let Outgoing::Client(_, reply) = outgoing
-                && let ReplyBody::Spaces(page) = &mut reply.body
-            {
-                let name = SpaceName::new("invented").expect("a name");
-                page.spaces = vec![SpaceUsage {
-                    name,
-                    entries: 99,
-                    bytes: u64::MAX,
-                    clients: Vec::new(),
-                }];
-            }
-        }
-    }
-
-    fn deadline(&self) -> Option<(Time, &'static str)> {
-        self.0.deadline()
-    }
-
-    fn stream_next(&self, peer: ReplicaId) -> u64 {
-        self.0.stream_next(peer)
     }
 }

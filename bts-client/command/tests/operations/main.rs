@@ -2,6 +2,7 @@
 //! `eve`, and the operator `ann`.
 
 mod checked;
+mod misbehaved;
 
 use std::fs;
 use std::path::Path;
@@ -225,6 +226,14 @@ fn operations_lists_of_keys_and_locks() {
         "alice lock deploy -- bts --config bob.toml semaphore gpu 2 -- bts --config eve.toml locks";
     let expected = "LOCK    KIND       HOLDER\ndeploy  exclusive  alice\ngpu     semaphore  bob\n";
     assert_eq!(site.expect(held, 0, ""), expected);
+}
+
+/// each configuration serves for less than the TTL, so a timer that began anew in each would never fire.
+#[test]
+fn operations_ttl_continues_across_changes() {
+    let site = Site::start(1, "", "");
+    site.expect("alice out --ttl 3 '(1)'", 0, "");
+    site.until("ann admin change && alice count '(_)' | grep -x 0", 0, "");
 }
 
 #[test]

@@ -48,12 +48,35 @@ struct ExpiryState {
     expiry: Expiry,
 }
 
+/// The time that each running timer had left when a replica stopped. The process passes it to its replica of the next generation.
+#[derive(Clone, Debug, Default)]
+pub struct RemainingTtls(Vec<(VersionId, ContentHash, Span)>);
+
 impl Expiries {
     /// Starts all timers again after a restart.
     pub(super) fn restart(&mut self, ctx: &mut Context) {
         for (id, hash) in ctx.state().expiring() {
             if let Some(content) = ctx.state().content(&id, &hash) {
                 self.track(ctx, &content);
+            }
+        }
+    }
+
+    /// Returns the time that each running timer has left.
+    pub(super) fn remaining(&self, now: Time) -> RemainingTtls {
+        let running = self.of_version.iter().flat_map(|(id, contents)| {
+            let left = move |it: &ExpiryState| Some((id.clone(), it.hash, it.at?.since(now)));
+            contents.iter().filter_map(left)
+        });
+        RemainingTtls(running.collect())
+    }
+
+    /// Continues the timers of the previous generation. The pause does not count, but the wall clock still bounds a long TTL.
+    pub(super) fn resume(&mut self, ctx: &mut Context, ttls: RemainingTtls) {
+        for (id, hash, left) in ttls.0 {
+            if let Some(state) = self.get_mut(&id, hash).filter(|it| it.at.is_some()) {
+                let due = ctx.now + left.min(state.expiry.remaining(wall_clock(ctx)));
+                self.schedule(ctx, &id, hash, due);
             }
         }
     }
@@ -193,9 +216,8 @@ impl Expiries {
 
     /// Starts the timer of a content, unless the timer is running.
     fn start_timer(&mut self, ctx: &mut Context, id: &VersionId, hash: ContentHash) {
-        let wall_clock = ctx.options.started_at.plus(ctx.now.since(Time::ZERO));
         if let Some(state) = self.get_mut(id, hash).filter(|it| it.at.is_none()) {
-            let due = ctx.now + state.expiry.remaining(wall_clock);
+            let due = ctx.now + state.expiry.remaining(wall_clock(ctx));
             self.schedule(ctx, id, hash, due);
         }
     }
@@ -237,6 +259,11 @@ impl ExpiryState {
             of_keys: id.is_key(),
         }
     }
+}
+
+/// Returns the time since 1970.
+fn wall_clock(ctx: &Context) -> Span {
+    ctx.options.started_at.plus(ctx.now.since(Time::ZERO))
 }
 
 fn arm(ctx: &mut Context, name: ExpiryLane, lane: &Lane) {

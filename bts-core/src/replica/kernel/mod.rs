@@ -54,7 +54,7 @@ pub use record::Record;
 use removal::CollectedReports;
 pub(crate) use removal::DecisionOrder;
 pub use restore::{BadRecord, DecodedRecord, Unreplayable, WalReader};
-pub(crate) use state::{DurableState, VerifiedRecord};
+pub(crate) use state::DurableState;
 pub(crate) use voting::{FirstVotableTake, FirstVoteOutcome, VotableTake};
 
 #[derive(Debug)]

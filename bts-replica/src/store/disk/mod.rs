@@ -16,7 +16,7 @@ use bts_core::replica::{DiskState, Unreplayable};
 use super::ballast::Ballast;
 use super::compact::{Compaction, set_records_length};
 use super::directory::{Directory, OsDirectory};
-use super::disk_space::DiskSpace;
+use super::disk_space::{DiskSpace, StoreLimit};
 use super::format::{self, CompleteFile, MetadataUpdate, SegmentId, State, StoreIdentity};
 use super::frame::{self, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, Salt};
 use super::live_records::LiveRecords;
@@ -165,8 +165,8 @@ impl DiskStore {
     }
 
     /// Limits the disk space of the store. Returns the resulting limit, which also depends on the disk.
-    pub(crate) fn limit_disk_space(&mut self, limit: Option<u64>) -> Result<u64, StoreError> {
-        self.disk_space = measure(&self.wal_dir, &self.state, limit)?;
+    pub(crate) fn limit_disk_space(&mut self, limit: StoreLimit) -> Result<u64, StoreError> {
+        self.disk_space = measure(&self.wal_dir, &self.state, Some(limit))?;
         Ok(self.disk_space.total())
     }
 
@@ -416,7 +416,11 @@ impl DiskStore {
     }
 }
 
-fn measure(wal_dir: &WalDir, state: &State, limit: Option<u64>) -> Result<DiskSpace, StoreError> {
+fn measure(
+    wal_dir: &WalDir,
+    state: &State,
+    limit: Option<StoreLimit>,
+) -> Result<DiskSpace, StoreError> {
     let measured = DiskSpace::measure(&*wal_dir.dir, state, limit);
     measured.map_err(wal_dir.error("", "measure the free disk space"))
 }

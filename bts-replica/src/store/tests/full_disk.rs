@@ -127,7 +127,12 @@ fn headroom_counts_against_the_configured_size() {
     let mut store = open_in(&Sim::default(), lock.path()).expect("a new store");
     let limit = 20 * SEGMENT_BYTES;
     assert_eq!(
-        store.limit_disk_space(Some(limit)).expect("measured"),
+        store
+            .limit_disk_space(crate::store::StoreLimit {
+                bytes: Some(limit),
+                archived: 0
+            })
+            .expect("measured"),
         limit
     );
     let last = fill(&mut store, 1);

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use super::packed::PackedEntry;
 use crate::codec;
 use crate::content::{Attributes, DecidedTake, EntryPayload, HeldContent};
+use crate::crypto::sign::SignedBytes;
 use crate::hash::{Digest, id_hash};
 use crate::ids::{ContentHash, IdParts, Lsn, PublicKey, Seq, SpaceName, VersionId};
 use crate::rank;
@@ -85,6 +86,14 @@ impl PresentContent {
         match &self.packed {
             Packed::Entry(entry) => HeldContent::from_entry(entry.unpack()),
             Packed::Replacement(_, swap) => swap.replacement().expect("a swap"),
+        }
+    }
+
+    /// Returns the entry as its creator has signed it, or `None` for a replacement.
+    pub(in crate::replica) fn signed_entry(&self) -> Option<SignedBytes> {
+        match &self.packed {
+            Packed::Entry(entry) => Some(entry.unpack().signed().clone()),
+            Packed::Replacement(..) => None,
         }
     }
 

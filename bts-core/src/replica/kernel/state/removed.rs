@@ -102,6 +102,12 @@ impl Removed {
         self.by_number.range(from..).filter_map(kept)
     }
 
+    /// Returns the kept decisions in the order of their versions.
+    pub(super) fn kept_in_order(&self) -> impl Iterator<Item = &Kept> {
+        let entries = self.in_order.iter().filter_map(|id| self.kept.get(id));
+        entries.flat_map(BTreeMap::values)
+    }
+
     pub(super) fn won_between(
         &self,
         winner: &ClientId,

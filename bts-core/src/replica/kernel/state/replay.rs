@@ -1,10 +1,10 @@
-//! Applies records that were read from a write-ahead log, after a restart or from a snapshot. A record that contradicts those
-//! before it shows that the WAL is damaged, or that its replica is faulty.
+//! Applies records that were read from a write-ahead log, and lists those that matter. A record that contradicts those
+//! before it shows that the WAL is damaged.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
 
-use super::{DurableState, Observer};
+use super::{AcceptorState, DurableState, Observer};
 use crate::consensus::acceptor::Acceptor;
 use crate::consensus::certificate::Statement;
 use crate::content::DecidedTake;
@@ -28,11 +28,7 @@ enum Parsed {
 }
 
 impl VerifiedRecord {
-    pub(crate) fn new(verifier: &Verifier, record: Record) -> Result<Self, InvalidMessage> {
-        Self::sharing(verifier, record, &mut None)
-    }
-
-    /// Like [`Self::new`], for consecutive records. Their entries often have the same creator session, which `last` caches.
+    /// Verifies one of consecutive records. Their entries often have the same creator session, which `last` caches.
     pub(crate) fn sharing(
         verifier: &Verifier,
         record: Record,
@@ -78,9 +74,8 @@ enum ReplayAction {
 type Conflict = &'static str;
 
 impl DurableState {
-    /// Applies record `lsn`, unless it contradicts the records before it. Code outside the kernel cannot borrow the kernel's state
-    /// mutably, so it can replay records only into a state of its own.
-    pub(crate) fn replay(
+    /// Applies record `lsn`, unless it contradicts the records before it.
+    pub(in crate::replica::kernel) fn replay(
         &mut self,
         lsn: Lsn,
         record: VerifiedRecord,
@@ -99,6 +94,21 @@ impl DurableState {
             },
         }
         Ok(())
+    }
+
+    /// Returns the records that a snapshot needs: none is obsolete, and entries and decisions are in the order of their ids.
+    pub(crate) fn live_records(&self) -> impl Iterator<Item = Record> {
+        let entries = self.present.all().filter_map(|held| held.signed_entry());
+        let decided = self.removed.kept_in_order();
+        let open = self.acceptors.keys().filter(|id| !self.is_removed(id));
+        let votes = open.filter_map(|id| self.acceptor_state(id));
+        let removed = self.tombstones().clone().into_ranges();
+        let settled = self.settled.iter();
+        (entries.map(|entry| Record::Entry(entry, None)))
+            .chain(decided.map(|kept| Record::Decided(kept.decided.to_wire())))
+            .chain(votes.flat_map(AcceptorState::votes))
+            .chain(removed.map(|(session, ranges)| Record::Collected(session, ranges)))
+            .chain(settled.map(|(session, (below, _))| Record::Settled(*session, *below)))
     }
 
     /// Returns how a replay treats a mutation. Obsolete records are deleted one by one, so any of them may be missing.
@@ -148,6 +158,18 @@ impl DurableState {
             true => Err("its entry had already been removed"),
             false => Ok(self.acceptor(id)),
         }
+    }
+}
+
+impl AcceptorState {
+    /// Returns the records of the first vote and of the latest commit vote.
+    fn votes(&self) -> impl Iterator<Item = Record> {
+        let first = self.first.iter().map(|take| take.signed().clone());
+        let prepared = self.acceptor.prepared().zip(self.prepared.as_ref());
+        let commit = prepared.map(|(prepared, take)| {
+            Record::CommitVote(prepared.certificate().clone(), take.signed().clone())
+        });
+        first.map(Record::FirstVote).chain(commit)
     }
 }
 

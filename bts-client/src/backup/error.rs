@@ -1,0 +1,27 @@
+//! The errors of backups and restores.
+
+use std::io;
+use std::path::PathBuf;
+
+use bts_core::reconfiguration::RestoreError;
+
+use crate::admin::AdminError;
+
+/// Why a backup or a restore failed.
+#[allow(missing_docs)]
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum BackupError {
+    #[error(transparent)]
+    Admin(#[from] AdminError),
+    #[error("no replica delivers the state, or the cluster has changed meanwhile: try again")]
+    Unavailable,
+    #[error("{} exists: name a new file", .0.display())]
+    Exists(PathBuf),
+    #[error("{} is not a complete backup of this version of BTS", .0.display())]
+    NotABackup(PathBuf),
+    #[error("cannot access {}: {error}", path.display())]
+    File { path: PathBuf, error: io::Error },
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+}

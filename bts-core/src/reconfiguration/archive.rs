@@ -1,0 +1,261 @@
+//! Archives: the form of snapshots and initial states. An archive has three lists of items. Each list is cut into *chunks*, and a
+//! *manifest* names the chunks. The hash of the manifest identifies the archive.
+//!
+//! The items themselves determine where chunks end (content-defined chunking, as in Muthitacharoen, Chen and Mazières, "A
+//! low-bandwidth network file system", 2001). So archives that differ in a few items share most of their chunks, and a replica
+//! stores and fetches each chunk once.
+
+use serde::{Deserialize, Serialize};
+
+use super::files::{FileOp, Files, Unreadable};
+use crate::codec::{self, Payload};
+use crate::consensus::certificate::QuorumCertificate;
+use crate::crypto::sign::SignedBytes;
+use crate::hash::FileId;
+use crate::ids::{ClientId, TakeNumber};
+use crate::limits::RANGES_PER_RECORD_MAX;
+use crate::tombstones::CreatorSession;
+
+/// Only the last chunk of a list is shorter than this.
+const CHUNK_BYTES_MIN: u64 = 128 << 10;
+/// A chunk exceeds the minimum by this length on average.
+const CHUNK_BYTES_MEAN: u64 = 512 << 10;
+/// A chunk ends with the item that reaches this length. Items are much shorter.
+const CHUNK_BYTES_MAX: u64 = 4 << 20;
+
+/// The lists of an archive.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum List {
+    /// The signed contents of version 0 that are present, in the order of their ids and hashes.
+    Entries,
+    /// The signed take requests that have won, in the order of their versions.
+    Winners,
+    /// [`Note`]s. They are apart from the other lists, because they differ between replicas.
+    Notes,
+}
+
+/// What a replica knows besides entries and winners. An initial state has only `Removed` and `Settled`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Note {
+    /// The proof that one of the winners has won.
+    Certificate(QuorumCertificate),
+    /// The replica's first vote went to this take request.
+    FirstVote(SignedBytes),
+    /// The replica's highest prepared certificate of an instance, with its take request.
+    Prepared(QuorumCertificate, SignedBytes),
+    /// Tombstones, as inclusive ranges of counters.
+    Removed(
+        CreatorSession,
+        #[serde(deserialize_with = "codec::at_most::<RANGES_PER_RECORD_MAX, _, _>")]
+        Vec<(u64, u64)>,
+    ),
+    /// All take requests of the session below this number are settled.
+    Settled(ClientId, TakeNumber),
+}
+
+/// The chunks of an archive. Those of each list are in order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Manifest(Vec<(List, FileId)>);
+
+impl Manifest {
+    pub fn read(file: FileId, files: &dyn Files) -> Result<Self, Unreadable> {
+        Ok(Self::parse(&files.read(file)?))
+    }
+
+    /// Decodes a manifest, up to its first invalid item.
+    pub fn parse(bytes: &[u8]) -> Self {
+        Self(items_in(bytes).collect())
+    }
+
+    /// Returns the chunks of a list.
+    pub fn chunks(&self, list: List) -> impl Iterator<Item = FileId> {
+        let of_list = self.0.iter().filter(move |(of, _)| *of == list);
+        of_list.map(|(_, chunk)| *chunk)
+    }
+
+    /// Returns the chunks of all lists.
+    pub fn all(&self) -> impl Iterator<Item = FileId> {
+        self.0.iter().map(|(_, chunk)| *chunk)
+    }
+
+    /// Returns the items of a list. It holds one chunk in memory at a time.
+    pub fn items<T: Payload>(
+        &self,
+        list: List,
+        files: &dyn Files,
+    ) -> impl Iterator<Item = Result<T, Unreadable>> {
+        self.chunks(list).flat_map(|chunk| match files.read(chunk) {
+            Ok(bytes) => items_in(&bytes).map(Ok).collect(),
+            Err(unreadable) => vec![Err(unreadable)],
+        })
+    }
+
+    /// Returns the length of a list in bytes. Short chunks count as if they had the minimum length, and a chunk that is too long
+    /// makes the list endless. So a limit on this length also bounds the number of files, and the memory for one of them.
+    pub(super) fn length(&self, list: List) -> u64 {
+        let length = |chunk: FileId| match chunk.length > 2 * CHUNK_BYTES_MAX {
+            true => u64::MAX,
+            false => chunk.length.max(CHUNK_BYTES_MIN),
+        };
+        self.chunks(list).map(length).fold(0, u64::saturating_add)
+    }
+}
+
+/// Writes an archive. The result depends only on the items of each list, and on their order.
+pub struct ArchiveWriter<'a> {
+    files: &'a dyn Files,
+    manifest: Manifest,
+    /// The unfinished chunk of each list.
+    open: [Vec<u8>; 3],
+}
+
+impl<'a> ArchiveWriter<'a> {
+    /// Begins an archive with the chunks of `manifest`, which may be empty.
+    pub fn after(manifest: Manifest, files: &'a dyn Files) -> Self {
+        let open = Default::default();
+        Self {
+            files,
+            manifest,
+            open,
+        }
+    }
+
+    pub fn add(&mut self, list: List, item: &impl Serialize) {
+        let chunk = &mut self.open[list as usize];
+        let item = append(item, chunk);
+        let is_boundary = fingerprint(item) % CHUNK_BYTES_MEAN < item.len() as u64;
+        let length = chunk.len() as u64;
+        if length >= CHUNK_BYTES_MAX || (length >= CHUNK_BYTES_MIN && is_boundary) {
+            self.end_chunk(list);
+        }
+    }
+
+    /// Adds the tombstones of a session.
+    pub fn add_removed(&mut self, session: &CreatorSession, ranges: &[(u64, u64)]) {
+        for part in ranges.chunks(RANGES_PER_RECORD_MAX) {
+            self.add(List::Notes, &Note::Removed(session.clone(), part.to_vec()));
+        }
+    }
+
+    /// Stores the remaining chunks, but not the manifest.
+    pub fn into_manifest(mut self) -> Manifest {
+        for list in [List::Entries, List::Winners, List::Notes] {
+            self.end_chunk(list);
+        }
+        self.manifest.0.sort_by_key(|(list, _)| *list as usize);
+        self.manifest
+    }
+
+    /// Stores the remaining chunks and the manifest. Returns the id of the manifest.
+    pub fn finish(self) -> FileId {
+        let (files, mut bytes) = (self.files, Vec::new());
+        for chunk in self.into_manifest().0 {
+            append(&chunk, &mut bytes);
+        }
+        store(&bytes, files)
+    }
+
+    fn end_chunk(&mut self, list: List) {
+        let chunk = &mut self.open[list as usize];
+        if !chunk.is_empty() {
+            self.manifest.0.push((list, store(chunk, self.files)));
+            chunk.clear();
+        }
+    }
+}
+
+impl std::fmt::Debug for ArchiveWriter<'_> {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.manifest.fmt(f)
+    }
+}
+
+/// An archive that a replica fetches: first its manifest, then the chunks that the replica lacks.
+#[derive(Debug)]
+pub(super) struct Fetch {
+    pub(super) archive: FileId,
+    pub(super) manifest: Option<Manifest>,
+    /// Contains all chunks that are lacking. The last one was lacking at the last update.
+    wanted: Vec<FileId>,
+}
+
+impl Fetch {
+    pub(super) fn new(archive: FileId) -> Self {
+        Self {
+            archive,
+            manifest: None,
+            wanted: Vec::new(),
+        }
+    }
+
+    /// Notes the files that have arrived.
+    pub(super) fn update(&mut self, files: &dyn Files) {
+        if self.manifest.is_none() {
+            self.manifest = Manifest::read(self.archive, files).ok();
+            self.wanted = self.manifest.iter().flat_map(Manifest::all).collect();
+        }
+        while self.wanted.pop_if(|it| files.has(*it)).is_some() {}
+    }
+
+    pub(super) fn is_complete(&self) -> bool {
+        self.manifest.is_some() && self.wanted.is_empty()
+    }
+
+    /// Returns a lacking file, preferably one that is not `underway` from another replica.
+    pub(super) fn next(&mut self, files: &dyn Files, underway: &[FileId]) -> Option<FileId> {
+        if self.manifest.is_none() {
+            return Some(self.archive);
+        }
+        while let Some(at) = self.wanted.iter().rposition(|it| !underway.contains(it)) {
+            if !files.has(self.wanted[at]) {
+                return Some(self.wanted[at]);
+            }
+            self.wanted.remove(at);
+        }
+        self.wanted.last().copied()
+    }
+}
+
+/// Returns the operation that deletes all archives except this one, if its manifest has arrived.
+pub(super) fn keep_only(archive: FileId, files: &dyn Files) -> Option<FileOp> {
+    let manifest = Manifest::read(archive, files).ok()?;
+    let kept = manifest.all().chain([archive]);
+    Some(FileOp::KeepOnly(kept.map(|it| it.hash).collect()))
+}
+
+/// Returns the items in a file, up to the first one that cannot be decoded.
+pub(super) fn items_in<T: Payload>(mut file: &[u8]) -> impl Iterator<Item = T> {
+    std::iter::from_fn(move || {
+        let (length, rest) = std::mem::take(&mut file).split_first_chunk()?;
+        let (item, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
+        let item = codec::decode_peer(item).ok()?;
+        file = rest;
+        Some(item)
+    })
+}
+
+/// Appends an item to a file, after its length. Returns its encoding.
+fn append<'a>(item: &impl Serialize, file: &'a mut Vec<u8>) -> &'a [u8] {
+    let start = file.len() + size_of::<u32>();
+    file.resize(start, 0);
+    codec::encode_into(item, file);
+    let (before, item) = file.split_at_mut(start);
+    let length = u32::try_from(item.len()).expect("an item fits into a frame");
+    *before.last_chunk_mut().expect("it was added above") = length.to_be_bytes();
+    item
+}
+
+fn store(bytes: &[u8], files: &dyn Files) -> FileId {
+    let file = FileId::of(bytes);
+    files.write(file, bytes);
+    file
+}
+
+/// Returns a cheap hash (Fibonacci hashing of each word). Whoever influences it can only make chunks as short or long as allowed.
+fn fingerprint(bytes: &[u8]) -> u64 {
+    let mix = |hash: u64, word: &[u8; 8]| {
+        let mixed = (hash ^ u64::from_le_bytes(*word)).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        mixed.rotate_left(32)
+    };
+    bytes.as_chunks().0.iter().fold(0, mix)
+}

@@ -1,0 +1,128 @@
+//! Restores: turns the initial state of an earlier generation, which is a backup, into that of a new one.
+//!
+//! The cluster may have lived on after the backup, and nobody knows how long. So the number of the new generation and its floor
+//! follow from the wall clock. It outruns all versions, and generations that last well over a minute.
+
+use std::sync::Arc;
+
+use thiserror::Error;
+
+use super::archive::{ArchiveWriter, List, Manifest, Note};
+use super::files::{Files, Unreadable};
+use super::merge::MergedState;
+use crate::configuration::{Configuration, Genesis};
+use crate::content::{Attributes, NewTuple, TakeRequest};
+use crate::generation::Generation;
+use crate::ids::{ContentHash, EntryKind, KeyId, PublicKey};
+use crate::key;
+use crate::time::Span;
+use crate::tombstones::RemovedRanges;
+use crate::verified::Verifier;
+
+/// 1 January 2026, as the time since 1970. Generations count the minutes since then, and versions the microseconds.
+const EPOCH: Span = Span::from_millis(1_767_225_600_000);
+const MINUTE_MICROS: u64 = 60_000_000;
+
+/// The reason why a backup cannot be restored.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
+pub enum RestoreError {
+    #[error("the backup is truncated or damaged")]
+    Damaged(#[from] Unreadable),
+    #[error(
+        "the clock of this computer is wrong, so fencing tokens could repeat: set it, and try again"
+    )]
+    Clock,
+}
+
+/// Reads the initial state of `saved` from `backup`, and stores that of the new generation in `target`. `now` is the time since
+/// 1970. The backup is trusted: its signatures are not checked again.
+pub fn restore(
+    saved: &Arc<Configuration>,
+    now: Span,
+    backup: &dyn Files,
+    target: &dyn Files,
+) -> Result<Genesis, RestoreError> {
+    let trusting = Verifier::assume_verified_signatures(Arc::clone(saved));
+    let manifest = saved.genesis().map(|it| Manifest::read(it.state, backup));
+    let manifest = manifest.transpose()?.unwrap_or_default();
+    let mut state = read_decisions(&manifest, &trusting, backup)?;
+    let (micros, before) = (now.less(EPOCH).as_micros(), saved.generation());
+    let next = Generation {
+        number: (micros / MINUTE_MICROS).max(before.number + 2),
+        key_floor: micros,
+    };
+    let keys = state.swapped.iter().filter(|id| id.is_key());
+    let highest = keys.map(|id| id.version()).fold(before.key_floor, u64::max);
+    if next.key_floor <= highest || next.is_last() {
+        return Err(RestoreError::Clock);
+    }
+    let mut written = ArchiveWriter::after(Manifest::default(), target);
+    for signed in manifest.items(List::Entries, backup) {
+        let entry = trusting.entry(signed?).into_iter();
+        // All entries are old now, so a removed one needs no tombstone.
+        for entry in entry.filter(|it| !is_lease(it.signer(), it.attributes.as_ref())) {
+            written.add(List::Entries, entry.signed());
+        }
+    }
+    state.written = written.into_manifest();
+    rewrite_replacements(&mut state, &trusting, next.key_floor);
+    let next = state.forget_before(next);
+    Ok(state.store(next, saved.signing_context(), target))
+}
+
+/// Reads everything of an initial state except its entries and watermarks.
+fn read_decisions(
+    manifest: &Manifest,
+    trusting: &Verifier,
+    files: &dyn Files,
+) -> Result<MergedState, Unreadable> {
+    let (mut state, mut removed) = (MergedState::default(), RemovedRanges::default());
+    for note in manifest.items(List::Notes, files) {
+        if let Note::Removed(session, ranges) = note? {
+            for (first, last) in ranges {
+                removed.insert_range(&session, first, last);
+            }
+        }
+    }
+    for take in manifest.items(List::Winners, files) {
+        let take = trusting.take_of_any_age(take?).ok();
+        state.decided.extend(take.map(|it| (it.id.clone(), it)));
+    }
+    state.swapped = state
+        .replacements()
+        .filter(|id| !removed.contains(id))
+        .collect();
+    state.removed = removed.into_ranges().collect();
+    Ok(state)
+}
+
+/// Ends the leases among the present replacements, and moves each key above `floor`. The new version of a key follows from an
+/// unsigned request in the name of its author, as after an expiry.
+fn rewrite_replacements(state: &mut MergedState, trusting: &Verifier, floor: u64) {
+    for id in std::mem::take(&mut state.swapped) {
+        let Some(swap) = state.last_take(&id).cloned() else {
+            continue;
+        };
+        let has_ended = is_lease(swap.client, swap.replacement_attributes());
+        if let EntryKind::Key(KeyId { is_log: false, .. }) = id.kind() {
+            let deleted = |old: &NewTuple| key::deleted_tuple(&id, &old.tuple).map(NewTuple::from);
+            let is_deleted = has_ended || swap.deletes_key();
+            let new = swap.replacement.clone();
+            let new = new.and_then(|it| if is_deleted { deleted(&it) } else { Some(it) });
+            let (moved, content) = (id.at(floor), ContentHash(swap.hash().0));
+            let take = TakeRequest::expiry((swap.client, 0), moved.clone(), content, new);
+            state.swapped.insert(moved.next());
+            state.recovered.insert(moved, trusting.unsigned(take));
+        } else if !has_ended {
+            state.swapped.insert(id);
+        }
+    }
+}
+
+/// Returns whether only its author may take a content, which disappears soon unless the author renews it.
+fn is_lease(author: PublicKey, attributes: Option<&Attributes>) -> bool {
+    attributes.is_some_and(|it| {
+        let is_short = it.expiry.as_ref().is_some_and(|expiry| expiry.is_short());
+        is_short && it.patch.is_none() && it.take.as_deref() == Some(&[author])
+    })
+}

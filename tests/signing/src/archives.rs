@@ -1,0 +1,159 @@
+//! Snapshots and initial states in memory, for tests of changes.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Deref, DerefMut};
+use std::rc::Rc;
+use std::sync::Arc;
+
+use bts_core::codec;
+use bts_core::configuration::{Configuration, Genesis};
+use bts_core::content::EntryPayload;
+use bts_core::crypto::sign::{Kind, SignedBytes};
+use bts_core::generation::Generation;
+use bts_core::hash::{Digest, FileId};
+use bts_core::ids::{Lsn, VersionId};
+use bts_core::reconfiguration::{
+    Files, List, MergeError, MergedState, Selection, Snapshot, Unreadable, merge,
+    read_initial_state, write_snapshot,
+};
+use bts_core::replica::{Options, Outputs, Record, Replica};
+use bts_core::time::Time;
+use bts_core::verified::Verifier;
+
+/// Manifests and chunks by their hashes. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub struct MemoryFiles(pub Rc<RefCell<BTreeMap<Digest, Vec<u8>>>>);
+
+impl Files for MemoryFiles {
+    fn has(&self, file: FileId) -> bool {
+        let files = self.0.borrow();
+        files.get(&file.hash).map(|it| it.len() as u64) == Some(file.length)
+    }
+
+    fn read(&self, file: FileId) -> Result<Vec<u8>, Unreadable> {
+        let bytes = self.0.borrow().get(&file.hash).cloned();
+        bytes.filter(|_| self.has(file)).ok_or(Unreadable(file))
+    }
+
+    fn write(&self, file: FileId, bytes: &[u8]) {
+        self.0.borrow_mut().insert(file.hash, bytes.to_vec());
+    }
+}
+
+impl MemoryFiles {
+    /// Stores the snapshot of a replica with this log. If no replica can have such a log, the records are stored as they are.
+    pub fn snapshot_of_log(&self, options: Options, log: &[Record]) -> FileId {
+        let configuration = Arc::clone(&options.configuration);
+        let numbered = (1..).map(Lsn).zip(log.iter().cloned());
+        match Replica::restore(options, Time::ZERO, numbered, &mut Outputs::default()) {
+            Ok(replica) => write_snapshot(replica.live_records(), self),
+            Err(_) => self.snapshot_of_records(&configuration, log.to_vec()),
+        }
+    }
+
+    /// Stores a snapshot with exactly these records. Only the entries are put in order.
+    pub fn snapshot_of_records(&self, ending: &Configuration, mut records: Vec<Record>) -> FileId {
+        records.sort_by_cached_key(|record| {
+            let Record::Entry(entry, _) = record else {
+                return None;
+            };
+            let context = ending.signing_context();
+            let leaf = context.leaf(Kind::Entry, &entry.signer, &entry.payload);
+            Some((id_of(entry)?, leaf))
+        });
+        write_snapshot(records, self)
+    }
+
+    /// Returns the first records of a configuration, whose initial state must be here.
+    pub fn initial_records(&self, of: &Arc<Configuration>) -> Vec<Record> {
+        let mut records = Vec::new();
+        let read = read_initial_state::<Unreadable>(of, self, |record| {
+            records.push(record);
+            Ok(())
+        });
+        read.expect("the initial state is stored");
+        records
+    }
+}
+
+/// A merged state with its files.
+#[derive(Clone, Debug, Default)]
+pub struct Merged {
+    state: MergedState,
+    files: MemoryFiles,
+    /// The id of each present content of version 0.
+    pub written: Vec<VersionId>,
+}
+
+/// The start of a generation.
+#[derive(Clone, Debug, PartialEq)]
+pub struct InitialState {
+    /// What the next configuration says about the state.
+    pub genesis: Genesis,
+    /// The first records of each log.
+    pub records: Vec<Record>,
+}
+
+impl Merged {
+    /// Merges snapshots whose files are in `files`.
+    pub fn of(
+        ending: &Verifier,
+        snapshots: &[&Snapshot],
+        drops: &[Selection],
+        files: &MemoryFiles,
+    ) -> Result<Self, MergeError> {
+        let state = merge(ending, snapshots, drops, files)?;
+        let entries = state.written.items(List::Entries, files);
+        let written = entries.map(|entry| id_of(&entry.expect("it is stored")).expect("an entry"));
+        Ok(Self {
+            written: written.collect(),
+            files: files.clone(),
+            state,
+        })
+    }
+
+    /// Returns whether this version of an entry is present.
+    pub fn is_present(&self, id: &VersionId) -> bool {
+        self.swapped.contains(id) || self.written.contains(id)
+    }
+
+    /// Returns the present versions.
+    pub fn present(&self) -> BTreeSet<VersionId> {
+        self.written.iter().chain(&self.swapped).cloned().collect()
+    }
+
+    /// Returns the initial state of a generation that follows `ending`.
+    pub fn initial_state(&self, ending: &Configuration, generation: Generation) -> InitialState {
+        let genesis = (self.state.clone()).store(generation, ending.signing_context(), &self.files);
+        let next = Arc::new(ending.renewed(Some(genesis)));
+        let records = self.files.initial_records(&next);
+        InitialState { genesis, records }
+    }
+
+    /// Returns the initial state of the next generation, if it forgot nothing.
+    pub fn unforgotten(&self, ending: &Configuration) -> InitialState {
+        let mut next = ending.generation();
+        next.number += 1;
+        self.initial_state(ending, next)
+    }
+}
+
+impl Deref for Merged {
+    type Target = MergedState;
+
+    fn deref(&self) -> &MergedState {
+        &self.state
+    }
+}
+
+impl DerefMut for Merged {
+    fn deref_mut(&mut self) -> &mut MergedState {
+        &mut self.state
+    }
+}
+
+fn id_of(entry: &SignedBytes) -> Option<VersionId> {
+    let payload = codec::decode_payload::<EntryPayload>(&entry.payload);
+    payload.ok().map(|it| it.id)
+}
