@@ -119,6 +119,8 @@ impl World {
         transition
             .verify(&self.configuration)
             .map_err(|why| why.to_string())?;
+        let floor = (next.generation().key_floor, self.now_us());
+        self.contents.floors.push(floor);
         let ending = std::mem::replace(&mut self.configuration, Arc::new(next));
         let state = transition.successor.genesis.state;
         let has_state = |files: &MemoryFiles| {

@@ -16,6 +16,8 @@ pub(super) struct Contents {
     pub(super) removed: BTreeMap<VersionId, (ContentHash, u64)>,
     /// The removed versions that have no replacement.
     ended: BTreeSet<VersionId>,
+    /// The floor of each generation, and when it began.
+    pub(super) floors: Vec<(u64, u64)>,
     context: SigningContext,
     /// How much clocks may run fast, in thousandths.
     skew_per_mille: u64,
@@ -67,6 +69,7 @@ impl Contents {
             stored: BTreeMap::new(),
             removed: BTreeMap::new(),
             ended: BTreeSet::new(),
+            floors: Vec::new(),
             context,
             skew_per_mille,
         }
@@ -131,6 +134,14 @@ impl Contents {
         Some((removed_us.max(stored.at_us), expiry.ttl_ms))
     }
 
+    /// Like [`Self::ttl_of`], for a parent that may count as removed without a decision, because it is below the floor.
+    fn ttl_below_floor(&self, stored: &Stored) -> Option<(u64, u64)> {
+        let expiry = stored.new.attributes.as_ref()?.expiry.as_ref()?;
+        let parent = expiry.parent.as_ref().filter(|it| it.is_key())?;
+        let (_, since_us) = self.floors.iter().find(|it| parent.version() < it.0)?;
+        Some((stored.at_us.max(*since_us), expiry.ttl_ms))
+    }
+
     fn store(
         &mut self,
         at_us: u64,
@@ -156,7 +167,7 @@ impl Contents {
             ttl_ms <= (now_us + 1 - began_us) * (1000 + self.skew_per_mille) / 1_000_000
         };
         let stored = self.stored.get(&take.content);
-        let ttl = stored.and_then(|it| self.ttl_of(it));
+        let ttl = stored.and_then(|it| self.ttl_of(it).or_else(|| self.ttl_below_floor(it)));
         let is_expiry = take.is_expiry() || signed.signer == SignedBytes::NOBODY;
         if is_expiry && stored.is_some_and(|it| !it.permits(&take)) {
             return Err(format!("logs a forged expiry request: {take:?}"));
