@@ -70,6 +70,11 @@ pub fn decode_payload<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeErro
     decode_client(bytes)
 }
 
+/// Decodes a short value at the start of a message, and ignores the rest.
+pub(crate) fn decode_start<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, DecodeError> {
+    Ok(decode_prefix::<T, SMALL>(bytes)?.0)
+}
+
 /// Decodes a list of at most `MAX` elements. Refuses a longer one before it decodes any element. Use it with
 /// `serde(deserialize_with)` for elements that are much larger in memory than on the wire.
 pub fn at_most<'de, const MAX: usize, T, D>(deserializer: D) -> Result<Vec<T>, D::Error>
@@ -144,11 +149,18 @@ const LARGE: usize = 1024 * 1024;
 
 /// Decodes a value. `MEMORY` limits its decoded size.
 fn decode_within<T: DeserializeOwned, const MEMORY: usize>(bytes: &[u8]) -> Result<T, DecodeError> {
-    let config = bincode::config::standard().with_limit::<MEMORY>();
-    let (value, used) = bincode::serde::decode_from_slice(bytes, config)
-        .map_err(|error| DecodeError::Malformed(error.to_string()))?;
+    let (value, used) = decode_prefix::<T, MEMORY>(bytes)?;
     match bytes.len() - used {
         0 => Ok(value),
         left => Err(DecodeError::Trailing(left)),
     }
+}
+
+/// Decodes the first value. Also returns the length of its encoding.
+fn decode_prefix<T: DeserializeOwned, const MEMORY: usize>(
+    bytes: &[u8],
+) -> Result<(T, usize), DecodeError> {
+    let config = bincode::config::standard().with_limit::<MEMORY>();
+    bincode::serde::decode_from_slice(bytes, config)
+        .map_err(|error| DecodeError::Malformed(error.to_string()))
 }

@@ -9,7 +9,7 @@ use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::PublicKey;
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
 use bts_core::message::{Hello, HelloReply, HelloRole};
-use bts_core::reconfiguration::Condition;
+use bts_core::reconfiguration::{ChangeReply, ChangeRequest, Condition};
 use bts_link::{Authenticated, Link, LinkLimits, Listener};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -178,7 +178,33 @@ impl Endpoint {
             let current = state.history.settings.cluster.configuration();
             current.replica_of(&key).is_some() || current.policy().operators.contains(&key)
         };
-        let ask = |request| handle.ask(key, request, self.state.borrow().condition(&self.monitor));
+        let ask = |request| self.ask(&handle, key, request);
         self.throttle.serve(link, (key, is_trusted), ask).await;
+    }
+
+    /// Passes a request to the reconfigurer, but does not wait for it once the generation has ended. The reconfigurer then fills
+    /// the next store, and peers that lack the transition would begin theirs only afterwards.
+    async fn ask(
+        &self,
+        handle: &Handle,
+        from: PublicKey,
+        request: ChangeRequest,
+    ) -> Option<ChangeReply> {
+        let about = match request {
+            ChangeRequest::Status(of)
+            | ChangeRequest::Approve(of, _)
+            | ChangeRequest::Renew(of) => Some(of),
+            ChangeRequest::Fetch { .. } => None,
+        };
+        let ending =
+            |state: &ServerState| state.history.transitions.after(about?.generation).cloned();
+        let mut state = self.state.clone();
+        let condition = state.borrow().condition(&self.monitor);
+        let ended = async { ending(&*state.wait_for(|it| ending(it).is_some()).await.ok()?) };
+        tokio::select! {
+            biased;
+            Some(transition) = ended => Some(ChangeReply::Ended(Box::new(transition))),
+            reply = handle.ask(from, request, condition) => reply,
+        }
     }
 }

@@ -1,18 +1,20 @@
-//! Archives: the form of snapshots and initial states. An archive has three lists of items. Each list is cut into *chunks*, and a
+//! Archives: the form of snapshots and initial states. An archive has four lists of items. Each list is cut into *chunks*, and a
 //! *manifest* names the chunks. The hash of the manifest identifies the archive.
 //!
 //! The items themselves determine where chunks end (content-defined chunking, as in Muthitacharoen, Chen and Mazières, "A
 //! low-bandwidth network file system", 2001). So archives that differ in a few items share most of their chunks, and a replica
 //! stores and fetches each chunk once.
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 
 use super::files::{FileOp, Files, Unreadable};
 use crate::codec::{self, Payload};
-use crate::consensus::certificate::QuorumCertificate;
+use crate::consensus::certificate::{QuorumCertificate, Statement};
 use crate::crypto::sign::SignedBytes;
 use crate::hash::FileId;
-use crate::ids::{ClientId, TakeNumber};
+use crate::ids::{ClientId, TakeNumber, VersionId};
 use crate::limits::RANGES_PER_RECORD_MAX;
 use crate::tombstones::CreatorSession;
 
@@ -32,13 +34,25 @@ pub enum List {
     Winners,
     /// [`Note`]s. They are apart from the other lists, because they differ between replicas.
     Notes,
+    /// The certificates of the winners, in the same order. Each replica has other ones, and a merge needs few of them. So they are
+    /// fetched only on demand. An initial state has none.
+    Certificates,
+}
+
+impl List {
+    pub const ALL: [Self; 4] = [
+        Self::Entries,
+        Self::Winners,
+        Self::Notes,
+        Self::Certificates,
+    ];
 }
 
 /// What a replica knows besides entries and winners. An initial state has only `Removed` and `Settled`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Note {
-    /// The proof that one of the winners has won.
-    Certificate(QuorumCertificate),
+    /// The next chunk of certificates begins with the one about this version. The first chunk has no such note.
+    CertificatesFrom(VersionId),
     /// The replica's first vote went to this take request.
     FirstVote(SignedBytes),
     /// The replica's highest prepared certificate of an instance, with its take request.
@@ -93,11 +107,16 @@ impl Manifest {
     /// Returns the length of a list in bytes. Short chunks count as if they had the minimum length, and a chunk that is too long
     /// makes the list endless. So a limit on this length also bounds the number of files, and the memory for one of them.
     pub(super) fn length(&self, list: List) -> u64 {
+        Self::length_of(self.chunks(list))
+    }
+
+    /// Returns the [length](Self::length) of a list with these chunks.
+    pub(super) fn length_of(chunks: impl Iterator<Item = FileId>) -> u64 {
         let length = |chunk: FileId| match chunk.length > 2 * CHUNK_BYTES_MAX {
             true => u64::MAX,
             false => chunk.length.max(CHUNK_BYTES_MIN),
         };
-        self.chunks(list).map(length).fold(0, u64::saturating_add)
+        chunks.map(length).fold(0, u64::saturating_add)
     }
 }
 
@@ -106,7 +125,7 @@ pub struct ArchiveWriter<'a> {
     files: &'a dyn Files,
     manifest: Manifest,
     /// The unfinished chunk of each list.
-    open: [Vec<u8>; 3],
+    open: [Vec<u8>; List::ALL.len()],
 }
 
 impl<'a> ArchiveWriter<'a> {
@@ -121,13 +140,42 @@ impl<'a> ArchiveWriter<'a> {
     }
 
     pub fn add(&mut self, list: List, item: &impl Serialize) {
-        let chunk = &mut self.open[list as usize];
-        let item = append(item, chunk);
-        let is_boundary = fingerprint(item) % CHUNK_BYTES_MEAN < item.len() as u64;
-        let length = chunk.len() as u64;
-        if length >= CHUNK_BYTES_MAX || (length >= CHUNK_BYTES_MIN && is_boundary) {
+        if self.add_with(list, |chunk| codec::encode_into(item, chunk)) {
             self.end_chunk(list);
         }
+    }
+
+    /// Adds an entry from a stored chunk with these bytes. A merge mostly writes the same chunk again, which then needs no hash.
+    pub(super) fn copy_entry(&mut self, entry: &[u8], (source, bytes): (FileId, &[u8])) {
+        let list = List::Entries;
+        if self.add_with(list, |chunk| chunk.extend_from_slice(entry)) {
+            if self.open[list as usize] == bytes {
+                self.open[list as usize].clear();
+                self.manifest.0.push((list, source));
+            }
+            self.end_chunk(list);
+        }
+    }
+
+    /// Adds an item. Returns whether its chunk must end here.
+    fn add_with(&mut self, list: List, encode: impl FnOnce(&mut Vec<u8>)) -> bool {
+        let chunk = &mut self.open[list as usize];
+        let item = append(chunk, encode);
+        let is_boundary = fingerprint(item) % CHUNK_BYTES_MEAN < item.len() as u64;
+        let length = chunk.len() as u64;
+        length >= CHUNK_BYTES_MAX || (length >= CHUNK_BYTES_MIN && is_boundary)
+    }
+
+    /// Adds the certificate of the next winner.
+    pub(super) fn add_certificate(&mut self, certificate: &QuorumCertificate) {
+        let list = List::Certificates;
+        if self.open[list as usize].is_empty()
+            && self.manifest.chunks(list).next().is_some()
+            && let Ok(Statement { id, .. }) = codec::decode_payload(&certificate.payload)
+        {
+            self.add(List::Notes, &Note::CertificatesFrom(id));
+        }
+        self.add(list, certificate);
     }
 
     /// Adds the tombstones of a session.
@@ -139,7 +187,7 @@ impl<'a> ArchiveWriter<'a> {
 
     /// Stores the remaining chunks, but not the manifest.
     pub fn into_manifest(mut self) -> Manifest {
-        for list in [List::Entries, List::Winners, List::Notes] {
+        for list in List::ALL {
             self.end_chunk(list);
         }
         self.manifest.0.sort_by_key(|(list, _)| *list as usize);
@@ -150,7 +198,7 @@ impl<'a> ArchiveWriter<'a> {
     pub fn finish(self) -> FileId {
         let (files, mut bytes) = (self.files, Vec::new());
         for chunk in self.into_manifest().0 {
-            append(&chunk, &mut bytes);
+            append(&mut bytes, |bytes| codec::encode_into(&chunk, bytes));
         }
         store(&bytes, files)
     }
@@ -170,7 +218,7 @@ impl std::fmt::Debug for ArchiveWriter<'_> {
     }
 }
 
-/// An archive that a replica fetches: first its manifest, then the chunks that the replica lacks.
+/// An archive that a replica fetches: first its manifest, then the chunks that the replica lacks, except for certificates.
 #[derive(Debug)]
 pub(super) struct Fetch {
     pub(super) archive: FileId,
@@ -192,9 +240,16 @@ impl Fetch {
     pub(super) fn update(&mut self, files: &dyn Files) {
         if self.manifest.is_none() {
             self.manifest = Manifest::read(self.archive, files).ok();
-            self.wanted = self.manifest.iter().flat_map(Manifest::all).collect();
+            let chunks = self.manifest.iter().flat_map(|it| &it.0);
+            let wanted = chunks.filter(|(list, _)| *list != List::Certificates);
+            self.wanted = wanted.map(|(_, chunk)| *chunk).collect();
         }
         while self.wanted.pop_if(|it| files.has(*it)).is_some() {}
+    }
+
+    /// Also fetches these chunks of certificates, which are lacking.
+    pub(super) fn want(&mut self, chunks: &[FileId]) {
+        self.wanted.extend(chunks);
     }
 
     pub(super) fn is_complete(&self) -> bool {
@@ -224,21 +279,27 @@ pub(super) fn keep_only(archive: FileId, files: &dyn Files) -> Option<FileOp> {
 }
 
 /// Returns the items in a file, up to the first one that cannot be decoded.
-pub(super) fn items_in<T: Payload>(mut file: &[u8]) -> impl Iterator<Item = T> {
+pub(super) fn items_in<T: Payload>(file: &[u8]) -> impl Iterator<Item = T> {
+    ranges_in(file).map_while(|item| codec::decode_peer(&file[item]).ok())
+}
+
+/// Returns where the items in a file are, up to the first one that is truncated.
+pub(super) fn ranges_in(file: &[u8]) -> impl Iterator<Item = Range<usize>> {
+    let mut end = 0;
     std::iter::from_fn(move || {
-        let (length, rest) = std::mem::take(&mut file).split_first_chunk()?;
-        let (item, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;
-        let item = codec::decode_peer(item).ok()?;
-        file = rest;
-        Some(item)
+        let (length, rest) = file[end..].split_first_chunk()?;
+        let item = rest.get(..u32::from_be_bytes(*length) as usize)?;
+        let start = end + length.len();
+        end = start + item.len();
+        Some(start..end)
     })
 }
 
 /// Appends an item to a file, after its length. Returns its encoding.
-fn append<'a>(item: &impl Serialize, file: &'a mut Vec<u8>) -> &'a [u8] {
+fn append(file: &mut Vec<u8>, encode: impl FnOnce(&mut Vec<u8>)) -> &[u8] {
     let start = file.len() + size_of::<u32>();
     file.resize(start, 0);
-    codec::encode_into(item, file);
+    encode(file);
     let (before, item) = file.split_at_mut(start);
     let length = u32::try_from(item.len()).expect("an item fits into a frame");
     *before.last_chunk_mut().expect("it was added above") = length.to_be_bytes();

@@ -1,55 +1,88 @@
-//! Reads the entries of several snapshots side by side, as in a merge sort. It holds one chunk of each snapshot in memory, and
-//! decodes a chunk only once if snapshots share it.
+//! Reads the entries of several snapshots side by side, as in a merge sort. It holds one chunk of each snapshot in memory. Snapshots
+//! agree on most entries, and of these it decodes only the ids.
 
+use std::cell::OnceCell;
+use std::cmp::Ordering;
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::archive::{List, items_in};
+use super::archive::{List, ranges_in};
 use super::files::{Files, Unreadable};
 use super::snapshot::Snapshot;
+use crate::codec;
 use crate::content::EntryPayload;
 use crate::hash::{Digest, FileId};
 use crate::ids::VersionId;
 use crate::verified::{Verified, Verifier};
 
-/// A valid content of version 0, and the number of snapshots that contain it.
-pub(super) struct HeldEntry {
-    pub(super) entry: Verified<EntryPayload>,
-    pub(super) holders: usize,
-}
-
-/// Yields each content of the snapshots once, in the order of ids and hashes.
+/// Yields each valid content of version 0 in the snapshots once, in the order of ids and hashes.
 pub(super) struct HeldEntries<'a> {
     checking: &'a Verifier,
     trusting: Verifier,
     files: &'a dyn Files,
     cursors: Vec<Cursor>,
     /// The last content that was read. Only a faulty replica lists an earlier one after it.
-    last: Option<Verified<EntryPayload>>,
+    last: Option<Item>,
 }
 
 /// A position in the entries of one snapshot.
-#[derive(Default)]
 struct Cursor {
-    chunk: Option<FileId>,
-    /// The well-formed entries of the chunk. Their signatures are not checked yet.
-    entries: Rc<Vec<Verified<EntryPayload>>>,
-    next: usize,
+    /// The next item. Its index may be at the end of its chunk.
+    next: Option<Item>,
     later: VecDeque<FileId>,
 }
 
+struct Chunk {
+    file: FileId,
+    bytes: Vec<u8>,
+    /// The id, the place and the hash of each item. The hash is `None` if the item is malformed.
+    items: Vec<(VersionId, Range<usize>, OnceCell<Option<Digest>>)>,
+}
+
+/// An encoded entry in a chunk.
+#[derive(Clone)]
+pub(super) struct Item {
+    chunk: Rc<Chunk>,
+    index: usize,
+}
+
+impl Item {
+    pub(super) fn id(&self) -> &VersionId {
+        &self.chunk.items[self.index].0
+    }
+
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.chunk.bytes[self.chunk.items[self.index].1.clone()]
+    }
+
+    /// Returns the chunk that contains the entry.
+    pub(super) fn source(&self) -> (FileId, &[u8]) {
+        (self.chunk.file, &self.chunk.bytes)
+    }
+
+    fn is_same(&self, other: &Self) -> bool {
+        std::ptr::eq(self.bytes(), other.bytes()) || self.bytes() == other.bytes()
+    }
+
+    fn decode(&self, verifier: &Verifier) -> Option<Verified<EntryPayload>> {
+        verifier.entry(codec::decode_peer(self.bytes()).ok()?).ok()
+    }
+}
+
 impl Cursor {
-    fn head(&self) -> Option<&Verified<EntryPayload>> {
-        self.entries.get(self.next)
+    fn head(&self) -> Option<&Item> {
+        let next = self.next.as_ref();
+        next.filter(|it| it.index < it.chunk.items.len())
     }
 }
 
 impl<'a> HeldEntries<'a> {
     pub(super) fn new(ending: &'a Verifier, snapshots: &[&Snapshot], files: &'a dyn Files) -> Self {
         let cursor = |snapshot: &&Snapshot| Cursor {
+            next: None,
             later: snapshot.manifest.chunks(List::Entries).collect(),
-            ..Cursor::default()
         };
         Self {
             checking: ending,
@@ -60,66 +93,95 @@ impl<'a> HeldEntries<'a> {
         }
     }
 
-    pub(super) fn next(&mut self) -> Result<Option<HeldEntry>, Unreadable> {
+    /// Returns the next content, and the number of snapshots that contain it.
+    pub(super) fn next(&mut self) -> Result<Option<(Item, usize)>, Unreadable> {
         loop {
             for cursor in 0..self.cursors.len() {
                 self.fill(cursor)?;
             }
+            let trusting = &self.trusting;
             let heads = self.cursors.iter().filter_map(Cursor::head);
-            let Some(least) = heads.min_by_key(|it| place_of(it)).cloned() else {
+            // Only items with the least id are compared further. Long items of faulty replicas may wait behind all others.
+            let id = heads.clone().map(Item::id).min();
+            let heads = heads.filter(|it| Some(it.id()) == id);
+            let Some(least) = heads.min_by(|a, b| compare(trusting, a, b)).cloned() else {
                 return Ok(None);
             };
             let mut copies = Vec::with_capacity(self.cursors.len());
             for cursor in &mut self.cursors {
-                if let Some(copy) = cursor.head().filter(|it| **it == least) {
+                let is_copy = |it: &Item| compare(trusting, it, &least).is_eq();
+                if cursor.head().is_some_and(is_copy)
+                    && let Some(copy) = &mut cursor.next
+                {
                     copies.push(copy.clone());
-                    cursor.next += 1;
+                    copy.index += 1;
                 }
             }
-            if self.last.as_ref().map(place_of) >= Some(place_of(&least)) {
+            let is_repeated = |last| compare(trusting, last, &least).is_ge();
+            if self.last.as_ref().is_some_and(is_repeated) {
                 continue;
             }
             self.last = Some(least);
             if let Some(entry) = self.valid_copy(&copies) {
-                let holders = copies.len();
-                return Ok(Some(HeldEntry { entry, holders }));
+                return Ok(Some((entry.clone(), copies.len())));
             }
         }
     }
 
+    /// Decodes a content that [`Self::next`] has returned.
+    pub(super) fn decode(&self, entry: &Item) -> Option<Verified<EntryPayload>> {
+        entry.decode(&self.trusting)
+    }
+
     /// Returns a copy of a content whose signature is valid. The copies can differ only in their signatures.
-    fn valid_copy(&self, copies: &[Verified<EntryPayload>]) -> Option<Verified<EntryPayload>> {
+    fn valid_copy<'b>(&self, copies: &'b [Item]) -> Option<&'b Item> {
         let weak_quorum = self.checking.configuration().size().weak_quorum();
-        let is_confirmed = |copy: &&Verified<EntryPayload>| {
-            let equal = copies.iter().filter(|it| it.signed() == copy.signed());
+        let is_confirmed = |copy: &&Item| {
+            let equal = copies.iter().filter(|it| it.is_same(copy));
             equal.take(weak_quorum).count() == weak_quorum
         };
-        let verified =
-            |copy: &Verified<EntryPayload>| self.checking.entry(copy.signed().clone()).ok();
-        let confirmed = copies.iter().find(is_confirmed).cloned();
-        confirmed.or_else(|| copies.iter().find_map(verified))
+        let is_verified = |copy: &&Item| copy.decode(self.checking).is_some();
+        let confirmed = copies.iter().find(is_confirmed);
+        confirmed.or_else(|| copies.iter().find(is_verified))
     }
 
     /// Moves a cursor that has reached the end of a chunk to the next entry, if there is one.
     fn fill(&mut self, cursor: usize) -> Result<(), Unreadable> {
         while self.cursors[cursor].head().is_none()
-            && let Some(chunk) = self.cursors[cursor].later.pop_front()
+            && let Some(file) = self.cursors[cursor].later.pop_front()
         {
-            let entries = match self.cursors.iter().find(|it| it.chunk == Some(chunk)) {
-                Some(other) => Rc::clone(&other.entries),
-                None => {
-                    let bytes = self.files.read(chunk)?;
-                    let entries = items_in(&bytes).filter_map(|it| self.trusting.entry(it).ok());
-                    Rc::new(entries.collect())
-                }
+            let mut open = self.cursors.iter().flat_map(|it| &it.next);
+            let chunk = match open.find(|it| it.chunk.file == file) {
+                Some(other) => Rc::clone(&other.chunk),
+                None => Rc::new(read_chunk(file, self.files)?),
             };
-            let cursor = &mut self.cursors[cursor];
-            (cursor.chunk, cursor.entries, cursor.next) = (Some(chunk), entries, 0);
+            self.cursors[cursor].next = Some(Item { chunk, index: 0 });
         }
         Ok(())
     }
 }
 
-fn place_of(entry: &Verified<EntryPayload>) -> (&VersionId, Digest) {
-    (&entry.id, entry.leaf())
+fn read_chunk(file: FileId, files: &dyn Files) -> Result<Chunk, Unreadable> {
+    let bytes = files.read(file)?;
+    // An entry begins with the length of its payload, and the payload with the id.
+    let item = |range: Range<usize>| {
+        let (_, id): (u64, _) = codec::decode_start(&bytes[range.clone()]).ok()?;
+        Some((id, range, OnceCell::new()))
+    };
+    let items = ranges_in(&bytes).map_while(item).collect();
+    Ok(Chunk { file, bytes, items })
+}
+
+/// Orders items by their ids, and then by their hashes.
+fn compare(trusting: &Verifier, one: &Item, other: &Item) -> Ordering {
+    let hash = |item: &Item| {
+        let known = &item.chunk.items[item.index].2;
+        *known.get_or_init(|| Some(item.decode(trusting)?.leaf()))
+    };
+    one.id()
+        .cmp(other.id())
+        .then_with(|| match one.is_same(other) {
+            true => Ordering::Equal,
+            false => hash(one).cmp(&hash(other)),
+        })
 }

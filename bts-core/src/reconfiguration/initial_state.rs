@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::archive::{ArchiveWriter, List, Manifest, Note};
+use super::archive::{ArchiveWriter, List, Manifest, Note, ranges_in};
 use super::files::{Files, Unreadable};
 use super::merge::MergedState;
 use crate::codec;
@@ -49,11 +49,12 @@ impl MergedState {
     }
 }
 
-/// Passes the first records of a configuration's write-ahead log to `log`. `files` must have the initial state of its genesis.
+/// Passes the first records of a configuration's write-ahead log to `log`, each as the encoding of a [`Record`]. `files` must have
+/// the initial state of its genesis.
 pub fn read_initial_state<E: From<Unreadable>>(
     configuration: &Arc<Configuration>,
     files: &dyn Files,
-    mut log: impl FnMut(Record) -> Result<(), E>,
+    mut log: impl FnMut(&[u8]) -> Result<(), E>,
 ) -> Result<(), E> {
     let Some(genesis) = configuration.genesis() else {
         return Ok(());
@@ -73,18 +74,25 @@ pub fn read_initial_state<E: From<Unreadable>>(
             inherited: Some(path.into_boxed_slice()),
         };
         let take = take.signed().clone();
-        log(Record::Decided(Decision { certificate, take }))?;
+        log(&codec::encode(&Record::Decided(Decision {
+            certificate,
+            take,
+        })))?;
     }
     // The tombstones follow the decisions, because the replacements of swaps may be removed too.
     for note in manifest.items(List::Notes, files) {
-        match note? {
-            Note::Removed(session, ranges) => log(Record::Collected(session, ranges))?,
-            Note::Settled(session, below) => log(Record::Settled(session, below))?,
-            Note::Certificate(_) | Note::FirstVote(_) | Note::Prepared(..) => {}
-        }
+        let record = match note? {
+            Note::Removed(session, ranges) => Record::Collected(session, ranges),
+            Note::Settled(session, below) => Record::Settled(session, below),
+            Note::CertificatesFrom(_) | Note::FirstVote(_) | Note::Prepared(..) => continue,
+        };
+        log(&codec::encode(&record))?;
     }
-    let mut entries = manifest.items(List::Entries, files);
-    entries.try_for_each(|entry| log(Record::Entry(entry?, None)))
+    for chunk in manifest.chunks(List::Entries) {
+        let bytes = files.read(chunk)?;
+        ranges_in(&bytes).try_for_each(|entry| log(&Record::encode_entry(&bytes[entry])))?;
+    }
+    Ok(())
 }
 
 /// Returns the root of the Merkle tree over the decisions with these winners, and the path of each.

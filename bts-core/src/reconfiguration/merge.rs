@@ -2,11 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use thiserror::Error;
-
-use super::archive::{ArchiveWriter, List, Manifest};
+use super::archive::{ArchiveWriter, Manifest};
 use super::files::{Files, Unreadable};
-use super::held_entries::{HeldEntries, HeldEntry};
+use super::held_entries::HeldEntries;
+use super::merge_error::MergeError;
 use super::selection::Selection;
 use super::snapshot::Snapshot;
 use crate::consensus::choose::{ReportedVotes, forced};
@@ -15,26 +14,6 @@ use crate::ids::{ClientId, TakeNumber, VersionId};
 use crate::quorum::{ClusterSize, reached_by};
 use crate::tombstones::{CreatorSession, RemovedRanges};
 use crate::verified::{Verified, Verifier};
-
-/// The reason why snapshots cannot be merged.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum MergeError {
-    /// There are snapshots of fewer than `P` replicas, or two of one replica.
-    #[error("a merge needs one snapshot each of at least n-f replicas")]
-    TooFew,
-    /// The snapshots do not show whether this entry was removed. The merge needs further snapshots.
-    #[error("too few snapshots show whether entry {0} was removed")]
-    UnconfirmedRemoval(VersionId),
-    /// There are two decisions about one version of an entry, or a prepared certificate without its take request. So more than `f`
-    /// replicas are faulty.
-    #[error(
-        "more replicas are faulty than this cluster tolerates: their data about entry {0} is contradictory"
-    )]
-    TooManyFaults(VersionId),
-    /// This replica's disk has lost a file of a snapshot.
-    #[error(transparent)]
-    Unreadable(#[from] Unreadable),
-}
 
 /// The state with which the next configuration begins.
 #[derive(Clone, Debug, Default)]
@@ -195,17 +174,25 @@ impl Merge<'_> {
         let (policy, generation) = (configuration.policy(), configuration.generation());
         let mut held = HeldEntries::new(ending, &self.snapshots, files);
         let mut written = ArchiveWriter::after(Manifest::default(), files);
-        while let Some(HeldEntry { entry, holders }) = held.next()? {
-            let id = &entry.id;
-            let is_new = || policy.allows_entry(&entry) && !generation.is_old_tuple(id);
+        while let Some((item, holders)) = held.next()? {
+            let id = item.id();
+            let is_allowed = || {
+                held.decode(&item)
+                    .is_some_and(|entry| policy.allows_entry(&entry))
+            };
+            let is_new = || is_allowed() && !generation.is_old_tuple(id);
             let is_kept = holders >= self.size.weak_quorum() || is_new();
             if !is_kept || self.merged.last_take(id).is_some() || removed.contains(id) {
                 continue;
             }
-            let (author, attributes) = (entry.signer(), entry.attributes.as_ref());
-            match drops.iter().any(|it| it.contains(id, &author, attributes)) {
+            let entry = drops.first().and_then(|_| held.decode(&item));
+            let is_dropped = entry.is_some_and(|entry| {
+                let (author, attributes) = (entry.signer(), entry.attributes.as_ref());
+                drops.iter().any(|it| it.contains(id, &author, attributes))
+            });
+            match is_dropped {
                 true => removed.insert(id),
-                false => written.add(List::Entries, entry.signed()),
+                false => written.copy_entry(item.bytes(), item.source()),
             }
         }
         self.merged.written = written.into_manifest();

@@ -22,6 +22,7 @@ mod forget;
 mod held_entries;
 mod initial_state;
 mod merge;
+mod merge_error;
 mod reconfigurer;
 mod restore;
 mod selection;
@@ -36,7 +37,8 @@ pub use change::{
 pub use effects::{Action, ChangeReply, ChangeRequest, Condition, Input, Outputs, StoppedStatus};
 pub use files::{Download, DownloadProgress, FileName, FileOp, Files, PART_BYTES, Unreadable};
 pub use initial_state::read_initial_state;
-pub use merge::{MergeError, MergedState, merge};
+pub use merge::{MergedState, merge};
+pub use merge_error::MergeError;
 pub use reconfigurer::{Reconfigurer, Stored};
 pub use restore::{RestoreError, restore};
 pub use selection::Selection;

@@ -45,7 +45,7 @@ pub struct Reconfigurer {
     approvals: Approvals,
     phase: Phase,
     sources: BTreeMap<PublicKey, Source>,
-    snapshot_bytes_max: u64,
+    store_bytes: u64,
     condition: Condition,
 }
 
@@ -90,13 +90,13 @@ struct Source {
 }
 
 impl Reconfigurer {
-    /// Starts in the newest configuration that is known: `given`, or the one after the last stored transition. The limits on
-    /// fetched snapshots do not grow beyond `snapshot_bytes_max`, unless correct replicas announce that much.
+    /// Starts in the newest configuration that is known: `given`, or the one after the last stored transition. `store_bytes` is
+    /// the limit of the replica's store, from which the limits on fetched snapshots follow.
     pub fn new(
         key: SigningKey,
         given: Arc<Configuration>,
         stored: Stored,
-        snapshot_bytes_max: u64,
+        store_bytes: u64,
     ) -> Result<Self, ConfigurationError> {
         let mut machine = Self {
             key,
@@ -105,7 +105,7 @@ impl Reconfigurer {
             approvals: Approvals::default(),
             phase: Phase::Standby,
             sources: BTreeMap::new(),
-            snapshot_bytes_max,
+            store_bytes,
             condition: Condition::default(),
         };
         machine.enter(given);
@@ -460,7 +460,7 @@ impl Reconfigurer {
         self.phase = Phase::Stopped(Box::new(Stopped {
             status,
             agreement,
-            snapshots: Snapshots::new(&ending, snapshot, self.snapshot_bytes_max),
+            snapshots: Snapshots::new(&ending, snapshot, self.store_bytes),
         }));
         self.poll_only(ending.keys().iter());
     }

@@ -9,8 +9,9 @@ use std::sync::Arc;
 
 use super::archive::{ArchiveWriter, List, Manifest, Note, items_in};
 use super::files::{Files, Unreadable};
+use super::merge_error::MergeError;
 use crate::codec;
-use crate::consensus::certificate::Statement;
+use crate::consensus::certificate::{QuorumCertificate, Statement};
 use crate::consensus::choose::ReportedVotes;
 use crate::content::{Decision, PreparedTake, TakeRequest};
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
@@ -28,7 +29,7 @@ pub fn write_snapshot(records: impl IntoIterator<Item = Record>, files: &dyn Fil
             Record::Entry(entry, _) => archive.add(List::Entries, &entry),
             Record::Decided(Decision { certificate, take }) => {
                 archive.add(List::Winners, &take);
-                archive.add(List::Notes, &Note::Certificate(certificate));
+                archive.add_certificate(&certificate);
             }
             Record::FirstVote(take) => archive.add(List::Notes, &Note::FirstVote(take)),
             Record::CommitVote(prepared, take) => {
@@ -62,6 +63,10 @@ pub struct Snapshot {
     decided_before_removal: BTreeSet<VersionId>,
     votes: BTreeMap<VersionId, Votes>,
     settled: BTreeMap<ClientId, TakeNumber>,
+    /// The winners that at most `f` snapshots name, and that still need their certificates.
+    unproven: BTreeMap<TakeHash, Verified<TakeRequest>>,
+    /// The first version in each chunk of certificates, except in the first chunk.
+    certificates_from: Vec<VersionId>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -70,16 +75,13 @@ struct Votes {
     prepared: Option<(Ballot, Verified<TakeRequest>)>,
 }
 
-/// The winners that a snapshot names and that still need their certificates, by the hashes of their take requests.
-type Unproven = BTreeMap<TakeHash, Verified<TakeRequest>>;
-
 impl Snapshot {
     /// Reads snapshots of the configuration that ends. They share the memory for their winners.
     pub fn read_all(
         ending: &Verifier,
         named: &[(ReplicaId, FileId)],
         files: &dyn Files,
-    ) -> Result<Vec<Self>, Unreadable> {
+    ) -> Result<Vec<Self>, MergeError> {
         let empty = |(replica, manifest): &(ReplicaId, FileId)| {
             Ok(Self {
                 replica: *replica,
@@ -89,22 +91,37 @@ impl Snapshot {
                 decided_before_removal: BTreeSet::new(),
                 votes: BTreeMap::new(),
                 settled: BTreeMap::new(),
+                unproven: BTreeMap::new(),
+                certificates_from: Vec::new(),
             })
         };
-        let mut snapshots: Vec<_> = named.iter().map(empty).collect::<Result<_, _>>()?;
+        let mut snapshots: Vec<_> = named.iter().map(empty).collect::<Result<_, Unreadable>>()?;
         let winners = named_winners(ending, &snapshots, files)?;
         let weak_quorum = ending.configuration().size().weak_quorum();
         for snapshot in &mut snapshots {
-            let mut unproven = Unproven::new();
             for (take, named_by) in winners.values() {
                 match (named_by.contains(snapshot.replica), named_by.len()) {
                     (true, names) if names >= weak_quorum => snapshot.decided.push(take.clone()),
-                    (true, _) => drop(unproven.insert(take.hash(), take.clone())),
+                    (true, _) => drop(snapshot.unproven.insert(take.hash(), take.clone())),
                     (false, _) => {}
                 }
             }
             for note in snapshot.manifest.clone().items(List::Notes, files) {
-                snapshot.add(ending, note?, &mut unproven);
+                snapshot.add(ending, note?);
+            }
+        }
+        let lacking = snapshots.iter().filter_map(|snapshot| {
+            let mut chunks = snapshot.needed_certificates();
+            chunks.retain(|it| !files.has(*it));
+            (!chunks.is_empty()).then_some((snapshot.replica, chunks))
+        });
+        let lacking: BTreeMap<_, _> = lacking.collect();
+        if !lacking.is_empty() {
+            return Err(MergeError::LacksCertificates(lacking));
+        }
+        for snapshot in &mut snapshots {
+            for chunk in snapshot.needed_certificates() {
+                items_in(&files.read(chunk)?).for_each(|it| _ = snapshot.prove(ending, it));
             }
             snapshot.apply_tombstones();
         }
@@ -142,16 +159,31 @@ impl Snapshot {
         takes.find(|take| take.hash() == hash)
     }
 
-    /// Adds a note. Returns `None` if it is invalid or needless.
-    fn add(&mut self, ending: &Verifier, note: Note, unproven: &mut Unproven) -> Option<()> {
+    /// Returns the chunks that contain the certificates of the unproven winners.
+    fn needed_certificates(&self) -> Vec<FileId> {
+        let chunks: Vec<_> = self.manifest.chunks(List::Certificates).collect();
+        let index_of = |id| self.certificates_from.partition_point(|first| first <= id);
+        let indexes: BTreeSet<_> = self.unproven.values().map(|it| index_of(&it.id)).collect();
+        indexes
+            .into_iter()
+            .filter_map(|it| chunks.get(it).copied())
+            .collect()
+    }
+
+    /// Accepts an unproven winner. Returns `None` if the certificate is invalid or needless.
+    fn prove(&mut self, ending: &Verifier, certificate: QuorumCertificate) -> Option<()> {
+        let statement: Statement = codec::decode_payload(&certificate.payload).ok()?;
+        let winner = self.unproven.remove(&statement.hash)?;
+        let take = winner.signed().clone();
+        ending.decision(Decision { certificate, take }).ok()?;
+        self.decided.push(winner);
+        Some(())
+    }
+
+    /// Adds a note. Returns `None` if it is invalid.
+    fn add(&mut self, ending: &Verifier, note: Note) -> Option<()> {
         match note {
-            Note::Certificate(certificate) => {
-                let statement: Statement = codec::decode_payload(&certificate.payload).ok()?;
-                let winner = unproven.remove(&statement.hash)?;
-                let take = winner.signed().clone();
-                ending.decision(Decision { certificate, take }).ok()?;
-                self.decided.push(winner);
-            }
+            Note::CertificatesFrom(id) => self.certificates_from.push(id),
             Note::FirstVote(take) => {
                 let take = ending.take(take).ok()?;
                 let votes = self.votes.entry(take.id.clone()).or_default();

@@ -1,13 +1,14 @@
 //! The snapshots that a stopped replica has fetched, and the successors that follow from them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::agreement::Values;
-use super::archive::{Fetch, List};
+use super::archive::{Fetch, List, Manifest};
 use super::change::{Cause, Successor};
 use super::files::Files;
-use super::merge::{MergeError, merge};
+use super::merge::merge;
+use super::merge_error::MergeError;
 use super::snapshot::Snapshot;
 use crate::configuration::{Configuration, Genesis};
 use crate::crypto::sign::SignedBytes;
@@ -30,8 +31,6 @@ const GROWTH: u64 = 16;
 /// A manifest is shorter than its lists divided by this. It is held in memory as a whole.
 const MANIFEST_FRACTION: u64 = 1000;
 
-const LISTS: [List; 3] = [List::Entries, List::Winners, List::Notes];
-
 /// A snapshot, as its signed header names it.
 type SnapshotId = (ReplicaId, FileId);
 
@@ -44,11 +43,15 @@ pub(super) struct Snapshots {
     announced: BTreeMap<ReplicaId, (FileId, SignedBytes)>,
     /// The snapshots that were announced or proposed, by their manifests.
     fetches: BTreeMap<FileId, Fetch>,
-    /// How often the ballot timeout has doubled, and the length beyond which the limits do not grow.
+    /// Those of them that are known to be within the limits, which never shrink.
+    within_limits: BTreeSet<FileId>,
+    /// How often the ballot timeout has doubled, and the limit of the replica's store.
     pub(super) doublings: u32,
     bytes_max: u64,
-    /// Number of snapshots in the last merge that failed. The replica tries again only when it has more.
-    failed_with: usize,
+    /// The snapshots of the last merge that failed. The replica tries again only with others.
+    failed_with: Vec<SnapshotId>,
+    /// The value for which the last merge was, unless it was for an own proposal.
+    checking: Option<TakeHash>,
     /// The last value that has failed the check.
     invalid: Option<TakeHash>,
     /// The last valid value. The replica proposes it again, so replicas that have checked it need not merge again.
@@ -71,9 +74,11 @@ impl Snapshots {
             verifier: Verifier::new(Arc::clone(ending)),
             announced: BTreeMap::new(),
             fetches: BTreeMap::from([(own, Fetch::new(own))]),
+            within_limits: BTreeSet::from([own]),
             doublings: 0,
             bytes_max,
-            failed_with: 0,
+            failed_with: Vec::new(),
+            checking: None,
             invalid: None,
             valid: None,
         }
@@ -116,14 +121,51 @@ impl Snapshots {
 
     /// Notes the files of a snapshot that have arrived. Returns whether it is within the limits, as far as its lengths are known.
     fn update_one(&mut self, file: FileId, files: &dyn Files) -> bool {
-        if file.length > self.limit(|it| Some(it.archive.length), MANIFEST_FRACTION) {
+        let is_known = self.within_limits.contains(&file);
+        if !is_known && file.length > self.limit(|it| Some(it.archive.length), MANIFEST_FRACTION) {
             return false;
         }
         let fetch = self.fetches.entry(file).or_insert(Fetch::new(file));
         fetch.update(files);
-        let lengths = LISTS.map(|list| (list, length_of(fetch, list)));
-        let is_within = |(list, length)| length <= Some(self.limit(|it| length_of(it, list), 1));
-        lengths.into_iter().all(is_within)
+        let Some(manifest) = self.manifest_of(file).filter(|_| !is_known) else {
+            return true;
+        };
+        let is_within = |list| manifest.length(list) <= self.limit(|it| length_of(it, list), 1);
+        let fits = List::ALL.into_iter().all(is_within) && self.has_room_for(manifest);
+        self.within_limits.extend(fits.then_some(file));
+        fits
+    }
+
+    /// Returns whether the store has room for the entries that only this snapshot may add: those in chunks that at most `f`
+    /// replicas announce. Otherwise a faulty replica could enlarge the store with every change. Later the room grows without bound,
+    /// because the snapshot may be a correct one that the change needs.
+    fn has_room_for(&self, manifest: &Manifest) -> bool {
+        let announced = self.announced.values();
+        let announced = announced.filter_map(|(file, _)| self.manifest_of(*file));
+        let chunks = |it: &Manifest| BTreeSet::from_iter(it.chunks(List::Entries));
+        let held: Vec<_> = announced.map(chunks).collect();
+        let faults = self.verifier.configuration().size().faults();
+        let is_rare =
+            |chunk: &FileId| held.iter().filter(|it| it.contains(chunk)).count() <= faults;
+        let added = Manifest::length_of(manifest.chunks(List::Entries).filter(is_rare));
+        let room = self.bytes_max.saturating_sub(self.own_length());
+        added <= self.grown(room.max(2 * MARGIN_BYTES))
+    }
+
+    fn manifest_of(&self, file: FileId) -> Option<&Manifest> {
+        self.fetches.get(&file)?.manifest.as_ref()
+    }
+
+    fn own_length(&self) -> u64 {
+        Manifest::length_of(
+            self.manifest_of(self.own)
+                .into_iter()
+                .flat_map(Manifest::all),
+        )
+    }
+
+    fn grown(&self, limit: u64) -> u64 {
+        limit.saturating_mul(GROWTH.saturating_pow(self.doublings))
     }
 
     /// Returns the limit on one length of a snapshot. It depends on the `(f+1)`-th largest such length of the announced snapshots,
@@ -134,8 +176,7 @@ impl Snapshots {
         let weak_quorum = self.verifier.configuration().size().weak_quorum();
         let length = reached_by(weak_quorum, lengths).unwrap_or(0);
         let first = length.saturating_add(MARGIN_BYTES).saturating_mul(2);
-        let grown = first.saturating_mul(GROWTH.saturating_pow(self.doublings));
-        first.max(grown.min(self.bytes_max) / fraction)
+        first.max(self.grown(first).min(self.bytes_max) / fraction)
     }
 
     /// Merges snapshots that have arrived, and stores the initial state.
@@ -151,11 +192,19 @@ impl Snapshots {
         }
         let drops = cause.change().map_or(&[][..], |change| &change.drops);
         let merged = Snapshot::read_all(ending, named, files)
-            .map_err(MergeError::from)
             .and_then(|snapshots| merge(ending, &Vec::from_iter(&snapshots), drops, files));
-        if let Err(MergeError::Unreadable(_)) = merged {
+        match &merged {
             // The replica fetches the lost file again.
-            self.fetches.clear();
+            Err(MergeError::Unreadable(_)) => self.fetches.clear(),
+            Err(MergeError::LacksCertificates(lacking)) => {
+                for (replica, file) in named {
+                    let wanted = self.fetches.get_mut(file).zip(lacking.get(replica));
+                    wanted
+                        .into_iter()
+                        .for_each(|(fetch, chunks)| fetch.want(chunks));
+                }
+            }
+            Ok(_) | Err(_) => {}
         }
         let mut merged = merged?;
         let generation = merged.forget(ending, drops);
@@ -192,9 +241,10 @@ impl Values for Successors<'_> {
             .map(|(replica, (file, header))| ((replica, file), header))
             .filter(|((_, file), _)| snapshots.is_usable(*file, self.files))
             .unzip();
-        if named.len() <= snapshots.failed_with {
+        if named == snapshots.failed_with {
             return None;
         }
+        snapshots.checking = None;
         match snapshots.merge(&named, self.cause, self.files) {
             Ok(genesis) => {
                 snapshots.valid = Some(Successor {
@@ -203,16 +253,14 @@ impl Values for Successors<'_> {
                     genesis,
                 })
             }
-            Err(MergeError::Unreadable(_)) => {}
-            Err(_) => snapshots.failed_with = named.len(),
+            Err(MergeError::Unreadable(_) | MergeError::LacksCertificates(_)) => {}
+            Err(_) => snapshots.failed_with = named,
         }
         snapshots.valid.clone()
     }
 
     fn merge_time(&self) -> Span {
-        let own = self.snapshots.fetches.get(&self.snapshots.own);
-        let lengths = LISTS.iter().filter_map(|list| length_of(own?, *list));
-        Span::from_micros(lengths.fold(0, u64::saturating_add) / BYTES_PER_MICROSECOND)
+        Span::from_micros(self.snapshots.own_length() / BYTES_PER_MICROSECOND)
     }
 
     /// Repeats the merge once all snapshots have arrived, and stores its result.
@@ -222,6 +270,13 @@ impl Values for Successors<'_> {
             return snapshots.invalid != Some(hash);
         }
         let (named, files) = (snapshots.named_in(Some(successor)), self.files);
+        if snapshots.checking.replace(hash) != Some(hash) {
+            // Other merges may have wanted certificates that this one does not need, and that nobody supplies.
+            for (file, fetch) in &mut snapshots.fetches {
+                *fetch = Fetch::new(*file);
+            }
+            snapshots.update(files);
+        }
         if !named.iter().all(|it| snapshots.is_usable(it.1, files)) {
             return false;
         }
@@ -234,7 +289,7 @@ impl Values for Successors<'_> {
                 snapshots.valid = Some(successor.clone());
                 return true;
             }
-            Some(Err(MergeError::Unreadable(_))) => {}
+            Some(Err(MergeError::Unreadable(_) | MergeError::LacksCertificates(_))) => {}
             Some(_) | None => snapshots.invalid = Some(hash),
         }
         false

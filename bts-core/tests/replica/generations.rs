@@ -17,7 +17,7 @@ use bts_test_signing::Keys;
 use crate::keys::{Version, log_index, unwritten};
 use crate::merge::{merge_dropping, merged};
 use crate::queries::{State, assert_refused};
-use crate::signed_messages::{Client, Target, jobs, task};
+use crate::signed_messages::{Client, Target, jobs, lease_of, task};
 use crate::support::{ALL, Plan, SECOND, World};
 
 impl World {
@@ -376,16 +376,8 @@ fn drop_r911_trims_a_log_whose_indexes_are_never_reused() {
 fn drop_r911_spares_held_locks_and_the_values_of_a_client_in_logs() {
     let mut world = World::of_four();
     let client = world.client(1);
-    let expiry = Some(Expiry {
-        ttl_ms: 15_000,
-        written_at_ms: 0,
-        parent: None,
-    });
-    let lease = Attributes {
-        expiry,
-        ..Attributes::default()
-    };
-    let held = world.submit(&client, &client.put(&unwritten(0), 0, Some(lease)), &ALL);
+    let lease = lease_of(client.at.key, 15_000);
+    let held = world.submit(&client, &client.put(&unwritten(0), 0, lease), &ALL);
     let appended = world.submit(&client, &client.append(0), &ALL);
     let client = world.drop_data(&[Selection::Client(client.at.key)]);
     world.assert_current(&client, &held);

@@ -4,6 +4,7 @@
 mod anti_entropy;
 mod archives;
 mod catch_up;
+mod churn;
 mod compaction;
 mod counts;
 mod durability;
@@ -33,6 +34,7 @@ mod reconfigurer;
 mod recover;
 mod reservations;
 mod restart;
+mod restore;
 mod secrets;
 mod sessions;
 mod signed_messages;

@@ -73,7 +73,7 @@ impl Fixture {
     fn announce(&mut self, peer: u16, list: List, chunks: &[u64]) -> Option<ChangeRequest> {
         let mut manifest = Vec::new();
         for length in chunks.iter().copied() {
-            let hash = Digest([peer as u8; 32]);
+            let hash = Digest([1; 32]);
             let item = codec::encode(&(list, FileId { hash, length }));
             manifest.extend((item.len() as u32).to_be_bytes());
             manifest.extend(item);
@@ -124,10 +124,24 @@ fn reconfigurer_fetches_a_large_snapshot_only_if_a_correct_replica_has_one() {
         (List::Entries, &[1 << 30]),
         (List::Entries, &[1; 30_000]),
     ] {
-        let mut fixture = Fixture::stopped(1 << 20);
+        let mut fixture = Fixture::stopped(u64::MAX);
         fixture.announce(1, List::Entries, &large);
         assert!(is_fetch(fixture.announce(2, List::Entries, &large)));
         assert!(!is_fetch(fixture.announce(3, list, chunks)), "{list:?}");
+    }
+}
+
+/// Otherwise a faulty replica could multiply the size of the data with each renewal.
+#[test]
+fn reconfigurer_r93_lets_one_snapshot_add_only_what_the_store_has_room_for() {
+    for (added_mib, fits) in [(9, true), (11, false)] {
+        let mut fixture = Fixture::stopped(10 << 20);
+        let shared = vec![(1 << 20) + 1; 100];
+        fixture.announce(1, List::Entries, &shared);
+        fixture.announce(2, List::Entries, &shared);
+        let enlarged = [shared, vec![1 << 20; added_mib]].concat();
+        let request = fixture.announce(3, List::Entries, &enlarged);
+        assert_eq!(matches!(request, Some(ChangeRequest::Fetch { .. })), fits);
     }
 }
 

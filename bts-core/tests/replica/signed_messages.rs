@@ -4,6 +4,7 @@ use bts_core::configuration::{Allow, Policy};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Attributes, Content, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
+use bts_core::expiry::Expiry;
 use bts_core::hash::Digest;
 use bts_core::ids::{
     Ballot, ClientId, ContentHash, Lsn, PublicKey, ReplicaId, Seq, SpaceName, TakeHash, VersionId,
@@ -165,6 +166,16 @@ pub(crate) fn access(read: Option<&[PublicKey]>, take: Option<&[PublicKey]>) -> 
         patch: None,
         rank: None,
     })
+}
+
+/// Returns the attributes of a lease of this client key.
+pub(crate) fn lease_of(holder: PublicKey, ttl_ms: u64) -> Option<Attributes> {
+    let expiry = Some(Expiry {
+        ttl_ms,
+        written_at_ms: 0,
+        parent: None,
+    });
+    access(None, Some(&[holder])).map(|it| Attributes { expiry, ..it })
 }
 
 /// Returns a policy that allows only these clients to read the space `jobs`.

@@ -16,20 +16,16 @@ use std::sync::Arc;
 use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::hash::{Digest, FileId};
-use bts_core::ids::Lsn;
 use bts_core::reconfiguration::{
     FileName, FileOp, Files, PART_BYTES, Stored, Unreadable, read_initial_state, write_snapshot,
 };
 use bts_core::replica::Replica;
-use bts_core::supervisor::WriteBatch;
 
 use crate::store::{
-    DiskStore, LockedDir, Store, StoreError, StoreIdentity, StoreLimit, delete_files, io_error,
+    DiskStore, LockedDir, StoreError, StoreIdentity, StoreLimit, delete_files, io_error, sizes,
     sync_dir,
 };
 
-/// An initial state is written to the store in batches of about this many bytes.
-const BATCH_BYTES: usize = 1 << 20;
 const STORE_PREFIX: &str = "generation-";
 
 #[derive(Clone, Debug)]
@@ -105,6 +101,13 @@ impl DataDir {
         let files = fs::read_dir(self.changes()).into_iter().flatten().flatten();
         let archived = files.flat_map(|it| it.metadata()).map(|it| it.len()).sum();
         StoreLimit { bytes, archived }
+    }
+
+    /// Returns the limit that a store here has if no other program uses the disk.
+    pub(super) fn store_limit_max(&self, bytes: Option<u64>) -> u64 {
+        let disk = sizes(&self.0).ok().map(|it| it.file_system);
+        let disk = disk.filter(|it| *it > 0).unwrap_or(u64::MAX);
+        StoreLimit { bytes, archived: 0 }.with(disk)
     }
 
     /// Reads the state from which the reconfigurer starts.
@@ -257,20 +260,8 @@ fn fill(
     configuration: &Arc<Configuration>,
     files: &dyn Files,
 ) -> Result<(), StoreError> {
-    let (mut store, _) = DiskStore::open(dir, owner)?;
-    store.replay(&mut |log| log.for_each(drop))?;
-    let (mut batch, mut last) = (WriteBatch::default(), 0);
-    read_initial_state(configuration, files, |record| {
-        last += 1;
-        batch.bytes += codec::encoded_len(&record);
-        batch.records.push((Lsn(last), record));
-        match batch.bytes >= BATCH_BYTES {
-            true => store.write(std::mem::take(&mut batch)).map(drop),
-            false => Ok(()),
-        }
-    })?;
-    store.write(batch)?;
-    store.close()
+    let (store, _) = DiskStore::open(dir, owner)?;
+    store.fill(|log| read_initial_state(configuration, files, log))
 }
 
 impl From<Unreadable> for StoreError {

@@ -63,7 +63,7 @@ impl Reconfiguration {
             settings.cluster.configuration().clone(),
         );
         let history = History::restore(settings, &dir, &stored)?;
-        let limit = history.settings.store_bytes().unwrap_or(u64::MAX);
+        let limit = dir.store_limit_max(history.settings.store_bytes());
         let machine = Reconfigurer::new(key, given, stored, limit);
         let (handle, inputs) = Handle::channel();
         let ((sender, instructions), (end, ended)) =

@@ -69,7 +69,7 @@ impl MemoryFiles {
     pub fn initial_records(&self, of: &Arc<Configuration>) -> Vec<Record> {
         let mut records = Vec::new();
         let read = read_initial_state::<Unreadable>(of, self, |record| {
-            records.push(record);
+            records.push(codec::decode_peer(record).expect("a record"));
             Ok(())
         });
         read.expect("the initial state is stored");
@@ -81,7 +81,7 @@ impl MemoryFiles {
 #[derive(Clone, Debug, Default)]
 pub struct Merged {
     state: MergedState,
-    files: MemoryFiles,
+    pub files: MemoryFiles,
     /// The id of each present content of version 0.
     pub written: Vec<VersionId>,
 }

@@ -47,21 +47,16 @@ impl Keys {
 
     /// Returns the same keys, for the agreement on the successor of this configuration.
     pub fn for_agreement(&self) -> Self {
-        let configuration = Arc::new(self.configuration.for_agreement());
-        let seeds = (self.first_seed..).take(self.replicas.len());
-        Self {
-            first_seed: self.first_seed,
-            replicas: seeds
-                .map(|seed| signer(&configuration, key(seed)))
-                .collect(),
-            verifier: Verifier::new(Arc::clone(&configuration)),
-            configuration,
-        }
+        self.with(self.configuration.for_agreement())
     }
 
     /// Returns the same replicas in another generation.
     pub fn renewed(&self, genesis: Genesis) -> Self {
-        let configuration = Arc::new(self.configuration.renewed(Some(genesis)));
+        self.with(self.configuration.renewed(Some(genesis)))
+    }
+
+    fn with(&self, configuration: Configuration) -> Self {
+        let configuration = Arc::new(configuration);
         let seeds = (self.first_seed..).take(self.replicas.len());
         Self {
             first_seed: self.first_seed,

@@ -11,9 +11,9 @@ use clap::Parser;
 /// Breaks rules of the protocol on purpose, one at a time, and shows which checks notice it.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// Test only this mutant.
-    #[arg(long)]
-    only: Option<String>,
+    /// Test only these mutants.
+    #[arg(long, num_args = 1..)]
+    only: Vec<String>,
     /// Print the names of all mutants, and exit.
     #[arg(long)]
     list: bool,
@@ -60,16 +60,14 @@ fn drive(arguments: &Arguments) -> Result<bool, Failure> {
         return Mutated::check().map(|()| true);
     }
     let mut wanted = mutants::all();
-    if let Some(only) = &arguments.only {
-        wanted.retain(|mutant| mutant.name == *only);
-    }
+    wanted.retain(|mutant| arguments.only.is_empty() || arguments.only.contains(&mutant.name));
     if arguments.run_checks {
-        let mutant = arguments.only.as_ref().and(wanted.first());
+        let mutant = arguments.only.first().and(wanted.first());
         let findings = mutants::run_checks(mutant, budget(arguments));
         findings.lines().iter().for_each(|line| println!("{line}"));
         return Ok(true);
     }
-    if wanted.is_empty() {
+    if wanted.len() < arguments.only.len() {
         return Err("no such mutant: --list names all".to_owned());
     }
     if arguments.list {

@@ -127,10 +127,7 @@ impl Fixture {
         let mut archive =
             ArchiveWriter::after(Manifest::read(snapshot, files).expect("stored"), files);
         if rng.once_in(16) {
-            archive.add(
-                rng.one_of([List::Entries, List::Winners, List::Notes]),
-                &rng.chunk(),
-            );
+            archive.add(rng.one_of(List::ALL), &rng.chunk());
         }
         archive.finish()
     }

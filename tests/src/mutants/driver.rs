@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::Mutex;
 use std::sync::mpsc;
 use std::thread;
 use std::time::{Duration, Instant};
 use std::{env, fs};
+
+use serde_json::Value;
 
 use super::{Findings, Mutant, all, mutated_core};
 
@@ -38,6 +40,8 @@ const GRACE: Duration = Duration::from_secs(30);
 #[derive(Clone, Debug)]
 pub struct Mutated {
     program: PathBuf,
+    /// The tests of the replica in bts-core.
+    core_tests: PathBuf,
     mutants: Vec<Mutant>,
 }
 
@@ -48,19 +52,25 @@ impl Mutated {
     /// Builds the program in `target/mutants`.
     pub fn build() -> Result<Self, Failure> {
         let target = copy_workspace()?;
-        cargo(
-            &target,
-            &["build", "--release", "--package=bts-tests", "--bin=mutants"],
-        )?;
+        let what = "build --release --message-format=json-render-diagnostics \
+                    --package=bts-tests --bin=mutants --package=bts-core --test=replica";
+        let messages = cargo(&target, what)?;
+        let executable = |name: &str| {
+            let messages = messages.lines().flat_map(serde_json::from_str::<Value>);
+            let mut about = messages.filter(|it| it["target"]["name"] == name);
+            let found = about.find_map(|it| it["executable"].as_str().map(PathBuf::from));
+            found.ok_or(format!("cargo has not built `{name}`"))
+        };
         Ok(Self {
-            program: target.join("release").join("mutants"),
+            program: executable("mutants")?,
+            core_tests: executable("replica")?,
             mutants: all(),
         })
     }
 
     /// Checks that the changed code compiles.
     pub fn check() -> Result<(), Failure> {
-        cargo(&copy_workspace()?, &["check", "--package=bts-core"])
+        cargo(&copy_workspace()?, "check --package=bts-core").map(drop)
     }
 
     /// Tests these mutants, `jobs` at once. `on_result` receives each result as soon as it is known.
@@ -118,24 +128,46 @@ impl Mutated {
         time: Duration,
     ) -> Findings {
         let began = Instant::now();
-        let mut command = Command::new(&self.program);
+        let [mut command, mut core_tests] = [&self.program, &self.core_tests].map(Command::new);
         command.arg("--run-checks").args(arguments);
         if let Some(mutant) = mutant
             && let Some(number) = self.number(mutant)
         {
             command.env("BTS_MUTANT", number.to_string());
+            core_tests.env("BTS_MUTANT", number.to_string());
             command.args(["--only", &mutant.name]);
         }
         command.args(["--seconds", &time.as_secs().to_string()]);
         let mut findings = Findings::default();
         match run(command, time + GRACE) {
-            Ok(text) => text.lines().for_each(|line| findings.note(line)),
+            Ok((status, text)) if status.success() => text.lines().for_each(|it| findings.note(it)),
             // A run that hangs or dies counts as a failed check.
+            Ok((status, _)) => findings.seeds = Some((0, format!("dies: {status}"))),
             Err(failure) => findings.seeds = Some((0, failure)),
+        }
+        if !findings.is_caught() {
+            findings.schedules = failed_tests(core_tests, time + GRACE);
         }
         findings.took = began.elapsed();
         findings
     }
+}
+
+/// Runs a program of tests. Returns the names of those that fail, each with the reason.
+fn failed_tests(mut tests: Command, bound: Duration) -> Vec<(String, String)> {
+    tests.args(["--quiet", "--nocapture"]);
+    let (status, text) = match run(tests, bound) {
+        Ok((status, _)) if status.success() => return Vec::new(),
+        Ok(failed) => failed,
+        Err(failure) => return vec![("bts-core".to_owned(), failure)],
+    };
+    let (_, list) = text
+        .rsplit_once("failures:")
+        .unwrap_or(("", "    bts-core"));
+    let names = list.lines().filter_map(|line| line.strip_prefix("    "));
+    names
+        .map(|name| (name.to_owned(), status.to_string()))
+        .collect()
 }
 
 /// Writes the copy with the changed bts-core, and returns the directory in which it is built.
@@ -202,21 +234,23 @@ fn write_if_new(path: &Path, bytes: &[u8]) -> io::Result<()> {
     }
 }
 
-fn cargo(target: &Path, what: &[&str]) -> Result<(), Failure> {
+/// Runs cargo in the copy, and returns its standard output.
+fn cargo(target: &Path, what: &str) -> Result<String, Failure> {
     let cargo = env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
-    let status = Command::new(cargo)
+    let Output { status, stdout, .. } = Command::new(cargo)
         .current_dir(target.join("source"))
-        .args(what)
+        .args(what.split_whitespace())
         .arg("--locked")
         .arg("--target-dir")
         .arg(target)
         // The changed code may cause warnings.
         .env("RUSTFLAGS", "-Awarnings")
         .env_remove("CARGO_ENCODED_RUSTFLAGS")
-        .status()
+        .stderr(Stdio::inherit())
+        .output()
         .map_err(|error| format!("cargo cannot be run: {error}"))?;
     match status.success() {
-        true => Ok(()),
+        true => Ok(String::from_utf8_lossy(&stdout).into_owned()),
         false => Err(format!("the changed code cannot be built: {status}")),
     }
 }
@@ -226,7 +260,7 @@ fn next_of<'a>(queue: &Mutex<std::slice::Iter<'a, Mutant>>) -> Option<&'a Mutant
 }
 
 /// Runs a child process, and kills it after the time limit.
-fn run(mut command: Command, bound: Duration) -> Result<String, Failure> {
+fn run(mut command: Command, bound: Duration) -> Result<(ExitStatus, String), Failure> {
     let mut child = command
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -234,10 +268,9 @@ fn run(mut command: Command, bound: Duration) -> Result<String, Failure> {
         .spawn()
         .map_err(|error| format!("cannot be run: {error}"))?;
     let began = Instant::now();
-    loop {
+    let status = loop {
         match child.try_wait() {
-            Ok(Some(status)) if status.success() => break,
-            Ok(Some(status)) => return Err(format!("dies: {status}")),
+            Ok(Some(status)) => break status,
             Ok(None) if began.elapsed() < bound => thread::sleep(POLL_INTERVAL),
             Ok(None) => {
                 end(&mut child);
@@ -245,14 +278,14 @@ fn run(mut command: Command, bound: Duration) -> Result<String, Failure> {
             }
             Err(error) => return Err(error.to_string()),
         }
-    }
+    };
     let mut text = String::new();
     if let Some(mut stdout) = child.stdout.take() {
         stdout
             .read_to_string(&mut text)
             .map_err(|error| error.to_string())?;
     }
-    Ok(text)
+    Ok((status, text))
 }
 
 fn end(child: &mut Child) {

@@ -167,7 +167,8 @@ impl Contents {
             ttl_ms <= (now_us + 1 - began_us) * (1000 + self.skew_per_mille) / 1_000_000
         };
         let stored = self.stored.get(&take.content);
-        let ttl = stored.and_then(|it| self.ttl_of(it).or_else(|| self.ttl_below_floor(it)));
+        let ttls = |it| [self.ttl_of(it), self.ttl_below_floor(it)];
+        let ttl = stored.into_iter().flat_map(ttls).flatten().min();
         let is_expiry = take.is_expiry() || signed.signer == SignedBytes::NOBODY;
         if is_expiry && stored.is_some_and(|it| !it.permits(&take)) {
             return Err(format!("logs a forged expiry request: {take:?}"));

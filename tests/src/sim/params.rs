@@ -73,6 +73,8 @@ const SUCCESSORS_PER_MILLE: u64 = 300;
 
 /// Runs in 1000 that change their configuration. [`RunParams::lose_logs`] adds further ones.
 const RECONFIGURATIONS_PER_MILLE: u64 = 60;
+/// All runs with these seeds do.
+const ALWAYS_RECONFIGURED: std::ops::Range<u64> = 1_000_000_000..2_000_000_000;
 
 const NEW_CLUSTER: u64 = 0xbab1;
 /// Runs in 1000 that begin with a new cluster, among those without phases and with several replicas.
@@ -156,6 +158,7 @@ impl RunParams {
         params.rates.restarts = rng.sometimes(350, 1, 10);
         params.rates.dropped_outs = rng.sometimes(250, 100, 1000);
         params.reconfigures = rng.chance(RECONFIGURATIONS_PER_MILLE);
+        params.reconfigures |= ALWAYS_RECONFIGURED.contains(&seed);
         if rng.chance(LOSSES_PER_MILLE) {
             params.lose_logs(&mut rng);
         }

@@ -411,6 +411,8 @@ impl ClientPlan {
                     }
                 });
             }
+        } else {
+            world.discount_step();
         }
         self.continue_in(world);
     }

@@ -240,6 +240,11 @@ impl World {
         self.steps
     }
 
+    /// Leaves the current event out of [`Self::steps`], because it was only a poll by a workload that waits.
+    pub(super) fn discount_step(&mut self) {
+        self.steps -= 1;
+    }
+
     /// Returns how many of the events concerned malicious clients.
     pub fn malicious_steps(&self) -> u64 {
         self.malicious_steps

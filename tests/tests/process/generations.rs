@@ -4,6 +4,8 @@ use bts_client::admin::{ApprovalOutcome, Operator, Selection};
 use bts_client::{Client, Error, SpaceName, template};
 use bts_core::ids::ReplicaId;
 use bts_core::key;
+use bts_core::reconfiguration::{ChangeReply, ChangeRequest};
+use bts_link::Poller;
 use bts_tests::process::{Cluster, Deployment, SmallDisk, TIMEOUT};
 use std::time::Duration;
 
@@ -86,6 +88,34 @@ async fn drops_repair_a_permanent_key_and_trim_a_log() -> Outcome {
     for expected in [Some((4, 4)), Some((5, 5)), None] {
         assert_eq!(values.next().await.transpose()?, expected);
     }
+    Ok(())
+}
+
+/// A file keeps the replica from filling its next store, as a large store or a slow disk would.
+#[tokio::test]
+async fn changes_become_known_while_a_replica_fills_its_store() -> Outcome {
+    let deployment = Deployment::with_operators(1, 0, 1, 1).durable();
+    let obstacle = deployment.data_of(ReplicaId(0)).join("generation.new");
+    let cluster = Cluster::start(NODE, deployment, &[]).await;
+    let space = connect(&cluster, 0).await.space("jobs")?;
+    space.out((1,)).await?;
+    std::fs::write(&obstacle, "")?;
+    let config = cluster.deployment().config(0).with_connect_timeout(TIMEOUT);
+    let mut operator = Operator::connect(&config).await?;
+    let (_, replica) = config.cluster().replicas().next().ok_or("one replica")?;
+    let mut peer = Poller::new(
+        &cluster.deployment().client(0),
+        config.cluster().id(),
+        replica.clone(),
+    )?;
+    let status = ChangeRequest::Status(config.cluster().configuration().id());
+    let change = operator.cluster().unchanged();
+    tokio::spawn(async move { operator.approve(change).await });
+    let learn =
+        async { while !matches!(peer.request(&status).await, Ok(ChangeReply::Ended(_))) {} };
+    tokio::time::timeout(TIMEOUT, learn).await?;
+    std::fs::remove_file(&obstacle)?;
+    assert!(space.inp(template![1]).await?.is_some());
     Ok(())
 }
 

@@ -38,6 +38,12 @@ pub enum Record {
 }
 
 impl Record {
+    /// Returns the encoding of `Record::Entry(entry, None)`, given that of the entry.
+    pub(crate) fn encode_entry(entry: &[u8]) -> Vec<u8> {
+        let (variant, none) = (&[0], &[0]);
+        [variant, entry, none].concat()
+    }
+
     /// Returns the approximate size of the tuples in the record.
     pub fn payload_bytes(&self) -> usize {
         let of = |signed: &SignedBytes| signed.payload.len();

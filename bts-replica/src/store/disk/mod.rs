@@ -1,6 +1,7 @@
 //! The store on disk: an append-only log. A batch takes one write and one sync, unless it exceeds `BATCH_BYTES_MAX` and is split. A
 //! switch to the next segment takes another write and sync.
 
+mod fill;
 #[cfg(test)]
 mod for_tests;
 mod maintenance;

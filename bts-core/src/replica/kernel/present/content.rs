@@ -92,7 +92,7 @@ impl PresentContent {
     /// Returns the entry as its creator has signed it, or `None` for a replacement.
     pub(in crate::replica) fn signed_entry(&self) -> Option<SignedBytes> {
         match &self.packed {
-            Packed::Entry(entry) => Some(entry.unpack().signed().clone()),
+            Packed::Entry(entry) => Some(entry.signed()),
             Packed::Replacement(..) => None,
         }
     }

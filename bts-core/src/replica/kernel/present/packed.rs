@@ -119,15 +119,17 @@ impl PackedEntry {
 
     /// Restores the entry as it was.
     pub(super) fn unpack(&self) -> Verified<EntryPayload> {
-        let id = self.id();
-        let (signed, body) = self.apart(&id).expect("they were packed here");
-        let (tuple, attributes) = body;
+        let (tuple, attributes) = self.body();
         let value = EntryPayload {
-            id,
+            id: self.id(),
             tuple,
             attributes,
         };
-        Verified::assume_verified(value, signed, self.leaf)
+        Verified::assume_verified(value, self.signed(), self.leaf)
+    }
+
+    pub(super) fn signed(&self) -> SignedBytes {
+        self.try_signed().expect("they were packed here")
     }
 
     pub(super) fn body(&self) -> (Tuple, Option<Attributes>) {
@@ -148,34 +150,26 @@ impl PackedEntry {
         })
     }
 
-    fn apart(&self, id: &VersionId) -> Option<(SignedBytes, Body)> {
+    fn try_signed(&self) -> Option<SignedBytes> {
         let parts = self.parts()?;
-        let step = |step: &[u8]| {
-            let (left, sibling) = step.split_first()?;
-            Some(PathStep {
-                left: *left != 0,
-                sibling: Digest(sibling.try_into().ok()?),
-            })
+        let step = |[left, sibling @ ..]: &[u8; STEP_BYTES]| PathStep {
+            left: *left != 0,
+            sibling: Digest(*sibling),
         };
         let mut payload = match parts.id_left_out {
-            true => codec::encode(id),
+            true => codec::encode(&self.id()),
             false => Vec::new(),
         };
         payload.extend(parts.rest);
         let signature = BatchSignature {
             of_root: *parts.signature,
-            path: parts
-                .path
-                .chunks(STEP_BYTES)
-                .map(step)
-                .collect::<Option<_>>()?,
+            path: parts.path.as_chunks().0.iter().map(step).collect(),
         };
-        let signed = SignedBytes {
+        Some(SignedBytes {
             payload,
             signer: self.session.creator,
             signature,
-        };
-        Some((signed, parts.body()?))
+        })
     }
 
     /// Replaces the session by an equal one that other entries share.
