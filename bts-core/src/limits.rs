@@ -29,7 +29,7 @@ pub const SCAN_MAX: usize = 128;
 /// Largest number of ranked matches among which a read chooses by hash.
 pub const WINDOW_MAX: u16 = 1024;
 /// Maximum number of indexes for the tuples of a space that have the same number of fields. Each index serves the templates of one
-/// shape (see `replica/derived/index/mod.rs`). Client keys share this number equally.
+/// shape (see `replica/reads/index/mod.rs`). Client keys share this number equally.
 pub const SHAPES_MAX: usize = 16;
 /// Time after which a replica drops an index that no read uses, in milliseconds.
 pub const INDEX_UNUSED_MS: u64 = 3_600_000;

@@ -1,54 +1,62 @@
-//! The replica, a state machine. This file passes each input to its handler.
+//! The replica, a state machine. This file is the *dispatcher*: it passes each input to the part that handles it, and tells all
+//! parts when a version arrives or is removed.
 //!
-//! - The `kernel` holds the durable state. Only the kernel can vote, sign, and mutate this state.
-//! - The `derived` state follows from the durable state: the indexes, the journal, and the used quotas.
-//! - The `context` holds both, and whatever else all handlers share. Handlers add their effects to it.
-//! - The *components* are the other fields of [`Replica`]. Each owns its state, and handles the messages that concern it.
-//! - The `handlers` handle all other messages.
+//! | part | purpose |
+//! |---|---|
+//! | `kernel` | holds the durable state. Only the kernel can vote, sign, and mutate this state |
+//! | `takes` | decides which take request wins |
+//! | `reads` | finds matches, and keeps indexes, waiters and watches |
+//! | `repair` | fetches what the replica has missed, and collects old decisions |
+//! | `expiry` | agrees with peers that a content has expired |
+//!
+//! Each part owns its state. Its handlers receive the `context`, which holds the kernel and collects their effects. `expiry` and
+//! `repair` also receive `takes`, to which they pass take requests. `writes` and `quota` check what may be stored.
 
-mod anti_entropy;
 mod collections;
-mod collector;
 mod context;
-mod deferred_for_index;
-mod derived;
-mod disclose;
-mod expiries;
-mod handlers;
-mod instances;
+mod expiry;
+mod id_map;
 pub(crate) mod kernel;
 mod options;
 mod outputs;
 mod quota;
-mod readers;
+mod reads;
+mod repair;
 mod report;
-mod restart;
-mod streams;
+mod takes;
 mod timers;
+mod writes;
 
-use crate::ids::{ClientId, Lsn, ReplicaId, RequestId};
-use crate::message::{ClientBody, ClientRequest, PeerMessage, ReplyBody};
+use std::sync::Arc;
+
+use crate::content::{Content, ContentProof, DecidedTake, Decision, HeldContent};
+use crate::crypto::sign::SignedBytes;
+use crate::ids::{ClientId, ContentHash, Lsn, PublicKey, ReplicaId, RequestId, VersionId};
+use crate::message::{
+    ClientBody, ClientRequest, FetchReply, FetchTarget, PeerMessage, Refused, ReplyBody,
+    StatusReport, TakeMessage,
+};
 use crate::time::{Span, Time};
+use crate::{counters, key};
 
 pub use context::DiskState;
-pub use expiries::RemainingTtls;
+pub use expiry::RemainingTtls;
 pub use kernel::{BadRecord, DecodedRecord, Outgoing, Record, Unreplayable, WalReader};
 pub use options::{Limits, Options};
 pub use outputs::{Event, Outputs, Principal};
 pub use report::Charges;
 
-use anti_entropy::AntiEntropy;
-use collector::Collector;
-use context::{Context, Deferred, PageRequest};
-use deferred_for_index::DeferredForIndex;
-use derived::Derived;
-use expiries::Expiries;
-use handlers::{fetch, read};
-use instances::Instances;
-use kernel::Kernel;
-use readers::Readers;
-use streams::Streams;
+use context::{Context, Deferred, Need, PageRequest};
+use expiry::Expiries;
+use kernel::{DecisionOrder, Kernel};
+use quota::accounts::Accounts;
+use reads::Readers;
+use repair::{Repair, collector};
+use takes::Instances;
 use timers::Timer;
+
+/// Batching delay for closing the instances of versions that the replica has removed without their decisions.
+const CLOSE_STALE_AFTER: Span = Span::from_millis(100);
 
 /// Maximum number of timers that run in one tick.
 const TIMERS_AT_ONCE: usize = 256;
@@ -89,32 +97,72 @@ pub struct Replica {
     instances: Instances,
     /// Reads and waiters.
     readers: Readers,
-    /// The streams in which replicas announce the decisions that they have applied.
-    streams: Streams,
-    collector: Collector,
+    repair: Repair,
     expiries: Expiries,
-    /// Deferred reads that wait for an index.
-    deferred_for_index: DeferredForIndex,
-    anti_entropy: AntiEntropy,
 }
 
 impl Replica {
     /// Creates a replica without any entry.
     pub fn new(options: Options) -> Self {
-        let derived = Derived::new(&options);
-        Self::with_state(Kernel::new(&options), derived, options)
+        let accounts = Accounts::new(Arc::clone(&options.configuration), &options.limits);
+        Self::with_state(
+            Kernel::new(&options),
+            accounts,
+            Readers::new(&options),
+            options,
+        )
     }
 
-    fn with_state(kernel: Kernel, derived: Derived, options: Options) -> Self {
+    /// Restores a replica from the records of its write-ahead log. All of them must be durable.
+    ///
+    /// Sessions, absence checks, waiters and reservations are lost. The messages that the replica has received about pending
+    /// instances are lost too, but clients and peers repeat them.
+    pub fn restore(
+        options: Options,
+        now: Time,
+        log: impl IntoIterator<Item = (Lsn, Record)>,
+        out: &mut Outputs,
+    ) -> Result<Self, Unreplayable> {
+        let mut reader = WalReader::new(options.configuration.clone());
+        let log = log.into_iter();
+        let read = log.map(|(lsn, record)| (lsn, reader.read(record)));
+        Self::restore_read(options, now, read, out)
+    }
+
+    /// Restores a replica from records that a [`WalReader`] has read, in the order of the WAL.
+    pub fn restore_read(
+        options: Options,
+        now: Time,
+        log: impl IntoIterator<Item = (Lsn, DecodedRecord)>,
+        out: &mut Outputs,
+    ) -> Result<Self, Unreplayable> {
+        let mut accounts = Accounts::new(Arc::clone(&options.configuration), &options.limits);
+        let mut readers = Readers::new(&options);
+        readers.begin_replay();
+        let (kernel, decisions) =
+            Kernel::restore(&options, log, &mut (&mut accounts, &mut readers))?;
+        readers.end_replay(kernel.state());
+        let mut replica = Self::with_state(kernel, accounts, readers, options);
+        replica.ctx.now = now;
+        for (lsn, id) in decisions {
+            replica.repair.streams.continue_after(lsn);
+            replica.repair.collector.check_soon(&mut replica.ctx, id);
+        }
+        replica.ctx.count(counters::RESTART);
+        replica.expiries.restart(&mut replica.ctx);
+        replica.instances.reopen(&mut replica.ctx);
+        replica.run_until_idle();
+        replica.ctx.drain_into(out);
+        Ok(replica)
+    }
+
+    fn with_state(kernel: Kernel, accounts: Accounts, readers: Readers, options: Options) -> Self {
         Self {
             instances: Instances::default(),
-            readers: Readers::new(options.run),
-            streams: Streams::default(),
-            collector: Collector::default(),
+            readers,
+            repair: Repair::default(),
             expiries: Expiries::default(),
-            deferred_for_index: DeferredForIndex::default(),
-            anti_entropy: AntiEntropy::default(),
-            ctx: Context::new(kernel, derived, options),
+            ctx: Context::new(kernel, accounts, options),
         }
     }
 
@@ -125,7 +173,7 @@ impl Replica {
         let logged = self.ctx.kernel.last_lsn();
         self.handle_input(input);
         if self.ctx.kernel.last_lsn() > logged {
-            self.streams.announce_position_soon(&mut self.ctx);
+            self.repair.streams.announce_position_soon(&mut self.ctx);
         }
         self.ctx.drain_into(out);
     }
@@ -134,7 +182,6 @@ impl Replica {
         let is_tick = matches!(input, Input::Tick);
         match input {
             Input::ClientConnected(client) => {
-                self.deferred_for_index.drop_session(client);
                 self.ctx.sessions.connect(client);
                 self.readers.connect(client, self.ctx.now);
             }
@@ -145,7 +192,7 @@ impl Replica {
             }
             Input::PeerDisconnected(peer) => {
                 self.ctx.connected.remove(peer);
-                self.anti_entropy.interrupt(peer);
+                self.repair.anti_entropy.interrupt(peer);
             }
             Input::Peer(from, message) => self.on_peer(from, message),
             Input::Synced(lsn) => self.ctx.kernel.on_synced(lsn),
@@ -157,17 +204,14 @@ impl Replica {
                 quota_bytes,
                 store_bytes,
             } => {
-                self.ctx
-                    .derived
-                    .accounts
-                    .set_limits(quota_bytes, store_bytes);
+                self.ctx.accounts.set_limits(quota_bytes, store_bytes);
             }
         }
         if self.ctx.can_log() {
             self.run_until_idle();
-            self.anti_entropy.on_answered(&mut self.ctx);
+            self.repair.anti_entropy.on_answered(&mut self.ctx);
         }
-        if is_tick || !self.readers.notifications().has_backlog() {
+        if is_tick || !self.readers.has_backlog() {
             self.readers.send_notifications(&mut self.ctx);
         }
     }
@@ -176,8 +220,7 @@ impl Replica {
     /// twice, no sender is charged for it, and the driver can limit its share of the time.
     fn on_tick(&mut self) {
         // Runs even if the disk is full, because the replica still answers reads.
-        self.ctx.derived.indexes.drop_unused(self.ctx.now);
-        for read in self.deferred_for_index.step(&mut self.ctx) {
+        for read in self.readers.on_tick(self.ctx.now) {
             self.on_deferred(read);
         }
         if self.ctx.can_log() {
@@ -209,12 +252,15 @@ impl Replica {
                     self.dispatch(from, request, body);
                 }
             }
-            Deferred::List(from, request, page) => self.on_list(from, request, page),
+            Deferred::List(from, request, page) => {
+                self.readers.on_list(&mut self.ctx, from, request, page)
+            }
             Deferred::Count(from, request, count, arrived) => {
-                self.on_count(from, request, count, arrived);
+                self.readers
+                    .on_count(&mut self.ctx, from, request, count, arrived);
             }
             Deferred::Get(from, request, version) => {
-                read::reply_current(&mut self.ctx, from, request, &version);
+                reads::reply_current(&mut self.ctx, from, request, &version);
             }
         }
     }
@@ -224,18 +270,12 @@ impl Replica {
         let timer = self.ctx.effects.timers.next();
         let timer = timer.map(|(at, timer)| (at, timer.reason()));
         let timer = timer.filter(|_| self.ctx.can_log());
-        let others = [
-            self.deferred_for_index.due(),
-            self.ctx.derived.indexes.due(),
-            self.readers.notifications().due(),
-        ];
-        let others = others.into_iter().flatten();
-        timer.into_iter().chain(others).min()
+        timer.into_iter().chain(self.readers.due()).min()
     }
 
     /// Returns where this peer should continue its stream of decisions. The driver sends it in the answer to the peer's Hello.
     pub fn stream_next(&self, peer: ReplicaId) -> u64 {
-        self.streams.expected_next(peer)
+        self.repair.streams.expected_next(peer)
     }
 
     /// Returns the time that each running TTL had left at the last input, for [`Input::ResumeTtls`].
@@ -243,10 +283,52 @@ impl Replica {
         self.expiries.remaining(self.ctx.now)
     }
 
+    /// Returns the records for a [snapshot](crate::reconfiguration::write_snapshot) of the replica, which must have stopped.
+    pub fn live_records(&self) -> impl Iterator<Item = Record> {
+        self.ctx.state().live_records()
+    }
+
+    /// Returns what is charged to a client key.
+    pub fn charges(&self, key: PublicKey) -> Charges {
+        let (ctx, accounts) = (&self.ctx, self.ctx.accounts.all_of(key));
+        Charges {
+            stored_bytes: accounts.flat_map(|it| it.quotas()).sum(),
+            waiting_bytes: self.readers.charged_to(&key)
+                + ctx.deferred_for_version.charged_to(key)
+                + ctx.kernel.unsynced_bytes_of(&key),
+            open_votes: self.instances.open_votes_of(&key),
+            fetches: ctx.fetches.charged_to(&key),
+            sessions: ctx.sessions.count_of(key),
+        }
+    }
+
+    /// Returns the id and the hash of each present content, in the order of their ids.
+    pub fn present_contents(&self) -> impl Iterator<Item = (VersionId, ContentHash)> {
+        let contents = self
+            .ctx
+            .state()
+            .present_after(None)
+            .flat_map(|(_, contents)| contents);
+        contents.map(|held| (held.id(), held.hash()))
+    }
+
+    /// Returns the versions whose decisions are kept, and their winners.
+    pub fn kept(&self) -> impl Iterator<Item = (VersionId, ClientId)> {
+        let kept = self.ctx.state().kept_from(Lsn(0));
+        kept.map(|(_, kept)| (kept.decided.id().clone(), kept.decided.take().taker()))
+    }
+
+    /// Returns a status report without evidence, waiters and accused clients.
+    pub fn summary(&self) -> StatusReport {
+        report::summary(&self.ctx, &self.readers, &self.repair)
+    }
+
     fn on_client(&mut self, from: ClientId, message: ClientRequest) {
         let ctx = &mut self.ctx;
         if !ctx.refuse_if_disk_full(from, message.request, &message.body) {
-            self.collector.on_settled(ctx, from, message.settled_below);
+            self.repair
+                .collector
+                .on_settled(ctx, from, message.settled_below);
             self.dispatch(from, message.request, message.body);
         }
     }
@@ -255,7 +337,7 @@ impl Replica {
         let ctx = &mut self.ctx;
         match body {
             ClientBody::Out { entry } => self.on_out(from, request, entry),
-            ClientBody::Read(read) => self.on_read(from, request, read),
+            ClientBody::Read(read) => self.readers.on_read(ctx, from, request, read),
             ClientBody::StillEmpty { check, nonce } => {
                 self.readers
                     .on_still_empty(ctx, from, request, check, nonce);
@@ -265,19 +347,16 @@ impl Replica {
             }
             ClientBody::Take(take) => self.on_take(from, request, take),
             ClientBody::Fetch { id, hash } => {
-                fetch::on_client_fetch(ctx, from, request, (id, hash));
+                reads::on_fetch(ctx, from, request, (id, hash));
             }
-            ClientBody::RemovalHint { id } => fetch::on_removal_hint(ctx, from, &id),
-            ClientBody::Cancel { waiter } => {
-                self.deferred_for_index.cancel(from, waiter);
-                self.readers.cancel(ctx, (from, waiter));
-            }
+            ClientBody::RemovalHint { id } => repair::on_removal_hint(ctx, from, &id),
+            ClientBody::Cancel { waiter } => self.readers.on_cancel(ctx, (from, waiter)),
             ClientBody::Inspect => {
-                let report = Box::new(self.report(&from));
+                let report = Box::new(report::report(ctx, &self.readers, &self.repair, &from));
                 self.ctx.reply(from, request, ReplyBody::Report(report));
             }
             ClientBody::Spaces { after } => {
-                let page = self.spaces(&from.key, after.as_ref());
+                let page = report::spaces(ctx, &from.key, after.as_ref());
                 self.ctx.reply(from, request, ReplyBody::Spaces(page));
             }
             ClientBody::List {
@@ -292,14 +371,14 @@ impl Replica {
                     after,
                     arrived,
                 };
-                self.on_list(from, request, page);
+                self.readers.on_list(ctx, from, request, page);
             }
             ClientBody::Settle => collector::on_last_watermark(ctx, from, request),
-            ClientBody::Get { id } => read::on_get(ctx, from, request, &id),
+            ClientBody::Get { id } => reads::on_get(ctx, from, request, &id),
             ClientBody::Watch(watch) => self.readers.on_watch(ctx, from, request, watch),
             ClientBody::Count(count) => {
                 let arrived = ctx.kernel.last_lsn();
-                self.on_count(from, request, count, arrived);
+                self.readers.on_count(ctx, from, request, count, arrived);
             }
         }
     }
@@ -317,21 +396,28 @@ impl Replica {
             PeerMessage::Votes(votes) => self.instances.on_votes(ctx, from, votes),
             PeerMessage::Decide(decision) => self.on_peer_decide(from, decision),
             PeerMessage::Applied { after, items, .. } => {
-                self.streams
-                    .on_applied(ctx, &mut self.collector, from, after, items);
+                self.repair
+                    .streams
+                    .on_applied(ctx, &mut self.repair.collector, from, after, items);
             }
-            PeerMessage::Resume { next } => self.streams.on_resume(ctx, from, next),
+            PeerMessage::Resume { next } => self.repair.streams.on_resume(ctx, from, next),
             PeerMessage::RangeDigest(digest) => {
-                self.anti_entropy.on_range_digest(ctx, from, digest);
+                self.repair.anti_entropy.on_range_digest(ctx, from, digest);
             }
             PeerMessage::RangeContents(answer) => {
-                self.anti_entropy.on_range_contents(ctx, from, answer);
+                self.repair
+                    .anti_entropy
+                    .on_range_contents(ctx, from, answer);
             }
             PeerMessage::Relay { entry } => self.on_relay(from, entry),
-            PeerMessage::Fetch(key) => fetch::on_peer_fetch(ctx, &self.instances, from, key),
+            PeerMessage::Fetch(key) => repair::on_peer_fetch(ctx, &self.instances, from, key),
             PeerMessage::FetchReply(reply) => self.on_fetch_reply(from, reply),
-            PeerMessage::NotHeld(key) => self.on_not_held(from, key),
-            PeerMessage::Collected { id, until } => self.on_collected(from, &id, until),
+            PeerMessage::NotHeld(key) => self.repair.on_not_held(ctx, from, key),
+            PeerMessage::Collected { id, until } => {
+                if self.repair.on_collected(ctx, from, &id, until) {
+                    self.drop_entry(&id);
+                }
+            }
             PeerMessage::Expired(id, hash) => {
                 self.expiries
                     .on_expired(ctx, &mut self.instances, from, &id, hash);
@@ -342,9 +428,7 @@ impl Replica {
 
     fn on_peer_connected(&mut self, peer: ReplicaId, next: u64) {
         self.ctx.connected.insert(peer);
-        self.streams.on_resume(&mut self.ctx, peer, next);
-        self.anti_entropy.start_pass(&mut self.ctx, peer);
-        self.ctx.repeat_fetches(peer);
+        self.repair.on_peer_connected(&mut self.ctx, peer, next);
         let pending: Vec<_> = self.instances.ids().cloned().collect();
         for id in pending {
             self.instances.repeat(&mut self.ctx, &id, peer.into());
@@ -357,7 +441,6 @@ impl Replica {
         self.ctx
             .deferred_for_version
             .drop_sender(Principal::Client(client));
-        self.deferred_for_index.drop_session(client);
         collector::release_watermark(&mut self.ctx, &client);
         let later = self.ctx.now + collector::LAST_WATERMARK_WAITS;
         self.ctx.effects.arm(Timer::Sessions, later);
@@ -372,7 +455,7 @@ impl Replica {
         if self.ctx.set_disk_state(disk) {
             // Peers may hold entries that were refused here.
             for peer in self.ctx.connected.iter() {
-                self.anti_entropy.start_pass(&mut self.ctx, peer);
+                self.repair.anti_entropy.start_pass(&mut self.ctx, peer);
             }
         }
     }
@@ -389,26 +472,293 @@ impl Replica {
         for timer in due {
             let ctx = &mut self.ctx;
             match timer {
-                Timer::AntiEntropy => self.anti_entropy.on_timer(ctx),
-                Timer::MaybeRemoved(peer) => self.anti_entropy.on_maybe_removed_timer(ctx, peer),
+                Timer::AntiEntropy => self.repair.anti_entropy.on_timer(ctx),
+                Timer::MaybeRemoved(peer) => {
+                    self.repair.anti_entropy.on_maybe_removed_timer(ctx, peer)
+                }
                 Timer::Fetch(key) => {
-                    ctx.on_fetch_timer(&key, fetch::has_fetched(ctx, &self.instances, &key));
+                    ctx.on_fetch_timer(&key, repair::has_fetched(ctx, &self.instances, &key));
                 }
                 Timer::Expiry(lane) => self.expiries.on_timer(ctx, &mut self.instances, lane),
-                Timer::Collect => self.collector.on_timer(ctx),
+                Timer::Collect => self.repair.collector.on_timer(ctx),
                 Timer::Instance(id) if ctx.state().is_removed(id.id()) => {
                     self.end_instance(id.id());
                 }
                 Timer::Instance(id) => self.instances.advance(ctx, id.id()),
                 Timer::Offers(author) => self.readers.on_offer_timer(ctx, author),
                 Timer::Orphans(id) => self.expiries.start_timers_of_orphans(ctx, id.id()),
-                Timer::Position => self.streams.on_position_timer(ctx),
+                Timer::Position => self.repair.streams.on_position_timer(ctx),
                 Timer::Sessions => self.on_sessions_timer(),
                 Timer::StaleInstances => self.close_stale_instances(),
-                Timer::Pass(peer) => self.anti_entropy.on_pass_timer(ctx, peer),
-                Timer::Announce => self.streams.on_announce_timer(ctx),
+                Timer::Pass(peer) => self.repair.anti_entropy.on_pass_timer(ctx, peer),
+                Timer::Announce => self.repair.streams.on_announce_timer(ctx),
                 Timer::Votes => {}
             }
         }
     }
+}
+
+/// The inputs that can store or remove a version. These concern all parts.
+impl Replica {
+    /// Stores and acknowledges an entry.
+    fn on_out(&mut self, from: ClientId, request: RequestId, entry: SignedBytes) {
+        let entry = match self.ctx.verifier.entry(entry) {
+            Ok(entry) => entry,
+            Err(invalid) => return self.ctx.refuse_invalid(from, request, invalid),
+        };
+        match writes::admit_out(&self.ctx, from, entry) {
+            Ok(content) => {
+                self.insert(&content, None);
+                self.ctx
+                    .kernel
+                    .acknowledge((from, request), &content.id, &content.hash);
+            }
+            Err(refused) => self.ctx.refuse(from, request, refused),
+        }
+    }
+
+    /// Stores a content that a reader found at fewer than `q` replicas (R-4.2b).
+    fn on_write_back(
+        &mut self,
+        from: ClientId,
+        request: RequestId,
+        id: &VersionId,
+        content: Content,
+    ) {
+        let Some(held) = writes::admit_write_back(&mut self.ctx, (from, request), id, content)
+        else {
+            return;
+        };
+        if self.ctx.state().lacks(id, &held.hash) {
+            if let Err(refused) = self.store_copy(Principal::Client(from), &held) {
+                return self.ctx.refuse(from, request, refused);
+            }
+            self.ctx.count(counters::WRITE_BACK_STORED);
+            writes::relay(&mut self.ctx, &held);
+        }
+        writes::answer_write_back(&mut self.ctx, (from, request), &held);
+    }
+
+    fn on_take(&mut self, from: ClientId, request: RequestId, message: TakeMessage) {
+        let Some((take, content)) = takes::verify(&mut self.ctx, from, request, message) else {
+            return;
+        };
+        if let Some(content) = &content
+            && let Err(refused) = self.store_copy(Principal::Client(from), content)
+        {
+            return self.ctx.refuse(from, request, refused);
+        }
+        let (ctx, id, content) = (
+            &mut self.ctx,
+            take.id.clone(),
+            content.map(|it| it.to_wire()),
+        );
+        if self.instances.on_take(ctx, (from, request), take, content) {
+            self.readers.on_first_vote(ctx, &id, from);
+        }
+    }
+
+    fn on_fetch_reply(&mut self, from: ReplicaId, reply: FetchReply) {
+        let (ctx, by) = (&mut self.ctx, Principal::Replica(from));
+        match reply {
+            FetchReply::Content(id, content) if self.repair.expects(ctx, from, &id) => {
+                if let Some(held) = writes::admit_fetched(ctx, by, &id, content)
+                    && self.store_copy(by, &held).is_err()
+                {
+                    self.repair.on_fetched_over_quota(&mut self.ctx, from, &id);
+                }
+                self.repair.anti_entropy.note_answer(from);
+            }
+            FetchReply::Content(..) => {}
+            FetchReply::Take(take) => match ctx.verifier.take(take) {
+                Ok(take) => self
+                    .repair
+                    .on_take_fetched(ctx, &mut self.instances, from, take),
+                Err(invalid) => ctx.report_invalid(by, invalid),
+            },
+        }
+    }
+
+    /// Stores an entry that a peer received by a write-back.
+    fn on_relay(&mut self, from: ReplicaId, entry: SignedBytes) {
+        match self.ctx.verifier.entry(entry).map(HeldContent::from_entry) {
+            Ok(content) if !writes::is_forbidden(&self.ctx, &content) => {
+                // If the entry does not fit, anti-entropy finds it again later.
+                let _ = self.insert_copy(Principal::Replica(from), &content);
+            }
+            Ok(_) => {}
+            Err(invalid) => self.ctx.report_invalid(Principal::Replica(from), invalid),
+        }
+    }
+
+    /// Stores a verified content that did not arrive by an `out` request. Returns a refusal if it does not fit.
+    fn store_copy(&mut self, by: Principal, content: &HeldContent) -> Result<(), Refused> {
+        match &content.proof {
+            ContentProof::Entry(_) => self.insert_copy(by, content),
+            ContentProof::Replacement(decided) => {
+                self.apply_or_defer(by, decided);
+                Ok(())
+            }
+        }
+    }
+
+    /// Inserts an entry that did not arrive by an `out` request. If the creator's own quota is full, charges the entry to a
+    /// copy quota.
+    fn insert_copy(&mut self, by: Principal, content: &HeldContent) -> Result<(), Refused> {
+        if !self.ctx.state().lacks(&content.id, &content.hash) {
+            return Ok(());
+        }
+        let sender = match by {
+            Principal::Client(reader) => reader.key,
+            Principal::Replica(_) => content.author(),
+        };
+        let found = self.ctx.copy_quota_for(content, sender);
+        let copy_quota_of = found.inspect_err(|_| self.ctx.count(counters::COPY_DOES_NOT_FIT))?;
+        self.insert(content, copy_quota_of);
+        Ok(())
+    }
+
+    /// Inserts a content of version 0, unless the replica holds it or the entry was removed. A second content of one id proves
+    /// that the creator is faulty, and is stored too.
+    fn insert(&mut self, content: &HeldContent, copy_quota_of: Option<PublicKey>) {
+        let id = &content.id;
+        if !self.ctx.state().lacks(id, &content.hash) {
+            return;
+        }
+        let ctx = &mut self.ctx;
+        writes::report_second_content(ctx, content);
+        ctx.kernel.insert(
+            content.clone(),
+            copy_quota_of,
+            &mut (&mut ctx.accounts, &mut self.readers),
+        );
+        self.on_present(content);
+        self.instances.advance(&mut self.ctx, &content.id);
+    }
+
+    /// Tells the components that an `out` or a swap has stored a content.
+    fn on_present(&mut self, content: &HeldContent) {
+        self.readers.on_present(&mut self.ctx, content);
+        self.expiries.track(&mut self.ctx, content);
+        self.ctx.deferred_for_version.wake(&content.id);
+    }
+
+    /// Handles a decision that a peer has applied and logged.
+    fn on_peer_decide(&mut self, from: ReplicaId, decision: Decision) {
+        self.repair.anti_entropy.note_answer(from);
+        let by = Principal::Replica(from);
+        match self.ctx.verifier.decision(decision) {
+            Ok(decided) => {
+                self.apply_or_defer(by, &decided);
+                if from != self.ctx.options.id {
+                    self.repair.collector.on_peer_applied(
+                        &mut self.ctx,
+                        decided.id(),
+                        decided.hash(),
+                        from,
+                    );
+                }
+            }
+            Err(invalid) => self.ctx.report_invalid(by, invalid),
+        }
+    }
+
+    /// Applies a decision, or defers it until the decisions about earlier versions have arrived.
+    fn apply_or_defer(&mut self, by: Principal, decided: &Arc<DecidedTake>) {
+        let Applied::Lacks(earlier) = self.apply_decision(decided) else {
+            return;
+        };
+        match by {
+            Principal::Replica(peer) => {
+                let decide = PeerMessage::Decide(decided.to_wire());
+                self.ctx
+                    .defer(&earlier, Need::Decision, Deferred::Peer(peer, decide));
+            }
+            // The caller defers the request that contains the decision.
+            Principal::Client(_) => self.ctx.fetch(FetchTarget::Decision(earlier), by),
+        }
+    }
+
+    /// Applies a decision if it is the next one of its entry (R-4.5a), and tells all components.
+    fn apply_decision(&mut self, decided: &Arc<DecidedTake>) -> Applied {
+        let id = decided.id();
+        let current = self.ctx.state().current(id);
+        let next = match self.ctx.kernel.order_of(decided) {
+            DecisionOrder::Past => return Applied::Done,
+            DecisionOrder::Early => return Applied::Lacks(current),
+            DecisionOrder::Next(next) => next,
+        };
+        self.instances
+            .find_conflicting_votes(&mut self.ctx, decided.certificate());
+        self.readers.on_removing(&self.ctx, &current);
+        self.ctx
+            .kernel
+            .decide(next, &mut (&mut self.ctx.accounts, &mut self.readers));
+        self.ctx.count(counters::DECIDED);
+        self.repair.publish(&mut self.ctx, decided);
+        self.readers
+            .on_taken(id, decided.take().client, self.ctx.now);
+        self.instances.note_decision_time(&self.ctx, decided);
+        if current != *id {
+            self.after_removal_without_decision(&current, id.version());
+        }
+        self.end_instance(id);
+        if let Some(replacement) = decided.replacement() {
+            self.on_present(&replacement);
+        }
+        if let Some(next) = key::neighbor_in_log(id, 1) {
+            // The entry belongs to a client's append-only log, whose next index can be written from now on.
+            self.ctx.deferred_for_version.wake(&next);
+            self.instances.advance(&mut self.ctx, &next);
+        }
+        Applied::Done
+    }
+
+    /// Closes the instance of a version that is removed. Ends its offers and fetches, and wakes the messages that waited for it.
+    fn end_instance(&mut self, id: &VersionId) {
+        self.readers.end_offers(id);
+        self.expiries.on_removed(&mut self.ctx, id);
+        self.instances.close(&mut self.ctx, id);
+        self.ctx.close_fetch(&FetchTarget::Decision(id.clone()));
+        self.ctx.deferred_for_version.wake(id);
+    }
+
+    /// Removes an entry without its decision. `id` is its current version.
+    fn drop_entry(&mut self, id: &VersionId) {
+        self.readers.on_removing(&self.ctx, id);
+        self.ctx
+            .kernel
+            .remove_without_decision(id, &mut (&mut self.ctx.accounts, &mut self.readers));
+        self.ctx.count(counters::REMOVED_WITHOUT_DECISION);
+        self.after_removal_without_decision(id, u64::MAX);
+    }
+
+    /// Cleans up after the replica has removed the versions from `first` to before `until` without their decisions.
+    fn after_removal_without_decision(&mut self, first: &VersionId, until: u64) {
+        self.end_instance(first);
+        self.repair
+            .on_removed_without_decision(&mut self.ctx, first, until);
+        let soon = self.ctx.now + CLOSE_STALE_AFTER;
+        self.ctx.effects.arm(Timer::StaleInstances, soon);
+    }
+
+    /// Closes the instances of versions that can never become present any more.
+    fn close_stale_instances(&mut self) {
+        self.ctx.kernel.drop_stale_votes();
+        let stale = self
+            .instances
+            .ids()
+            .filter(|id| self.ctx.state().is_removed(id));
+        let stale: Vec<_> = stale.cloned().collect();
+        stale.iter().for_each(|id| self.end_instance(id));
+    }
+}
+
+/// The result of an attempt to apply a decision.
+#[derive(Debug, PartialEq, Eq)]
+enum Applied {
+    /// The decision is applied, or was before.
+    Done,
+    /// The decision about this earlier version of the entry must be applied first (R-4.5a).
+    Lacks(VersionId),
 }

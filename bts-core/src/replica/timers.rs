@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::collections::id_map::HashedId;
+use super::id_map::HashedId;
 use crate::ids::{PublicKey, ReplicaId};
 use crate::message::FetchTarget;
 use crate::time::Time;

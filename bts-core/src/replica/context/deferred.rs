@@ -10,7 +10,7 @@
 //! ends only when the replica has built the index. So this queue also schedules that work, fairly among client keys.
 //!
 //! A blocked `rd` or `in` that the replica has answered is not deferred. The replica keeps only a subscription to new matches, a
-//! *waiter* (`readers/waiters.rs`).
+//! *waiter* (`reads/waiters.rs`).
 
 use std::collections::{BTreeMap, VecDeque};
 

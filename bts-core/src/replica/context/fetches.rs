@@ -9,9 +9,9 @@ use crate::hash::Digest;
 use crate::ids::{ContentHash, PublicKey, ReplicaId, ReplicaSet, VersionId};
 use crate::limits::FETCHES_PER_SENDER_MAX;
 use crate::message::{FetchTarget, PeerMessage};
-use crate::replica::Principal;
-use crate::replica::collections::usage::Usage;
+use crate::replica::collections::Usage;
 use crate::replica::kernel::Outgoing;
+use crate::replica::outputs::Principal;
 use crate::replica::timers::Timer;
 use crate::time::{Span, Time};
 

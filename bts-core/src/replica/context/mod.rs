@@ -1,13 +1,12 @@
 //! The context that each handler of the replica receives. It contains only what several components need:
 //!
-//! - facts: the options, the time, the connected peers, the sessions (`sessions.rs`), the disk (`capacity.rs`), and the
+//! - facts: the options, the time, the connected peers, the sessions (`sessions.rs`), the disk, and the
 //!   load (`backlog.rs`);
-//! - the kernel, which holds the durable state and sends all messages, and the derived state;
+//! - the kernel, which holds the durable state and sends all messages, and the used quotas;
 //! - effects: timers, counters and events, also for rejected messages (`rejections.rs`);
 //! - work that a handler leaves for later: fetches (`fetches.rs`), deferred messages (`deferred.rs`), and urgent instances.
 
 mod backlog;
-mod capacity;
 mod deferred;
 mod fetches;
 mod rejections;
@@ -16,10 +15,10 @@ mod sessions;
 use std::sync::Arc;
 
 use super::collections::drain;
-use super::derived::Derived;
 use super::kernel::{DurableState, Kernel, Outgoing};
 use super::options::{Options, PublicOptions};
 use super::outputs::{Effects, Outputs, Principal};
+use super::quota::accounts::Accounts;
 use crate::ids::{ClientId, PublicKey, ReplicaId, ReplicaSet, RequestId, VersionId};
 use crate::message::{PeerMessage, ReplyBody};
 use crate::quorum::ClusterSize;
@@ -28,13 +27,40 @@ use crate::verified::Verifier;
 
 use backlog::Backlog;
 pub(super) use backlog::QUEUES_IN_A_ROW;
-pub use capacity::DiskState;
 use deferred::DeferredForVersion;
 pub(super) use deferred::{Deferred, Need, PageRequest};
 use fetches::Fetches;
 pub(super) use fetches::{EXPECT_WITHIN, FetchOutcome};
 use rejections::Rejections;
 use sessions::Sessions;
+
+/// How full a replica's disk is. Each string tells operators the reason.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum DiskState {
+    /// More than the headroom is free.
+    #[default]
+    Normal,
+    /// Only the headroom is left. Operations must not store more than they remove.
+    Low(String),
+    /// Nothing can be stored, so the replica logs no more records. All records that it logged before must be durable. If they are
+    /// not, the driver must first restore the replica from its write-ahead log.
+    Full(String),
+}
+
+impl DiskState {
+    /// Returns why the disk is low or full, or `None` if it is neither.
+    pub fn warning(&self) -> Option<&String> {
+        match self {
+            Self::Normal => None,
+            Self::Low(why) | Self::Full(why) => Some(why),
+        }
+    }
+
+    /// Returns whether nothing can be stored.
+    pub fn is_full(&self) -> bool {
+        matches!(self, Self::Full(_))
+    }
+}
 
 /// The state that all handlers share.
 #[derive(Debug)]
@@ -48,7 +74,7 @@ pub(super) struct Context {
     pub(super) backlog: Backlog,
 
     pub(super) kernel: Kernel,
-    pub(super) derived: Derived,
+    pub(super) accounts: Accounts,
     pub(super) verifier: Verifier,
 
     pub(super) effects: Effects,
@@ -63,13 +89,13 @@ pub(super) struct Context {
 }
 
 impl Context {
-    pub(super) fn new(kernel: Kernel, derived: Derived, options: Options) -> Self {
+    pub(super) fn new(kernel: Kernel, accounts: Accounts, options: Options) -> Self {
         let configuration = Arc::clone(&options.configuration);
         Self {
             size: configuration.size(),
             verifier: Verifier::sharing(configuration, options.roots.clone()),
             now: Time::ZERO,
-            derived,
+            accounts,
             kernel,
             effects: Effects::default(),
             fetches: Fetches::default(),

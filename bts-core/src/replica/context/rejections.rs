@@ -7,10 +7,10 @@ use super::Context;
 use crate::consensus::certificate::SignedVote;
 use crate::crypto::sign::{Kind, SignedBytes};
 use crate::evidence::Evidence;
-use crate::ids::{ClientId, PublicKey, RequestId};
+use crate::ids::{ClientId, PublicKey, RequestId, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::message::{Refused, ReplyBody};
-use crate::replica::{Event, Principal};
+use crate::replica::outputs::{Event, Principal};
 
 /// Counts of the messages that the replica has rejected since its start.
 #[derive(Debug, Default)]
@@ -34,6 +34,28 @@ impl Context {
             why: why.to_string(),
         });
         self.reply(to, request, ReplyBody::Refused(why));
+    }
+
+    /// Returns whether `id` is a version of a key (a named entry, R-8.1) that the client may not read. Such a client must not even
+    /// learn which versions are removed. Any client can compute the id of a key, and the version number may reveal the value of a
+    /// counter that the key stores.
+    pub(in crate::replica) fn hides_key(&self, to: &ClientId, id: &VersionId) -> bool {
+        id.is_key()
+            && !self
+                .options
+                .configuration
+                .policy()
+                .may_read(&to.key, id.space(), None)
+    }
+
+    pub(in crate::replica) fn refuse_key(
+        &mut self,
+        to: ClientId,
+        request: RequestId,
+        id: &VersionId,
+    ) {
+        let why = format!("no right to read keys in space {}", id.space().base());
+        self.refuse(to, request, Refused::Forbidden(why));
     }
 
     /// Counts and reports an invalid message, and the client or replica that sent it.

@@ -16,7 +16,7 @@
 //! that were removed without a decision. If a replay restores them, the replica deletes them again.
 //!
 //! The kernel counts unsigned messages itself, and accepts the votes of others only as verified certificates. It trusts its
-//! callers to report correctly who sent an unsigned message, and which records are synced. It also trusts `expiries.rs` to
+//! callers to report correctly who sent an unsigned message, and which records are synced. It also trusts `replica/expiry/` to
 //! announce an expiry only after the TTL has elapsed, or after `f+1` peers have announced it.
 
 mod collect;

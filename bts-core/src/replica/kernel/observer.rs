@@ -13,7 +13,7 @@ pub(crate) trait Observer {
     fn on_inserted(&mut self, _held: &Arc<PresentContent>, _copy_quota_of: Option<PublicKey>) {}
 
     /// The record `lsn` removed a content.
-    fn on_removed(&mut self, _lsn: Lsn, _held: Arc<PresentContent>) {}
+    fn on_removed(&mut self, _lsn: Lsn, _held: &Arc<PresentContent>) {}
 
     /// The replica keeps this decision.
     fn on_decision_kept(&mut self, _decided: &DecidedTake) {}
@@ -32,3 +32,40 @@ pub(crate) trait Observer {
 }
 
 impl Observer for () {}
+
+impl<A: Observer, B: Observer> Observer for (&mut A, &mut B) {
+    fn on_inserted(&mut self, held: &Arc<PresentContent>, copy_quota_of: Option<PublicKey>) {
+        self.0.on_inserted(held, copy_quota_of);
+        self.1.on_inserted(held, copy_quota_of);
+    }
+
+    fn on_removed(&mut self, lsn: Lsn, held: &Arc<PresentContent>) {
+        self.0.on_removed(lsn, held);
+        self.1.on_removed(lsn, held);
+    }
+
+    fn on_decision_kept(&mut self, decided: &DecidedTake) {
+        self.0.on_decision_kept(decided);
+        self.1.on_decision_kept(decided);
+    }
+
+    fn on_decision_collected(&mut self, decided: &DecidedTake) {
+        self.0.on_decision_collected(decided);
+        self.1.on_decision_collected(decided);
+    }
+
+    fn on_ranges_changed(&mut self, of: &CreatorSession, before: u64, after: u64) {
+        self.0.on_ranges_changed(of, before, after);
+        self.1.on_ranges_changed(of, before, after);
+    }
+
+    fn on_missing_record(&mut self, lsn: Lsn) {
+        self.0.on_missing_record(lsn);
+        self.1.on_missing_record(lsn);
+    }
+
+    fn on_indirect_removal(&mut self, lsn: Lsn) {
+        self.0.on_indirect_removal(lsn);
+        self.1.on_indirect_removal(lsn);
+    }
+}

@@ -10,7 +10,7 @@ use crate::consensus::certificate::{Statement, VoteKind};
 use crate::ids::{ClientId, Lsn, PublicKey, ReplicaId, ReplicaSet, RequestId, VersionId};
 use crate::limits::UNSYNCED_BYTES_PER_CLIENT_MAX;
 use crate::message::{BuiltBy, Candidate, Leaves, PeerMessage, ReadMode, Reply, ReplyBody};
-use crate::replica::collections::usage::Usage;
+use crate::replica::collections::Usage;
 use crate::replica::collections::{BUFFER_MIN, drain};
 use crate::replica::quota::charge_of_reply;
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use crate::content::{Attributes, ContentProof, HeldContent};
 use crate::ids::{ContentHash, IdParts, Lsn, PublicKey, Seq, Session, VersionId};
 use crate::rank;
-use crate::replica::collections::id_map::IdMap;
+use crate::replica::id_map::IdMap;
 use crate::replica::quota::{charge_of, surcharge};
 use crate::tombstones::CreatorSession;
 

@@ -21,7 +21,7 @@ use crate::ids::{
     VersionId,
 };
 use crate::key;
-use crate::replica::collections::id_map::IdMap;
+use crate::replica::id_map::IdMap;
 use crate::replica::kernel::present::{Present, PresentContent};
 use crate::verified::Verified;
 
@@ -361,7 +361,7 @@ impl DurableState {
             if !held.is_replacement() {
                 self.obsolete.push(held.written_at);
             }
-            observer.on_removed(lsn, held);
+            observer.on_removed(lsn, &held);
         }
     }
 

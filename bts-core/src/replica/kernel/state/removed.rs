@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use crate::content::DecidedTake;
 use crate::ids::{ClientId, Lsn, ReplicaSet, TakeNumber, VersionId};
-use crate::replica::collections::id_map::IdMap;
+use crate::replica::id_map::IdMap;
 use crate::tombstones::{CreatorSession, RemovedRanges};
 
 /// Minimum number of tombstone records of a session before the replica compacts them. The replica also waits until the session has

@@ -1,0 +1,54 @@
+//! Small containers that several components of the replica use.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// The number of items for which an empty buffer keeps its memory.
+pub(super) const BUFFER_MIN: usize = 16;
+
+/// Removes a value from the set of a key, and the key if its set is then empty.
+pub(super) fn remove_from<K: Ord, V: Ord>(sets: &mut BTreeMap<K, BTreeSet<V>>, key: &K, value: &V) {
+    if let Some(set) = sets.get_mut(key) {
+        set.remove(value);
+        if set.is_empty() {
+            sets.remove(key);
+        }
+    }
+}
+
+/// Moves all items of a buffer to the end of `to`, and frees the memory that a burst has left in the buffer.
+pub(super) fn drain<T>(buffer: &mut Vec<T>, to: &mut Vec<T>) {
+    to.append(buffer);
+    buffer.shrink_to(BUFFER_MIN);
+}
+
+/// The usage of each client or peer. A usage of 0 is not stored.
+#[derive(Debug)]
+pub(in crate::replica) struct Usage<K>(BTreeMap<K, usize>);
+
+impl<K> Default for Usage<K> {
+    fn default() -> Self {
+        Self(BTreeMap::new())
+    }
+}
+
+impl<K: Ord> Usage<K> {
+    pub(in crate::replica) fn of(&self, user: &K) -> usize {
+        self.0.get(user).copied().unwrap_or(0)
+    }
+
+    pub(in crate::replica) fn add(&mut self, user: K, many: usize) {
+        if many > 0 {
+            *self.0.entry(user).or_default() += many;
+        }
+    }
+
+    /// Subtracts an amount that was added before.
+    pub(in crate::replica) fn release(&mut self, user: &K, many: usize) {
+        if let Some(used) = self.0.get_mut(user) {
+            *used -= many;
+            if *used == 0 {
+                self.0.remove(user);
+            }
+        }
+    }
+}

@@ -1,0 +1,339 @@
+//! How many bytes each client key has stored in each space.
+//!
+//! The unit of isolation is the *zone*: a space that the policy names, or all other spaces together. Rights are the same throughout
+//! a zone, so a client without rights in a zone cannot change any number of that zone.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
+use std::sync::Arc;
+
+use crate::configuration::Configuration;
+use crate::content::DecidedTake;
+use crate::ids::{ContentHash, Lsn, PublicKey, SpaceName};
+use crate::limits::{
+    CLIENTS_PER_SPACE_MAX, DECISION_BYTES, NEAR_LIMIT_PERCENT, TOMBSTONE_RANGE_BYTES,
+};
+use crate::message::{NearLimit, SpaceUsage};
+use crate::replica::kernel::{Observer, PresentContent};
+use crate::replica::options::Limits;
+use crate::replica::quota::{charge_of_decision, charge_of_replacement};
+use crate::tombstones::CreatorSession;
+
+/// The name under which the policy lists a space, or `None` for all spaces that it does not list.
+type Zone = Option<SpaceName>;
+
+/// A kind of bytes in an account.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::replica) enum Charge {
+    /// The client key's own contents, and the kept decisions that it has won.
+    Stored,
+    /// The tombstone ranges of its entries.
+    Ranges,
+    /// One range for each kept decision that another client key has won about its entries. That client keeps two ranges apart, and
+    /// has paid for it with the decision.
+    Gaps,
+    /// Entries that did not fit into their creator's quota. A client pays for an entry that it sends in a write-back or with a take
+    /// request. The creator pays for one that comes from a peer.
+    Copies,
+    /// The part of `Stored` that the decisions of its takes use. Swaps and expiries do not count.
+    Takes,
+    /// The replacements in the kept decisions about the expiries of its contents, whether present or removed.
+    Patched,
+    /// Its removed replacements that kept decisions still contain.
+    Replaced,
+}
+
+/// The charges of one client key in one zone. A replay can release `Replaced` before it charges it, so the numbers have signs.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(in crate::replica) struct Account([i64; Charge::Replaced as usize + 1]);
+
+impl Account {
+    pub(in crate::replica) fn get(&self, charge: Charge) -> u64 {
+        u64::try_from(self.0[charge as usize]).unwrap_or(0)
+    }
+
+    /// Returns the bytes of the tombstone ranges that no other client has caused.
+    pub(in crate::replica) fn ranges(&self) -> u64 {
+        let gaps = self.get(Charge::Gaps);
+        self.get(Charge::Ranges).saturating_sub(gaps)
+    }
+
+    /// Returns the used part of the client key's own quota.
+    pub(in crate::replica) fn own(&self) -> u64 {
+        self.get(Charge::Stored) + self.ranges()
+    }
+
+    /// Returns the used bytes of the three quotas.
+    pub(in crate::replica) fn quotas(&self) -> [u64; 3] {
+        [
+            self.own(),
+            self.get(Charge::Copies),
+            self.get(Charge::Replaced),
+        ]
+    }
+
+    fn is_near(&self, quota: u64) -> bool {
+        self.quotas().into_iter().any(|used| is_near(used, quota))
+    }
+}
+
+#[derive(Debug, Default)]
+struct Space {
+    contents: u64,
+    clients: BTreeMap<PublicKey, i64>,
+    bytes: i64,
+}
+
+#[derive(Debug)]
+pub(in crate::replica) struct Accounts {
+    configuration: Arc<Configuration>,
+    /// The size of each quota, and of the store that the zones share.
+    quota_bytes: u64,
+    store_bytes: u64,
+    accounts: BTreeMap<(PublicKey, Zone), Account>,
+    near_quota: BTreeSet<(PublicKey, Zone)>,
+    zones: BTreeMap<Zone, i64>,
+    spaces: BTreeMap<SpaceName, Space>,
+    /// The contents that are charged as `Copies`, each with the client key that pays.
+    copies: BTreeMap<ContentHash, PublicKey>,
+    /// The bytes of the tombstone ranges of tuples, and of all kept decisions except those that prove a tuple or a value.
+    forgettable: i64,
+}
+
+impl Accounts {
+    pub(in crate::replica) fn new(configuration: Arc<Configuration>, limits: &Limits) -> Self {
+        Self {
+            configuration,
+            quota_bytes: limits.stored_bytes_per_client,
+            store_bytes: limits.store_bytes,
+            accounts: BTreeMap::new(),
+            near_quota: BTreeSet::new(),
+            zones: BTreeMap::new(),
+            spaces: BTreeMap::new(),
+            copies: BTreeMap::new(),
+            forgettable: 0,
+        }
+    }
+
+    pub(in crate::replica) fn set_limits(&mut self, quota_bytes: u64, store_bytes: u64) {
+        (self.quota_bytes, self.store_bytes) = (quota_bytes, store_bytes);
+        let near = self.accounts.iter().filter(|it| it.1.is_near(quota_bytes));
+        self.near_quota = near.map(|(id, _)| id.clone()).collect();
+    }
+
+    pub(in crate::replica) fn quota_bytes(&self) -> u64 {
+        self.quota_bytes
+    }
+
+    pub(in crate::replica) fn forgettable_bytes(&self) -> u64 {
+        u64::try_from(self.forgettable).unwrap_or(0)
+    }
+
+    /// Returns the account to which a client key's data in this space is charged.
+    pub(in crate::replica) fn of(&self, key: PublicKey, space: &SpaceName) -> Account {
+        let account = self.accounts.get(&(key, self.zone_of(space)));
+        account.copied().unwrap_or_default()
+    }
+
+    pub(in crate::replica) fn all_of(&self, key: PublicKey) -> impl Iterator<Item = &Account> {
+        let from = self.accounts.range((key, None)..);
+        from.map_while(move |((owner, _), account)| (*owner == key).then_some(account))
+    }
+
+    pub(in crate::replica) fn is_copy(&self, content: &ContentHash) -> bool {
+        self.copies.contains_key(content)
+    }
+
+    /// Returns whether the zone of a space may store this many more bytes.
+    pub(in crate::replica) fn zone_has_room(&self, space: &SpaceName, bytes: u64) -> bool {
+        let zone = self.zone_of(space);
+        let limit = self.limit_of(&zone);
+        limit.is_none_or(|limit| self.used_by(&zone).saturating_add(bytes) <= limit)
+    }
+
+    /// Returns the accounts and zones that are nearly full.
+    pub(in crate::replica) fn near_limits(&self) -> impl Iterator<Item = NearLimit> {
+        let is_near = |zone: &&Zone| {
+            let limit = self.limit_of(zone);
+            limit.is_some_and(|limit| is_near(self.used_by(zone), limit))
+        };
+        let zones = self.zones.keys().filter(is_near).map(|zone| (None, zone));
+        let accounts = self.near_quota.iter().map(|(key, zone)| (Some(*key), zone));
+        zones.chain(accounts).map(|(client, zone)| NearLimit {
+            client,
+            space: zone.clone(),
+        })
+    }
+
+    /// Returns the names of the spaces for which anything is charged, in ascending order.
+    pub(in crate::replica) fn spaces_after(
+        &self,
+        after: Option<&SpaceName>,
+    ) -> impl Iterator<Item = &SpaceName> + use<'_> {
+        let start = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let spaces = self.spaces.range::<SpaceName, _>((start, Bound::Unbounded));
+        spaces.map(|(name, _)| name)
+    }
+
+    /// Returns the usage of a space, with the bytes of the client key `only`, or else of those that use the most.
+    pub(in crate::replica) fn usage_of(
+        &self,
+        name: &SpaceName,
+        only: Option<PublicKey>,
+    ) -> Option<SpaceUsage> {
+        let space = self.spaces.get(name)?;
+        let clients = match only {
+            Some(key) => space.clients.range(key..=key),
+            None => space.clients.range(..),
+        };
+        let mut clients: Vec<_> = clients.map(|(key, it)| (*key, it.unsigned_abs())).collect();
+        clients.sort_by_key(|(_, bytes)| Reverse(*bytes));
+        clients.truncate(CLIENTS_PER_SPACE_MAX);
+        Some(SpaceUsage {
+            name: name.clone(),
+            entries: space.contents,
+            bytes: space.bytes.unsigned_abs(),
+            clients,
+        })
+    }
+
+    fn change_decision(&mut self, decided: &DecidedTake, sign: i64) {
+        let take = decided.take();
+        self.forgettable += sign * (DECISION_BYTES + charge_of_replacement(take)).cast_signed();
+        let mut change = |key, charge, bytes: u64| {
+            self.change(key, take.id.space(), charge, sign * bytes.cast_signed());
+        };
+        let bytes = charge_of_decision(decided);
+        change(take.client, Charge::Stored, bytes);
+        match (take.is_expiry(), &take.replacement) {
+            (false, None) => change(take.client, Charge::Takes, bytes),
+            (true, Some(_)) => change(take.client, Charge::Patched, charge_of_replacement(take)),
+            _ => {}
+        }
+        if let Some(creator) = take.id.creator().filter(|it| **it != take.client) {
+            change(*creator, Charge::Gaps, TOMBSTONE_RANGE_BYTES);
+        }
+    }
+
+    fn change(&mut self, key: PublicKey, space: &SpaceName, charge: Charge, bytes: i64) {
+        if bytes == 0 {
+            return;
+        }
+        if charge == Charge::Ranges && !space.holds_keys() {
+            self.forgettable += bytes;
+        }
+        let id = (key, self.zone_of(space));
+        let account = self.accounts.entry(id.clone()).or_default();
+        account.0[charge as usize] += bytes;
+        match account.is_near(self.quota_bytes) {
+            true => self.near_quota.insert(id.clone()),
+            false => self.near_quota.remove(&id),
+        };
+        if *account == Account::default() {
+            self.accounts.remove(&id);
+        }
+        if matches!(charge, Charge::Stored | Charge::Ranges | Charge::Copies) {
+            let usage = self.spaces.entry(space.clone()).or_default();
+            usage.bytes += bytes;
+            add_to(&mut usage.clients, key, bytes);
+            if usage.clients.is_empty() {
+                self.spaces.remove(space);
+            }
+        } else if charge != Charge::Replaced {
+            return;
+        }
+        add_to(&mut self.zones, id.1, bytes);
+    }
+
+    fn count_contents(&mut self, space: &SpaceName, more: i64) {
+        if let Some(usage) = self.spaces.get_mut(space) {
+            usage.contents = usage.contents.saturating_add_signed(more);
+        }
+    }
+
+    fn zone_of(&self, space: &SpaceName) -> Zone {
+        let named = self.configuration.policy().named(space);
+        named.map(|(name, _)| name.clone())
+    }
+
+    fn used_by(&self, zone: &Zone) -> u64 {
+        let used = self.zones.get(zone).copied().unwrap_or(0);
+        u64::try_from(used).unwrap_or(0)
+    }
+
+    /// Returns how much a zone may store, or `None` if it is the only one. Half of the store is divided equally among the zones. The
+    /// other half is for the zones that need it first.
+    fn limit_of(&self, zone: &Zone) -> Option<u64> {
+        let named = self.configuration.policy().spaces.len() as u64;
+        let half = self.store_bytes / 2;
+        let share = half / (named + 1);
+        let others = self.zones.keys().filter(|other| *other != zone);
+        let borrowed = others.map(|other| self.used_by(other).saturating_sub(share));
+        (named > 0).then(|| share + half.saturating_sub(borrowed.sum()))
+    }
+}
+
+impl Observer for Accounts {
+    /// Charges a content that became present: as a copy of `copy_quota_of` if that is set, and otherwise to its author.
+    fn on_inserted(&mut self, held: &Arc<PresentContent>, copy_quota_of: Option<PublicKey>) {
+        let (key, charge) = payer(held, copy_quota_of);
+        let copy = copy_quota_of.map(|key| (held.hash(), key));
+        self.copies.extend(copy);
+        self.change(key, held.space(), charge, held.charge().cast_signed());
+        self.count_contents(held.space(), 1);
+        self.forgettable -= needed_as_proof(held);
+    }
+
+    fn on_removed(&mut self, _lsn: Lsn, held: &Arc<PresentContent>) {
+        let (key, charge) = payer(held, self.copies.remove(&held.hash()));
+        let (space, bytes) = (held.space(), held.charge().cast_signed());
+        self.count_contents(space, -1);
+        self.forgettable += needed_as_proof(held);
+        self.change(key, space, charge, -bytes);
+        if held.is_replacement() {
+            self.change(held.author(), space, Charge::Replaced, bytes);
+        }
+    }
+
+    fn on_decision_kept(&mut self, decided: &DecidedTake) {
+        self.change_decision(decided, 1);
+    }
+
+    fn on_decision_collected(&mut self, decided: &DecidedTake) {
+        self.change_decision(decided, -1);
+        let take = decided.take();
+        let replaced = charge_of_replacement(take).cast_signed();
+        self.change(take.client, take.id.space(), Charge::Replaced, -replaced);
+    }
+
+    fn on_ranges_changed(&mut self, of: &CreatorSession, before: u64, after: u64) {
+        let bytes = after.wrapping_sub(before).cast_signed() * TOMBSTONE_RANGE_BYTES.cast_signed();
+        self.change(of.creator, &of.space, Charge::Ranges, bytes);
+    }
+}
+
+/// Returns the bytes of the decision that must stay while this content is present. A deleted key goes with its decision.
+fn needed_as_proof(held: &PresentContent) -> i64 {
+    match held.is_replacement() && !held.is_deleted_key() {
+        true => (DECISION_BYTES + held.charge()).cast_signed(),
+        false => 0,
+    }
+}
+
+fn payer(held: &PresentContent, copy_quota_of: Option<PublicKey>) -> (PublicKey, Charge) {
+    copy_quota_of.map_or((held.author(), Charge::Stored), |key| (key, Charge::Copies))
+}
+
+fn is_near(used: u64, limit: u64) -> bool {
+    used / NEAR_LIMIT_PERCENT > limit / 100
+}
+
+/// Adds to a number. A sum of 0 is not stored.
+fn add_to<K: Ord + Clone>(sums: &mut BTreeMap<K, i64>, key: K, more: i64) {
+    let sum = sums.entry(key.clone()).or_default();
+    *sum += more;
+    if *sum == 0 {
+        sums.remove(&key);
+    }
+}

@@ -1,0 +1,241 @@
+//! Refuses data that does not fit on the disk, or in the quota of a client.
+//!
+//! When only the headroom of the disk is left, the replica refuses operations that store more than they remove. When nothing can be
+//! logged, it answers only requests that mutate nothing, and refuses or drops all other messages. Clients and peers repeat the
+//! dropped messages. Meanwhile the cluster needs a quorum without this replica.
+
+use crate::content::{ContentProof, HeldContent, TakeRequest};
+use crate::counters;
+use crate::ids::{ClientId, PublicKey, RequestId, SpaceName};
+use crate::message::{ClientBody, PeerMessage, Refused};
+use crate::replica::context::{Context, DiskState};
+use crate::replica::kernel::PresentContent;
+use crate::replica::quota::accounts::Charge;
+use crate::replica::quota::{
+    charge_of, charge_of_entry, charge_of_replacement, padding_of, surcharge,
+};
+use crate::verified::Verified;
+
+/// With a full quota, the request of a swap may have this much padding. It suffices for the Merkle path in a batch of 65,536.
+const PADDING_MAX: usize = 16 * 33;
+/// Swaps of a client key's own tuples, and the pieces of large values, may exceed its quota by this part.
+const RESERVE_DIVISOR: u64 = 2;
+
+/// In a full zone, a client key may swap only while kept decisions contain at most this many bytes of its replaced tuples.
+const REPLACED_IN_FULL_ZONE_MAX: u64 = 1 << 20;
+
+impl Context {
+    /// Sets the state of the disk. Returns whether the state has just changed back to `Normal`.
+    pub(in crate::replica) fn set_disk_state(&mut self, disk: DiskState) -> bool {
+        self.count(match disk {
+            DiskState::Normal => counters::DISK_NORMAL,
+            DiskState::Low(_) => counters::DISK_LOW,
+            DiskState::Full(_) => counters::DISK_FULL,
+        });
+        let before = std::mem::replace(&mut self.disk, disk);
+        before != DiskState::Normal && self.disk == DiskState::Normal
+    }
+
+    /// Returns whether records can be logged.
+    pub(in crate::replica) fn can_log(&self) -> bool {
+        !self.disk.is_full()
+    }
+
+    /// Refuses a request that mutates the durable state, if nothing can be logged. Returns whether it did.
+    pub(in crate::replica) fn refuse_if_disk_full(
+        &mut self,
+        from: ClientId,
+        request: RequestId,
+        body: &ClientBody,
+    ) -> bool {
+        let DiskState::Full(why) = &self.disk else {
+            return false;
+        };
+        if !body.mutates() {
+            return false;
+        }
+        // A client expects no answer to `RemovalHint`.
+        if !matches!(body, ClientBody::RemovalHint { .. }) {
+            let refused = Refused::DiskFull(why.clone());
+            self.refuse(from, request, refused);
+        }
+        true
+    }
+
+    /// Returns whether to drop a message of a peer. If nothing can be logged, the replica only answers fetches and digests.
+    pub(in crate::replica) fn drop_if_disk_full(&mut self, message: &PeerMessage) -> bool {
+        let is_request = matches!(message, PeerMessage::Fetch(_) | PeerMessage::RangeDigest(_));
+        let drops = !self.can_log() && !is_request;
+        if drops {
+            self.count(counters::DROPPED_DISK_FULL);
+        }
+        drops
+    }
+
+    /// Returns a refusal if the disk is low, or if `bytes` more would use the share of another zone.
+    fn check_disk(&self, space: &SpaceName, bytes: u64) -> Option<Refused> {
+        if let DiskState::Low(why) = &self.disk {
+            return Some(Refused::DiskFull(why.clone()));
+        }
+        (!self.accounts.zone_has_room(space, bytes)).then(|| {
+            let why = format!("the rest of the store is reserved for other spaces than {space}");
+            Refused::DiskFull(why)
+        })
+    }
+
+    /// Returns a refusal if `bytes` more do not fit in a client key's quota for this kind of charge.
+    fn check_quota(
+        &self,
+        key: PublicKey,
+        space: &SpaceName,
+        charge: Charge,
+        bytes: u64,
+    ) -> Option<Refused> {
+        let accounts = &self.accounts;
+        let (account, limit) = (accounts.of(key, space), accounts.quota_bytes());
+        let (used, limit) = match charge {
+            Charge::Stored => (account.own(), limit),
+            Charge::Ranges => (account.ranges(), limit),
+            Charge::Takes => (
+                account.get(charge),
+                limit.max(self.options.limits.takes_bytes_min),
+            ),
+            _ => (account.get(charge), limit),
+        };
+        (used.saturating_add(bytes) > limit).then(|| {
+            Refused::Limit(match charge {
+                Charge::Stored | Charge::Ranges | Charge::Gaps => format!(
+                    "client {key} may store at most {limit} bytes; `bts spaces` shows where they are"
+                ),
+                Charge::Copies => format!(
+                    "client {key} may write back at most {limit} bytes for clients that have reached their own limit"
+                ),
+                Charge::Patched => format!(
+                    "replicas keep at most {limit} bytes of tuples that expiries wrote for client {key}; take some, or wait"
+                ),
+                Charge::Takes => format!(
+                    "replicas keep at most {limit} bytes of decisions for client {key}; wait until they delete old ones"
+                ),
+                Charge::Replaced => format!(
+                    "replicas keep at most {limit} bytes of replaced tuples for client {key}; wait until they delete old ones"
+                ),
+            })
+        })
+    }
+
+    /// Finds a quota for an entry that did not arrive by an `out`. Returns `None` if it fits in its creator's own quota, and
+    /// otherwise `sender`, whose copy quota pays.
+    ///
+    /// The take of a copy frees the copy quota, and leaves a decision and a range that cannot be refused. So the replica refuses
+    /// copies while the tombstone ranges or the takes of their creator alone exceed their limit.
+    pub(in crate::replica) fn copy_quota_for(
+        &self,
+        entry: &HeldContent,
+        sender: PublicKey,
+    ) -> Result<Option<PublicKey>, Refused> {
+        let (creator, space, bytes) = (entry.author(), entry.id.space(), self.charge_of_new(entry));
+        let check = |key, charge, bytes| {
+            self.check_quota(key, space, charge, bytes)
+                .map_or(Ok(()), Err)
+        };
+        let refused = self
+            .check_patch(entry)
+            .or_else(|| self.check_disk(space, bytes));
+        refused.map_or(Ok(()), Err)?;
+        if check(creator, Charge::Stored, bytes).is_ok() {
+            return Ok(None);
+        }
+        check(sender, Charge::Copies, bytes)?;
+        check(creator, Charge::Ranges, 0)?;
+        check(creator, Charge::Takes, 0)?;
+        Ok(Some(sender))
+    }
+
+    /// Returns a refusal if an entry has a patch, and the replacements that expiries wrote for its creator exceed a quota. An
+    /// expiry cannot be refused, and frees the quota of the entry. So the replica refuses further entries with patches.
+    fn check_patch(&self, entry: &HeldContent) -> Option<Refused> {
+        entry.attributes.as_ref()?.patch.as_ref()?;
+        self.check_quota(entry.author(), entry.id.space(), Charge::Patched, 0)
+    }
+
+    /// Returns a refusal if the replacement of a take request does not fit, or if its client leaves the replica with too many
+    /// decisions or earlier replacements. A full quota or disk never stops a request without a replacement, because it frees space.
+    pub(in crate::replica) fn check_take_fits(
+        &self,
+        take: &Verified<TakeRequest>,
+    ) -> Option<Refused> {
+        let (stored, space) = (charge_of_replacement(take), take.id.space());
+        if stored == 0 {
+            return self.check_quota(take.client, space, Charge::Takes, 0);
+        }
+        if let Some(refused) = self.check_quota(take.client, space, Charge::Replaced, stored) {
+            return Some(refused);
+        }
+        let taken = self.state().find(&take.id, &take.content);
+        let frees_own = taken.is_some_and(|it| it.author() == take.client)
+            && !self.accounts.is_copy(&take.content);
+        let is_own = take
+            .id
+            .creator()
+            .is_some_and(|it| frees_own || *it == take.client);
+        let refused = self.check_own(take.client, space, stored, is_own);
+        if self.stores_more_than_it_removes(take) {
+            return self.check_disk(space, stored).or(refused);
+        }
+        // Until its decision is collected, even this swap makes the zone grow.
+        let accounts = &self.accounts;
+        if accounts.of(take.client, space).get(Charge::Replaced) > REPLACED_IN_FULL_ZONE_MAX
+            && !accounts.zone_has_room(space, stored)
+        {
+            return self.check_disk(space, stored);
+        }
+        // The replacement counts against the swapping client. So it must fit into that client's quota, unless the old content used
+        // the same quota. Otherwise two clients could store without limit: one writes tuples, and the other swaps them.
+        let is_exempt = frees_own && padding_of(take) <= PADDING_MAX;
+        refused.filter(|_| !is_exempt)
+    }
+
+    /// Returns a refusal if the disk is low, or if a client's new entry does not fit in its quota.
+    pub(in crate::replica) fn check_entry_fits(&self, entry: &HeldContent) -> Option<Refused> {
+        let (bytes, space) = (self.charge_of_new(entry), entry.id.space());
+        self.check_disk(space, bytes)
+            .or_else(|| self.check_own(entry.author(), space, bytes, space.holds_pieces()))
+            .or_else(|| self.check_patch(entry))
+    }
+
+    /// Checks a client key's own quota. The *reserve* lets a client work off a backlog that has filled its quota.
+    fn check_own(
+        &self,
+        key: PublicKey,
+        space: &SpaceName,
+        bytes: u64,
+        uses_reserve: bool,
+    ) -> Option<Refused> {
+        let refused = self.check_quota(key, space, Charge::Stored, bytes)?;
+        let (accounts, limit) = (&self.accounts, self.accounts.quota_bytes());
+        let reserve = u64::from(uses_reserve) * (limit / RESERVE_DIVISOR);
+        let needed = accounts.of(key, space).own().saturating_add(bytes);
+        (needed > limit.saturating_add(reserve)).then_some(refused)
+    }
+
+    /// Returns whether a take request stores more than it removes while only the headroom is left. If a recovery is free to choose,
+    /// replicas do not vote for such a request. So a faulty proposer cannot use up the headroom.
+    pub(in crate::replica) fn needs_headroom(&self, take: &TakeRequest) -> bool {
+        matches!(self.disk, DiskState::Low(_)) && self.stores_more_than_it_removes(take)
+    }
+
+    pub(in crate::replica) fn stores_more_than_it_removes(&self, take: &TakeRequest) -> bool {
+        let taken = self.state().find(&take.id, &take.content);
+        charge_of_replacement(take) > taken.map_or(0, PresentContent::charge)
+    }
+
+    /// Returns the bytes that will be charged for a content once it is inserted.
+    fn charge_of_new(&self, content: &HeldContent) -> u64 {
+        let charge = match &content.proof {
+            ContentProof::Entry(entry) => charge_of_entry(entry),
+            ContentProof::Replacement(_) => charge_of(&content.tuple, content.attributes.as_ref()),
+        };
+        let others = self.state().content_count(&content.id);
+        u64::from(charge.saturating_add(surcharge(others)))
+    }
+}

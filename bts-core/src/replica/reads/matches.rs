@@ -1,0 +1,290 @@
+//! Finds the versions that match a read or a listing, and counts them.
+
+use std::ops::ControlFlow;
+
+use super::Readers;
+use super::absence::undecided_swap;
+use super::index::Viewer;
+use super::waiters::{Waiter, WaiterKind};
+use crate::codec;
+use crate::counters;
+use crate::ids::{ClientId, ContentHash, Lsn, RequestId, VersionId};
+use crate::limits::{
+    CANDIDATES_MAX, GROUPS_PER_PAGE_ENTRY, NOTIFICATIONS_PER_WAITER_MAX, WINDOW_MAX,
+};
+use crate::message::{
+    Candidate, ClientBody, CountPage, CountRequest, ReadMode, ReadRequest, ReplyBody, VersionStatus,
+};
+use crate::rank::ReadOrder;
+use crate::replica::context::{Context, Deferred, Need, PageRequest};
+use crate::replica::kernel::MatchReply;
+
+/// The order of versions in a reply. Those that are reserved for another client come last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Preference {
+    Free,
+    Reserved,
+}
+
+/// The versions that match a read.
+#[derive(Debug)]
+struct Matches {
+    /// Uncontested versions, in the order of the reply.
+    named: Vec<(Preference, (VersionId, ContentHash))>,
+    /// A contested version, which may be taken already.
+    contested: Option<VersionId>,
+}
+
+impl Readers {
+    /// Replies with the uncontested versions that match. Registers an `rd` or `in` as a waiter. If an `rdp` or `inp` finds
+    /// no such version, begins an absence check. Defers the request instead if a contested version or the replacement of an
+    /// undecided swap matches (R-4.2d).
+    pub(super) fn answer_read(
+        &mut self,
+        ctx: &mut Context,
+        from: ClientId,
+        request: RequestId,
+        viewer: &Viewer,
+        read: ReadRequest,
+    ) {
+        let Matches {
+            mut named,
+            contested,
+        } = self.matches(ctx, &from, viewer, &read);
+        if read.mode.is_take() {
+            self.reserve_first(ctx, &from, &named);
+        }
+        let is_in_line = read.mode == ReadMode::In && read.space.holds_keys();
+        if is_in_line {
+            named.retain(|(preference, _)| *preference == Preference::Free);
+            let sought = (&read.space, &read.template, true);
+            if let Some(id) = undecided_swap(ctx, &from, sought, ctx.kernel.last_lsn()) {
+                ctx.mark_urgent(&id);
+            }
+        }
+        let full = read.full == ctx.options.id;
+        if named.is_empty() && !read.mode.waits() {
+            let sought = (&read.space, &read.template, read.mode.is_take());
+            let swap = || undecided_swap(ctx, &from, sought, ctx.kernel.last_lsn());
+            return match contested.or_else(swap) {
+                Some(id) => {
+                    let again = Deferred::Client(from, request, ClientBody::Read(read));
+                    ctx.count(counters::READ_DEFERRED);
+                    ctx.defer(&id, Need::Votes, again);
+                }
+                None => self.answer_empty(ctx, from, request, read),
+            };
+        }
+        let candidates = self.candidates(ctx, &from, named.into_iter().map(|(_, c)| c), full);
+        let mode = read.mode;
+        if mode.waits() {
+            let waiter = Waiter {
+                space: read.space,
+                template: read.template,
+                kind: WaiterKind::of(mode),
+                full,
+                // A waiter that ignores its offer leaves the line, until its client asks again.
+                credit: match is_in_line {
+                    true => 1,
+                    false => NOTIFICATIONS_PER_WAITER_MAX,
+                },
+                in_line_since: is_in_line.then_some(read.start),
+            };
+            self.add_waiter(ctx, (from, request), waiter);
+        }
+        ctx.kernel
+            .send_matches((from, request), mode, MatchReply::Found(candidates));
+    }
+
+    /// Sends one page of all versions that match. The page waits for undecided swaps whose replacements match, if this
+    /// replica voted for them before the request arrived. The client of such a swap may already know that it has won.
+    pub(super) fn answer_list(
+        &mut self,
+        ctx: &mut Context,
+        from: ClientId,
+        request: RequestId,
+        viewer: &Viewer,
+        listing: PageRequest,
+    ) {
+        let (space, template, after) = (&listing.space, &listing.template, listing.after);
+        let swap = undecided_swap(ctx, &from, (space, template, false), listing.arrived);
+        if let Some(id) = swap {
+            ctx.count(counters::READ_DEFERRED);
+            return ctx.defer(&id, Need::Votes, Deferred::List(from, request, listing));
+        }
+        let (entries_max, bytes_max) = {
+            let limits = &ctx.options.limits;
+            (limits.page_entries, limits.reply_bytes)
+        };
+        let page = self
+            .indexes
+            .page(space, template, viewer, after, entries_max);
+        let is_last = page.len() < entries_max;
+        let mut next = None;
+        let mut bytes = 0;
+        let mut candidates = Vec::new();
+        for (position, id, hash) in page {
+            if bytes > bytes_max {
+                break;
+            }
+            next = Some(position);
+            let described = self.candidates(ctx, &from, [(id, hash)].into_iter(), true);
+            bytes += described.iter().map(codec::encoded_len).sum::<usize>();
+            candidates.extend(described);
+        }
+        let next = next.filter(|_| !is_last || bytes > bytes_max);
+        ctx.reply(from, request, ReplyBody::Page { candidates, next });
+    }
+
+    /// Sends one page of a count. Like a page of a listing, it waits for undecided swaps whose replacements match. It also
+    /// waits for those of the client's own key, which may remove a match.
+    pub(super) fn answer_count(
+        &mut self,
+        ctx: &mut Context,
+        (from, request): (ClientId, RequestId),
+        viewer: &Viewer,
+        count: CountRequest,
+        arrived: Lsn,
+    ) {
+        let swap = undecided_swap(ctx, &from, (&count.space, &count.template, false), arrived);
+        let own = || {
+            let mut takes = ctx.state().undecided_swaps(&count.space, arrived);
+            let own = takes.find(|take| take.client == from.key);
+            own.map(|take| take.id.clone())
+        };
+        if let Some(id) = swap.or_else(own) {
+            ctx.count(counters::READ_DEFERRED);
+            let again = Deferred::Count(from, request, count, arrived);
+            return ctx.defer(&id, Need::Votes, again);
+        }
+        let limit = GROUPS_PER_PAGE_ENTRY * ctx.options.limits.page_entries;
+        let (groups, next) = self.indexes.count(&count, viewer, limit);
+        let page = CountPage {
+            groups,
+            next,
+            quota_bytes: ctx.accounts.quota_bytes(),
+        };
+        ctx.reply(from, request, ReplyBody::Counts(page));
+    }
+
+    /// Converts versions to the candidates of a reply. With `full`, contents are included until `reply_bytes` is reached.
+    pub(super) fn candidates(
+        &self,
+        ctx: &Context,
+        client: &ClientId,
+        named: impl Iterator<Item = (VersionId, ContentHash)>,
+        full: bool,
+    ) -> Vec<Candidate> {
+        let mut bytes = 0;
+        let mut candidate = |(id, hash): (VersionId, ContentHash)| {
+            let is_included = full && bytes < ctx.options.limits.reply_bytes;
+            let content = is_included
+                .then(|| ctx.state().content(&id, &hash))
+                .flatten();
+            let content =
+                content.and_then(|content| ctx.options.disclose_content(client, &content));
+            bytes += content.as_ref().map_or(0, codec::encoded_len);
+            let status = self.status(ctx, &id, &hash, *client);
+            Candidate {
+                id,
+                hash,
+                full: content,
+                status,
+            }
+        };
+        named.map(&mut candidate).collect()
+    }
+
+    /// Returns the status of a version. It lists `content` first, if this replica holds it.
+    fn status(
+        &self,
+        ctx: &Context,
+        id: &VersionId,
+        content: &ContentHash,
+        asker: ClientId,
+    ) -> VersionStatus {
+        let asked = ctx.state().holds(id, content).then_some(*content);
+        let others = ctx.state().hashes(id).filter(|hash| hash != content);
+        let contents = asked.into_iter().chain(others);
+        let contents = contents.take(ctx.options.limits.contents_per_status);
+        let reserved = self.reserved_for(id, ctx.now);
+        VersionStatus {
+            contents: contents.collect(),
+            is_contested: ctx.state().is_contested(id),
+            is_reserved: reserved.is_some_and(|(client, _)| client != asker),
+        }
+    }
+
+    /// Finds versions that match. Includes reserved ones only if there are too few free ones.
+    fn matches(
+        &self,
+        ctx: &mut Context,
+        from: &ClientId,
+        viewer: &Viewer,
+        read: &ReadRequest,
+    ) -> Matches {
+        let order = ReadOrder {
+            start: read.start,
+            window: read.window.min(WINDOW_MAX),
+        };
+        let limit = usize::from(read.candidates).clamp(1, CANDIDATES_MAX);
+        let is_take = read.mode.is_take();
+        let now = ctx.now;
+        let (mut found, mut free, mut contested) = (Vec::new(), 0, None);
+        self.indexes.visit_matches(
+            ctx.kernel.state(),
+            (&read.space, &read.template),
+            viewer,
+            order,
+            ctx.options.limits.scanned_entries,
+            |matching| {
+                if matching.is_contested {
+                    contested.get_or_insert(matching.id);
+                    return ControlFlow::Continue(());
+                }
+                let reserved = match is_take {
+                    true => self.reserved_for(&matching.id, now),
+                    false => None,
+                };
+                let preference = match reserved.is_some_and(|(client, _)| client != *from) {
+                    true => Preference::Reserved,
+                    false => Preference::Free,
+                };
+                free += usize::from(preference == Preference::Free);
+                let named = (matching.id, matching.held.hash());
+                found.push(((preference, order.key(matching.held.head())), named));
+                match free < limit {
+                    true => ControlFlow::Continue(()),
+                    false => ControlFlow::Break(()),
+                }
+            },
+        );
+        found.sort_by_key(|(order, _)| *order);
+        let first = found.into_iter().take(limit);
+        let named = first.map(|((preference, _), named)| (preference, named));
+        Matches {
+            named: named.collect(),
+            contested,
+        }
+    }
+
+    /// Reserves the first free version for the client. Versions that are reserved for others are offered again when their
+    /// reservations end.
+    fn reserve_first(
+        &mut self,
+        ctx: &mut Context,
+        from: &ClientId,
+        named: &[(Preference, (VersionId, ContentHash))],
+    ) {
+        let until = ctx.now + ctx.options.reservation;
+        if let Some((Preference::Free, (id, _))) = named.first() {
+            self.reserve(id, *from, ctx.now, until);
+        }
+        let reserved = named.iter().filter(|(p, _)| *p == Preference::Reserved);
+        for (_, (id, _)) in reserved {
+            let ends = self.reserved_for(id, ctx.now).map_or(until, |(_, end)| end);
+            self.note_wanted(id);
+            self.offer_at(ctx, id, ends);
+        }
+    }
+}

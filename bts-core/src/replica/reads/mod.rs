@@ -1,0 +1,203 @@
+//! Reads, listings, counts and watches. `requests.rs` has the handlers with which a read begins.
+//!
+//! Waiters, absence checks and reservations end when their client disconnects. But if another client
+//! has asked for a reserved version, the replica remembers who held the reservation, so that the holder cannot get ahead by
+//! reconnecting. The memory of waiters and absence checks is charged to the client key.
+
+mod absence;
+mod admission;
+mod deferred_for_index;
+mod disclose;
+mod index;
+mod journal;
+mod matches;
+mod notifications;
+mod offers;
+mod requests;
+mod reservations;
+mod waiters;
+mod watches;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::collections::Usage;
+use super::context::{Context, Deferred};
+use super::id_map::{HashedId, IdMap};
+use super::kernel::{DurableState, Observer, PresentContent};
+use super::options::Options;
+use super::timers::Timers;
+use crate::ids::{ClientId, Lsn, PublicKey, SpaceName, VersionId};
+use crate::message::ReportedWaiter;
+use crate::time::{Estimate, Time};
+
+use absence::AbsenceChecks;
+use deferred_for_index::DeferredForIndex;
+use index::Indexes;
+use journal::Journal;
+use notifications::Notifications;
+use offers::Offers;
+pub(super) use requests::{on_fetch, on_get, reply_current};
+use reservations::Reservation;
+use waiters::{Waiter, WaiterKey, Waiters};
+
+/// The reads, waiters and watches of connected clients.
+#[derive(Debug, Default)]
+pub(super) struct Readers {
+    /// The indexes and the journal follow from the durable state. An error in them can make a read wrong, but no vote unsafe.
+    indexes: Indexes,
+    journal: Journal,
+    /// Whether a replay is running. The indexes are built at its end, which is much faster than one content at a time.
+    is_replaying: bool,
+    deferred_for_index: DeferredForIndex,
+    /// The connected sessions, each with the versions that are reserved for it.
+    sessions: BTreeMap<ClientId, BTreeSet<VersionId>>,
+    waiters: Waiters,
+    notifications: Notifications,
+    /// Bytes that waiters use, by client key.
+    memory: Usage<PublicKey>,
+    checks: AbsenceChecks,
+    reservations: IdMap<Reservation>,
+    /// Versions that are being offered to blocked `in`s.
+    offers: IdMap<Offers>,
+    /// When to repeat these offers. Each author has its own queue, so that expensive offers do not delay those of other authors.
+    offer_queues: BTreeMap<PublicKey, Timers<HashedId>>,
+    /// How long clients need to answer the offer of a version.
+    answer_time: Estimate,
+    /// Client keys that are penalized for ignoring a reservation or an offer.
+    unresponsive: BTreeSet<PublicKey>,
+}
+
+impl Readers {
+    pub(super) fn new(options: &Options) -> Self {
+        Self {
+            indexes: Indexes::new(options.limits.index_chunk),
+            journal: Journal::new(options.limits.journal_removals),
+            checks: AbsenceChecks::after(options.run),
+            ..Self::default()
+        }
+    }
+
+    pub(super) fn begin_replay(&mut self) {
+        self.is_replaying = true;
+    }
+
+    pub(super) fn end_replay(&mut self, state: &DurableState) {
+        self.is_replaying = false;
+        self.indexes.fill(state);
+        self.journal.end_replay();
+    }
+
+    pub(super) fn connect(&mut self, client: ClientId, now: Time) {
+        self.disconnect(client, now);
+        self.sessions.insert(client, BTreeSet::new());
+    }
+
+    pub(super) fn disconnect(&mut self, client: ClientId, now: Time) {
+        self.deferred_for_index.drop_session(client);
+        let Some(reserved) = self.sessions.remove(&client) else {
+            return;
+        };
+        for (key, waiter) in self.waiters.remove_session(client) {
+            self.notifications.remove(&key);
+            self.memory.release(&client.key, waiter.bytes());
+        }
+        self.checks.drop_session(client);
+        for id in reserved {
+            // By reconnecting, a client must not get ahead of the others that wanted the version.
+            match self.reservations.get_mut(&id) {
+                Some(held) if held.wanted => held.until = held.until.min(now),
+                _ => drop(self.reservations.remove(&id)),
+            }
+        }
+    }
+
+    /// Returns the bytes that the waiters and absence checks of a client key use.
+    pub(super) fn charged_to(&self, key: &PublicKey) -> usize {
+        self.memory.of(key) + self.checks.charged_to(key) + self.deferred_for_index.charged_to(key)
+    }
+
+    /// Returns the number of waiters, including watches.
+    pub(super) fn blocked(&self) -> usize {
+        self.waiters.len()
+    }
+
+    /// Lists waiters for a status report. See [`Waiters::list`].
+    pub(super) fn list_blocked(
+        &self,
+        only: Option<PublicKey>,
+        is_shown: impl Fn(&SpaceName) -> bool,
+    ) -> Vec<ReportedWaiter> {
+        self.waiters.list(only, is_shown)
+    }
+
+    /// Drops unused indexes, and continues to build new ones. Returns the reads that can be answered now.
+    pub(super) fn on_tick(&mut self, now: Time) -> Vec<Deferred> {
+        self.indexes.drop_unused(now);
+        self.deferred_for_index.step(&mut self.indexes, now)
+    }
+
+    /// Returns when the next tick is needed, and the reason.
+    pub(super) fn due(&self) -> Option<(Time, &'static str)> {
+        let all = [
+            self.deferred_for_index.due(),
+            self.indexes.due(),
+            self.notifications.due(),
+        ];
+        all.into_iter().flatten().min()
+    }
+
+    /// Returns whether so many notifications are pending that only ticks send them.
+    pub(super) fn has_backlog(&self) -> bool {
+        self.notifications.has_backlog()
+    }
+
+    /// Registers a waiter, or renews it.
+    fn add_waiter(&mut self, ctx: &mut Context, key: WaiterKey, waiter: Waiter) {
+        if self.sessions.contains_key(&key.0) {
+            self.cancel(ctx, key);
+            self.memory.add(key.0.key, waiter.bytes());
+            self.waiters.insert(key, waiter);
+            let room = self.room_for_checks(ctx, &key.0.key);
+            self.checks.shrink_to(key.0.key, room);
+        }
+    }
+
+    /// Ends a read or a watch that its client has cancelled.
+    pub(super) fn on_cancel(&mut self, ctx: &mut Context, key: WaiterKey) {
+        self.deferred_for_index.cancel(key.0, key.1);
+        self.cancel(ctx, key);
+    }
+
+    fn cancel(&mut self, ctx: &mut Context, key: WaiterKey) {
+        self.flush_offers(ctx, key);
+        if let Some(waiter) = self.waiters.remove(&key) {
+            self.notifications.remove(&key);
+            self.memory.release(&key.0.key, waiter.bytes());
+        }
+    }
+}
+
+impl Observer for Readers {
+    fn on_inserted(&mut self, held: &Arc<PresentContent>, _copy_quota_of: Option<PublicKey>) {
+        if !self.is_replaying {
+            self.indexes.insert(held);
+        }
+        self.journal.on_written(Arc::clone(held));
+    }
+
+    fn on_removed(&mut self, lsn: Lsn, held: &Arc<PresentContent>) {
+        if !self.is_replaying {
+            self.indexes.remove(held);
+        }
+        self.journal.on_removed(lsn, Arc::clone(held));
+    }
+
+    fn on_missing_record(&mut self, lsn: Lsn) {
+        self.journal.on_missing_record(lsn);
+    }
+
+    fn on_indirect_removal(&mut self, lsn: Lsn) {
+        self.journal.on_indirect_removal(lsn);
+    }
+}

@@ -1,0 +1,282 @@
+//! Offers of versions to waiters. The replica sends a new version to all blocked `rd`s that match. Blocked `in`s
+//! compete for the version, so it is first offered to one of them. As long as nobody takes it, it is offered to 1, 2, 4, 8 and then
+//! 16 others at a time. Client keys that ignored an offer come last, and get the penalty of.
+//!
+//! The waiters for a key form a *line* instead: the one that has waited longest gets the offer.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::Readers;
+use super::index::Projections;
+use super::notifications::Notification;
+use super::waiters::{Turn, WaiterKind};
+use crate::codec;
+use crate::content::HeldContent;
+use crate::hash::{Domain, Hasher};
+use crate::ids::{ClientId, PublicKey, VersionId};
+use crate::limits::CONTENTS_PER_STATUS_MAX;
+use crate::replica::context::Context;
+use crate::replica::timers::{Timer, Timers};
+use crate::time::Time;
+
+/// Maximum number of `in`s that are offered a version at once.
+const OFFERS_AT_ONCE: usize = 16;
+/// The work that one tick spends on the offers of one author, counted in queued versions. The last version may exceed the limit.
+const WORK_AT_ONCE: usize = 256;
+/// The work of offering one content.
+const WORK_OF_CONTENT: usize = 15;
+/// If clients answer slowly, the time between two offers of a version grows to at most this many times the reservation time.
+const OFFER_STRETCH_MAX: u64 = 10;
+/// The time between two offers of a version also doubles with each round, this many times.
+const OFFER_DOUBLINGS_MAX: u32 = 3;
+
+#[derive(Debug, Default)]
+pub(super) struct Offers {
+    rounds: u32,
+    /// The client that was offered the version first, and when.
+    first: Option<(ClientId, Time)>,
+    /// For each client key: how many of its waiters were offered the version, and which one was the last.
+    made: BTreeMap<PublicKey, (usize, Turn)>,
+    /// Whether a content arrived since the last offer. The replica then offers the version to all waiters again, because some may
+    /// match only the new content.
+    has_new_content: bool,
+    next_at: Time,
+}
+
+impl Readers {
+    /// Notifies the waiters that match a new content. Looks only at this content, because a creator could otherwise
+    /// cause much work by signing many contents for one id. If the version is being offered, the next offers include this content.
+    pub(in crate::replica) fn on_present(&mut self, ctx: &mut Context, content: &HeldContent) {
+        self.notify_all(ctx, WaiterKind::Rd, content);
+        self.notify_all(ctx, WaiterKind::Watch, content);
+        match self.offers.get_mut(&content.id) {
+            Some(offers) => offers.has_new_content = true,
+            None => self.offer_next(ctx, &content.id, std::slice::from_ref(content)),
+        }
+    }
+
+    /// Queues a notification for each waiter of this kind that matches, may read the content, and has credit left.
+    pub(super) fn notify_all(&mut self, ctx: &Context, kind: WaiterKind, content: &HeldContent) {
+        let (space, configuration) = (content.id.space(), &ctx.options.configuration);
+        if self.waiters.keys(space, kind).next().is_none() {
+            return;
+        }
+        let attributes = content.attributes.as_ref();
+        let sees = |key: &PublicKey| configuration.policy().may_read(key, space, attributes);
+        let mut tuple = Projections::of(&content.tuple);
+        let named = Arc::new((content.id.clone(), content.hash));
+        for waiter in self.waiters.matching(space, kind, &mut tuple, sees) {
+            self.waiters.spend_credit(&waiter);
+            self.notifications.add(waiter, Arc::clone(&named));
+        }
+    }
+
+    /// Schedules an offer of the version to further `in`s for this time, unless one is already scheduled.
+    pub(in crate::replica) fn offer_at(&mut self, ctx: &mut Context, id: &VersionId, at: Time) {
+        let new = || Offers {
+            next_at: at,
+            ..Offers::default()
+        };
+        let at = self.offers.get_or_insert_with(id, new).next_at;
+        self.schedule_offer(ctx, id, at);
+    }
+
+    /// Queues the next offer of a version behind those of the same author.
+    fn schedule_offer(&mut self, ctx: &mut Context, id: &VersionId, at: Time) {
+        if let Some(author) = ctx.state().author(id) {
+            let queue = self.offer_queues.entry(author).or_default();
+            queue.arm(id.clone().into(), at);
+            ctx.effects.arm(Timer::Offers(author), at);
+        }
+    }
+
+    /// Offers some versions of an author, whose time has come, to the next `in`s.
+    pub(in crate::replica) fn on_offer_timer(&mut self, ctx: &mut Context, author: PublicKey) {
+        let mut work = 0;
+        while work < WORK_AT_ONCE
+            && let Some(queue) = self.offer_queues.get_mut(&author)
+            && let Some(due) = queue.pop_due(ctx.now)
+        {
+            work += 1;
+            match self.offers.get(due.id()) {
+                Some(offers) if offers.next_at > ctx.now => queue.arm(due, offers.next_at),
+                Some(_) => {
+                    let contents = self.first_contents_of(ctx, due.id());
+                    work += WORK_OF_CONTENT * contents.len();
+                    self.offer_next(ctx, due.id(), &contents);
+                }
+                None => {}
+            }
+        }
+        match self.offer_queues.get(&author).and_then(Timers::next) {
+            Some((at, _)) => ctx.effects.arm(Timer::Offers(author), at.max(ctx.now)),
+            None => drop(self.offer_queues.remove(&author)),
+        }
+    }
+
+    /// Offers a version to the next `in`s. Client keys take turns, in an order that all replicas share, so that a quorum offers the
+    /// version to the same client. The waiters of a client key take turns too, so that a stuck one cannot get all offers. The
+    /// offers end when every waiter had its turn, or when the version becomes contested.
+    fn offer_next(&mut self, ctx: &mut Context, id: &VersionId, contents: &[HeldContent]) {
+        let mut offers = self.offers.remove(id).unwrap_or_default();
+        if ctx.state().is_contested(id) {
+            return;
+        }
+        if !id.is_key() {
+            self.unresponsive.extend(offers.made.keys());
+        }
+        if std::mem::take(&mut offers.has_new_content) {
+            offers.made.clear();
+        }
+        let keys = self.waiters.keys(id.space(), WaiterKind::In);
+        let keys: Vec<_> = keys.copied().collect();
+        if keys.is_empty() {
+            return;
+        }
+        let mut tuples: Vec<_> = contents
+            .iter()
+            .map(|content| (content, Projections::of(&content.tuple)))
+            .collect();
+        let encoded = codec::encode(id);
+        let start_of = |key: &PublicKey| start_of_turns(id, &encoded, key);
+        let mut order = BTreeMap::new();
+        for key in keys {
+            let (made, last) = offers
+                .made
+                .get(&key)
+                .map_or((0, None), |(n, t)| (*n, Some(*t)));
+            let start = start_of(&key);
+            if let Some(next) = self.next_offer(ctx, id, &mut tuples, &key, start, last) {
+                order.insert(
+                    (self.rank(id, &key, made, start, next.0), key),
+                    (made, next),
+                );
+            }
+        }
+        let count = (1 << offers.rounds.saturating_sub(1).min(16)).min(OFFERS_AT_ONCE);
+        let until = self.next_round_at(ctx, offers.rounds);
+        let mut has_offered = false;
+        for _ in 0..count {
+            let Some(((_, key), (made, (turn, named)))) = order.pop_first() else {
+                break;
+            };
+            if offers.made.is_empty() {
+                self.reserve(id, turn.1.0, ctx.now, until);
+                offers.first.get_or_insert((turn.1.0, ctx.now));
+            }
+            offers.made.insert(key, (made + 1, turn));
+            self.notifications.add(turn.1, named);
+            let (made, start) = (made + 1, start_of(&key));
+            if let Some(next) = self.next_offer(ctx, id, &mut tuples, &key, start, Some(turn)) {
+                order.insert(
+                    (self.rank(id, &key, made, start, next.0), key),
+                    (made, next),
+                );
+            }
+            self.waiters.spend_credit(&turn.1);
+            has_offered = true;
+        }
+        if has_offered {
+            offers.rounds += 1;
+            offers.next_at = until;
+            self.schedule_offer(ctx, id, until);
+            self.offers.insert(id.clone(), offers);
+        }
+    }
+
+    /// Ranks the next waiter of a client key, which has had `made` offers of this version. Responsive client keys come first, then
+    /// those with fewer offers, then those with the lower `start`. In a line, only the time of arrival counts.
+    fn rank(
+        &self,
+        id: &VersionId,
+        key: &PublicKey,
+        made: usize,
+        start: u64,
+        turn: Turn,
+    ) -> (bool, usize, u64) {
+        match id.is_key() {
+            true => (false, 0, turn.0),
+            false => (self.is_penalized(key, id), made, start),
+        }
+    }
+
+    /// Returns whether clients may be waiting in line for the next version of this entry.
+    fn has_line(&self, id: &VersionId) -> bool {
+        id.is_key()
+            && self
+                .waiters
+                .keys(id.space(), WaiterKind::In)
+                .next()
+                .is_some()
+    }
+
+    /// Returns when the replica offers a version to more clients, after this many earlier rounds. Clients on a busy host need
+    /// longer to answer. More offers would only cause competition, and make the host busier.
+    fn next_round_at(&self, ctx: &Context, rounds: u32) -> Time {
+        let configured = ctx.options.reservation;
+        let needed = self.answer_time.bound().times(2);
+        let interval = configured.max(needed.min(configured.times(OFFER_STRETCH_MAX)));
+        ctx.backlog
+            .extend(ctx.now + interval.doubled(rounds.min(OFFER_DOUBLINGS_MAX)))
+    }
+
+    /// Handles a first vote for the take request of a client. Measures how long the client needed to answer, if it got the first
+    /// offer of the version.
+    pub(in crate::replica) fn on_first_vote(
+        &mut self,
+        ctx: &mut Context,
+        id: &VersionId,
+        by: ClientId,
+    ) {
+        let first = self.offers.get(id).and_then(|offers| offers.first);
+        if let Some((_, offered_at)) = first.filter(|(client, _)| *client == by) {
+            self.answer_time.note(ctx.now.since(offered_at));
+        }
+        if self.has_line(id) {
+            ctx.mark_urgent(id);
+        }
+    }
+
+    /// Ends the offers and the reservation of a version.
+    pub(in crate::replica) fn end_offers(&mut self, id: &VersionId) {
+        self.offers.remove(id);
+        self.unreserve(id);
+    }
+
+    /// Returns the next waiter of a client key, and the content that it may take.
+    fn next_offer(
+        &self,
+        ctx: &Context,
+        id: &VersionId,
+        tuples: &mut [(&HeldContent, Projections<'_>)],
+        key: &PublicKey,
+        start: u64,
+        last: Option<Turn>,
+    ) -> Option<(Turn, Notification)> {
+        let policy = ctx.options.configuration.policy();
+        let next = tuples.iter_mut().filter_map(|(content, tuple)| {
+            let may_take = policy.may_take(key, id.space(), content.attributes.as_ref());
+            let next = || self.waiters.next_taker(key, id.space(), tuple, start, last);
+            let turn = may_take.then(next).flatten()?;
+            Some((turn, content.hash))
+        });
+        let (turn, hash) = next.min_by_key(|(turn, _)| (turn.0 < start, *turn))?;
+        Some((turn, Arc::new((id.clone(), hash))))
+    }
+
+    /// Returns the contents of a version, at most `CONTENTS_PER_STATUS_MAX`. Only faulty creators sign more than one.
+    fn first_contents_of(&self, ctx: &Context, id: &VersionId) -> Vec<HeldContent> {
+        let contents = ctx.state().contents(id);
+        contents.take(CONTENTS_PER_STATUS_MAX).collect()
+    }
+}
+
+/// Returns the turn at which the offers of a version to the waiters of a client key begin. A line begins at its head.
+fn start_of_turns(id: &VersionId, encoded_id: &[u8], key: &PublicKey) -> u64 {
+    if id.is_key() {
+        return 0;
+    }
+    let hasher = Hasher::new(Domain::WaiterOrder).part(encoded_id);
+    hasher.part(&key.0).finish().head()
+}

@@ -1,0 +1,130 @@
+//! Checks new entries (R-4.1, R-4.2b). They come from the `out` of their creator, from a write-back, from a peer, or with a take
+//! request. Quotas limit them.
+
+use crate::content::{Attributes, Content, ContentProof, EntryPayload, HeldContent};
+use crate::counters;
+use crate::crypto::sign::Kind;
+use crate::ids::{ClientId, RequestId, VersionId};
+use crate::limits::CONTENTS_PER_ID_MAX;
+use crate::message::{ClientBody, PeerMessage, Refused};
+use crate::replica::context::{Context, Deferred, Need};
+use crate::replica::outputs::Principal;
+use crate::verified::Verified;
+
+/// Checks whether policy and limits allow an `out`. They allow an entry that was already removed. Otherwise a creator whose
+/// entry is taken early would wait forever.
+pub(super) fn admit_out(
+    ctx: &Context,
+    from: ClientId,
+    entry: Verified<EntryPayload>,
+) -> Result<HeldContent, Refused> {
+    if entry.signer() != from.key {
+        let why = "a client can only write entries that it signed".to_owned();
+        return Err(Refused::Malformed(why));
+    }
+    let content = HeldContent::from_entry(entry);
+    let id = &content.id;
+    if is_forbidden(ctx, &content) {
+        let mut why = format!("no right to insert into space {}", id.space());
+        if Attributes::expires(content.attributes.as_ref()) {
+            why += ", or no right to take, which a TTL needs";
+        }
+        return Err(Refused::Forbidden(why));
+    }
+    if ctx.state().lacks(id, &content.hash) {
+        if let Some(refused) = ctx.check_entry_fits(&content) {
+            return Err(refused);
+        }
+        if ctx.state().hashes(id).count() >= CONTENTS_PER_ID_MAX {
+            let why = format!("at most {CONTENTS_PER_ID_MAX} different tuples for entry {id}");
+            return Err(Refused::Limit(why));
+        }
+    }
+    Ok(content)
+}
+
+/// Verifies the content of a write-back (R-4.2b). Returns `None` after a refusal.
+pub(super) fn admit_write_back(
+    ctx: &mut Context,
+    (from, request): (ClientId, RequestId),
+    id: &VersionId,
+    content: Content,
+) -> Option<HeldContent> {
+    let held = ctx.verifier.content(content, id);
+    let held = held
+        .map_err(|it| ctx.refuse_invalid(from, request, it))
+        .ok()?;
+    if is_forbidden(ctx, &held) {
+        let why = format!(
+            "its creator has no right to insert into space {}",
+            id.space()
+        );
+        ctx.refuse(from, request, Refused::Forbidden(why));
+        return None;
+    }
+    Some(held)
+}
+
+/// Relays an entry that was written back to the peers, so that later readers need not write it back. This causes work that no quota
+/// limits. So the replica relays only the first few contents of an entry. Anti-entropy finds the others.
+pub(super) fn relay(ctx: &mut Context, held: &HeldContent) {
+    if let ContentProof::Entry(entry) = &held.proof
+        && ctx
+            .state()
+            .hashes(&held.id)
+            .nth(CONTENTS_PER_ID_MAX)
+            .is_none()
+    {
+        let entry = entry.signed().clone();
+        ctx.broadcast(&PeerMessage::Relay { entry });
+    }
+}
+
+/// Answers a write-back. If the version is contested, or the replica still holds an earlier one, the reply waits for the decision.
+pub(super) fn answer_write_back(
+    ctx: &mut Context,
+    (from, request): (ClientId, RequestId),
+    held: &HeldContent,
+) {
+    if ctx
+        .kernel
+        .answer_write_back((from, request), &held.id, &held.hash)
+    {
+        return;
+    }
+    let (id, content) = (held.id.clone(), held.to_wire());
+    let current = ctx.state().current(&id);
+    let again = Deferred::Client(from, request, ClientBody::WriteBack { id, content });
+    ctx.count(counters::WRITE_BACK_DEFERRED);
+    ctx.defer(&current, Need::Votes, again);
+}
+
+/// Returns a content that a peer has sent, if it is valid and its creator may insert it.
+pub(super) fn admit_fetched(
+    ctx: &mut Context,
+    by: Principal,
+    id: &VersionId,
+    content: Content,
+) -> Option<HeldContent> {
+    let held = ctx.verifier.content(content, id);
+    let held = held.map_err(|it| ctx.report_invalid(by, it)).ok()?;
+    (!is_forbidden(ctx, &held)).then_some(held)
+}
+
+/// Reports the creator of a new content if it has signed another one with the same id.
+pub(super) fn report_second_content(ctx: &mut Context, content: &HeldContent) {
+    let first = ctx.state().contents(&content.id).next();
+    if let Some(other) = first
+        && let (ContentProof::Entry(one), ContentProof::Entry(two)) = (&other.proof, &content.proof)
+    {
+        ctx.report_conflict(Kind::Entry, [one.signed(), two.signed()]);
+    }
+}
+
+/// Returns whether the policy forbids the replica to store an entry. Entries that the replica already holds or has removed are
+/// never forbidden, because an earlier policy may have allowed them. Nor are replacements, which are decided.
+pub(super) fn is_forbidden(ctx: &Context, content: &HeldContent) -> bool {
+    let policy = ctx.options.configuration.policy();
+    matches!(&content.proof, ContentProof::Entry(entry) if !policy.allows_entry(entry))
+        && ctx.state().lacks(&content.id, &content.hash)
+}
