@@ -5,7 +5,7 @@
 //! use bts_client::evidence::VerifiedEvidence;
 //!
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let lab = bts_examples::cluster::Cluster::start(4, &["alice"])?;
+//! # let lab = bts_cluster::Cluster::start(4, &["alice"])?;
 //! # let client = bts_client::Client::connect(bts_client::Config::load(lab.settings("alice"))?).await?;
 //! for evidence in client.evidence(Duration::from_secs(5)).await? {
 //!     let saved = evidence.to_text();

@@ -51,7 +51,7 @@ pub trait Query {
     /// use bts_client::{Authored, Query, template};
     ///
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// # let (_cluster, space) = bts_cluster::playground().await?;
     /// space.out(("vote", "yes")).await?;
     /// let Authored { author, value } = space.rd(template!["vote", ?String].with_author()).await?;
     /// if let Some(author) = author {
@@ -65,7 +65,7 @@ pub trait Query {
     /// use std::collections::HashSet;
     ///
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// # let (_cluster, space) = bts_cluster::playground().await?;
     /// space.out_all([("approve", 7), ("approve", 7)]).await?;
     /// // Counts clients instead of tuples, so that nobody approves twice.
     /// let approvals = space.rd_all(template!["approve", 7].with_author()).await?;

@@ -277,7 +277,7 @@ async fn answer(replica: ReplicaId, behavior: Behavior, mut link: bts_link::Link
 /// Otherwise a thousand clients of one process delay each other until all their handshakes time out.
 #[tokio::test]
 async fn connect_limits_the_handshakes_of_one_process() -> Result<(), Box<dyn std::error::Error>> {
-    let files = bts_examples::cluster::create_files(1, &["alice"])?;
+    let files = bts_cluster::create_files(&bts_cluster::in_memory(1, &["alice"]).expect("free ports"))?;
     let config = Config::load(files.path().join("alice.toml"))?;
     let (_, replica) = config.cluster().replicas().next().ok_or("no replica")?;
     let silent = tokio::net::UdpSocket::bind(&replica.address).await?;

@@ -145,7 +145,8 @@ fn describe(settings: &Settings) -> String {
     )
 }
 
-fn log_to_stderr() {
+/// Sends diagnostic output to standard error. `RUST_LOG` sets the level, which is `info` by default.
+pub fn log_to_stderr() {
     let set = std::env::var("RUST_LOG")
         .ok()
         .and_then(|set| set.parse().ok());

@@ -4,11 +4,16 @@
 //! are limited for each kind of event and public key, and in total. The next line of the same kind and public key contains the
 //! number of suppressed ones.
 
+use std::num::NonZero;
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::{Mutex, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
+use governor::clock::{Clock, MonotonicClock};
+use governor::middleware::NoOpMiddleware;
+use governor::state::{InMemoryState, NotKeyed};
+use governor::{Quota, RateLimiter};
 use bts_core::ids::PublicKey;
 use bts_core::message::StatusReport;
 
@@ -47,37 +52,30 @@ pub(crate) enum EventKind {
 
 /// The counters of all events.
 #[derive(Debug)]
-pub(crate) struct EventLog {
-    counters: Mutex<Counters>,
+pub(crate) struct EventLog<C: Clock = MonotonicClock> {
+    counters: Mutex<Counters<C>>,
 }
 
 #[derive(Debug)]
-struct Counters {
-    by_kind: BTreeMap<EventKind, BTreeMap<Option<PublicKey>, Counter>>,
-    all: TokenBucket,
+struct Counters<C: Clock> {
+    by_kind: BTreeMap<EventKind, BTreeMap<Option<PublicKey>, Counter<C>>>,
+    all: TokenBucket<C>,
 }
 
 #[derive(Debug)]
-struct Counter {
+struct Counter<C: Clock> {
     total: u64,
     suppressed: u64,
-    bucket: TokenBucket,
+    bucket: TokenBucket<C>,
 }
 
-/// A token bucket for log lines.
-#[derive(Debug)]
-struct TokenBucket {
-    lines: u32,
-    lines_max: u32,
-    interval: Duration,
-    since: Instant,
-}
+type TokenBucket<C> = RateLimiter<NotKeyed, InMemoryState, C, NoOpMiddleware<<C as Clock>::Instant>>;
 
-impl EventLog {
+impl<C: Clock + Clone + Default> EventLog<C> {
     pub(crate) fn new() -> Self {
         let counters = Counters {
             by_kind: BTreeMap::new(),
-            all: TokenBucket::new(TOTAL_LIMIT, Instant::now()),
+            all: bucket(TOTAL_LIMIT, C::default()),
         };
         Self {
             counters: Mutex::new(counters),
@@ -93,7 +91,7 @@ impl EventLog {
         why: &dyn Display,
     ) {
         let mut counters = self.counters.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(suppressed) = counters.count(kind, key, Instant::now()) else {
+        let Some(suppressed) = counters.count(kind, key) else {
             return;
         };
         drop(counters);
@@ -136,9 +134,9 @@ impl EventLog {
     }
 }
 
-impl Counters {
+impl<C: Clock + Clone> Counters<C> {
     /// Counts an event. If a line may be printed, returns the number of similar events that were not printed before it.
-    fn count(&mut self, kind: EventKind, key: PublicKey, now: Instant) -> Option<u64> {
+    fn count(&mut self, kind: EventKind, key: PublicKey) -> Option<u64> {
         let of_kind = self.by_kind.entry(kind).or_default();
         let named = of_kind.contains_key(&Some(key)) || of_kind.len() < KEYS_MAX;
         let counter = of_kind
@@ -146,12 +144,10 @@ impl Counters {
             .or_insert_with(|| Counter {
                 total: 0,
                 suppressed: 0,
-                bucket: TokenBucket::new(PER_KEY_LIMIT, now),
+                bucket: bucket(PER_KEY_LIMIT, self.all.clock().clone()),
             });
         counter.total += 1;
-        if counter.bucket.has_line(now) && self.all.has_line(now) {
-            counter.bucket.lines -= 1;
-            self.all.lines -= 1;
+        if counter.bucket.check().is_ok() && self.all.check().is_ok() {
             Some(std::mem::take(&mut counter.suppressed))
         } else {
             counter.suppressed += 1;
@@ -160,27 +156,10 @@ impl Counters {
     }
 }
 
-impl TokenBucket {
-    fn new((lines_max, interval): (u32, Duration), now: Instant) -> Self {
-        Self {
-            lines: lines_max,
-            lines_max,
-            interval,
-            since: now,
-        }
-    }
-
-    fn has_line(&mut self, now: Instant) -> bool {
-        let earned = now
-            .duration_since(self.since)
-            .div_duration_f64(self.interval);
-        if earned >= 1.0 {
-            let lines = earned.min(f64::from(self.lines_max)) as u32;
-            self.lines = self.lines.saturating_add(lines).min(self.lines_max);
-            self.since = now;
-        }
-        self.lines > 0
-    }
+fn bucket<C: Clock>((burst, interval): (u32, Duration), clock: C) -> TokenBucket<C> {
+let quota = Quota::with_period(interval).zip(NonZero::new(burst));
+let (quota, burst) = quota.expect("the limits are not zero");
+RateLimiter::direct_with_clock(quota.allow_burst(burst), clock)
 }
 
 impl EventKind {
@@ -240,20 +219,21 @@ impl EventKind {
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use governor::clock::FakeRelativeClock;
+
+use super::*;
 
     #[test]
     fn event_log_flood_prints_few_lines_and_counts_all() {
-        let event_log = EventLog::new();
+        let event_log = EventLog::<FakeRelativeClock>::new();
         let mut counters = event_log.counters.lock().expect("nobody panicked");
-        let now = Instant::now();
         let key = |seed| PublicKey([seed; 32]);
-        let lines = (0..1000).filter(|_| counters.count(EventKind::Forged, key(1), now).is_some());
+        let lines = (0..1000).filter(|_| counters.count(EventKind::Forged, key(1)).is_some());
         assert_eq!(lines.count(), 5);
-        assert_eq!(counters.count(EventKind::Forged, key(2), now), Some(0));
-        let later = now + PER_KEY_LIMIT.1;
-        assert_eq!(counters.count(EventKind::Forged, key(1), later), Some(995));
-        assert_eq!(counters.count(EventKind::Forged, key(1), later), None);
+        assert_eq!(counters.count(EventKind::Forged, key(2)), Some(0));
+        counters.all.clock().advance(PER_KEY_LIMIT.1);
+        assert_eq!(counters.count(EventKind::Forged, key(1)), Some(995));
+        assert_eq!(counters.count(EventKind::Forged, key(1)), None);
         drop(counters);
         let mut report = StatusReport::default();
         event_log.add_to(&mut report, |it| *it == key(1));
@@ -266,9 +246,8 @@ mod tests {
 
     #[test]
     fn event_log_crowd_of_keys_is_bounded_in_lines_and_memory() {
-        let event_log = EventLog::new();
+        let event_log = EventLog::<FakeRelativeClock>::new();
         let mut counters = event_log.counters.lock().expect("nobody panicked");
-        let now = Instant::now();
         let key = |i: usize| {
             let mut key = [0; 32];
             key[..8].copy_from_slice(&i.to_be_bytes());
@@ -277,7 +256,7 @@ mod tests {
         let all = 2 * KEYS_MAX;
         let lines = (0..all).filter(|i| {
             counters
-                .count(EventKind::BrokeProtocol, key(*i), now)
+                .count(EventKind::BrokeProtocol, key(*i))
                 .is_some()
         });
         assert_eq!(lines.count(), TOTAL_LIMIT.0 as usize);
@@ -285,7 +264,7 @@ mod tests {
         assert_eq!(broke.len(), KEYS_MAX + 1);
         let total: u64 = broke.values().map(|counter| counter.total).sum();
         assert_eq!(total, all as u64);
-        counters.count(EventKind::Forged, key(all), now);
+        counters.count(EventKind::Forged, key(all));
         assert!(counters.by_kind[&EventKind::Forged].contains_key(&Some(key(all))));
     }
 }

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use bts_client::{Client, Config};
 
-use crate::cluster::{CLIENT, Cluster, ClusterError};
+use bts_cluster::{CLIENT, Cluster, ClusterError};
 
 /// The result of an example, or of a part of it.
 pub type Result<T = ()> = std::result::Result<T, Box<dyn std::error::Error + Send + Sync>>;

@@ -2,14 +2,12 @@
 
 #![warn(missing_docs)]
 
-pub mod cluster;
 mod command;
 pub mod faults;
 pub mod picture;
 pub mod statistics;
 pub mod workers;
 
-pub use cluster::playground;
 pub use command::{Lab, Result, Target, exit_code, run};
 
 /// Tests the examples of the guide.
@@ -20,6 +18,7 @@ pub use command::{Lab, Result, Target, exit_code, run};
 #[doc = include_str!("../../docs/guide/keys.md")]
 #[doc = include_str!("../../docs/guide/watches.md")]
 #[doc = include_str!("../../docs/guide/locks.md")]
+#[doc = include_str!("../../docs/guide/clients.md")]
 struct Guide;
 
 /// Compiles the examples of the README.

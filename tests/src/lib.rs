@@ -10,23 +10,18 @@
 //! * [`fuzz`]: fuzz targets
 //! * [`process`]: clusters of real processes
 //! * [`faulty`]: malicious replicas as real processes, most of which run a state machine of [`adversary`]
-//! * [`crash`], [`farm`]: replicas and workers that are killed while clients work
-//! * [`soak`], [`live`], [`away`]: replicas under constant load, with many entries, or after a long absence
+//! * [`scenarios`]: long runs with real processes, each with a workload, a schedule of faults and a checker
 //! * [`attacks`]: a benchmark with real processes, which measures how much malicious clients slow down correct ones
 
 pub mod adversary;
 pub mod attacks;
-pub mod away;
 pub mod check;
-pub mod crash;
 pub mod directed;
-pub mod farm;
 pub mod faulty;
 pub mod fuzz;
 pub mod kit;
-pub mod live;
 pub mod model;
 pub mod mutants;
 pub mod process;
 pub mod sim;
-pub mod soak;
+pub mod scenarios;

@@ -1,5 +1,5 @@
 //! Runs the model check with small bounds, and compares some of the state counts with known values.
-//! `cargo run --release -p bts-tests --bin model` uses larger bounds (docs/verification.md).
+//! `cargo run --release -p bts-tests -- model` uses larger bounds (docs/verification.md).
 
 use bts_tests::model::forget::{entry, key};
 use bts_tests::model::gc::{self, BrokenGcRule, GcBounds};

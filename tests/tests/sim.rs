@@ -1,5 +1,5 @@
 //! Short runs of the simulator: seeds that failed before, and some others. For long runs, use `cargo run --release -p bts-tests
-//! --bin sim -- --seeds 100000`.
+//! -- sim --seeds 100000`.
 
 use bts_tests::kit::rng::Rng;
 use bts_tests::sim::coverage::Coverage;

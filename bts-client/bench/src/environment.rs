@@ -4,6 +4,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use bts_certs::deployment::{create_deployment, settings_path};
+use bts_certs::directory::Existing;
+use bts_cluster::{ClusterError, DeploymentPlan, Processes};
+use bts_core::quorum::ClusterSize;
+use tempfile::TempDir;
 use bts_client::tasks::Tasks;
 use bts_client::{Client, Config, LinkState, ReplicaId, Space, StatusReport, Traffic};
 use indicatif::{ProgressBar, ProgressStyle};
@@ -12,20 +17,13 @@ use tokio::time::{sleep, timeout};
 
 use crate::Context;
 use crate::error::BenchError;
-use crate::histogram::Histogram;
 use crate::load::Load;
 use crate::options::Bench;
-use crate::recorder::HistoryRecorder;
-use crate::temporary::TemporaryCluster;
 use crate::tuples::{Tag, everything, is_ours};
 use crate::usage;
 use crate::worker::{Clock, Common, Worker};
 use crate::workload::{QUEUE, Workload};
 
-/// How long replicas may take to start and to accept the first client.
-const START_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long replicas may take to send their reports.
-const INSPECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Minimum number of live tuples for a useful measurement of their memory.
 const LIVE_MIN: u64 = 20_000;
 /// Minimum number of workers that write or remove tuples before and after the measurement.
@@ -34,9 +32,8 @@ const CONCURRENT: usize = 128;
 const CLIENTS: usize = 4;
 
 pub(crate) struct Environment {
-    temporary: Option<TemporaryCluster>,
-    /// The settings of all clients, if `--cluster` selects a running cluster.
-    running: Option<Config>,
+    /// `None` with `--cluster`. The processes must end before their files are deleted.
+temporary: Option<(Processes, TempDir)>,
     context: Context,
     options: Bench,
     clients: Vec<Client>,
@@ -46,80 +43,30 @@ pub(crate) struct Environment {
 }
 
 impl Environment {
-    /// Starts a cluster, or loads the settings of the running cluster.
+    /// Starts a cluster, unless the options select a running one.
     pub(crate) fn prepare(options: &Bench, context: Context) -> Result<Self, BenchError> {
-        let running = options.cluster.then(|| Config::load(&context.config));
-        let running = running.transpose().map_err(BenchError::Config)?;
-        let temporary = match &running {
-            Some(_) => None,
-            None => Some(TemporaryCluster::start(options)?),
-        };
-        let recorder = options
-            .history
-            .as_ref()
-            .map(|_| HistoryRecorder::new(context.space.clone()));
-        Ok(Self {
-            temporary,
-            running,
-            options: options.clone(),
+        let temporary = (!options.cluster).then(|| start_cluster(options, &context));
+Ok(Self { temporary: temporary.transpose()?, options: options.clone(),
             clients: Vec::new(),
             common: Arc::new(Common {
                 numbers: AtomicU64::new(0),
                 size: options.size,
                 has_timeout: context.has_timeout,
-                recorder,
-            }),
+                }),
             context,
             stocked: 0,
         })
     }
 
-    /// Connects the first client, and waits until it is connected to all replicas that must answer. If the benchmark has started
-    /// the cluster, a missing replica is an error.
-    pub(crate) async fn open(&mut self) -> Result<(), BenchError> {
-        let all_seen = async {
-            loop {
-                if let Some(temporary) = &mut self.temporary {
-                    temporary.check()?;
-                }
-                let config = self.config(0)?.with_connect_timeout(START_TIMEOUT);
-                if self.clients.is_empty() {
-                    self.clients.push(Client::start(config)?);
-                }
-                let links = self.clients[0].links();
-                let is_up = |(replica, link): &(ReplicaId, LinkState)| {
-                    *link == LinkState::Connected || !self.options.must_answer(replica.0)
-                };
-                if links.iter().all(is_up) {
-                    return Ok::<(), BenchError>(());
-                }
-                sleep(Duration::from_millis(5)).await;
-            }
-        };
-        let seen = timeout(START_TIMEOUT, all_seen).await;
-        match (seen, &mut self.temporary) {
-            (Ok(seen), _) => seen?,
-            (Err(_), None) => {}
-            (Err(_), Some(temporary)) => {
-                let links = self.clients.first().map(Client::links).unwrap_or_default();
-                let missing = links
-                    .into_iter()
-                    .filter(|(_, link)| *link != LinkState::Connected);
-                let missing = missing.map(|(replica, link)| {
-                    let log = temporary.end_of_log(replica).unwrap_or_default();
-                    format!("\n{replica}: {link}; its log file:\n{log}")
-                });
-                let why = format!(
-                    "not all replicas have started:{}",
-                    missing.collect::<String>()
-                );
-                return Err(BenchError::Unreachable(why));
-            }
-        }
-        // Replicas refuse operations until enough of them are connected to each other.
-        self.space(0)?.rdp(&everything()).await?;
-        Ok(())
-    }
+/// Connects the first client. In a temporary cluster, waits for all replicas.
+pub(crate) async fn open(&mut self) -> Result<(), BenchError> {
+let client = Client::start(self.config(0)?)?;
+if let Some((replicas, _)) = &mut self.temporary { replicas.wait_for(&client, self.options.replicas as usize).await?; }
+self.clients.push(client);
+// Replicas refuse operations until enough of them are connected to each other.
+self.space(0)?.rdp(&everything()).await?;
+Ok(())
+}
 
     /// Writes the live tuples. Returns how many bytes of memory a replica needs for each. Returns `None` if this is unknown or
     /// there are fewer than [`LIVE_MIN`] tuples.
@@ -135,7 +82,7 @@ impl Environment {
             let bar = counted.clone();
             async move {
                 while worker.common.numbers.load(Ordering::Relaxed) < live {
-                    worker.out(worker.new_tuple(Tag::Live, 0)).await?;
+                    worker.out(Tag::Live, 0).await?;
                     bar.inc(1);
                 }
                 Ok(())
@@ -147,10 +94,7 @@ impl Environment {
             .memory()
             .zip(before)
             .map(|(after, before)| after.saturating_sub(before));
-        let replicas = self
-            .temporary
-            .as_ref()
-            .map_or(1, |temporary| temporary.pids().len()) as f64;
+        let replicas = f64::from(self.options.replicas);
         Ok(more
             .filter(|_| live >= LIVE_MIN)
             .map(|more| more as f64 / live as f64 / replicas))
@@ -158,7 +102,7 @@ impl Environment {
 
     /// Returns the memory of all replicas together, in bytes.
     fn memory(&self) -> Option<u64> {
-        usage::memory_of_all(&self.temporary.as_ref()?.pids())
+        usage::memory_of_all(&self.pids())
     }
 
     /// Writes the tuples that the workload `inp` takes, for the duration `within`. Does nothing if the workload `out` has left
@@ -170,7 +114,7 @@ impl Environment {
             self.each(CONCURRENT.max(workers), move |worker, number| async move {
                 while Instant::now() < until {
                     worker
-                        .out(worker.new_tuple(Tag::Job, number % workers))
+                        .out(Tag::Job, number % workers)
                         .await?;
                 }
                 Ok(())
@@ -183,7 +127,7 @@ impl Environment {
 
     /// Removes the benchmark's tuples from a running cluster (`--cluster`).
     pub(crate) async fn clear(&mut self) -> Result<(), BenchError> {
-        if self.running.is_none() {
+        if self.temporary.is_some() {
             return Ok(());
         }
         // If the measurement was interrupted, its operations may write tuples until their clients have closed.
@@ -202,7 +146,7 @@ impl Environment {
             let next = move || left.lock().unwrap_or_else(PoisonError::into_inner).pop();
             async move {
                 while let Some(tuple) = next() {
-                    worker.inp(&tuple.into()).await?;
+                    worker.space.inp(bts_client::Template::from(tuple)).await?;
                 }
                 Ok(())
             }
@@ -249,42 +193,28 @@ impl Environment {
                 space: self.space(client)?,
                 common: self.common.clone(),
                 clock: clock.clone(),
-                latencies: Histogram::default(),
             })
         };
         (0..load.workers()).map(worker).collect()
     }
 
-    pub(crate) fn temporary(&mut self) -> Option<&mut TemporaryCluster> {
-        self.temporary.as_mut()
-    }
+/// Returns the processes of the temporary cluster.
+pub(crate) fn pids(&self) -> Vec<u32> { self.temporary.iter().flat_map(|it| it.0.pids()).collect() }
 
-    pub(crate) fn recorder(&self) -> Option<&HistoryRecorder> {
-        self.common.recorder.as_ref()
-    }
+/// Fails if a replica of the temporary cluster has ended.
+pub(crate) fn check(&mut self) -> Result<(), ClusterError> { self.temporary.as_mut().map_or(Ok(()), |it| it.0.check()) }
 
-    pub(crate) fn traffic(&self) -> Traffic {
-        self.clients.iter().map(Client::traffic).sum()
-    }
+pub(crate) fn size(&self) -> ClusterSize { self.clients[0].cluster().configuration().size() }
 
-    pub(crate) async fn inspect(&self) -> Result<Vec<StatusReport>, BenchError> {
-        let replicas = self.clients[0].inspect(INSPECT_TIMEOUT).await?;
-        Ok(replicas.into_iter().filter_map(|one| one.report).collect())
-    }
 
-    /// Returns the settings of the first client, which include the cluster file.
-    pub(crate) fn cluster_config(&self) -> Result<Config, BenchError> {
-        self.config(0)
-    }
 
-    fn config(&self, client: usize) -> Result<Config, BenchError> {
-        let config = match (&self.running, &self.temporary) {
-            (Some(running), _) => running.clone(),
-            (None, Some(temporary)) => temporary.config(client)?,
-            (None, None) => unreachable!("the cluster is either temporary or running"),
-        };
-        Ok((self.context.apply_timeout)(config))
-    }
+
+
+fn config(&self, client: usize) -> Result<Config, BenchError> {
+let path = match &self.temporary { Some((_, directory)) => settings_path(directory.path(), &client_name(client)), None => self.context.config.clone(), };
+let config = Config::load(path).map_err(BenchError::Config)?;
+Ok((self.context.apply_timeout)(config))
+}
 
     fn space(&self, client: usize) -> Result<Space, BenchError> {
         let space = self.clients[client].space(self.context.space.as_str());
@@ -315,3 +245,18 @@ impl Environment {
         Ok(())
     }
 }
+
+fn start_cluster(options: &Bench, context: &Context) -> Result<(Processes, TempDir), BenchError> {
+let parent = options.dir.clone().unwrap_or_else(std::env::temp_dir);
+let directory = TempDir::with_prefix_in("bts-bench-", &parent).map_err(|error| {
+let why = format!("cannot create a directory in {}: {error}", parent.display());
+BenchError::usage(why)
+})?;
+let clients = (0..options.clients_max()).map(client_name).collect();
+let plan = DeploymentPlan::durable(options.replicas, clients).map_err(ClusterError::from)?;
+create_deployment(directory.path(), &plan, Existing::Keep).map_err(ClusterError::from)?;
+let replicas = Processes::start(directory.path(), 0..options.replicas, |_| (context.replica)())?;
+Ok((replicas, directory))
+}
+
+fn client_name(number: usize) -> String { format!("client-{number}") }

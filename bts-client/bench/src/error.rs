@@ -14,9 +14,9 @@ pub enum BenchError {
     /// The settings for `--cluster` cannot be loaded.
     #[error(transparent)]
     Config(ConfigError),
-    /// A replica that the benchmark needs does not answer.
-    #[error("{0}")]
-    Unreachable(String),
+    /// The temporary cluster has failed.
+#[error(transparent)]
+Cluster(#[from] bts_cluster::ClusterError),
     #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error(transparent)]

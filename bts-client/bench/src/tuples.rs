@@ -62,13 +62,6 @@ pub(crate) fn tuple(tag: Tag, queue: usize, number: u64, size: u32) -> Tuple {
     }
 }
 
-/// Returns the number of a tuple of the benchmark.
-pub(crate) fn number_of(tuple: &Tuple) -> Option<u64> {
-    match tuple.fields().get(2) {
-        Some(Field::Int(number)) => (*number).try_into().ok(),
-        _ => None,
-    }
-}
 
 /// Returns a template for the tuple with this number.
 pub(crate) fn with_number(tag: Tag, queue: usize, number: u64) -> Template {
@@ -116,7 +109,7 @@ mod tests {
                 assert!(any_of(Tag::Live, queue).matches(&tuple));
                 assert!(everything().matches(&tuple));
                 assert!(is_ours(&tuple));
-                assert_eq!(number_of(&tuple), Some(number));
+                assert_eq!(tuple.fields()[2], number.into());
             }
         }
     }

@@ -1,20 +1,22 @@
-//! A worker. It calls operations one after the other, and measures them. If a history is requested, the worker also records its
-//! operations on tuples.
+//! A worker. It calls operations one after the other, and measures them.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use crate::history::{Argument, Op};
 use bts_client::{Config, Error, Space, Template, Tuple};
 use tokio::sync::Notify;
 
-use crate::histogram::Histogram;
-use crate::recorder::{Answer, Call, HistoryRecorder};
-use crate::tuples::{Tag, tuple};
+use crate::tuples::{Tag, any_of, tuple};
 
 /// How long a worker waits for a tuple, unless the command line has a timeout.
 const TAKE_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// Latencies in microseconds.
+pub(crate) type Histogram = hdrhistogram::Histogram<u64>;
+
+/// Returns an empty histogram that grows as needed, and is accurate to one percent.
+pub(crate) fn histogram() -> Histogram { Histogram::new(2).expect("a valid precision") }
 
 /// The interval in which operations are measured.
 #[derive(Debug)]
@@ -74,7 +76,6 @@ pub(crate) struct Common {
     pub(crate) size: u32,
     /// Whether the command line has a timeout.
     pub(crate) has_timeout: bool,
-    pub(crate) recorder: Option<HistoryRecorder>,
 }
 
 #[derive(Clone, Debug)]
@@ -84,15 +85,14 @@ pub(crate) struct Worker {
     pub(crate) space: Space,
     pub(crate) common: Arc<Common>,
     pub(crate) clock: Arc<Clock>,
-    pub(crate) latencies: Histogram,
 }
 
 impl Worker {
     /// Counts an operation that ends now, if it ends within the measured interval.
-    pub(crate) fn count(&mut self, began: Instant) {
+    pub(crate) fn count(&self, began: Instant, latencies: &mut Histogram) {
         let ended = Instant::now();
         if ended >= self.clock.from && ended <= self.clock.end() {
-            self.latencies.add(ended - began);
+            *latencies += (ended - began).as_micros() as u64;
         }
     }
 
@@ -102,91 +102,35 @@ impl Worker {
         tuple(tag, queue, number, self.common.size)
     }
 
-    pub(crate) async fn out(&self, tuple: Tuple) -> Result<(), Error> {
-        let began = Instant::now();
-        let written = self.space.out(&tuple).await;
-        self.record(Op::Out, Argument::Tuple(tuple), began, || match &written {
-            Ok(id) => Answer::Written(id.clone()),
-            Err(_) => Answer::Unknown,
-        });
-        written.map(drop)
-    }
+/// Measures an operation again and again, until the measurement ends.
+pub(crate) async fn repeat<T, E, F: Future<Output = Result<T, E>>>(&self, operation: impl Fn() -> F) -> Result<Histogram, E> {
+let mut latencies = histogram();
+while !self.clock.is_over() {
+let began = Instant::now();
+operation().await?;
+self.count(began, &mut latencies);
+}
+Ok(latencies)
+}
 
-    pub(crate) async fn rdp(&self, template: &Template) -> Result<Option<Tuple>, Error> {
-        let began = Instant::now();
-        let found = self.space.rdp(template).await;
-        self.record_found(Op::Rdp, template, began, &found);
-        found
-    }
+/// Writes a tuple with a new number.
+pub(crate) async fn out(&self, tag: Tag, queue: usize) -> Result<(), Error> { self.space.out(self.new_tuple(tag, queue)).await.map(drop) }
 
-    pub(crate) async fn inp(&self, template: &Template) -> Result<Option<Tuple>, Error> {
-        let began = Instant::now();
-        let found = self.space.inp(template).await;
-        self.record_found(Op::Inp, template, began, &found);
-        found
-    }
+pub(crate) async fn take(&self, template: &Template) -> Result<Tuple, Error> {
+// Other workers may have to write a tuple first.
+match self.common.has_timeout { true => self.space.take(template).await, false => self.space.with_timeout(TAKE_TIMEOUT).take(template).await, }
+}
 
-    pub(crate) async fn take(&self, template: &Template) -> Result<Tuple, Error> {
-        let began = Instant::now();
-        // Other workers may have to write a tuple first.
-        let taken = match self.common.has_timeout {
-            true => self.space.take(template).await,
-            false => self.space.with_timeout(TAKE_TIMEOUT).take(template).await,
-        };
-        self.record(Op::In, Argument::Template(template.clone()), began, || {
-            taken
-                .as_ref()
-                .map_or(Answer::Unknown, |it| Answer::Found(it.clone()))
-        });
-        taken
-    }
+/// Replaces a tuple of a queue by a new one. Returns false if there is none.
+pub(crate) async fn swapp(&self, tag: Tag, queue: usize) -> Result<bool, Error> {
+let new = self.new_tuple(tag, queue);
+let swapped = self.space.swapp(any_of(tag, queue), move |_| new.clone());
+Ok(swapped.await?.is_some())
+}
 
-    /// Replaces a matching tuple by `replacement`. Returns false if there is none.
-    pub(crate) async fn swapp(
-        &self,
-        template: &Template,
-        replacement: Tuple,
-    ) -> Result<bool, Error> {
-        let began = Instant::now();
-        let puts = replacement.clone();
-        let swapped = self.space.swapp(template, move |_| puts.clone()).await;
-        self.record(
-            Op::Swapp,
-            Argument::Template(template.clone()),
-            began,
-            || match &swapped {
-                Ok(Some(taken)) => Answer::Swapped(taken.clone(), replacement),
-                Ok(None) => Answer::Nothing,
-                Err(_) => Answer::Unknown,
-            },
-        );
-        Ok(swapped?.is_some())
-    }
 
-    fn record_found(
-        &self,
-        op: Op,
-        template: &Template,
-        began: Instant,
-        found: &Result<Option<Tuple>, Error>,
-    ) {
-        let arg = Argument::Template(template.clone());
-        self.record(op, arg, began, || match found {
-            Ok(Some(tuple)) => Answer::Found(tuple.clone()),
-            Ok(None) => Answer::Nothing,
-            Err(_) => Answer::Unknown,
-        });
-    }
 
-    fn record(&self, op: Op, arg: Argument, began: Instant, answer: impl FnOnce() -> Answer) {
-        if let Some(recorder) = &self.common.recorder {
-            recorder.record(Call {
-                client: self.client,
-                op,
-                arg,
-                began,
-                answer: answer(),
-            });
-        }
-    }
+
+
+
 }

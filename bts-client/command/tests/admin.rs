@@ -30,8 +30,8 @@ fn expect((code, text): (i32, String), expected: i32, parts: &[&str]) {
     assert!(code == expected && has_all, "exit code {code}: {text}");
 }
 
-#[tokio::test]
-async fn admin_changes_need_a_majority_of_the_operators() {
+#[test]
+fn admin_changes_need_a_majority_of_the_operators() {
     let directory = tempfile::tempdir().expect("a temporary directory");
     let dir = directory.path().to_owned();
     let clients = ["ann", "ben", "eve"].map(String::from);
@@ -41,13 +41,6 @@ async fn admin_changes_need_a_majority_of_the_operators() {
         ..DeploymentPlan::temporary(4, clients.to_vec()).expect("free ports")
     };
     let identities = create_deployment(&dir, &plan, Existing::Keep).expect("an empty directory");
-    let start = |name: &str| {
-        let settings = Settings::load(&settings_path(&dir, name)).expect("settings");
-        tokio::spawn(run(settings, replica, std::future::pending()));
-    };
-    identities[..4]
-        .iter()
-        .for_each(|replica| start(&replica.name));
     let eve = hex(&identities[6].key);
     let authority = open_authority(&dir).expect("the authority");
     let subject = Subject::replica(4, &["localhost"]).expect("a name");
@@ -66,9 +59,8 @@ async fn admin_changes_need_a_majority_of_the_operators() {
         key: PublicKey(new.key),
     };
     add_settings(&dir, &code).expect("the directory is ours");
-    start(&code.name);
-    let script = spawn_blocking(move || script(&dir, &eve, &code));
-    script.await.expect("the script passes");
+    let _cluster = bts_cluster::Cluster::open_with_faulty(&dir, 5, 0).expect("settings");
+script(&dir, &eve, &code);
 }
 
 fn script(dir: &Path, eve: &str, new: &JoinCode) {

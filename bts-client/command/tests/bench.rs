@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader};
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use bts_bench::history::{HistoryLine, Op};
+use bts_client::{Client, Config};
 use serde_json::Value;
 
 fn bench(arguments: &[&str]) -> Output {
@@ -69,26 +69,18 @@ fn stderr(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
-/// Each workload has its figures, the history contains the operations, and no files are left.
+/// Each workload has its figures, and no files are left.
 #[test]
 fn bench_measures_all_requested_workloads() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let path = |name: &str| directory.path().join(name).to_string_lossy().into_owned();
-    let (dir, history, plot) = (path("data"), path("history"), path("plot"));
-    std::fs::create_dir(&dir).expect("the directory is ours");
+    let dir = directory.path().to_string_lossy().into_owned();
     let output = bench(&[
         "--dir",
         &dir,
         "--json",
-        "--history",
-        &history,
-        "--plot",
-        &plot,
         "--all",
         "--clients",
         "2x2",
-        "--busy",
-        "1",
         "--seconds",
         "0.3",
         "--live",
@@ -102,50 +94,23 @@ fn bench_measures_all_requested_workloads() {
     assert_eq!(workloads.len(), 15, "{figures}");
     let has_name = |name: &str| workloads.iter().any(|one| one["name"] == name);
     assert!(has_name("hand-off"), "reports use the names of arguments");
-    let drawn = std::fs::read_to_string(plot).expect("it was asked for");
     for one in workloads {
         let name = one["name"].as_str().expect("a name");
         assert!(one["p50_us"].as_f64() <= one["p99_us"].as_f64(), "{one}");
         // On a slow machine, the other workloads may complete no operation in this time.
         let is_quick = ["out", "rdp-hit", "rdp-miss"].contains(&name);
         assert!(one["ops"].as_u64() > Some(0) || !is_quick, "{one}");
-        assert!(drawn.contains(&format!(">{name} (")), "{name} is not drawn");
-    }
-    check_history(Path::new(&history));
-}
-
-fn check_history(file: &Path) {
-    let text = std::fs::read_to_string(file).expect("it was asked for");
-    let records = text
-        .lines()
-        .map(|line| HistoryLine::parse(line).expect("a line"));
-    let operations = records.filter_map(|record| match record {
-        HistoryLine::Begin(_) => None,
-        HistoryLine::Operation(line) => Some(line.op),
-    });
-    let operations: Vec<Op> = operations.collect();
-    for op in [Op::Out, Op::Rdp, Op::Inp, Op::In, Op::Swapp] {
-        assert!(operations.contains(&op), "no {op:?} is in it");
     }
 }
 
-#[test]
-fn bench_shows_the_log_of_a_replica_that_exits() {
-    let output = bench(&["--replica-program", "2=cargo nonsense", "--seconds", "0.1"]);
-    assert_eq!(output.status.code(), Some(6), "{}", stderr(&output));
-    let message = stderr(&output);
-    assert!(
-        message.contains("replica s2 has ended") && message.contains("nonsense"),
-        "{message}"
-    );
+
+#[tokio::test]
+async fn processes_show_the_log_of_a_replica_that_exits() -> Result<(), Box<dyn std::error::Error>> {
+let files = bts_cluster::create_files(&bts_cluster::in_memory(1, &["alice"])?)?;
+let mut replicas = bts_cluster::Processes::start(files.path(), [0], |_| { let mut command = Command::new(env!("CARGO_BIN_EXE_bts")); command.arg("nonsense"); command })?;
+let client = Client::start(Config::load(files.path().join("alice.toml"))?)?;
+let message = replicas.wait_for(&client, 1).await.unwrap_err().to_string();
+assert!(message.contains("replica-0 ended") && message.contains("nonsense"), "{message}");
+Ok(())
 }
 
-#[test]
-fn bench_refuses_an_unknown_replica_index() {
-    let output = bench(&["--replica-program", "4=bts-replica"]);
-    assert_eq!(output.status.code(), Some(2));
-    assert_eq!(
-        stderr(&output),
-        "bts: there is no replica with index 4: the indexes are 0 to 3\n"
-    );
-}

@@ -3,13 +3,13 @@
 use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread;
 use std::time::Duration;
 
 use bts_certs::deployment::settings_path;
-use bts_examples::cluster::create_files;
+use bts_cluster::{Processes, create_files};
 use tempfile::TempDir;
 
 #[test]
@@ -72,10 +72,9 @@ struct Span {
 
 /// Four replicas, and the spans that the collector has received.
 struct Rig {
-    dir: TempDir,
+    replicas: Option<Processes>, dir: TempDir,
     endpoint: String,
     sampler: &'static str,
-    replicas: Vec<Child>,
     received: Receiver<Span>,
     spans: Vec<Span>,
 }
@@ -96,25 +95,22 @@ impl Rig {
 
     fn with(collector: &TcpListener, sampler: &'static str, received: Receiver<Span>) -> Self {
         let mut rig = Self {
-            dir: create_files(4, &["alice"]).expect("a deployment"),
+            dir: create_files(&bts_cluster::in_memory(4, &["alice"]).expect("free ports")).expect("a deployment"),
             endpoint: format!("http://{}", collector.local_addr().expect("an address")),
             sampler,
-            replicas: Vec::new(),
+            replicas: None,
             received,
             spans: Vec::new(),
         };
-        for index in 0..4 {
-            let mut command = rig.command(&["replica"], &format!("replica-{index}"));
-            let replica = command.stderr(Stdio::null()).spawn();
-            rig.replicas.push(replica.expect("it starts"));
-        }
+        let replicas = Processes::start(rig.dir.path(), 0..4, |_| rig.command(&["replica"]));
+rig.replicas = Some(replicas.expect("they start"));
         rig
     }
 
-    fn command(&self, args: &[&str], name: &str) -> Command {
+    fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_bts"));
-        let settings = settings_path(self.dir.path(), name);
-        command.args(args).arg("--config").arg(settings).env_clear();
+        command.args(args).env_clear();
+command.env("BTS_CONFIG", settings_path(self.dir.path(), "alice"));
         command.env("OTEL_EXPORTER_OTLP_ENDPOINT", &self.endpoint);
         command.env("OTEL_TRACES_SAMPLER", self.sampler);
         command.env("OTEL_TRACES_SAMPLER_ARG", "0.5");
@@ -123,7 +119,7 @@ impl Rig {
     }
 
     fn client(&self, args: &[&str]) {
-        let ended = self.command(args, "alice").output().expect("it runs");
+        let ended = self.command(args).output().expect("it runs");
         assert!(ended.status.success(), "{ended:?}");
     }
 
@@ -150,13 +146,6 @@ impl Rig {
     }
 }
 
-impl Drop for Rig {
-    fn drop(&mut self) {
-        for replica in &mut self.replicas {
-            let _ = (replica.kill(), replica.wait());
-        }
-    }
-}
 
 fn has_quorum(spans: &[Span], root: &Span, name: &str) -> bool {
     let children = spans

@@ -151,7 +151,7 @@ impl Key {
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// # let (_cluster, space) = bts_cluster::playground().await?;
     /// let owner = space.key("owner");
     /// let mut versions = owner.watch::<String>().await?;
     /// owner.set("alice").await?;

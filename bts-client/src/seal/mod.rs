@@ -5,7 +5,7 @@
 //! use bts_client::template;
 //!
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let cluster = bts_examples::cluster::Cluster::start_with_faulty(4, 1, &["alice", "bob"])?;
+//! # let cluster = bts_cluster::Cluster::start_with_faulty(4, 1, &["alice", "bob"])?;
 //! # let connect = async |name| bts_client::Client::connect(bts_client::Config::load(cluster.settings(name)).unwrap()).await;
 //! # let (alice, bob) = (connect("alice").await?, connect("bob").await?);
 //! // Alice creates the sealing key, and shares it with Bob.

@@ -32,7 +32,7 @@ impl<M: Mode> Space<M> {
     /// use bts_client::template;
     ///
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// # let (_cluster, space) = bts_cluster::playground().await?;
     /// space.out_all((0..100).map(|number| ("job", number))).await?;
     /// assert_eq!(space.take_up_to(30, template!["job", ?u64]).await?.len(), 30);
     /// assert_eq!(space.count(template!["job", _]).await?, 70);
@@ -129,7 +129,7 @@ impl<M: Mode> Space<M> {
     /// use bts_client::template;
     ///
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// # let (_cluster, space) = bts_cluster::playground().await?;
     /// space.out_all((1..=300).map(|number| ("weight", number))).await?;
     /// let (mut weights, mut sum) = (space.rd_all_stream(template!["weight", ?u64]), 0);
     /// while let Some((_, weight)) = weights.next().await.transpose()? {

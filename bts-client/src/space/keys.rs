@@ -39,7 +39,7 @@ impl Space {
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// # let (_cluster, space) = bts_cluster::playground().await?;
     /// let events = space.log("events");
     /// assert_eq!(events.append("started").await?, 0);
     /// assert_eq!(events.append("finished").await?, 1);
@@ -72,7 +72,7 @@ impl Space {
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// # let (_cluster, space) = bts_cluster::playground().await?;
     /// let barrier = space.barrier("phase", 2);
     /// assert_eq!(tokio::try_join!(barrier.wait(), barrier.wait())?, (0, 0));
     /// # Ok(()) }
@@ -85,7 +85,7 @@ impl Space {
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// # let (_cluster, space) = bts_cluster::playground().await?;
     /// let election = space.election("scheduler");
     /// let leadership = election.campaign("10.0.0.7").await?;
     /// assert_eq!(election.leader().await?, Some("10.0.0.7".to_owned()));
@@ -111,7 +111,7 @@ impl Space {
     /// use bts_client::template;
     ///
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// # let (_cluster, space) = bts_cluster::playground().await?;
     /// let lease = space.hold(("worker", "10.0.0.7")).await?;
     /// assert!(space.rdp(template!["worker", _]).await?.is_some());
     /// lease.release().await?;

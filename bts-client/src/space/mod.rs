@@ -117,7 +117,7 @@ impl<M: Mode> Space<M> {
     /// use std::time::Duration;
     ///
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// # let (_cluster, space) = bts_cluster::playground().await?;
     /// let impatient = space.with_timeout(Duration::from_secs(1));
     /// match impatient.take(template!["order", ?u64]).await {
     ///     Ok((_, number)) => println!("order {number}"),

@@ -2,7 +2,7 @@
 //!
 //! ```
 //! # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! # let (_cluster, space) = bts_examples::playground().await?;
+//! # let (_cluster, space) = bts_cluster::playground().await?;
 //! let squares = space.tasks::<u64, u64>("squares");
 //!
 //! // Any number of workers, on any hosts.

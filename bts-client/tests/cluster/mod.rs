@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use bts_client::{Client, Config};
 
-pub(crate) struct Cluster(bts_examples::cluster::Cluster);
+pub(crate) struct Cluster(bts_cluster::Cluster);
 
 impl Cluster {
     pub(crate) fn start() -> Self {
-        let cluster = bts_examples::cluster::Cluster::start(4, &["alice", "bob"]);
+        let cluster = bts_cluster::Cluster::start(4, &["alice", "bob"]);
         Self(cluster.expect("free ports and disk space"))
     }
 

@@ -18,7 +18,7 @@ use bts_core::message::{
 };
 use bts_core::replica::{Event, Input, Options, Outgoing, Outputs, Principal};
 use bts_core::time::Time;
-use bts_examples::cluster::{self, create_files};
+use bts_cluster::create_files;
 use bts_link::cluster::Cluster;
 use bts_link::{Authenticated, Dialer, Link, LinkError, LinkLimits, LocalIdentity};
 use bts_replica::{RunError, Settings, Start, StateMachine};
@@ -38,7 +38,7 @@ pub(crate) struct Fixture {
 /// A running replica.
 pub(crate) struct Running {
     pub(crate) seen: Arc<RecordedInputs>,
-    replica: cluster::Running,
+    replica: bts_cluster::Running,
 }
 
 /// The inputs of a state machine, as short texts.
@@ -111,7 +111,7 @@ fn long_report() -> ReplyBody {
 impl Fixture {
     /// Creates a cluster on free ports of this host, with the clients `w1` and `w2`. The replicas store nothing.
     pub(crate) fn new(replicas: u32) -> Self {
-        let dir = create_files(replicas, &["w1", "w2"]).expect("a deployment");
+        let dir = create_files(&bts_cluster::in_memory(replicas, &["w1", "w2"]).expect("free ports")).expect("a deployment");
         let cluster = Cluster::load(&settings_path(dir.path(), "cluster")).expect("a cluster");
         Self { dir, cluster }
     }
@@ -208,7 +208,7 @@ impl Running {
         machine: impl Fn(Options) -> M + Send + 'static,
     ) -> Self {
         let make = move |start: Start<'_>| Ok(machine(start.options));
-        let replica = cluster::Running::start(settings, make);
+        let replica = bts_cluster::Running::start(settings, make);
         Self { seen, replica }
     }
 

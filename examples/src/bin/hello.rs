@@ -3,7 +3,7 @@
 use std::process::ExitCode;
 
 use bts_client::template;
-use bts_examples::cluster::{CLIENT, Cluster};
+use bts_cluster::{CLIENT, Cluster};
 use bts_examples::{Result, Target};
 use clap::Parser;
 

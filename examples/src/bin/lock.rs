@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bts_examples::cluster::{CLIENT, Cluster};
+use bts_cluster::{CLIENT, Cluster};
 use bts_examples::{Result, Target};
 use clap::Parser;
 

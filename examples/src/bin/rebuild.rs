@@ -11,7 +11,7 @@ use std::time::Duration;
 use bts_client::tasks::{Check, Push, Receipt, Stance, Tasks};
 use bts_client::{Client, Config, PublicKey};
 use bts_examples::Result;
-use bts_examples::cluster::Cluster;
+use bts_cluster::Cluster;
 use bts_examples::workers::{Worker, settings_of_worker};
 
 const SUBMITTER: &str = "alice";

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use bts_client::tasks::Tasks;
 use bts_client::{Client, Config};
-use bts_examples::cluster::{CLIENT, Cluster};
+use bts_cluster::{CLIENT, Cluster};
 use bts_examples::picture::{Picture, Tile};
 use bts_examples::workers::{Worker, settings_of_worker};
 use bts_examples::{Result, Target};

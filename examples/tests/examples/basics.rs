@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::BufReader;
 use std::process::Command;
 
-use bts_examples::cluster::Cluster;
+use bts_cluster::Cluster;
 use bts_examples::picture::{HEIGHT, Tile, WIDTH};
 
 use crate::support::{Process, RealCluster, run, succeed, text};

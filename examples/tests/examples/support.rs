@@ -4,12 +4,12 @@ use std::path::PathBuf;
 use std::process::{Child, Command, Output};
 
 use bts_certs::deployment::settings_path;
-use bts_examples::cluster::{CLIENT, create_durable_files};
+use bts_cluster::{CLIENT, Processes, append_settings, create_files, durable};
 use tempfile::TempDir;
 
 /// A cluster in which each replica is a process with a disk. The processes are killed when this is dropped.
 pub(crate) struct RealCluster {
-    replicas: Vec<Process>,
+    replicas: Processes,
     directory: TempDir,
 }
 
@@ -19,20 +19,16 @@ pub(crate) struct Process(pub(crate) Child);
 impl RealCluster {
     /// Starts replicas, the last `liars` of which lie.
     pub(crate) fn start(replicas: u32, liars: u32) -> Self {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        create_durable_files(directory.path(), replicas).expect("the files of a cluster");
-        let start = |index| {
-            let settings = settings_path(directory.path(), &format!("replica-{index}"));
-            // Without a limit, each replica keeps up to 1 GiB of the disk as headroom.
-            let text = std::fs::read_to_string(&settings).expect("the settings");
-            let text = text + "[limits]\nstore_bytes = 268435456\n";
-            std::fs::write(&settings, text).expect("a writable file");
-            let mut command = Command::new(env!("CARGO_BIN_EXE_replica"));
-            command.arg("--config").arg(settings);
-            command.args((index + liars >= replicas).then_some("--lie"));
-            Process::start(&mut command)
-        };
-        let replicas = (0..replicas).map(start).collect();
+        let plan = durable(replicas, &[CLIENT], &[]).expect("free ports");
+let directory = create_files(&plan).expect("the files of a cluster");
+// Without a limit, each replica keeps up to 1 GiB of the disk as headroom.
+append_settings(directory.path(), replicas, "[limits]\nstore_bytes = 268435456").expect("writable files");
+let replicas = Processes::start(directory.path(), 0..replicas, |index| {
+let mut command = Command::new(env!("CARGO_BIN_EXE_replica"));
+command.args((index + liars >= replicas).then_some("--lie"));
+command
+});
+let replicas = replicas.expect("the program starts");
         Self {
             replicas,
             directory,
@@ -45,8 +41,8 @@ impl RealCluster {
     }
 
     /// Kills a replica, as `kill -9` does.
-    pub(crate) fn kill(&mut self, replica: usize) {
-        self.replicas[replica].kill();
+    pub(crate) fn kill(&mut self, replica: u32) {
+        self.replicas.remove(replica);
     }
 }
 

@@ -12,7 +12,7 @@ use tokio::time::timeout;
 use super::Attack;
 use super::attacker::{Attacker, READY};
 use crate::process::usage::cpu_time;
-use crate::process::{ProcessRole, end_with_stdin};
+use crate::process::block_on;
 
 /// Time limit for the preparation. After it, the measurement begins even if the attack is not ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -22,9 +22,6 @@ const SLICE: Duration = Duration::from_millis(1);
 /// The role of a process that this program starts.
 #[derive(Debug, Subcommand)]
 pub enum Role {
-    /// A replica.
-    #[command(flatten)]
-    Replica(ProcessRole),
     /// The attacker.
     #[command(hide = true)]
     Attacker {
@@ -42,25 +39,12 @@ pub enum Role {
 }
 
 impl Role {
-    /// Runs in the role if there is one. Otherwise runs `work`, which gets the path of this program.
-    pub fn run_or(role: Option<&Self>, work: impl AsyncFnOnce(&Path) -> ExitCode) -> ExitCode {
-        match role {
-            None => ProcessRole::run_or(None, work),
-            Some(Self::Replica(role)) => ProcessRole::run_or(Some(role), work),
-            Some(Self::Attacker { attack, directory }) => {
-                thread::spawn(end_with_stdin);
-                let attacker = Attacker::load(directory);
-                ProcessRole::run_or(None, async |_| {
-                    attack.run(&attacker).await;
-                    ExitCode::SUCCESS
-                })
-            }
-            Some(Self::Busy { share }) => {
-                thread::spawn(end_with_stdin);
-                compute(*share)
-            }
-        }
-    }
+/// Runs in this role until standard input is closed.
+pub fn run(&self) -> ExitCode {
+bts_replica::command::end_with_stdin();
+match self { Self::Attacker { attack, directory } => block_on(attack.run(&Attacker::load(directory))), Self::Busy { share } => compute(*share), }
+ExitCode::SUCCESS
+}
 }
 
 /// Uses this share of one core.

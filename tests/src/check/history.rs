@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use serde::{Deserialize, Serialize};
 use bts_core::ids::{SpaceName, VersionId};
 
 use bts_core::message::FoundVersion;
@@ -10,7 +11,7 @@ use bts_core::template::Template;
 use bts_core::tuple::{Field, Tuple};
 
 /// One version of an entry, as histories record it.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TupleVersion {
     pub id: VersionId,
     pub tuple: Tuple,
@@ -31,7 +32,7 @@ impl From<&FoundVersion> for TupleVersion {
 /// A position in the total order of all observable events.
 pub type Moment = u64;
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Operation {
     pub who: String,
     /// The session of the client. It distinguishes clients with the same name.
@@ -50,7 +51,7 @@ pub struct Operation {
 }
 
 /// A request. A blocking operation takes effect once, when it succeeds.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Call {
     Out(Tuple),
     /// `rd`, `rdp`.
@@ -75,7 +76,7 @@ impl Call {
 }
 
 /// The outcome of an operation.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Answer {
     /// The entry of an `out` is written.
     Written(VersionId),
@@ -95,7 +96,7 @@ pub enum Answer {
     Nothing,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Effect {
     /// An entry appears.
     Write(TupleVersion),

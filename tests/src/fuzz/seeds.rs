@@ -1,5 +1,5 @@
 //! The initial corpus for fuzzing: every kind of message that simulated clusters send, the signed parts of messages, and the
-//! files of a real deployment. `cargo run -p bts-tests --bin fuzz-seeds` writes it.
+//! files of a real deployment. `cargo run -p bts-tests -- fuzz-seeds` writes it.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};

@@ -53,7 +53,7 @@ impl Mutated {
     pub fn build() -> Result<Self, Failure> {
         let target = copy_workspace()?;
         let what = "build --release --message-format=json-render-diagnostics \
-                    --package=bts-tests --bin=mutants --package=bts-core --test=replica";
+                    --package=bts-tests --bin=bts-tests --package=bts-core --test=replica";
         let messages = cargo(&target, what)?;
         let executable = |name: &str| {
             let messages = messages.lines().flat_map(serde_json::from_str::<Value>);
@@ -62,7 +62,7 @@ impl Mutated {
             found.ok_or(format!("cargo has not built `{name}`"))
         };
         Ok(Self {
-            program: executable("mutants")?,
+            program: executable("bts-tests")?,
             core_tests: executable("replica")?,
             mutants: all(),
         })
@@ -129,7 +129,7 @@ impl Mutated {
     ) -> Findings {
         let began = Instant::now();
         let [mut command, mut core_tests] = [&self.program, &self.core_tests].map(Command::new);
-        command.arg("--run-checks").args(arguments);
+        command.args(["mutants", "--run-checks"]).args(arguments);
         if let Some(mutant) = mutant
             && let Some(number) = self.number(mutant)
         {

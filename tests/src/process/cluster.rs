@@ -6,6 +6,7 @@ use std::process::Command;
 use std::sync::Arc;
 use std::thread;
 
+use bts_cluster::{Process, Processes};
 use bts_client::Client;
 use bts_core::configuration::ReplicaInfo;
 use bts_core::ids::ReplicaId;
@@ -13,7 +14,6 @@ use bts_core::ids::ReplicaId;
 use super::TIMEOUT;
 use super::deployment::Deployment;
 use super::lab::Lab;
-use super::node::{Node, Role};
 use super::scripted::ScriptedClient;
 use super::until;
 use crate::faulty::Behavior;
@@ -21,7 +21,7 @@ use crate::faulty::Behavior;
 /// A running cluster. Its processes end when it is dropped. If the test has failed, it prints the ends of their logs.
 #[derive(Debug)]
 pub struct Cluster {
-    nodes: BTreeMap<ReplicaId, Node>,
+    nodes: Processes,
     deployment: Deployment,
     program: PathBuf,
     /// The network namespaces of the replicas, if they do not use the network of this machine.
@@ -30,7 +30,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts all replicas of the deployment with `program`, which must be able to run as a replica, like `bts-node`. Those in
+    /// Starts all replicas of the deployment with `program`, which must be able to run as a replica, like `bts-tests`. Those in
     /// `faulty` misbehave. Waits until the others accept clients.
     pub async fn start(
         program: impl AsRef<Path>,
@@ -57,7 +57,7 @@ impl Cluster {
     ) -> Self {
         let mut cluster = Self {
             lab,
-            nodes: BTreeMap::new(),
+            nodes: Processes::new(deployment.path()),
             deployment,
             program: program.as_ref().to_owned(),
             faulty: faulty
@@ -91,9 +91,9 @@ impl Cluster {
         all
     }
 
-    pub fn node(&mut self, replica: u16) -> &mut Node {
+    pub fn node(&mut self, replica: u16) -> &mut Process {
         self.nodes
-            .get_mut(&ReplicaId(replica))
+            .get(replica.into())
             .expect("a replica of this cluster")
     }
 
@@ -106,18 +106,26 @@ impl Cluster {
 
     /// Starts a replica. Kills it first if it is running.
     pub fn restart(&mut self, replica: u16) {
-        let id = ReplicaId(replica);
-        self.nodes.remove(&id);
-        let role = self
-            .faulty
-            .get(&id)
-            .map_or(Role::Replica, |how| Role::Faulty(*how));
-        let settings = self.deployment.settings_of(id);
-        let command = match &self.lab {
+        let mut command = match &self.lab {
             Some(lab) => lab.command(usize::from(replica), &self.program),
             None => Command::new(&self.program),
         };
-        self.nodes.insert(id, Node::start(command, role, &settings));
+        match self.faulty.get(&ReplicaId(replica)) { Some(behavior) => command.args(["faulty", "--behavior", &behavior.name()]), None => command.arg("replica"), };
+self.nodes.restart(replica.into(), command).expect("the program was built");
+}
+
+/// Asks a replica to end, and waits until it has. Panics unless it reports success.
+pub async fn stop(&mut self, replica: u16) {
+assert!(self.node(replica).stop(TIMEOUT).await, "unclean exit");
+}
+
+/// Fails if a replica has ended.
+pub(crate) fn check_alive(&mut self) -> Result<(), super::Failure> { Ok(self.nodes.check()?) }
+
+/// Keeps the files when the cluster is dropped, and returns their directory.
+pub(crate) fn keep_files(&mut self) -> &Path { self.deployment.keep_files(); self.deployment.path() }
+
+pub(crate) fn program(&self) -> &Path { &self.program
     }
 
     /// Starts a further replica, which is on standby until operators add it.
@@ -130,7 +138,7 @@ impl Cluster {
     /// Kills these replicas at nearly the same moment. Unlike in a power failure, writes that were not synced survive.
     pub fn kill(&mut self, replicas: &[u16]) {
         for replica in replicas {
-            self.node(*replica).kill_without_waiting();
+            self.node(*replica).start_kill();
         }
         for replica in replicas {
             self.node(*replica).kill();
@@ -162,15 +170,3 @@ impl Cluster {
     }
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        if thread::panicking() {
-            for (replica, node) in &self.nodes {
-                eprintln!(
-                    "---- the end of the log of {replica} ----\n{}",
-                    node.end_of_log()
-                );
-            }
-        }
-    }
-}

@@ -46,8 +46,7 @@ impl Deployment {
     }
 
     fn create(plan: &DeploymentPlan) -> Self {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        create_deployment(directory.path(), plan, Existing::Keep).expect("an empty directory");
+        let directory = bts_cluster::create_files(plan).expect("disk space");
         let file = settings_path(directory.path(), "cluster");
         let cluster = Cluster::load(&file).expect("the cluster file was just written");
         Self { directory, cluster }
@@ -65,12 +64,8 @@ impl Deployment {
         self
     }
 
-    /// Keeps the files when the deployment is dropped.
-    #[must_use]
-    pub fn keep_files(mut self) -> Self {
-        self.directory.disable_cleanup(true);
-        self
-    }
+/// Keeps the files when the deployment is dropped.
+pub(super) fn keep_files(&mut self) { self.directory.disable_cleanup(true); }
 
     /// Returns where a replica has its store.
     pub fn data_of(&self, replica: ReplicaId) -> PathBuf {
@@ -101,15 +96,11 @@ impl Deployment {
         self.with_settings("limits", lines)
     }
 
-    fn with_settings(self, section: &str, lines: &str) -> Self {
-        for replica in self.cluster.configuration().replicas() {
-            let file = self.settings_of(replica);
-            let mut text = fs::read_to_string(&file).expect("every replica has settings");
-            text.push_str(&format!("\n[{section}]\n{lines}\n"));
-            fs::write(&file, text).expect("a writable directory");
-        }
-        self
-    }
+fn with_settings(self, section: &str, lines: &str) -> Self {
+let replicas = self.cluster.replicas().count() as u32;
+bts_cluster::append_settings(self.path(), replicas, &format!("[{section}]\n{lines}")).expect("a writable directory");
+self
+}
 
     pub fn address_of(&self, replica: ReplicaId) -> SocketAddr {
         let address = &self.info(replica).address;

@@ -52,8 +52,7 @@ pub(crate) struct Answer {
 
 /// Runs a worker of the farm.
 pub(super) fn run(settings: &Path) -> ExitCode {
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    match runtime.block_on(work(settings)) {
+    match super::block_on(work(settings)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("worker: {error}");

@@ -62,11 +62,7 @@ impl Lab {
         let (done, result) = mpsc::channel();
         let thread = thread::spawn(move || {
             enter(&namespace).expect("the namespace was just made");
-            let runtime = tokio::runtime::Builder::new_current_thread()
-                .enable_all()
-                .build()
-                .expect("a runtime");
-            let result = runtime.block_on(work());
+            let result = super::block_on(work());
             // Nobody waits any more if the test has failed.
             let _ = done.send(result);
         });

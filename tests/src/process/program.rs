@@ -1,4 +1,4 @@
-//! The main function of programs that can run as a replica: `bts-node`, and those that start themselves as replicas.
+//! The roles in which the program `bts-tests` starts itself.
 
 use std::fmt::Display;
 use std::io::Read;
@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use bts_replica::Settings;
 use clap::Subcommand;
 use clap::builder::RangedU64ValueParser;
-use tracing_subscriber::filter::LevelFilter;
+use bts_replica::command::{end_with_stdin, log_to_stderr};
 
 use super::Failure;
 use super::farm_worker;
@@ -50,33 +50,18 @@ impl ProcessRole {
             Self::Replica { config } => be_replica(config, None),
             Self::Faulty { config, behavior } => be_replica(config, Some(*behavior)),
             Self::Worker { config } => {
-                std::thread::spawn(end_with_stdin);
+                end_with_stdin();
                 farm_worker::run(config)
             }
         }
     }
 
-    /// Runs in the role if there is one. Otherwise runs `work`, which gets the path of this program to start child processes.
-    pub fn run_or(role: Option<&Self>, work: impl AsyncFnOnce(&Path) -> ExitCode) -> ExitCode {
-        if let Some(role) = role {
-            return role.run();
-        }
-        let program = std::env::current_exe().expect("a program that runs has a file");
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build()
-            .expect("a runtime");
-        runtime.block_on(work(&program))
-    }
 }
 
-/// Prints the result or the error of a program, and returns its exit code.
-pub fn print_result(result: Result<impl Display, Failure>) -> ExitCode {
-    match &result {
-        Ok(result) => println!("{result}"),
-        Err(why) => println!("{why}"),
-    }
-    exit_code(result.is_ok())
+/// Runs a future in a new runtime with one thread.
+pub fn block_on<T>(work: impl Future<Output = T>) -> T {
+let mut runtime = tokio::runtime::Builder::new_current_thread();
+runtime.enable_all().build().expect("a runtime").block_on(work)
 }
 
 pub fn exit_code(is_success: bool) -> ExitCode {
@@ -91,11 +76,11 @@ pub(crate) fn positive<T: TryFrom<u64>>() -> RangedU64ValueParser<T> {
 /// Runs a correct or faulty replica until it is told to stop, or until its standard input is closed.
 fn be_replica(config: &Path, behavior: Option<Behavior>) -> ExitCode {
     log_to_stderr();
-    std::thread::spawn(end_with_stdin);
+    end_with_stdin();
     let settings = match Settings::load(config) {
         Ok(settings) => settings,
         Err(error) => {
-            eprintln!("bts-node: {error}");
+            eprintln!("bts-tests: {error}");
             return ExitCode::from(2);
         }
     };
@@ -106,23 +91,10 @@ fn be_replica(config: &Path, behavior: Option<Behavior>) -> ExitCode {
     match ended {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("bts-node: {error}");
+            eprintln!("bts-tests: {error}");
             ExitCode::FAILURE
         }
     }
 }
 
-fn log_to_stderr() {
-    tracing_subscriber::fmt()
-        .with_max_level(LevelFilter::INFO)
-        .with_ansi(false)
-        .with_writer(std::io::stderr)
-        .init();
-}
 
-/// Ends this process when its standard input is closed. The process that started it holds the other end, and writes nothing.
-pub fn end_with_stdin() {
-    let mut nothing = [0; 64];
-    while matches!(std::io::stdin().read(&mut nothing), Ok(1..)) {}
-    std::process::exit(3);
-}

@@ -1,13 +1,50 @@
-//! An unreliable network: proxies in front of the replicas.
+//! A slow or unreliable network: a UDP proxy in front of a replica, which drops and delays datagrams.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
 
-pub use bts_bench::NetworkConditions;
-use bts_bench::Proxy;
+use rand::random_range;
+use tokio::net::UdpSocket;
+use tokio::task::JoinSet;
 use bts_link::cluster::Cluster;
 
 use super::Deployment;
+
+/// Larger than any QUIC datagram.
+const DATAGRAM_BYTES_MAX: usize = 65_536;
+
+/// The faults of the network. They may change at any time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NetworkConditions {
+    /// Percentage of datagrams that are lost.
+    pub loss_percent: u32,
+    /// Constant delay of each datagram.
+    pub latency_ms: u64,
+    /// Maximum further delay of each datagram. These delays also change the order.
+    pub delay_ms_max: u64,
+    /// Whether all datagrams to the replica are lost.
+    pub cut_towards: bool,
+    /// Whether all datagrams from the replica are lost.
+    pub cut_back: bool,
+    /// When this number changes, all senders get new ports and lose their old ones, as behind a NAT.
+    pub mapping: u32,
+}
+
+impl NetworkConditions {
+    /// All datagrams are lost.
+    pub const CUT: Self = Self {
+        loss_percent: 0,
+        latency_ms: 0,
+        delay_ms_max: 0,
+        cut_towards: true,
+        cut_back: true,
+        mapping: 0,
+    };
+}
 
 /// One proxy in front of each replica. The proxies stop when the handle is dropped.
 #[derive(Debug)]
@@ -38,4 +75,108 @@ impl Proxies {
             proxy.set(conditions);
         }
     }
+}
+
+/// A proxy in front of a replica. It stops when it is dropped.
+#[derive(Debug)]
+struct Proxy {
+    /// The address to use instead of the replica's.
+    address: SocketAddr,
+    conditions: Shared,
+    _task: JoinSet<()>,
+}
+
+type Shared = Arc<Mutex<NetworkConditions>>;
+
+impl Proxy {
+    /// Starts a proxy without faults, in the current runtime.
+    fn start(replica: SocketAddr) -> io::Result<Self> {
+        let socket = std::net::UdpSocket::bind("127.0.0.1:0")?;
+        socket.set_nonblocking(true)?;
+        let (address, socket) = (socket.local_addr()?, UdpSocket::from_std(socket)?);
+        let (conditions, mut task) = (Shared::default(), JoinSet::new());
+        task.spawn(serve(Arc::new(socket), replica, conditions.clone()));
+        Ok(Self {
+            address,
+            conditions,
+            _task: task,
+        })
+    }
+
+    /// Changes the faults on the way to and from the replica.
+    fn set(&self, conditions: NetworkConditions) {
+        *self
+            .conditions
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner) = conditions;
+    }
+}
+
+/// Forwards datagrams. Each sender gets its own socket towards the replica.
+async fn serve(socket: Arc<UdpSocket>, replica: SocketAddr, conditions: Shared) {
+    let mut tasks = JoinSet::new();
+    let mut towards = HashMap::<(SocketAddr, u32), Arc<UdpSocket>>::new();
+    let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
+    loop {
+        // Errors are about earlier datagrams that could not be delivered.
+        let Ok((length, from)) = socket.recv_from(&mut buffer).await else {
+            continue;
+        };
+        let now = *conditions.lock().unwrap_or_else(PoisonError::into_inner);
+        let from = (from, now.mapping);
+        let own = match towards.get(&from) {
+            Some(own) => own.clone(),
+            None => {
+                let Ok(own) = UdpSocket::bind(("127.0.0.1", 0)).await.map(Arc::new) else {
+                    continue;
+                };
+                tasks.spawn(answer(
+                    own.clone(),
+                    socket.clone(),
+                    from,
+                    conditions.clone(),
+                ));
+                towards.insert(from, own.clone());
+                own
+            }
+        };
+        if !now.cut_towards {
+            pass(now, &own, replica, buffer[..length].to_vec());
+        }
+    }
+}
+
+async fn answer(
+    own: Arc<UdpSocket>,
+    socket: Arc<UdpSocket>,
+    (to, mapping): (SocketAddr, u32),
+    conditions: Shared,
+) {
+    let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
+    loop {
+        let Ok((length, _)) = own.recv_from(&mut buffer).await else {
+            continue;
+        };
+        let now = *conditions.lock().unwrap_or_else(PoisonError::into_inner);
+        if !now.cut_back && now.mapping == mapping {
+            pass(now, &socket, to, buffer[..length].to_vec());
+        }
+    }
+}
+
+fn pass(conditions: NetworkConditions, socket: &Arc<UdpSocket>, to: SocketAddr, datagram: Vec<u8>) {
+    if random_range(0..100) < conditions.loss_percent {
+        return;
+    }
+    let (socket, delay) = (
+        socket.clone(),
+        conditions.latency_ms + random_range(0..=conditions.delay_ms_max),
+    );
+    tokio::spawn(async move {
+        if delay > 0 {
+            tokio::time::sleep(Duration::from_millis(delay)).await;
+        }
+        // A datagram that cannot be sent is lost.
+        let _ = socket.send_to(&datagram, to).await;
+    });
 }

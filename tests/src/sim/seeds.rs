@@ -121,7 +121,7 @@ pub fn explain(seed: u64, print: bool) -> String {
         lines.extend(trace.last());
     }
     lines.push(format!(
-        "replay: cargo run --release -p bts-tests --bin sim -- --seeds 1 --from {seed} --trace"
+        "replay: cargo run --release -p bts-tests -- sim --seeds 1 --from {seed} --trace"
     ));
     lines.join("\n")
 }

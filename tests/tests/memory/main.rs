@@ -1,12 +1,14 @@
 //! Checks how much memory a replica allocates for each entry, and under attack (`charges.rs`). This is the same on every machine.
-//! The command `live` measures the memory of a whole process.
+//! The scenario `live` measures the memory of a whole process.
 
 mod charges;
 mod hostile;
 mod metered;
 
-use bts_core::crypto::sign::Signer;
-use bts_core::ids::{Lsn, Session, SpaceName};
+use bts_core::codec;
+use bts_core::content::EntryPayload;
+use bts_core::crypto::sign::{Kind, Signer};
+use bts_core::ids::{Lsn, Seq, VersionId, Session, SpaceName};
 use bts_core::message::ClientBody;
 use bts_core::replica::{Input, Outputs, Record, Replica};
 use bts_core::template::{Pattern, Template};
@@ -14,7 +16,7 @@ use bts_core::time::Time;
 use bts_core::tombstones::CreatorSession;
 use bts_core::tuple::FieldType;
 use bts_tests::kit::messages::client_request;
-use bts_tests::live::{SPACE, Share, TUPLE_BYTES};
+use bts_tests::scenarios::live::{SPACE, TUPLE_BYTES, tuple};
 use bts_tests::sim::setup::{Setup, client_id};
 
 const ENTRIES: u64 = 20_000;
@@ -53,10 +55,12 @@ fn recovered<R: Iterator<Item = Record>>(log: impl FnOnce(Signer) -> R) -> (Repl
 /// Starts a replica with this many entries from each of these sessions. Returns it with the memory per entry, besides the tuple.
 fn with_entries(sessions: u64, entries: u64) -> (Replica, i64) {
     let (replica, kept) = recovered(|signer| {
-        let share = move |session| Share::new(signer.clone(), Session(session), entries);
-        (0..sessions)
-            .flat_map(share)
-            .map(|entry| Record::Entry(entry, None))
+        (0..sessions * entries).map(move |number| {
+let (session, seq) = (Session(number / entries), Seq(1 + number % entries));
+let space = SpaceName::new(SPACE).expect("a valid name");
+let payload = EntryPayload { id: VersionId::written(space, signer.public(), session, seq), tuple: tuple(seq.0), attributes: None };
+Record::Entry(signer.sign(Kind::Entry, codec::encode(&payload)), None)
+})
     });
     assert_eq!(replica.present_contents().count() as u64, ENTRIES);
     (replica, kept - TUPLE_BYTES as i64)

@@ -15,7 +15,7 @@ async fn crash_of_one_replica_is_survived() {
     workers.operations(25).await;
     cluster.node(2).kill();
     workers.finish().await;
-    assert!(cluster.node(0).stop(), "unclean exit");
+    cluster.stop(0).await;
 }
 
 #[tokio::test]

@@ -25,7 +25,7 @@ async fn working(rounds: usize) -> (Cluster, Workers) {
 
 /// Stops a replica cleanly, and starts it again.
 async fn stop_and_start(cluster: &mut Cluster, replica: u16) {
-    assert!(cluster.node(replica).stop(), "unclean exit");
+    cluster.stop(replica).await;
     cluster.restart(replica);
     cluster.wait_ready(replica).await;
 }
@@ -34,7 +34,7 @@ async fn stop_and_start(cluster: &mut Cluster, replica: u16) {
 async fn copy_store(cluster: &mut Cluster) -> (PathBuf, PathBuf) {
     let data = cluster.deployment().data_of(ReplicaId(3));
     let copy = data.with_extension("copy");
-    assert!(cluster.node(3).stop(), "unclean exit");
+    cluster.stop(3).await;
     copy_dir(&data, &copy);
     cluster.restart(3);
     cluster.wait_ready(3).await;

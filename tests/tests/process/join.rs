@@ -10,14 +10,13 @@ use bts_certs::deployment::{DeploymentPlan, settings_path};
 use bts_certs::join::{check, combine, join};
 use bts_client::admin::{ApprovalOutcome, Operator};
 use bts_client::{Client, Config, ConnectError, template};
-use bts_tests::process::{Node, Role};
+use bts_cluster::Process;
 
 use crate::NODE;
 
 const REPLICAS: [&str; 4] = ["paris", "lima", "oslo", "kyoto"];
 
-fn start(dir: &Path, name: &str) -> Node {
-    Node::start(Command::new(NODE), Role::Replica, &settings_path(dir, name))
+fn start(dir: &Path, name: &str) -> Process { let mut command = Command::new(NODE); command.arg("replica"); Process::start(command, &settings_path(dir, name)).expect("the program was built")
 }
 
 fn config(dir: &Path, name: &str) -> Config {

@@ -1,18 +1,16 @@
 //! Clusters of real processes, which communicate over QUIC on loopback or in network namespaces. Correct clients work during
 //! faults, and their history is checked.
 
-mod away;
 mod changes;
 mod clients;
 mod crash;
 mod durable;
-mod farm;
 mod faulty;
 mod full_disks;
 mod generations;
 mod join;
 mod keys;
-mod killed;
+mod scenarios;
 mod large;
 mod logged;
 mod malicious_clients;
@@ -20,4 +18,4 @@ mod namespaces;
 mod network;
 mod sealed;
 
-const NODE: &str = env!("CARGO_BIN_EXE_bts-node");
+const NODE: &str = env!("CARGO_BIN_EXE_bts-tests");

@@ -180,7 +180,7 @@ where
         let mut last = Workers::writing(Arc::clone(&testbed.recorder), CLIENTS);
         last.join(testbed.cluster.deployment().config(0)).await;
         last.finish().await;
-        assert!(testbed.cluster.node(1).stop(), "unclean exit");
+        testbed.cluster.stop(1).await;
     };
     lab.within(REPLICAS + CLIENTS, test).join();
 }

@@ -8,7 +8,6 @@ mod documents;
 mod imports;
 mod mutants;
 mod rules;
-mod size;
 mod tree;
 mod words;
 

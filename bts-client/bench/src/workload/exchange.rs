@@ -8,7 +8,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use super::Assignment;
 use crate::error::BenchError;
 use crate::tuples::{Tag, any_of};
-use crate::worker::Worker;
+use crate::worker::{Histogram, Worker, histogram};
 
 /// Number of queues in the workload `queues`.
 pub(super) const QUEUES: usize = 32;
@@ -30,10 +30,9 @@ pub(super) enum Role {
     },
 }
 
-/// Assigns the roles. `producers` workers write tuples, by default half of them. The others take tuples from `queues` queues.
-pub(super) fn roles(workers: usize, producers: Option<usize>, queues: usize) -> Vec<Role> {
-    let most = workers.saturating_sub(1).max(1);
-    let producers = producers.unwrap_or(workers / 2).clamp(1, most);
+/// Assigns the roles. Half of the workers write tuples. The others take tuples from `queues` queues.
+pub(super) fn roles(workers: usize,  queues: usize) -> Vec<Role> {
+    let producers = (workers / 2).max(1);
     let takers = workers.saturating_sub(producers);
     let (senders, receivers): (Vec<_>, Vec<_>) =
         (0..producers).map(|_| unbounded_channel()).unzip();
@@ -59,9 +58,9 @@ pub(super) fn roles(workers: usize, producers: Option<usize>, queues: usize) -> 
 }
 
 pub(super) async fn exchange(
-    worker: Worker,
+    worker: &Worker,
     assignment: Assignment,
-) -> Result<Option<Worker>, BenchError> {
+) -> Result<Option<Histogram>, BenchError> {
     match assignment.role {
         Role::None => Ok(None),
         Role::Producer { credits, takers } => produce(worker, credits, takers).await.map(|()| None),
@@ -71,7 +70,7 @@ pub(super) async fn exchange(
 
 /// Writes a tuple for each credit. At the end, writes one more for each taker, because the taker may be waiting.
 async fn produce(
-    worker: Worker,
+    worker: &Worker,
     mut credits: UnboundedReceiver<usize>,
     takers: Vec<usize>,
 ) -> Result<(), BenchError> {
@@ -79,29 +78,27 @@ async fn produce(
         tokio::select! {
             biased;
             _ = worker.clock.over() => break,
-            Some(queue) = credits.recv() => worker.out(worker.new_tuple(Tag::Work, queue)).await?,
+            Some(queue) = credits.recv() => worker.out(Tag::Work, queue).await?,
         }
     }
     for queue in takers {
-        worker.out(worker.new_tuple(Tag::Work, queue)).await?;
+        worker.out(Tag::Work, queue).await?;
     }
     Ok(())
 }
 
 async fn take(
-    mut worker: Worker,
+    worker: &Worker,
     queue: usize,
     credits: UnboundedSender<usize>,
-) -> Result<Worker, BenchError> {
+) -> Result<Histogram, BenchError> {
     let template = any_of(Tag::Work, queue);
-    while !worker.clock.is_over() {
-        let began = Instant::now();
+    let take = || async {
         worker.take(&template).await?;
-        worker.count(began);
         // The producer may have ended already.
         let _ = credits.send(queue);
-    }
-    Ok(worker)
+    Ok(()) };
+worker.repeat(take).await
 }
 
 #[cfg(test)]
@@ -109,9 +106,9 @@ mod tests {
     use super::*;
 
     /// Returns the number of producers, and the queue of each taker.
-    fn assigned(workers: usize, producers: Option<usize>, queues: usize) -> (usize, Vec<usize>) {
+    fn assigned(workers: usize,  queues: usize) -> (usize, Vec<usize>) {
         let (mut last, mut taken, mut credit) = (Vec::new(), Vec::new(), Vec::new());
-        for role in roles(workers, producers, queues) {
+        for role in roles(workers, queues) {
             match role {
                 Role::None => panic!("every worker has a role"),
                 Role::Producer { credits, takers } => {
@@ -145,10 +142,10 @@ mod tests {
 
     #[test]
     fn exchange_every_taker_is_served() {
-        assert_eq!(assigned(2, None, QUEUES), (1, vec![0]));
-        assert_eq!(assigned(8, Some(3), 1), (3, vec![0; 5]));
-        assert_eq!(assigned(5, Some(99), 2), (4, vec![0]));
-        let (producers, takers) = assigned(256, None, QUEUES);
+        assert_eq!(assigned(2, QUEUES), (1, vec![0]));
+        assert_eq!(assigned(9, 1), (4, vec![0; 5]));
+        assert_eq!(assigned(5, 2), (2, vec![0, 1, 0]));
+        let (producers, takers) = assigned(256, QUEUES);
         assert_eq!((producers, takers.len(), takers[127]), (128, 128, 31));
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bts_client::tasks::{self, Outcome, Tasks};
 
 use crate::error::BenchError;
-use crate::worker::Worker;
+use crate::worker::{Histogram, Worker, histogram};
 
 /// The name of the queue.
 pub(crate) const QUEUE: &str = "bench";
@@ -22,16 +22,14 @@ pub(super) fn claimers(workers: &[Worker]) -> BTreeMap<usize, Claimer> {
 }
 
 /// Pushes a task and then executes any task, in a loop. The queue holds at most one task per worker, so the workers compete.
-pub(super) async fn tasks(mut worker: Worker, claimer: Claimer) -> Result<Worker, BenchError> {
+pub(super) async fn tasks(worker: &Worker, claimer: Claimer) -> Result<Histogram, BenchError> {
     let queue = queue(&worker);
-    while !worker.clock.is_over() {
-        let began = Instant::now();
+    let task = || async {
         queue.push(1).await?;
         let claim = claimer.claim().await?;
         claim.finish(vec![Outcome::Done(1)]).await?;
-        worker.count(began);
-    }
-    Ok(worker)
+        Ok(()) };
+worker.repeat(task).await
 }
 
 fn queue(worker: &Worker) -> Tasks<u64, u64> {

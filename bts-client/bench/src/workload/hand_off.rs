@@ -7,12 +7,12 @@ use tokio::sync::mpsc;
 use super::Assignment;
 use crate::error::BenchError;
 use crate::tuples::{Tag, any_of};
-use crate::worker::Worker;
+use crate::worker::{Histogram, Worker, histogram};
 
 /// Measures the time from the start of the `out` until both operations have ended. The taker decides which tuple is the last, and
 /// tells the writer, so that neither waits forever.
-pub(super) async fn hand_off(taker: Worker, assignment: Assignment) -> Result<Worker, BenchError> {
-    let mut writer = assignment.partner;
+pub(super) async fn hand_off(taker: &Worker, assignment: Assignment) -> Result<Histogram, BenchError> {
+    let (writer, mut latencies) = (assignment.partner, histogram());
     let template = any_of(Tag::Worker, assignment.worker);
     let (waiting, mut is_waiting) = mpsc::unbounded_channel();
     let (ended, mut is_over) = mpsc::unbounded_channel();
@@ -35,18 +35,17 @@ pub(super) async fn hand_off(taker: Worker, assignment: Assignment) -> Result<Wo
     };
     let writes = async {
         while is_waiting.recv().await.is_some() {
-            let tuple = writer.new_tuple(Tag::Worker, assignment.worker);
             let began = Instant::now();
-            writer.out(tuple).await?;
+            writer.out(Tag::Worker, assignment.worker).await?;
             let Some(is_last) = is_over.recv().await else {
                 break;
             };
-            writer.count(began);
+            writer.count(began, &mut latencies);
             if is_last {
                 break;
             }
         }
         Ok(())
     };
-    tokio::try_join!(takes, writes).map(|((), ())| writer)
+    tokio::try_join!(takes, writes).map(|((), ())| latencies)
 }

@@ -3,8 +3,6 @@
 mod exchange;
 mod farm;
 mod hand_off;
-mod hot;
-mod keys;
 mod plain;
 
 use bts_client::Template;
@@ -12,11 +10,14 @@ use clap::ValueEnum;
 
 use super::load::Load;
 use super::tuples::{Tag, any_of};
-use super::worker::Worker;
+use super::worker::{Histogram, Worker};
 use crate::error::BenchError;
 
 use exchange::Role;
 pub(super) use farm::QUEUE;
+
+/// The name of the counter, the log and the mutex.
+const KEY: &str = "bench";
 
 /// A workload. The help text marks those that are measured by default with *.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -74,23 +75,8 @@ impl Workload {
         value.map_or_else(String::new, |value| value.get_name().to_owned())
     }
 
-    /// Returns whether the workload is measured by default.
-    pub(super) fn is_default(self) -> bool {
-        match self {
-            Self::Out | Self::RdpHit | Self::RdpMiss | Self::Inp | Self::HandOff | Self::Swap => {
-                true
-            }
-            Self::Hot
-            | Self::Queue
-            | Self::Queues
-            | Self::Tasks
-            | Self::Counter
-            | Self::Log
-            | Self::Mutex
-            | Self::Mixed
-            | Self::Connect => false,
-        }
-    }
+/// Returns whether the workload is measured by default.
+pub(super) fn is_default(self) -> bool { matches!(self, Self::Out | Self::RdpHit | Self::RdpMiss | Self::Inp | Self::HandOff | Self::Swap) }
 
     /// Returns whether all measured workers compete for the same data, so that some may be served less than others.
     pub(super) fn do_workers_compete(self) -> bool {
@@ -115,11 +101,10 @@ impl Workload {
         self,
         workers: &[Worker],
         live: u64,
-        producers: Option<usize>,
     ) -> Vec<Assignment> {
         let roles = match self {
-            Self::Queue => exchange::roles(workers.len(), producers, 1),
-            Self::Queues => exchange::roles(workers.len(), producers, exchange::QUEUES),
+            Self::Queue => exchange::roles(workers.len(), 1),
+            Self::Queues => exchange::roles(workers.len(), exchange::QUEUES),
             _ => workers.iter().map(|_| Role::None).collect(),
         };
         let claimers = farm::claimers(workers);
@@ -136,45 +121,42 @@ impl Workload {
     /// Prepares the space. Replicas build an index when they first see a kind of template, and this must not be measured.
     pub(super) async fn prepare(self, worker: &Worker, live: u64) -> Result<(), BenchError> {
         match self {
-            Self::Hot => Ok(worker.out(worker.new_tuple(Tag::Hot, 0)).await?),
+            Self::Hot => Ok(worker.out(Tag::Hot, 0).await?),
             Self::RdpHit | Self::RdpMiss | Self::Mixed | Self::Connect => {
                 plain::read_live(worker, live).await
             }
             Self::Inp | Self::HandOff | Self::Swap | Self::Queue | Self::Queues => {
-                Ok(worker.rdp(&any_of(Tag::Live, 0)).await.map(drop)?)
+                Ok(worker.space.rdp(&any_of(Tag::Live, 0)).await.map(drop)?)
             }
             Self::Out | Self::Tasks | Self::Counter | Self::Log | Self::Mutex => Ok(()),
         }
     }
 
-    /// Runs a worker, and returns it with its latencies. Returns `None` for a producer, which is not measured.
-    pub(super) async fn work(
-        self,
-        worker: Worker,
-        assignment: Assignment,
-    ) -> Result<Option<Worker>, BenchError> {
-        match self {
-            Self::Out => plain::out(worker, assignment).await.map(Some),
-            Self::RdpHit => plain::rdp_hit(worker, assignment).await.map(Some),
-            Self::RdpMiss => plain::rdp_miss(worker).await.map(Some),
-            Self::Inp => plain::inp(worker, assignment).await.map(Some),
-            Self::HandOff => hand_off::hand_off(worker, assignment).await.map(Some),
-            Self::Swap => plain::swap(worker, assignment).await.map(Some),
-            Self::Hot => hot::hot(worker).await.map(Some),
-            Self::Queue | Self::Queues => exchange::exchange(worker, assignment).await,
-            Self::Tasks => farm::tasks(worker, assignment.claimer).await.map(Some),
-            Self::Counter => keys::counter(worker).await.map(Some),
-            Self::Log => keys::log(worker).await.map(Some),
-            Self::Mutex => keys::mutex(worker).await.map(Some),
-            Self::Mixed => plain::mixed(worker, assignment).await.map(Some),
-            Self::Connect => plain::connect(worker, assignment).await.map(Some),
-        }
-    }
+/// Runs a worker, and returns its latencies. Returns `None` for a producer, which is not measured.
+pub(super) async fn work(self, worker: &Worker, assignment: Assignment) -> Result<Option<Histogram>, BenchError> {
+let (own, live) = (assignment.worker, assignment.live);
+Ok(Some(match self {
+Self::Out => worker.repeat(|| worker.out(Tag::Job, own)).await?,
+Self::RdpHit => worker.repeat(|| plain::read_live(worker, live)).await?,
+Self::RdpMiss => worker.repeat(|| plain::rdp_miss(worker)).await?,
+Self::Inp => worker.repeat(|| plain::inp(worker, own)).await?,
+Self::HandOff => hand_off::hand_off(worker, assignment).await?,
+Self::Swap => plain::swaps(worker, own).await?,
+Self::Hot => worker.repeat(|| plain::hot(worker)).await?,
+Self::Queue | Self::Queues => return exchange::exchange(worker, assignment).await,
+Self::Tasks => farm::tasks(worker, assignment.claimer).await?,
+Self::Counter => { let counter = worker.space.counter(KEY); worker.repeat(|| counter.add(1)).await? }
+Self::Log => { let log = worker.space.log(KEY); worker.repeat(|| log.append(0)).await? }
+Self::Mutex => { let mutex = worker.space.mutex(KEY); let turn = || async { mutex.lock().await?.release().await }; worker.repeat(turn).await? }
+Self::Mixed => worker.repeat(|| plain::mixed(worker, own, live)).await?,
+Self::Connect => worker.repeat(|| plain::connect(worker, live)).await?,
+}))
+}
 
     /// Removes tuples that would disturb the next load.
     pub(super) async fn clean(self, worker: &Worker) -> Result<(), BenchError> {
         if self == Self::Hot {
-            worker.inp(&hot_template()).await?;
+            worker.space.inp(&hot_template()).await?;
         }
         Ok(())
     }

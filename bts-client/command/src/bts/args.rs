@@ -159,9 +159,6 @@ pub(crate) enum Command {
     Serve(crate::serve::Serve),
     /// Measure the speed of a temporary cluster on this machine, or of a running one
     Bench(Bench),
-    /// Keep a CPU busy until stdin closes; `bench --busy` starts this command
-    #[command(name = bts_bench::busy::COMMAND, hide = true)]
-    Busy,
     /// Show or change the replicas, clients and rights of the cluster
     #[command(subcommand)]
     Admin(Admin),
@@ -383,7 +380,7 @@ impl Args {
         let new = || format!("bench-{:08x}", rand::random::<u32>());
         let name = self.space.clone().unwrap_or_else(new);
         let space = SpaceName::new(&name).map_err(|error| Failure::new(Exit::Usage, error))?;
-        Ok(bts_bench::Context {
+        Ok(bts_bench::Context { replica: crate::program::replica,
             config: self.config.clone(),
             space,
             apply_timeout: Box::new(self.apply_timeout()),

@@ -3,6 +3,7 @@
 use std::fmt::Display;
 use std::process::ExitCode;
 
+use bts_cluster::ClusterError;
 use bts_bench::BenchError;
 use bts_client::admin::AdminError;
 use bts_client::seal::SealingKeyError;
@@ -80,11 +81,15 @@ impl From<BenchError> for Failure {
                 Self::new(exit, format!("{name}: {message}"))
             }
             BenchError::Usage(_) => Self::new(Exit::Usage, error),
-            BenchError::Unreachable(_) => Self::new(Exit::NoQuorum, error),
+            BenchError::Cluster(error) => error.into(),
             BenchError::Interrupted => Self::new(Exit::Interrupted, error),
             BenchError::Failed(_) => Self::new(Exit::Failed, error),
         }
     }
+}
+
+impl From<ClusterError> for Failure {
+fn from(error: ClusterError) -> Self { match error { ClusterError::Unreachable(_) => Self::new(Exit::NoQuorum, error), _ => Self::new(Exit::Failed, error), } }
 }
 
 impl From<ConnectError> for Failure {

@@ -20,6 +20,7 @@ mod manual;
 mod output;
 mod pipe;
 mod process_tree;
+mod program;
 mod progress;
 mod seal;
 mod serve;
@@ -50,7 +51,7 @@ use evidence::Evidence;
 use exit::{Exit, Failure};
 use output::{Output, Stderr};
 
-pub use bts_bench::program::set_command;
+pub use program::set_command;
 
 /// Runs the command. The first of the `arguments` is the name of the program.
 pub fn main(arguments: Vec<OsString>) -> ExitCode {
@@ -89,10 +90,6 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         }) => return evidence::check(check, &args.config, output),
         Command::Verify(it) => return it.run(args.space.clone(), output),
         Command::Restore(it) => return it.run(output),
-        Command::Busy => {
-            bts_bench::busy::run();
-            return Ok(Exit::Done);
-        }
         Command::Replica | Command::Certs => {
             return Err(Failure::new(
                 Exit::Usage,
@@ -225,8 +222,7 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         | Command::Completions { .. }
         | Command::Man { .. }
         | Command::Replica
-        | Command::Certs
-        | Command::Busy => {
+        | Command::Certs => {
             unreachable!("`run` handles this command")
         }
     }

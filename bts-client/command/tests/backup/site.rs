@@ -7,24 +7,21 @@ use std::process::Command;
 use bts_certs::deployment::{DeploymentPlan, create_deployment, settings_path};
 use bts_certs::directory::Existing;
 use bts_client::{Client, Config};
-use bts_examples::cluster::{Machine, Running};
-use bts_examples::faults::Liar;
-use bts_replica::{Settings, Start, replica};
+use bts_cluster::{Cluster, create_files, durable};
+use bts_replica::Liar;
 use tempfile::TempDir;
 
 pub(crate) struct Site {
-    replicas: Vec<Running>,
+    replicas: Option<Cluster>,
     directory: TempDir,
 }
 
 impl Site {
     pub(crate) fn start() -> Self {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let clients = ["ann", "bob", "eve"].map(String::from).to_vec();
-        let mut plan = DeploymentPlan::durable(4, clients).expect("free ports");
-        plan.operators = vec!["ann".into()];
-        create_deployment(directory.path(), &plan, Existing::Keep).expect("an empty directory");
-        let replicas = Vec::new();
+        let plan = durable(4, &["ann", "bob", "eve"], &["ann"]).expect("free ports");
+let (directory, replicas) = (create_files(&plan).expect("disk space"), None);
+// The store must hold the large values of the tests.
+bts_cluster::append_settings(directory.path(), 4, "[limits]\nstore_bytes = 1073741824").expect("the directory is ours");
         let mut site = Self {
             replicas,
             directory,
@@ -35,8 +32,8 @@ impl Site {
 
     /// Loses all data, and follows "Backup" in docs/operations.md.
     pub(crate) fn restore(&mut self, backup: &str) {
-        for (index, mut replica) in self.replicas.drain(..).enumerate() {
-            replica.stop().expect("it was running");
+        self.replicas = None;
+for index in 0..4 {
             let data = self.directory.path().join(format!("replica-{index}.data"));
             fs::remove_dir_all(data).expect("it has stored data");
         }
@@ -45,19 +42,10 @@ impl Site {
         self.start_replicas();
     }
 
-    fn start_replicas(&mut self) {
-        let start = |index: u32| {
-            let settings = settings_path(self.directory.path(), &format!("replica-{index}"));
-            let settings = Settings::load(&settings).expect("settings");
-            Running::start(settings, move |start: Start<'_>| {
-                Ok::<Machine, _>(match (index, replica(start)?) {
-                    (0, replica) => Box::new(Liar::to_readers(replica)),
-                    (_, replica) => Box::new(replica),
-                })
-            })
-        };
-        self.replicas = (0..4).map(start).collect();
-    }
+fn start_replicas(&mut self) {
+let started = Cluster::open_with(self.directory.path(), 4, |index, replica| match index { 0 => Box::new(Liar::to_readers(replica)), _ => Box::new(replica), });
+self.replicas = Some(started.expect("settings"));
+}
 
     /// Returns the path of a file of the deployment.
     pub(crate) fn file(&self, name: &str) -> PathBuf {

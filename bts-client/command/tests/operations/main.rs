@@ -9,6 +9,7 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant, SystemTime};
 
+use bts_cluster::{Processes, append_settings, create_files, durable};
 use bts_certs::Validity;
 use bts_certs::deployment::{DeploymentPlan, create_deployment, settings_path};
 use bts_certs::directory::Existing;
@@ -22,38 +23,25 @@ const BTS: &str = env!("CARGO_BIN_EXE_bts");
 const SMALL_QUOTA: &str = "[limits]\nstored_bytes_per_client = 1048576";
 
 struct Site {
-    directory: TempDir,
-    replicas: Vec<Child>,
+    _replicas: Processes, directory: TempDir,
 }
 
 impl Site {
     /// Starts a cluster. `policy` is added to the cluster file, and `limits` to the settings of each replica.
     fn start(replicas: u32, policy: &str, limits: &str) -> Self {
-        let directory = tempfile::tempdir().expect("a temporary directory");
-        let clients = ["alice", "bob", "eve", "ann"].map(String::from).to_vec();
-        let mut plan = DeploymentPlan::durable(replicas, clients).expect("free ports");
-        plan.operators = vec!["ann".into()];
-        create_deployment(directory.path(), &plan, Existing::Keep).expect("an empty directory");
-        let add = |name: &str, more| {
-            let path = settings_path(directory.path(), name);
-            let text = fs::read_to_string(&path).expect("it was just written");
-            fs::write(&path, format!("{text}\n{more}\n")).expect("the directory is ours");
-            path
-        };
-        add("cluster", policy);
-        let start = |index| {
-            let mut replica = Command::new(BTS);
-            replica
-                .args(["replica", "--config"])
-                .arg(add(&format!("replica-{index}"), limits));
-            replica.stderr(Stdio::null()).spawn().expect("bts runs")
-        };
-        let replicas = (0..replicas).map(start).collect();
-        let site = Self {
-            directory,
-            replicas,
-        };
-        site.until("ann status", 0, "");
+        let plan = durable(replicas, &["alice", "bob", "eve", "ann"], &["ann"]).expect("free ports");
+let directory = create_files(&plan).expect("disk space");
+let cluster = settings_path(directory.path(), "cluster");
+let text = fs::read_to_string(&cluster).expect("it was just written");
+fs::write(&cluster, format!("{text}\n{policy}\n")).expect("the directory is ours");
+append_settings(directory.path(), replicas, limits).expect("the directory is ours");
+let replicas = Processes::start(directory.path(), 0..replicas, |_| {
+let mut replica = Command::new(BTS);
+replica.args(["replica", "--end-with-stdin"]);
+replica
+});
+let site = Self { _replicas: replicas.expect("bts runs"), directory };
+site.until("ann status", 0, "");
         site
     }
 
@@ -106,13 +94,6 @@ impl Site {
     }
 }
 
-impl Drop for Site {
-    fn drop(&mut self) {
-        for replica in &mut self.replicas {
-            let _ = replica.kill().and_then(|()| replica.wait());
-        }
-    }
-}
 
 /// The worker's results and tuples fill its quota in `public`, where eve pushes the tasks.
 #[test]

@@ -131,7 +131,7 @@ impl<T, R> Tasks<T, R> {
     /// use bts_client::tasks::Check;
     ///
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let cluster = bts_examples::cluster::Cluster::start_with_faulty(4, 1, &["alice", "paris", "oslo", "lima"])?;
+    /// # let cluster = bts_cluster::Cluster::start_with_faulty(4, 1, &["alice", "paris", "oslo", "lima"])?;
     /// # let connect = async |name| bts_client::Client::connect(bts_client::Config::load(cluster.settings(name)).unwrap()).await;
     /// # let (alice, paris, oslo, lima) = (connect("alice").await?, connect("paris").await?, connect("oslo").await?, connect("lima").await?);
     /// for (owner, error) in [(&paris, 0), (&oslo, 0), (&lima, 1)] {

@@ -81,7 +81,7 @@ impl<T: Serialize, R> Tasks<T, R> {
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let (_cluster, space) = bts_examples::playground().await?;
+    /// # let (_cluster, space) = bts_cluster::playground().await?;
     /// let squares = space.tasks::<u64, u64>("squares");
     /// tokio::spawn(squares.worker().run(|number| async move { number * number }));
     /// let (mut results, mut sum) = (squares.map(1..=1000).await?, 0);

@@ -10,7 +10,7 @@ use bts_client::tasks::{
     Check, Handle, Push, Stance, TaskError, TaskOutput, TaskState, Tasks, Verdict,
 };
 use bts_client::{Client, Config, Field, PublicKey, Space};
-use bts_examples::cluster::Cluster;
+use bts_cluster::Cluster;
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
 

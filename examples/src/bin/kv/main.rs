@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use bts_examples::cluster::{Cluster, Machine};
+use bts_cluster::{Cluster, Machine};
 use bts_examples::faults::{Liar, Network, Probe, Unreliable};
 use bts_examples::{Result, Target};
 use clap::{Parser, Subcommand};

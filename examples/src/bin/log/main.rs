@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bts_client::{Client, Error};
-use bts_examples::cluster::{Cluster, ClusterError, Machine};
+use bts_cluster::{Cluster, ClusterError, Machine};
 use bts_examples::faults::{Liar, Network, Unreliable};
 use bts_examples::statistics::Reports;
 use bts_examples::{Lab, Result, Target};

@@ -12,7 +12,7 @@ use std::process::ExitCode;
 use std::time::Duration;
 
 use bts_client::{Error, Space};
-use bts_examples::cluster::Cluster;
+use bts_cluster::Cluster;
 use bts_examples::{Result, Target};
 use clap::Parser;
 use tokio::net::TcpListener;

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use bts_client::{Client, Config};
-use bts_examples::cluster::{Cluster, ClusterError};
+use bts_cluster::{Cluster, ClusterError};
 use bts_examples::workers::settings_of_worker;
 use bts_examples::{Result, Target};
 use clap::{Parser, Subcommand};

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use bts_client::text::{parse_tuples, show_tuple};
 use bts_client::{Client, Config, Tuple};
-use bts_examples::cluster::{CLIENT, Cluster};
+use bts_cluster::{CLIENT, Cluster};
 use bts_examples::faults::{Collusion, Lie};
 use bts_examples::{Result, Target};
 use clap::Parser;

@@ -97,16 +97,10 @@ pub(super) fn contains(settings: &Path) -> bool {
 /// Creates the files of a cluster. The lock file comes last, because it marks the directory as complete.
 fn create(path: &Path) -> Result<(), Box<dyn Error>> {
     fs::create_dir_all(path)?;
-    let clients = [USER, PRODUCER].into_iter().chain(WORKERS);
-    let mut plan = DeploymentPlan::durable(REPLICAS, clients.map(String::from).collect())?;
-    plan.operators = vec![USER.into()];
+    let clients = [&[USER, PRODUCER][..], &WORKERS].concat();
+let plan = bts_cluster::durable(REPLICAS, &clients, &[USER])?;
     create_deployment(path, &plan, Existing::Keep)?;
-    for index in 0..REPLICAS {
-        let mut settings = File::options()
-            .append(true)
-            .open(settings_path(path, &replica_name(index)))?;
-        writeln!(settings, "\n[limits]\nstore_bytes = {STORE_BYTES}")?;
-    }
+    bts_cluster::append_settings(path, REPLICAS, &format!("[limits]\nstore_bytes = {STORE_BYTES}"))?;
     // The directory contains private keys, and is often inside a repository.
     fs::write(path.join(".gitignore"), "*\n")?;
     File::create_new(path.join(LOCK))?;

@@ -1,6 +1,5 @@
 //! `bts up`: runs a cluster of four replicas on this machine, with a console whose buttons cause faults.
 
-mod child;
 pub(crate) mod demo;
 mod directory;
 mod playground;
@@ -104,8 +103,8 @@ fn welcome(directory: &Directory, console: &str, as_json: bool) -> String {
     if as_json {
         return json!({ "console": console, "config": config.to_string_lossy() }).to_string();
     }
-    let command = bts_bench::program::command().unwrap_or_default();
-    let programs = command.first().and_then(|it| Path::new(it).parent());
+    let command = crate::program::command(&[]);
+let programs = Path::new(command.get_program()).parent();
     let programs = programs.unwrap_or(Path::new("."));
     let path = std::env::var_os("PATH").unwrap_or_default();
     let add_to_path = match std::env::split_paths(&path).any(|it| it == programs) {

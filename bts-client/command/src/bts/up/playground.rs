@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
+use bts_cluster::{Process, Processes};
 use bts_client::{Client, LinkState};
 use bts_link::replica_name;
 use futures_util::future::join_all;
@@ -10,7 +11,7 @@ use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::{sleep, timeout};
 
-use super::child::Child;
+use crate::program;
 use super::demo::{self, Producer};
 use super::directory::{Directory, REPLICAS, WORKERS};
 use crate::console::{Button, Controls};
@@ -21,8 +22,8 @@ pub(crate) const LIAR_COMMAND: &str = "demo-liar";
 
 /// Time between two checks of the processes.
 const INTERVAL: Duration = Duration::from_millis(100);
-/// Maximum time until a quorum of replicas has started.
-const START_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long a replica may take to stop before it is killed.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 /// A worker that has ended is replaced after this time.
 const WORKER_PAUSE: Duration = Duration::from_secs(8);
 /// The index of the worker that can be told to lie.
@@ -30,7 +31,9 @@ const LYING_WORKER: usize = 2;
 
 pub(super) struct Playground<'a> {
     directory: &'a Directory,
-    replicas: Vec<Replica>,
+    replicas: Processes,
+/// The replica that lies.
+liar: Option<u32>,
     /// `None` unless the demo runs. While it runs, `workers` has one element for each name in `WORKERS`.
     producer: Option<Producer>,
     workers: Vec<Worker>,
@@ -39,16 +42,9 @@ pub(super) struct Playground<'a> {
     state: watch::Sender<Value>,
 }
 
-#[derive(Default)]
-struct Replica {
-    process: Option<Child>,
-    lies: bool,
-    /// Why the process has exited, unless the user stopped it.
-    failure: Option<String>,
-}
 
 enum Worker {
-    Running(Box<Child>),
+    Running(Process),
     StartsAt(Instant),
 }
 
@@ -57,10 +53,9 @@ impl<'a> Playground<'a> {
     pub(super) fn start(directory: &'a Directory) -> Result<(Self, Controls), Failure> {
         let (buttons, pressed) = mpsc::channel(1);
         let (state, shown) = watch::channel(Value::Null);
-        let replicas = (0..REPLICAS).map(|index| Replica::start(directory, index, false));
         let playground = Self {
             directory,
-            replicas: replicas.collect::<Result<_, _>>()?,
+            replicas: Processes::start(&directory.path, 0..REPLICAS, |_| program::replica())?, liar: None,
             producer: None,
             workers: Vec::new(),
             worker_lies: false,
@@ -76,37 +71,11 @@ impl<'a> Playground<'a> {
         ))
     }
 
-    /// Waits until a quorum of replicas has accepted the client. Fails if a replica exits first, or after `START_TIMEOUT`.
-    pub(super) async fn wait_until_ready(&mut self, client: &Client) -> Result<(), Failure> {
-        let began = Instant::now();
-        loop {
-            self.check_processes();
-            if let Some((index, failure)) = (0..)
-                .zip(&self.replicas)
-                .find_map(|(index, it)| Some((index, it.failure.as_ref()?)))
-            {
-                return Err(Failure::new(
-                    Exit::Failed,
-                    format!("{} {failure}", replica_name(index)),
-                ));
-            }
-            let connected = client
-                .links()
-                .into_iter()
-                .filter(|it| it.1 == LinkState::Connected);
-            if connected.count() >= client.cluster().configuration().size().quorum() {
-                return Ok(());
-            }
-            if began.elapsed() > START_TIMEOUT {
-                let message = format!(
-                    "the replicas do not answer: see the logs in {}",
-                    self.directory.path.display()
-                );
-                return Err(Failure::new(Exit::NoQuorum, message));
-            }
-            sleep(INTERVAL).await;
-        }
-    }
+/// Waits until a quorum of replicas has accepted the client.
+pub(super) async fn wait_until_ready(&mut self, client: &Client) -> Result<(), Failure> {
+let quorum = client.cluster().configuration().size().quorum();
+Ok(self.replicas.wait_for(client, quorum).await?)
+}
 
     pub(super) fn start_demo(&mut self) -> Result<(), Failure> {
         if self.producer.is_none() {
@@ -137,10 +106,10 @@ impl<'a> Playground<'a> {
         }
     }
 
-    pub(super) async fn stop(self) {
-        let processes = self.replicas.into_iter().filter_map(|it| it.process);
-        join_all(processes.map(Child::stop)).await;
-    }
+pub(super) async fn stop(mut self) {
+let processes = (0..REPLICAS).filter_map(|index| self.replicas.remove(index));
+join_all(processes.map(async |mut it| it.stop(STOP_TIMEOUT).await)).await;
+}
 
     async fn on_button(&mut self, button: Button) -> Result<(), Failure> {
         let refused = |why| Err(Failure::new(Exit::Refused, why));
@@ -164,7 +133,7 @@ impl<'a> Playground<'a> {
                 (*worker, self.worker_lies) = (Worker::StartsAt(Instant::now()), lies);
                 return Ok(());
             }
-            Button::Lie(_) if self.replicas.iter().any(|it| it.lies) => {
+            Button::Lie(_) if self.liar.is_some() => {
                 return refused(
                     "Four replicas tolerate one liar. Make the other one honest first.",
                 );
@@ -173,32 +142,24 @@ impl<'a> Playground<'a> {
             Button::Start(index) => (index, Some(false)),
             Button::Stop(index) => (index, None),
         };
-        let Some(replica) = self.replicas.get_mut(index as usize) else {
-            return refused("There is no such replica.");
-        };
-        if let Some(process) = std::mem::take(replica).process {
-            process.stop().await;
-        }
-        if let Some(lies) = lies {
-            *replica = Replica::start(self.directory, index, lies)?;
-        }
-        Ok(())
+        if index >= REPLICAS { return refused("There is no such replica."); }
+if let Some(mut process) = self.replicas.remove(index) { process.stop(STOP_TIMEOUT).await; }
+self.liar.take_if(|liar| *liar == index);
+match lies {
+Some(true) => { self.replicas.restart(index, program::command(&[LIAR_COMMAND]))?; self.liar = Some(index); }
+Some(false) => self.replicas.restart(index, program::replica())?,
+None => {}
+}
+Ok(())
     }
 
     fn check_processes(&mut self) {
-        for replica in &mut self.replicas {
-            if let failure @ Some(_) = replica.process.as_mut().and_then(Child::ended) {
-                *replica = Replica {
-                    failure,
-                    ..Replica::default()
-                };
-            }
-        }
-        for (worker, name) in self.workers.iter_mut().zip(WORKERS) {
+        self.liar.take_if(|liar| !self.replicas.get(*liar).is_some_and(Process::is_alive));
+for (worker, name) in self.workers.iter_mut().zip(WORKERS) {
             let later = Worker::StartsAt(Instant::now() + WORKER_PAUSE);
             match worker {
                 Worker::Running(process) => {
-                    if process.ended().is_some() {
+                    if !process.is_alive() {
                         *worker = later;
                     }
                 }
@@ -207,39 +168,29 @@ impl<'a> Playground<'a> {
                         true => &[demo::WORKER_COMMAND, "--lie"],
                         false => &[demo::WORKER_COMMAND],
                     };
-                    let started = Child::start(arguments, &self.directory.settings(name));
-                    *worker = started.map_or(later, |it| Worker::Running(it.into()));
+                    let started = Process::start(program::command(arguments), &self.directory.settings(name));
+                    *worker = started.map_or(later, Worker::Running);
                 }
                 Worker::StartsAt(_) => {}
             }
         }
     }
 
-    fn show(&self) -> Value {
-        let replica = |(index, it): (u32, &Replica)| json!({ "name": replica_name(index), "runs": it.process.is_some(), "lies": it.lies, "failure": it.failure });
+    fn show(&mut self) -> Value {
+let replica = |index| {
+let ended = self.replicas.get(index).map(Process::ended);
+let (runs, lies) = (ended == Some(None), self.liar == Some(index));
+json!({ "name": replica_name(index), "runs": runs, "lies": lies, "failure": ended.flatten() })
+};
         let worker = |(it, name): (&Worker, _)| {
             let lies = self.worker_lies && name == WORKERS[LYING_WORKER];
             json!({ "name": name, "runs": matches!(it, Worker::Running(_)), "lies": lies })
         };
         json!({
-            "replicas": (0..).zip(&self.replicas).map(replica).collect::<Value>(),
+            "replicas": (0..REPLICAS).map(replica).collect::<Value>(),
             "workers": self.workers.iter().zip(WORKERS).map(worker).collect::<Value>(),
             "counter": self.producer.as_ref().map(Producer::counter).unwrap_or_default(),
         })
     }
 }
 
-impl Replica {
-    fn start(directory: &Directory, index: u32, lies: bool) -> Result<Self, Failure> {
-        let arguments: &[_] = match lies {
-            true => &[LIAR_COMMAND],
-            false => &["replica", "--end-with-stdin"],
-        };
-        let process = Child::start(arguments, &directory.settings(&replica_name(index)))?;
-        Ok(Self {
-            process: Some(process),
-            lies,
-            failure: None,
-        })
-    }
-}
