@@ -1,7 +1,5 @@
 //! The condition of the running replica, as the reconfigurer needs it. This decides when the replica wishes for a renewal.
 
-use std::time::Duration;
-
 use bts_core::peer_wals::WalVerdict;
 use bts_core::reconfiguration::Condition;
 
@@ -14,8 +12,6 @@ use crate::store::Sizes;
 const QUOTA_FRACTION: u64 = 8;
 /// It is also due when it would free more than the length of the log, and at least this much. So its cost is amortized.
 const FORGETTABLE_BYTES_MIN: u64 = 8 << 20;
-/// Operators cannot make a generation shorter than this, so that operations in progress can end.
-const REQUESTED_GENERATION_MIN: Duration = Duration::from_secs(5);
 
 pub(crate) fn condition(history: &History, running: &Shared, monitor: &Monitor) -> Condition {
     let (sizes, capacity) = {
@@ -37,7 +33,7 @@ pub(crate) fn condition(history: &History, running: &Shared, monitor: &Monitor) 
         has_lost_records: *running.wal_verdict.borrow() == WalVerdict::Rejected,
         lacks_capacity,
         wants_renewal: is_due && age >= age_min && can_renew,
-        allows_renewal: age >= age_min.min(REQUESTED_GENERATION_MIN) && can_renew,
+        allows_renewal: can_renew,
     }
 }
 

@@ -2,7 +2,7 @@
 //! handles changes of the configuration.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bts_core::codec;
 use bts_core::crypto::sign::PROTOCOL_VERSION;
@@ -30,6 +30,8 @@ use crate::shared::Shared;
 /// How long a Hello waits while no replica runs, for example during a change of the configuration. Then its sender is told to try
 /// again.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
+/// Nobody can make a generation shorter than this, so that the operations of the previous one can end before they become old.
+const GENERATION_MIN: Duration = Duration::from_secs(5);
 
 /// The configurations that the process knows, and the replica that it currently runs.
 #[derive(Clone, Debug)]
@@ -37,9 +39,30 @@ pub(crate) struct ServerState {
     pub(crate) history: Arc<History>,
     /// The replica. `None` while it replays its log, has stopped, or is on standby.
     pub(crate) running: Option<Arc<Shared>>,
+    pub(crate) began: Began,
+}
+
+/// When the current generation began at this replica.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Began {
+    BeforeThisProcess,
+    /// The replica has yet to fetch or replay the initial state.
+    NotYet,
+    At(Instant),
 }
 
 impl ServerState {
+    /// Returns whether the generation is too young to end.
+    fn is_young(&self) -> bool {
+        match self.began {
+            Began::BeforeThisProcess => false,
+            Began::NotYet => true,
+            Began::At(began) => {
+                began.elapsed() < GENERATION_MIN.min(self.history.settings.generation)
+            }
+        }
+    }
+
     pub(crate) fn condition(&self, monitor: &Monitor) -> Condition {
         let of = |running: &Arc<Shared>| condition(&self.history, running, monitor);
         self.running.as_ref().map(of).unwrap_or_default()
@@ -200,11 +223,18 @@ impl Endpoint {
             |state: &ServerState| state.history.transitions.after(about?.generation).cloned();
         let mut state = self.state.clone();
         let condition = state.borrow().condition(&self.monitor);
+        let is_early = matches!(request, ChangeRequest::Approve(..)) && state.borrow().is_young();
+        let reply = async {
+            match is_early {
+                true => Some(ChangeReply::Waiting),
+                false => handle.ask(from, request, condition).await,
+            }
+        };
         let ended = async { ending(&*state.wait_for(|it| ending(it).is_some()).await.ok()?) };
         tokio::select! {
             biased;
             Some(transition) = ended => Some(ChangeReply::Ended(Box::new(transition))),
-            reply = handle.ask(from, request, condition) => reply,
+            reply = reply => reply,
         }
     }
 }

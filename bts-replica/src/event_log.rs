@@ -4,18 +4,18 @@
 //! are limited for each kind of event and public key, and in total. The next line of the same kind and public key contains the
 //! number of suppressed ones.
 
-use std::num::NonZero;
 use std::collections::BTreeMap;
 use std::fmt::Display;
+use std::num::NonZero;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use bts_core::ids::PublicKey;
+use bts_core::message::StatusReport;
 use governor::clock::{Clock, MonotonicClock};
 use governor::middleware::NoOpMiddleware;
 use governor::state::{InMemoryState, NotKeyed};
 use governor::{Quota, RateLimiter};
-use bts_core::ids::PublicKey;
-use bts_core::message::StatusReport;
 
 /// Rate limit for one kind of event and one public key: the burst in lines, and the interval between further lines.
 const PER_KEY_LIMIT: (u32, Duration) = (5, Duration::from_secs(10));
@@ -69,7 +69,8 @@ struct Counter<C: Clock> {
     bucket: TokenBucket<C>,
 }
 
-type TokenBucket<C> = RateLimiter<NotKeyed, InMemoryState, C, NoOpMiddleware<<C as Clock>::Instant>>;
+type TokenBucket<C> =
+    RateLimiter<NotKeyed, InMemoryState, C, NoOpMiddleware<<C as Clock>::Instant>>;
 
 impl<C: Clock + Clone + Default> EventLog<C> {
     pub(crate) fn new() -> Self {
@@ -157,9 +158,9 @@ impl<C: Clock + Clone> Counters<C> {
 }
 
 fn bucket<C: Clock>((burst, interval): (u32, Duration), clock: C) -> TokenBucket<C> {
-let quota = Quota::with_period(interval).zip(NonZero::new(burst));
-let (quota, burst) = quota.expect("the limits are not zero");
-RateLimiter::direct_with_clock(quota.allow_burst(burst), clock)
+    let quota = Quota::with_period(interval).zip(NonZero::new(burst));
+    let (quota, burst) = quota.expect("the limits are not zero");
+    RateLimiter::direct_with_clock(quota.allow_burst(burst), clock)
 }
 
 impl EventKind {
@@ -221,7 +222,7 @@ impl EventKind {
 mod tests {
     use governor::clock::FakeRelativeClock;
 
-use super::*;
+    use super::*;
 
     #[test]
     fn event_log_flood_prints_few_lines_and_counts_all() {
@@ -254,11 +255,8 @@ use super::*;
             PublicKey(key)
         };
         let all = 2 * KEYS_MAX;
-        let lines = (0..all).filter(|i| {
-            counters
-                .count(EventKind::BrokeProtocol, key(*i))
-                .is_some()
-        });
+        let lines =
+            (0..all).filter(|i| counters.count(EventKind::BrokeProtocol, key(*i)).is_some());
         assert_eq!(lines.count(), TOTAL_LIMIT.0 as usize);
         let broke = &counters.by_kind[&EventKind::BrokeProtocol];
         assert_eq!(broke.len(), KEYS_MAX + 1);

@@ -5,7 +5,7 @@ use std::io;
 use std::path::Path;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bts_core::hash::FileId;
 use bts_core::ids::Incarnation;
@@ -16,7 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::driver::{Driver, Opened};
-use crate::endpoint::{Endpoint, ServerState, listen};
+use crate::endpoint::{Began, Endpoint, ServerState, listen};
 use crate::host::{Capacity, keep_measuring};
 use crate::monitor::{Monitor, Phase, serve_http};
 use crate::peers::keep_connected;
@@ -64,6 +64,7 @@ pub async fn run<M: StateMachine>(
     let state = watch::Sender::new(ServerState {
         history: Arc::new(history),
         running: None,
+        began: Began::BeforeThisProcess,
     });
     watch_host(&monitor, state.subscribe())?;
     let mut endpoint = Endpoint {
@@ -181,8 +182,9 @@ impl Process {
                     false
                 }
                 Some(Instruction::Enter(history)) => {
-                    self.state
-                        .send_modify(|state| state.history = history.into());
+                    self.state.send_modify(|state| {
+                        (state.history, state.began) = (history.into(), Began::NotYet)
+                    });
                     false
                 }
             };
@@ -217,8 +219,12 @@ impl Process {
         let factory = MachineFactory { options, make };
         let mut driver = Driver::start(shared.clone(), opened, factory, self.monitor.clone())?;
         driver.paused_ttls = self.paused_ttls.take();
-        self.state
-            .send_modify(|state| state.running = Some(shared.clone()));
+        self.state.send_modify(|state| {
+            state.running = Some(shared.clone());
+            if matches!(state.began, Began::NotYet) {
+                state.began = Began::At(Instant::now());
+            }
+        });
         for peer in shared.is_up.keys() {
             self.tasks.spawn(keep_connected(
                 shared.clone(),

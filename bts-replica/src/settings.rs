@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bts_core::expiry::CLOCK_SKEW_MAX;
 use bts_core::ids::{PublicKey, ReplicaId};
-use bts_core::limits::{CLIENT_FRAME_BYTES_MAX, SESSIONS_PER_CLIENT_MAX};
+use bts_core::limits::SESSIONS_PER_CLIENT_MAX;
 use bts_core::reconfiguration::Transition;
 use bts_core::replica::Limits;
 use bts_core::time::Span;
@@ -43,15 +43,11 @@ pub(crate) const CLIENT_BYTES_MIN: u64 = 1 << 20;
 /// durability = "sync"                       # "memory" stores nothing; only for tests
 ///
 /// [limits]                                  # optional, like each setting below
-/// open_votes_per_client = 1024              # undecided take requests of one client key; can only be lowered
 /// waiting_bytes_per_client = 16777216       # memory for the waiters and absence checks of one client key
 /// store_bytes = 8589934592                  # default: a third of the memory; at most a third of the disk
 /// stored_bytes_per_client = 2147483648      # quota of a client key in a zone; default: a quarter of store_bytes
 /// sessions = 4096                           # connected client sessions
 /// sessions_per_client = 256                 # connected sessions of one client key
-/// send_queue_bytes_per_connection = 8388608 # unsent messages for one client session or peer
-/// send_queue_bytes_per_client = 33554432    # unsent answers for one client key
-/// send_queue_bytes_total = 268435456        # unsent answers for all clients
 ///
 /// [timing]
 /// ballot_timeout_ms = 200                   # time until recovery of an undecided take; split votes start it at once
@@ -312,15 +308,11 @@ struct SettingsFile {
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 struct LimitsFile {
-    open_votes_per_client: Option<Spanned<u64>>,
     waiting_bytes_per_client: Option<Spanned<u64>>,
     store_bytes: Option<Spanned<u64>>,
     stored_bytes_per_client: Option<Spanned<u64>>,
     sessions: Option<Spanned<u64>>,
     sessions_per_client: Option<Spanned<u64>>,
-    send_queue_bytes_per_connection: Option<Spanned<u64>>,
-    send_queue_bytes_per_client: Option<Spanned<u64>>,
-    send_queue_bytes_total: Option<Spanned<u64>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -396,13 +388,7 @@ impl LimitsFile {
         ] {
             set_some(file, setting, min, 1 << 60, target)?;
         }
-        let defaults = Limits::default();
         for (setting, max, target) in [
-            (
-                &self.open_votes_per_client,
-                defaults.open_votes_per_client,
-                &mut limits.open_votes_per_client,
-            ),
             (
                 &self.waiting_bytes_per_client,
                 1 << 32,
@@ -416,22 +402,6 @@ impl LimitsFile {
             ),
         ] {
             set(file, setting, 1, max, target)?;
-        }
-        for (setting, target) in [
-            (
-                &self.send_queue_bytes_per_connection,
-                &mut connections.send_queue_bytes_per_connection,
-            ),
-            (
-                &self.send_queue_bytes_per_client,
-                &mut connections.send_queue_bytes_per_client,
-            ),
-            (
-                &self.send_queue_bytes_total,
-                &mut connections.send_queue_bytes_total,
-            ),
-        ] {
-            set(file, setting, CLIENT_FRAME_BYTES_MAX, 1 << 40, target)?;
         }
         Ok(())
     }

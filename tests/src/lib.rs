@@ -23,5 +23,5 @@ pub mod kit;
 pub mod model;
 pub mod mutants;
 pub mod process;
-pub mod sim;
 pub mod scenarios;
+pub mod sim;

@@ -6,14 +6,13 @@ use std::time::{Duration, Instant};
 
 use bts_certs::deployment::{create_deployment, settings_path};
 use bts_certs::directory::Existing;
+use bts_client::tasks::Tasks;
+use bts_client::{Client, Config, Space};
 use bts_cluster::{ClusterError, DeploymentPlan, Processes};
 use bts_core::quorum::ClusterSize;
-use tempfile::TempDir;
-use bts_client::tasks::Tasks;
-use bts_client::{Client, Config, LinkState, ReplicaId, Space, StatusReport, Traffic};
 use indicatif::{ProgressBar, ProgressStyle};
+use tempfile::TempDir;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
 
 use crate::Context;
 use crate::error::BenchError;
@@ -33,7 +32,7 @@ const CLIENTS: usize = 4;
 
 pub(crate) struct Environment {
     /// `None` with `--cluster`. The processes must end before their files are deleted.
-temporary: Option<(Processes, TempDir)>,
+    temporary: Option<(Processes, TempDir)>,
     context: Context,
     options: Bench,
     clients: Vec<Client>,
@@ -46,27 +45,33 @@ impl Environment {
     /// Starts a cluster, unless the options select a running one.
     pub(crate) fn prepare(options: &Bench, context: Context) -> Result<Self, BenchError> {
         let temporary = (!options.cluster).then(|| start_cluster(options, &context));
-Ok(Self { temporary: temporary.transpose()?, options: options.clone(),
+        Ok(Self {
+            temporary: temporary.transpose()?,
+            options: options.clone(),
             clients: Vec::new(),
             common: Arc::new(Common {
                 numbers: AtomicU64::new(0),
                 size: options.size,
                 has_timeout: context.has_timeout,
-                }),
+            }),
             context,
             stocked: 0,
         })
     }
 
-/// Connects the first client. In a temporary cluster, waits for all replicas.
-pub(crate) async fn open(&mut self) -> Result<(), BenchError> {
-let client = Client::start(self.config(0)?)?;
-if let Some((replicas, _)) = &mut self.temporary { replicas.wait_for(&client, self.options.replicas as usize).await?; }
-self.clients.push(client);
-// Replicas refuse operations until enough of them are connected to each other.
-self.space(0)?.rdp(&everything()).await?;
-Ok(())
-}
+    /// Connects the first client. In a temporary cluster, waits for all replicas.
+    pub(crate) async fn open(&mut self) -> Result<(), BenchError> {
+        let client = Client::start(self.config(0)?)?;
+        if let Some((replicas, _)) = &mut self.temporary {
+            replicas
+                .wait_for(&client, self.options.replicas as usize)
+                .await?;
+        }
+        self.clients.push(client);
+        // Replicas refuse operations until enough of them are connected to each other.
+        self.space(0)?.rdp(&everything()).await?;
+        Ok(())
+    }
 
     /// Writes the live tuples. Returns how many bytes of memory a replica needs for each. Returns `None` if this is unknown or
     /// there are fewer than [`LIVE_MIN`] tuples.
@@ -113,9 +118,7 @@ Ok(())
             let until = Instant::now() + within;
             self.each(CONCURRENT.max(workers), move |worker, number| async move {
                 while Instant::now() < until {
-                    worker
-                        .out(Tag::Job, number % workers)
-                        .await?;
+                    worker.out(Tag::Job, number % workers).await?;
                 }
                 Ok(())
             })
@@ -198,23 +201,28 @@ Ok(())
         (0..load.workers()).map(worker).collect()
     }
 
-/// Returns the processes of the temporary cluster.
-pub(crate) fn pids(&self) -> Vec<u32> { self.temporary.iter().flat_map(|it| it.0.pids()).collect() }
+    /// Returns the processes of the temporary cluster.
+    pub(crate) fn pids(&self) -> Vec<u32> {
+        self.temporary.iter().flat_map(|it| it.0.pids()).collect()
+    }
 
-/// Fails if a replica of the temporary cluster has ended.
-pub(crate) fn check(&mut self) -> Result<(), ClusterError> { self.temporary.as_mut().map_or(Ok(()), |it| it.0.check()) }
+    /// Fails if a replica of the temporary cluster has ended.
+    pub(crate) fn check(&mut self) -> Result<(), ClusterError> {
+        self.temporary.as_mut().map_or(Ok(()), |it| it.0.check())
+    }
 
-pub(crate) fn size(&self) -> ClusterSize { self.clients[0].cluster().configuration().size() }
+    pub(crate) fn size(&self) -> ClusterSize {
+        self.clients[0].cluster().configuration().size()
+    }
 
-
-
-
-
-fn config(&self, client: usize) -> Result<Config, BenchError> {
-let path = match &self.temporary { Some((_, directory)) => settings_path(directory.path(), &client_name(client)), None => self.context.config.clone(), };
-let config = Config::load(path).map_err(BenchError::Config)?;
-Ok((self.context.apply_timeout)(config))
-}
+    fn config(&self, client: usize) -> Result<Config, BenchError> {
+        let path = match &self.temporary {
+            Some((_, directory)) => settings_path(directory.path(), &client_name(client)),
+            None => self.context.config.clone(),
+        };
+        let config = Config::load(path).map_err(BenchError::Config)?;
+        Ok((self.context.apply_timeout)(config))
+    }
 
     fn space(&self, client: usize) -> Result<Space, BenchError> {
         let space = self.clients[client].space(self.context.space.as_str());
@@ -247,16 +255,20 @@ Ok((self.context.apply_timeout)(config))
 }
 
 fn start_cluster(options: &Bench, context: &Context) -> Result<(Processes, TempDir), BenchError> {
-let parent = options.dir.clone().unwrap_or_else(std::env::temp_dir);
-let directory = TempDir::with_prefix_in("bts-bench-", &parent).map_err(|error| {
-let why = format!("cannot create a directory in {}: {error}", parent.display());
-BenchError::usage(why)
-})?;
-let clients = (0..options.clients_max()).map(client_name).collect();
-let plan = DeploymentPlan::durable(options.replicas, clients).map_err(ClusterError::from)?;
-create_deployment(directory.path(), &plan, Existing::Keep).map_err(ClusterError::from)?;
-let replicas = Processes::start(directory.path(), 0..options.replicas, |_| (context.replica)())?;
-Ok((replicas, directory))
+    let parent = options.dir.clone().unwrap_or_else(std::env::temp_dir);
+    let directory = TempDir::with_prefix_in("bts-bench-", &parent).map_err(|error| {
+        let why = format!("cannot create a directory in {}: {error}", parent.display());
+        BenchError::usage(why)
+    })?;
+    let clients = (0..options.clients_max()).map(client_name).collect();
+    let plan = DeploymentPlan::durable(options.replicas, clients).map_err(ClusterError::from)?;
+    create_deployment(directory.path(), &plan, Existing::Keep).map_err(ClusterError::from)?;
+    let replicas = Processes::start(directory.path(), 0..options.replicas, |_| {
+        (context.replica)()
+    })?;
+    Ok((replicas, directory))
 }
 
-fn client_name(number: usize) -> String { format!("client-{number}") }
+fn client_name(number: usize) -> String {
+    format!("client-{number}")
+}

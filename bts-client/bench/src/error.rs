@@ -15,8 +15,8 @@ pub enum BenchError {
     #[error(transparent)]
     Config(ConfigError),
     /// The temporary cluster has failed.
-#[error(transparent)]
-Cluster(#[from] bts_cluster::ClusterError),
+    #[error(transparent)]
+    Cluster(#[from] bts_cluster::ClusterError),
     #[error(transparent)]
     Connect(#[from] ConnectError),
     #[error(transparent)]

@@ -13,7 +13,7 @@ pub mod usage;
 mod worker;
 mod workload;
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use bts_client::{Config, SpaceName};
 
@@ -30,8 +30,8 @@ pub struct Context {
     /// The file with the settings of a client, for `--cluster`.
     pub config: PathBuf,
     /// Returns the command of a replica for the temporary cluster.
-pub replica: fn() -> std::process::Command,
-pub space: SpaceName,
+    pub replica: fn() -> std::process::Command,
+    pub space: SpaceName,
     /// Applies the timeout of the command line to settings.
     pub apply_timeout: Box<dyn Fn(Config) -> Config>,
     /// Whether the command line has a timeout.
@@ -110,4 +110,3 @@ async fn measure_all(
     }
     Ok(())
 }
-

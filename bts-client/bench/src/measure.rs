@@ -1,10 +1,7 @@
 //! Measures one workload under one load.
 
-use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use bts_client::{StatusReport, Traffic};
-use bts_core::counters;
 use tokio::task::JoinSet;
 
 use crate::environment::Environment;
@@ -40,10 +37,8 @@ impl Figures {
     /// Returns the latency in microseconds that `per_mille` of 1000 operations did not exceed.
     pub(crate) fn us(&self, per_mille: u64) -> Option<f64> {
         let us = self.latencies.value_at_quantile(per_mille as f64 / 1000.0);
-(!self.latencies.is_empty()).then_some(us as f64)
+        (!self.latencies.is_empty()).then_some(us as f64)
     }
-
-
 
     /// Divides the CPU time of all operations by their number. Returns microseconds.
     pub(crate) fn us_per_op(&self, all: Option<Duration>) -> Option<f64> {
@@ -52,8 +47,6 @@ impl Figures {
             .map(|all| all.as_secs_f64() * 1e6 / total as f64)
     }
 }
-
-
 
 /// Runs all workers of a load for the duration in the options, and returns the figures.
 pub(crate) async fn measure(
@@ -75,7 +68,7 @@ pub(crate) async fn measure(
     let working = start(workload, options, &workers);
     tokio::time::sleep_until(clock.from.into()).await;
     let cpu = || (usage::cpu_of_all(&environment.pids()), usage::cpu_of_this());
-let (began, before) = (Instant::now(), cpu());
+    let (began, before) = (Instant::now(), cpu());
     let ended = clock.over().await;
     let after = cpu();
     let (latencies, slowest_share) = finish(working).await?;
@@ -136,5 +129,3 @@ async fn finish(mut working: Working) -> Result<(Histogram, Option<f64>), BenchE
         None => Ok((all, least.map(|least| least as f64 / mean))),
     }
 }
-
-

@@ -1,15 +1,11 @@
 //! The options of `bts bench`.
 
-use std::collections::BTreeSet;
-use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use bts_core::limits::{REPLICAS_MAX, TUPLE_BYTES_MAX};
-use bts_core::quorum::ClusterSize;
-use clap::{ArgAction, ValueEnum, value_parser};
+use clap::{ValueEnum, value_parser};
 
-use crate::error::BenchError;
 use crate::load::Load;
 use crate::tuples::SIZE_MIN;
 use crate::workload::Workload;
@@ -53,9 +49,6 @@ pub struct Bench {
     pub cluster: bool,
 }
 
-
-
-
 impl Bench {
     /// Returns the workloads to measure. `out` comes before `inp`, which takes the tuples that `out` has written.
     pub(crate) fn workloads(&self) -> Vec<Workload> {
@@ -67,14 +60,10 @@ impl Bench {
         all.filter(is_wanted).collect()
     }
 
-
-
-
     pub(crate) fn clients_max(&self) -> usize {
         let clients = self.clients.iter().map(|load| load.clients);
         clients.max().unwrap_or(1)
     }
-
 }
 
 fn seconds(text: &str) -> Result<Duration, String> {
@@ -86,11 +75,9 @@ fn seconds(text: &str) -> Result<Duration, String> {
         .ok_or_else(|| "expected seconds, 0.1 to 86400".into())
 }
 
-
 #[cfg(test)]
 mod tests {
     use super::*;
-
 
     #[test]
     fn options_reject_invalid_seconds() {

@@ -1,15 +1,15 @@
 //! Figures as a table for people and as JSON for programs.
 
-use std::time::Duration;
-
 use bts_core::quorum::ClusterSize;
 use serde_json::{Value, json};
 
-use crate::options::Bench;
 use crate::measure::Figures;
+use crate::options::Bench;
 
 #[derive(Debug)]
-pub(crate) struct Report<'a> { options: &'a Bench, size: ClusterSize,
+pub(crate) struct Report<'a> {
+    options: &'a Bench,
+    size: ClusterSize,
     /// Bytes of memory that a replica needs for each live tuple, if known.
     pub(crate) bytes_per_tuple: Option<f64>,
 }
@@ -24,9 +24,7 @@ type Column = (
 
 const COLUMNS: &[Column] = &[
     ("", "clients", 8, |it| Some(it.load.clients.to_string())),
-    ("in", "flight", 7, |it| {
-        Some(it.load.workers().to_string())
-    }),
+    ("in", "flight", 7, |it| Some(it.load.workers().to_string())),
     ("", "ops/s", 8, |it| whole(it.per_second())),
     ("p50", "us", 8, |it| whole(it.us(500)?)),
     ("p99", "us", 8, |it| whole(it.us(990)?)),
@@ -43,16 +41,32 @@ const COLUMNS: &[Column] = &[
 const NAMES: usize = 10;
 
 impl<'a> Report<'a> {
-pub(crate) fn new(options: &'a Bench, size: ClusterSize) -> Self { Self { options, size, bytes_per_tuple: None } }
+    pub(crate) fn new(options: &'a Bench, size: ClusterSize) -> Self {
+        Self {
+            options,
+            size,
+            bytes_per_tuple: None,
+        }
+    }
 
-/// Describes the cluster and the options.
-pub(crate) fn describe_setup(&self) -> String {
-let cluster = match self.options.cluster { true => "running cluster".to_owned(), false => format!("temporary cluster on this machine, with {} CPUs", cpus()), };
-let (n, f) = (self.size.replicas(), self.size.faults());
-let Bench { size, live, seconds, .. } = self.options;
-let seconds = seconds.as_secs_f64();
-format!("{cluster}; n = {n}, f = {f}; tuples of {size} bytes, {live} live; {seconds} s each")
-}
+    /// Describes the cluster and the options.
+    pub(crate) fn describe_setup(&self) -> String {
+        let cluster = match self.options.cluster {
+            true => "running cluster".to_owned(),
+            false => format!("temporary cluster on this machine, with {} CPUs", cpus()),
+        };
+        let (n, f) = (self.size.replicas(), self.size.faults());
+        let Bench {
+            size,
+            live,
+            seconds,
+            ..
+        } = self.options;
+        let seconds = seconds.as_secs_f64();
+        format!(
+            "{cluster}; n = {n}, f = {f}; tuples of {size} bytes, {live} live; {seconds} s each"
+        )
+    }
 
     /// Returns the lines above the rows.
     pub(crate) fn head(&self) -> String {
@@ -99,10 +113,7 @@ format!("{cluster}; n = {n}, f = {f}; tuples of {size} bytes, {live} live; {seco
         })
     }
 
-
-
-
-    fn figures_as_json( figures: &Figures) -> Value {
+    fn figures_as_json(figures: &Figures) -> Value {
         let replicas = figures.us_per_op(figures.replicas_cpu);
         let clients = figures.us_per_op(figures.clients_cpu);
         json!({
@@ -123,10 +134,10 @@ format!("{cluster}; n = {n}, f = {f}; tuples of {size} bytes, {live} live; {seco
     }
 }
 
-
-
 fn whole(number: f64) -> Option<String> {
     Some(format!("{number:.0}"))
 }
 
-fn cpus() -> usize { std::thread::available_parallelism().map_or(1, usize::from) }
+fn cpus() -> usize {
+    std::thread::available_parallelism().map_or(1, usize::from)
+}

@@ -62,7 +62,6 @@ pub(crate) fn tuple(tag: Tag, queue: usize, number: u64, size: u32) -> Tuple {
     }
 }
 
-
 /// Returns a template for the tuple with this number.
 pub(crate) fn with_number(tag: Tag, queue: usize, number: u64) -> Template {
     Template(vec![

@@ -16,7 +16,9 @@ const TAKE_TIMEOUT: Duration = Duration::from_secs(120);
 pub(crate) type Histogram = hdrhistogram::Histogram<u64>;
 
 /// Returns an empty histogram that grows as needed, and is accurate to one percent.
-pub(crate) fn histogram() -> Histogram { Histogram::new(2).expect("a valid precision") }
+pub(crate) fn histogram() -> Histogram {
+    Histogram::new(2).expect("a valid precision")
+}
 
 /// The interval in which operations are measured.
 #[derive(Debug)]
@@ -102,35 +104,37 @@ impl Worker {
         tuple(tag, queue, number, self.common.size)
     }
 
-/// Measures an operation again and again, until the measurement ends.
-pub(crate) async fn repeat<T, E, F: Future<Output = Result<T, E>>>(&self, operation: impl Fn() -> F) -> Result<Histogram, E> {
-let mut latencies = histogram();
-while !self.clock.is_over() {
-let began = Instant::now();
-operation().await?;
-self.count(began, &mut latencies);
-}
-Ok(latencies)
-}
+    /// Measures an operation again and again, until the measurement ends.
+    pub(crate) async fn repeat<T, E, F: Future<Output = Result<T, E>>>(
+        &self,
+        operation: impl Fn() -> F,
+    ) -> Result<Histogram, E> {
+        let mut latencies = histogram();
+        while !self.clock.is_over() {
+            let began = Instant::now();
+            operation().await?;
+            self.count(began, &mut latencies);
+        }
+        Ok(latencies)
+    }
 
-/// Writes a tuple with a new number.
-pub(crate) async fn out(&self, tag: Tag, queue: usize) -> Result<(), Error> { self.space.out(self.new_tuple(tag, queue)).await.map(drop) }
+    /// Writes a tuple with a new number.
+    pub(crate) async fn out(&self, tag: Tag, queue: usize) -> Result<(), Error> {
+        self.space.out(self.new_tuple(tag, queue)).await.map(drop)
+    }
 
-pub(crate) async fn take(&self, template: &Template) -> Result<Tuple, Error> {
-// Other workers may have to write a tuple first.
-match self.common.has_timeout { true => self.space.take(template).await, false => self.space.with_timeout(TAKE_TIMEOUT).take(template).await, }
-}
+    pub(crate) async fn take(&self, template: &Template) -> Result<Tuple, Error> {
+        // Other workers may have to write a tuple first.
+        match self.common.has_timeout {
+            true => self.space.take(template).await,
+            false => self.space.with_timeout(TAKE_TIMEOUT).take(template).await,
+        }
+    }
 
-/// Replaces a tuple of a queue by a new one. Returns false if there is none.
-pub(crate) async fn swapp(&self, tag: Tag, queue: usize) -> Result<bool, Error> {
-let new = self.new_tuple(tag, queue);
-let swapped = self.space.swapp(any_of(tag, queue), move |_| new.clone());
-Ok(swapped.await?.is_some())
-}
-
-
-
-
-
-
+    /// Replaces a tuple of a queue by a new one. Returns false if there is none.
+    pub(crate) async fn swapp(&self, tag: Tag, queue: usize) -> Result<bool, Error> {
+        let new = self.new_tuple(tag, queue);
+        let swapped = self.space.swapp(any_of(tag, queue), move |_| new.clone());
+        Ok(swapped.await?.is_some())
+    }
 }

@@ -35,54 +35,57 @@ pub enum ClusterError {
     #[error("cannot create the cluster: {0}")]
     System(#[from] io::Error),
     /// The files of an earlier run are damaged.
-    #[error(
-        "cannot start the cluster: {0}. To begin again without data, delete its directory"
-    )]
+    #[error("cannot start the cluster: {0}. To begin again without data, delete its directory")]
     Settings(#[from] FileError),
-/// The settings of a client cannot be loaded.
-#[error(transparent)]
-Config(#[from] ConfigError),
-/// A client cannot connect.
-#[error(transparent)]
-Connect(#[from] ConnectError),
-/// A process could not be started, or has ended.
-#[error("{0}")]
-Process(String),
-/// Too few replicas have accepted a client in time.
-#[error("the replicas do not answer:{0}")]
-Unreachable(String),
+    /// The settings of a client cannot be loaded.
+    #[error(transparent)]
+    Config(#[from] ConfigError),
+    /// A client cannot connect.
+    #[error(transparent)]
+    Connect(#[from] ConnectError),
+    /// A process could not be started, or has ended.
+    #[error("{0}")]
+    Process(String),
+    /// Too few replicas have accepted a client in time.
+    #[error("the replicas do not answer:{0}")]
+    Unreachable(String),
 }
 
 /// Starts four replicas on threads, one of which lies, and returns a space in this cluster.
 pub async fn playground() -> Result<(Cluster, Space), ClusterError> {
-let cluster = Cluster::start_with_faulty(4, 1, &[CLIENT])?;
-let space = cluster.client(CLIENT).await?.space("demo");
-Ok((cluster, space.expect("a valid name")))
+    let cluster = Cluster::start_with_faulty(4, 1, &[CLIENT])?;
+    let space = cluster.client(CLIENT).await?.space("demo");
+    Ok((cluster, space.expect("a valid name")))
 }
 
 /// Returns the plan of a cluster on free ports, whose replicas keep their data only in memory.
 pub fn in_memory(replicas: u32, clients: &[&str]) -> io::Result<DeploymentPlan> {
-DeploymentPlan::temporary(replicas, owned(clients))
+    DeploymentPlan::temporary(replicas, owned(clients))
 }
 
 /// Returns the plan of a cluster on free ports, whose replicas store their data. The `operators` must be among the `clients`.
 pub fn durable(replicas: u32, clients: &[&str], operators: &[&str]) -> io::Result<DeploymentPlan> {
-Ok(DeploymentPlan { operators: owned(operators), ..DeploymentPlan::durable(replicas, owned(clients))? })
+    Ok(DeploymentPlan {
+        operators: owned(operators),
+        ..DeploymentPlan::durable(replicas, owned(clients))?
+    })
 }
 
 /// Creates a CA, certificates and settings in a temporary directory.
 pub fn create_files(plan: &DeploymentPlan) -> Result<TempDir, ClusterError> {
-let directory = tempfile::tempdir()?;
-create_deployment(directory.path(), plan, Existing::Keep)?;
-Ok(directory)
+    let directory = tempfile::tempdir()?;
+    create_deployment(directory.path(), plan, Existing::Keep)?;
+    Ok(directory)
 }
 
 /// Appends lines of TOML to the settings of the first `replicas` replicas in a directory.
 pub fn append_settings(directory: &Path, replicas: u32, lines: &str) -> io::Result<()> {
-(0..replicas).try_for_each(|index| {
-let path = settings_path(directory, &replica_name(index));
-writeln!(File::options().append(true).open(path)?, "\n{lines}")
-})
+    (0..replicas).try_for_each(|index| {
+        let path = settings_path(directory, &replica_name(index));
+        writeln!(File::options().append(true).open(path)?, "\n{lines}")
+    })
 }
 
-fn owned(names: &[&str]) -> Vec<String> { names.iter().map(|name| (*name).into()).collect() }
+fn owned(names: &[&str]) -> Vec<String> {
+    names.iter().map(|name| (*name).into()).collect()
+}

@@ -1,15 +1,13 @@
 //! An *embedded* cluster: it runs inside this process, with one thread per replica.
 
 use std::fs::{self, File, TryLockError};
-use std::io;
 use std::path::{Path, PathBuf};
 use std::thread::{self, JoinHandle};
 
-use bts_certs::deployment::{DeploymentPlan, create_deployment, settings_path};
-use bts_certs::directory::{DirectoryError, Existing};
-use bts_client::{Client, Config, Space};
+use bts_certs::deployment::{create_deployment, settings_path};
+use bts_certs::directory::Existing;
+use bts_client::{Client, Config};
 use bts_core::replica::{Replica, Unreplayable};
-use bts_link::toml_file::FileError;
 use bts_replica::{Liar, RunError, Settings, Start, StateMachine};
 use tempfile::TempDir;
 use tokio::sync::oneshot;
@@ -24,8 +22,6 @@ const STORE_BYTES: u64 = 64 << 20;
 
 /// The state machine of a replica, correct or with faults.
 pub type Machine = Box<dyn StateMachine>;
-
-
 
 /// Replicas that run until this is dropped.
 #[derive(Debug)]
@@ -92,7 +88,11 @@ impl Cluster {
             Err(TryLockError::Error(error)) => return Err(error.into()),
         };
         if replicas > 0 && !settings_path(directory, "cluster").exists() {
-            create_deployment(directory, &durable(replicas, &[CLIENT], &[])?, Existing::Keep)?;
+            create_deployment(
+                directory,
+                &durable(replicas, &[CLIENT], &[])?,
+                Existing::Keep,
+            )?;
         }
         let path = directory.to_owned();
         Self::run(Directory::Kept { path, _lock: lock }, replicas, wrap)
@@ -135,11 +135,11 @@ impl Cluster {
     }
 
     /// Connects a client. Fails if the cluster has no client of this name, or no quorum.
-pub async fn client(&self, name: &str) -> Result<Client, ClusterError> {
-Ok(Client::connect(Config::load(self.settings(name))?).await?)
-}
+    pub async fn client(&self, name: &str) -> Result<Client, ClusterError> {
+        Ok(Client::connect(Config::load(self.settings(name))?).await?)
+    }
 
-/// Returns the directory with all settings. A temporary one is deleted when the cluster is dropped.
+    /// Returns the directory with all settings. A temporary one is deleted when the cluster is dropped.
     pub fn directory(&self) -> &Path {
         match &self.directory {
             Directory::Temporary(directory) => directory.path(),
@@ -214,8 +214,6 @@ fn run_replica<M: StateMachine>(
     let ended = runtime.block_on(bts_replica::run(settings, make, stopped));
     ended.inspect_err(|error| eprintln!("a replica failed: {error}"))
 }
-
-
 
 /// Loads the settings of a replica, and limits its disk space. Without a limit, the replica would keep up to 1 GiB of headroom.
 fn replica_settings(directory: &Path, index: u32) -> Result<Settings, ClusterError> {

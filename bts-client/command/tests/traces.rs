@@ -72,7 +72,8 @@ struct Span {
 
 /// Four replicas, and the spans that the collector has received.
 struct Rig {
-    replicas: Option<Processes>, dir: TempDir,
+    replicas: Option<Processes>,
+    dir: TempDir,
     endpoint: String,
     sampler: &'static str,
     received: Receiver<Span>,
@@ -95,7 +96,8 @@ impl Rig {
 
     fn with(collector: &TcpListener, sampler: &'static str, received: Receiver<Span>) -> Self {
         let mut rig = Self {
-            dir: create_files(&bts_cluster::in_memory(4, &["alice"]).expect("free ports")).expect("a deployment"),
+            dir: create_files(&bts_cluster::in_memory(4, &["alice"]).expect("free ports"))
+                .expect("a deployment"),
             endpoint: format!("http://{}", collector.local_addr().expect("an address")),
             sampler,
             replicas: None,
@@ -103,14 +105,14 @@ impl Rig {
             spans: Vec::new(),
         };
         let replicas = Processes::start(rig.dir.path(), 0..4, |_| rig.command(&["replica"]));
-rig.replicas = Some(replicas.expect("they start"));
+        rig.replicas = Some(replicas.expect("they start"));
         rig
     }
 
     fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(env!("CARGO_BIN_EXE_bts"));
         command.args(args).env_clear();
-command.env("BTS_CONFIG", settings_path(self.dir.path(), "alice"));
+        command.env("BTS_CONFIG", settings_path(self.dir.path(), "alice"));
         command.env("OTEL_EXPORTER_OTLP_ENDPOINT", &self.endpoint);
         command.env("OTEL_TRACES_SAMPLER", self.sampler);
         command.env("OTEL_TRACES_SAMPLER_ARG", "0.5");
@@ -145,7 +147,6 @@ command.env("BTS_CONFIG", settings_path(self.dir.path(), "alice"));
         }
     }
 }
-
 
 fn has_quorum(spans: &[Span], root: &Span, name: &str) -> bool {
     let children = spans

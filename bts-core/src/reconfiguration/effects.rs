@@ -111,7 +111,7 @@ pub struct Condition {
     pub lacks_capacity: bool,
     /// The generation has lasted long enough, and a renewal would free enough bytes.
     pub wants_renewal: bool,
-    /// The generation has lasted long enough for a renewal that an operator asks for.
+    /// The replica can make a renewal that an operator asks for.
     pub allows_renewal: bool,
 }
 

@@ -148,7 +148,6 @@ impl Replica {
             replica.repair.streams.continue_after(lsn);
             replica.repair.collector.check_soon(&mut replica.ctx, id);
         }
-        replica.ctx.count(counters::RESTART);
         replica.expiries.restart(&mut replica.ctx);
         replica.instances.reopen(&mut replica.ctx);
         replica.run_until_idle();
@@ -533,7 +532,6 @@ impl Replica {
             if let Err(refused) = self.store_copy(Principal::Client(from), &held) {
                 return self.ctx.refuse(from, request, refused);
             }
-            self.ctx.count(counters::WRITE_BACK_STORED);
             writes::relay(&mut self.ctx, &held);
         }
         writes::answer_write_back(&mut self.ctx, (from, request), &held);
@@ -612,8 +610,7 @@ impl Replica {
             Principal::Client(reader) => reader.key,
             Principal::Replica(_) => content.author(),
         };
-        let found = self.ctx.copy_quota_for(content, sender);
-        let copy_quota_of = found.inspect_err(|_| self.ctx.count(counters::COPY_DOES_NOT_FIT))?;
+        let copy_quota_of = self.ctx.copy_quota_for(content, sender)?;
         self.insert(content, copy_quota_of);
         Ok(())
     }
@@ -729,7 +726,6 @@ impl Replica {
         self.ctx
             .kernel
             .remove_without_decision(id, &mut (&mut self.ctx.accounts, &mut self.readers));
-        self.ctx.count(counters::REMOVED_WITHOUT_DECISION);
         self.after_removal_without_decision(id, u64::MAX);
     }
 

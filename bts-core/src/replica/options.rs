@@ -57,7 +57,8 @@ impl From<Options> for PublicOptions {
     }
 }
 
-/// Limits of one replica; the defaults are those of [`crate::limits`]. The settings file of a replica can change the first three.
+/// Limits of one replica; the defaults are those of [`crate::limits`]. The settings file of a replica can change those
+/// for waiting and stored bytes.
 /// Tests lower the others, so that a few entries are enough to reach them.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {

@@ -2,7 +2,6 @@
 //! request. Quotas limit them.
 
 use crate::content::{Attributes, Content, ContentProof, EntryPayload, HeldContent};
-use crate::counters;
 use crate::crypto::sign::Kind;
 use crate::ids::{ClientId, RequestId, VersionId};
 use crate::limits::CONTENTS_PER_ID_MAX;
@@ -95,7 +94,6 @@ pub(super) fn answer_write_back(
     let (id, content) = (held.id.clone(), held.to_wire());
     let current = ctx.state().current(&id);
     let again = Deferred::Client(from, request, ClientBody::WriteBack { id, content });
-    ctx.count(counters::WRITE_BACK_DEFERRED);
     ctx.defer(&current, Need::Votes, again);
 }
 

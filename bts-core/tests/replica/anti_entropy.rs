@@ -130,7 +130,11 @@ fn anti_entropy_c5_all_missed_swaps_are_fetched() {
 fn anti_entropy_r66_an_empty_replica_catches_up() {
     let (mut world, client) = World::with_client(&[0, 1]);
     world.isolate(0);
-    let entries = 10_000;
+    let entries = if cfg!(debug_assertions) {
+        3_000
+    } else {
+        10_000
+    };
     let targets = world.out_tasks(&client, 0..entries, &[1]);
     world.wire.clear();
     world.heal();

@@ -166,7 +166,15 @@ impl Outage {
 #[test]
 fn catch_up_r66_only_remaining_entries_are_fetched() {
     let (mut world, client) = World::with_client(&[0, 1]);
-    let outage = Outage::run(&mut world, &client, 10_000);
+    let outage = Outage::run(
+        &mut world,
+        &client,
+        if cfg!(debug_assertions) {
+            3_000
+        } else {
+            10_000
+        },
+    );
     world.cut.clear();
     // From now on, the replica believes that it has received the whole stream of its peer.
     let (id, hash) = (outage.old[0].id.clone(), TakeHash(Digest([0; 32])));

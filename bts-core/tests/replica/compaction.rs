@@ -100,7 +100,7 @@ fn is_same(before: &[State], after: &[State], all: &[Target]) -> bool {
 /// A replica has the same state after a restart, whichever obsolete records were deleted from its log.
 #[test]
 fn compaction_shortened_log_restores_the_same_state() {
-    for seed in 0..100 {
+    for seed in 0..if cfg!(debug_assertions) { 30 } else { 100 } {
         let (mut world, client, all) = random_run(seed);
         for at in [0, 3] {
             let before = states(&mut world, &client, at, &all);

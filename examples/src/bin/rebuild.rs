@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use bts_client::tasks::{Check, Push, Receipt, Stance, Tasks};
 use bts_client::{Client, Config, PublicKey};
-use bts_examples::Result;
 use bts_cluster::Cluster;
+use bts_examples::Result;
 use bts_examples::workers::{Worker, settings_of_worker};
 
 const SUBMITTER: &str = "alice";

@@ -20,15 +20,20 @@ impl RealCluster {
     /// Starts replicas, the last `liars` of which lie.
     pub(crate) fn start(replicas: u32, liars: u32) -> Self {
         let plan = durable(replicas, &[CLIENT], &[]).expect("free ports");
-let directory = create_files(&plan).expect("the files of a cluster");
-// Without a limit, each replica keeps up to 1 GiB of the disk as headroom.
-append_settings(directory.path(), replicas, "[limits]\nstore_bytes = 268435456").expect("writable files");
-let replicas = Processes::start(directory.path(), 0..replicas, |index| {
-let mut command = Command::new(env!("CARGO_BIN_EXE_replica"));
-command.args((index + liars >= replicas).then_some("--lie"));
-command
-});
-let replicas = replicas.expect("the program starts");
+        let directory = create_files(&plan).expect("the files of a cluster");
+        // Without a limit, each replica keeps up to 1 GiB of the disk as headroom.
+        append_settings(
+            directory.path(),
+            replicas,
+            "[limits]\nstore_bytes = 268435456",
+        )
+        .expect("writable files");
+        let replicas = Processes::start(directory.path(), 0..replicas, |index| {
+            let mut command = Command::new(env!("CARGO_BIN_EXE_replica"));
+            command.args((index + liars >= replicas).then_some("--lie"));
+            command
+        });
+        let replicas = replicas.expect("the program starts");
         Self {
             replicas,
             directory,

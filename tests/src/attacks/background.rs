@@ -11,8 +11,8 @@ use tokio::time::timeout;
 
 use super::Attack;
 use super::attacker::{Attacker, READY};
-use crate::process::usage::cpu_time;
 use crate::process::block_on;
+use crate::process::usage::cpu_time;
 
 /// Time limit for the preparation. After it, the measurement begins even if the attack is not ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -39,12 +39,17 @@ pub enum Role {
 }
 
 impl Role {
-/// Runs in this role until standard input is closed.
-pub fn run(&self) -> ExitCode {
-bts_replica::command::end_with_stdin();
-match self { Self::Attacker { attack, directory } => block_on(attack.run(&Attacker::load(directory))), Self::Busy { share } => compute(*share), }
-ExitCode::SUCCESS
-}
+    /// Runs in this role until standard input is closed.
+    pub fn run(&self) -> ExitCode {
+        bts_replica::command::end_with_stdin();
+        match self {
+            Self::Attacker { attack, directory } => {
+                block_on(attack.run(&Attacker::load(directory)))
+            }
+            Self::Busy { share } => compute(*share),
+        }
+        ExitCode::SUCCESS
+    }
 }
 
 /// Uses this share of one core.

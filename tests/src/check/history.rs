@@ -3,8 +3,8 @@
 
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
 use bts_core::ids::{SpaceName, VersionId};
+use serde::{Deserialize, Serialize};
 
 use bts_core::message::FoundVersion;
 use bts_core::template::Template;

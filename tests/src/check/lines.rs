@@ -1,11 +1,7 @@
 //! Reads and writes files of histories, with one [`Operation`] per line as JSON. A file contains any number of histories, each
 //! after a line with `# ` and its name.
 
-use std::fmt::Write;
-
-use bts_core::ids::SpaceName;
-
-use super::history::{self, Answer, Call, Operation, TupleVersion};
+use super::history::Operation;
 
 /// A history with its name.
 pub type NamedHistory = (String, Vec<Operation>);
@@ -21,29 +17,26 @@ pub struct BadLine {
 /// Returns a history as text, after a line with its name.
 pub fn write(name: &str, history: &[Operation]) -> String {
     let line = |it| serde_json::to_string(it).expect("an operation contains no map") + "\n";
-format!("# {name}\n") + &history.iter().map(line).collect::<String>() }
+    format!("# {name}\n") + &history.iter().map(line).collect::<String>()
+}
 
 /// Parses the histories in a text.
 pub fn read(text: &str) -> Result<Vec<NamedHistory>, BadLine> {
     let mut histories: Vec<NamedHistory> = Vec::new();
     for (number, text) in (1..).zip(text.lines()).filter(|(_, text)| !text.is_empty()) {
         let bad = |why: String| BadLine { number, why };
-        if let Some(name) = text.strip_prefix("# ") { histories.push((name.into(), Vec::new())); continue; }
-let operation = serde_json::from_str(text).map_err(|error| bad(error.to_string()))?;
-let last = histories.last_mut();
-last.ok_or_else(|| bad("a name must come first".into()))?.1.push(operation);
+        if let Some(name) = text.strip_prefix("# ") {
+            histories.push((name.into(), Vec::new()));
+            continue;
+        }
+        let operation = serde_json::from_str(text).map_err(|error| bad(error.to_string()))?;
+        let last = histories.last_mut();
+        last.ok_or_else(|| bad("a name must come first".into()))?
+            .1
+            .push(operation);
+    }
+    Ok(histories)
 }
-Ok(histories)
-}
-
-
-
-
-
-
-
-
-
 
 #[cfg(test)]
 mod tests {
@@ -62,7 +55,14 @@ mod tests {
         }
         let back = read(&text).unwrap_or_else(|bad| panic!("line {}: {}", bad.number, bad.why));
         assert_eq!(back, histories);
-        for part in ["\"None\"", "Open", "Ghost", "Listed", "\"waits\":true", "Replace"] {
+        for part in [
+            "\"None\"",
+            "Open",
+            "Ghost",
+            "Listed",
+            "\"waits\":true",
+            "Replace",
+        ] {
             assert!(text.contains(part), "no {part} in any of them");
         }
     }

@@ -8,7 +8,7 @@
 use std::process::ExitCode;
 use std::time::Duration;
 
-use bts_tests::attacks::{Attack, Role, TABLE_HEAD, measure};
+use bts_tests::attacks::{Attack, TABLE_HEAD, measure};
 use bts_tests::process::exit_code;
 use clap::{Parser, ValueEnum};
 
@@ -30,35 +30,35 @@ pub(crate) struct Arguments {
 }
 
 pub(crate) async fn run(arguments: Arguments, program: &std::path::Path) -> ExitCode {
-        let attacks = match &arguments.attacks[..] {
-            [] => Attack::value_variants(),
-            chosen => chosen,
+    let attacks = match &arguments.attacks[..] {
+        [] => Attack::value_variants(),
+        chosen => chosen,
+    };
+    let duration = Duration::from_secs(arguments.seconds.max(1));
+    let mut harms_found = Vec::new();
+    if !arguments.json {
+        println!("{TABLE_HEAD}");
+    }
+    for attack in attacks {
+        // Dropping the measurement ends its processes, and removes its files and disks.
+        let measured = tokio::select! {
+            measured = measure(program, *attack, duration) => measured,
+            _ = tokio::signal::ctrl_c() => return ExitCode::from(INTERRUPTED),
         };
-        let duration = Duration::from_secs(arguments.seconds.max(1));
-        let mut harms_found = Vec::new();
-        if !arguments.json {
-            println!("{TABLE_HEAD}");
-        }
-        for attack in attacks {
-            // Dropping the measurement ends its processes, and removes its files and disks.
-            let measured = tokio::select! {
-                measured = measure(program, *attack, duration) => measured,
-                _ = tokio::signal::ctrl_c() => return ExitCode::from(INTERRUPTED),
-            };
-            match measured {
-                Ok(row) => {
-                    match arguments.json {
-                        true => println!("{}", row.to_json()),
-                        false => println!("{row}"),
-                    }
-                    let harms = row.harms().into_iter();
-                    harms_found.extend(harms.map(|harm| format!("{}: {harm}", attack.name())));
+        match measured {
+            Ok(row) => {
+                match arguments.json {
+                    true => println!("{}", row.to_json()),
+                    false => println!("{row}"),
                 }
-                Err(why) => harms_found.push(format!("{}: not measured: {why}", attack.name())),
+                let harms = row.harms().into_iter();
+                harms_found.extend(harms.map(|harm| format!("{}: {harm}", attack.name())));
             }
+            Err(why) => harms_found.push(format!("{}: not measured: {why}", attack.name())),
         }
-        for harm in &harms_found {
-            eprintln!("{harm}");
-        }
-        exit_code(harms_found.is_empty())
+    }
+    for harm in &harms_found {
+        eprintln!("{harm}");
+    }
+    exit_code(harms_found.is_empty())
 }

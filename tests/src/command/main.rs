@@ -1,7 +1,12 @@
 //! The program for all long checks: `cargo run --release -p bts-tests -- --help`. It also starts itself as a replica, a worker or
 //! an attacker.
 
-mod attacks; mod check_history; mod fuzz_seeds; mod model; mod mutants; mod sim;
+mod attacks;
+mod check_history;
+mod fuzz_seeds;
+mod model;
+mod mutants;
+mod sim;
 
 use std::process::ExitCode;
 
@@ -13,24 +18,31 @@ use clap::Parser;
 /// The long checks of BTS. See docs/verification.md.
 #[derive(Debug, Parser)]
 enum Command {
-Sim(sim::Arguments), Model(model::Arguments), Mutants(mutants::Arguments),
-#[command(subcommand)]
-Run(LongRun),
-Attacks(attacks::Arguments), CheckHistory(check_history::Arguments), FuzzSeeds(fuzz_seeds::Arguments),
-#[command(flatten)]
-Process(ProcessRole),
-#[command(flatten)]
-Background(Role),
+    Sim(sim::Arguments),
+    Model(model::Arguments),
+    Mutants(mutants::Arguments),
+    #[command(subcommand)]
+    Run(LongRun),
+    Attacks(attacks::Arguments),
+    CheckHistory(check_history::Arguments),
+    FuzzSeeds(fuzz_seeds::Arguments),
+    #[command(flatten)]
+    Process(ProcessRole),
+    #[command(flatten)]
+    Background(Role),
 }
 
 fn main() -> std::io::Result<ExitCode> {
-let program = std::env::current_exe()?;
-Ok(match Command::parse() {
-Command::Sim(it) => sim::run(it)?, Command::Model(it) => model::run(it), Command::Mutants(it) => mutants::run(it),
-Command::Run(it) => block_on(it.run(&program)),
-Command::Attacks(it) => block_on(attacks::run(it, &program)),
-Command::CheckHistory(it) => check_history::run(it),
-Command::FuzzSeeds(it) => fuzz_seeds::run(it).map(|()| ExitCode::SUCCESS)?,
-Command::Process(it) => it.run(), Command::Background(it) => it.run(),
-})
+    let program = std::env::current_exe()?;
+    Ok(match Command::parse() {
+        Command::Sim(it) => sim::run(it)?,
+        Command::Model(it) => model::run(it),
+        Command::Mutants(it) => mutants::run(it),
+        Command::Run(it) => block_on(it.run(&program)),
+        Command::Attacks(it) => block_on(attacks::run(it, &program)),
+        Command::CheckHistory(it) => check_history::run(it),
+        Command::FuzzSeeds(it) => fuzz_seeds::run(it).map(|()| ExitCode::SUCCESS)?,
+        Command::Process(it) => it.run(),
+        Command::Background(it) => it.run(),
+    })
 }

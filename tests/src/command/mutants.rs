@@ -26,7 +26,8 @@ pub(crate) struct Arguments {
     /// The first seed.
     #[arg(long, default_value_t = 1)]
     from: u64,
-    /// Maximum number of seeds to simulate if a directed test or a model has already caught the mutant.
+    /// Maximum number of seeds to simulate if a directed test or a model has already caught the mutant. With 0, the first
+    /// check that catches it is the last.
     #[arg(long, default_value_t = 300)]
     least_seeds: u64,
     /// Maximum number of seeds to simulate if no other check has caught the mutant.

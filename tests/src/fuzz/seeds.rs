@@ -326,14 +326,11 @@ insert = []
 
 const REPLICA_SETTINGS: &str = "
 [limits]
-open_votes_per_client = 1024
 waiting_bytes_per_client = 1024
 store_bytes = 8589934592
 stored_bytes_per_client = 2147483648
 sessions = 4096
 sessions_per_client = 256
-send_queue_bytes_per_connection = 8388608
-send_queue_bytes_total = 268435456
 [timing]
 ballot_timeout_ms = 200
 reservation_ms = 50

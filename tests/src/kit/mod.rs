@@ -8,3 +8,8 @@ pub mod node;
 pub mod parts;
 pub mod rng;
 pub mod tuples;
+
+/// Returns the size of a check. `cargo test` runs the short form, and `cargo test --release` the long one.
+pub const fn short_or_long<T: Copy>(short: T, long: T) -> T {
+    if cfg!(debug_assertions) { short } else { long }
+}

@@ -29,19 +29,22 @@ pub fn run_checks(mutant: Option<&Mutant>, budget: SearchBudget) -> Findings {
     let began = Instant::now();
     let mut findings = Findings {
         schedules: schedules(),
-        states: states(budget.states),
         ..Findings::default()
     };
+    if !findings.is_caught() || budget.least_seeds > 0 {
+        findings.states = states(budget.states);
+    }
     seeds(&mut findings, budget, began, mutant);
     findings
 }
 
+/// Returns the first directed test that fails, with the reason.
 fn schedules() -> Vec<(String, String)> {
     let failed = directed::all().filter_map(|schedule| {
         let why = catch_panic(schedule.run).err()?;
         Some((schedule.name.to_owned(), why))
     });
-    failed.collect()
+    failed.take(1).collect()
 }
 
 /// Runs the models of agreement, of garbage collection and of the merge, until one finds a violation. Returns the number of

@@ -4,10 +4,9 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
-use std::thread;
 
-use bts_cluster::{Process, Processes};
 use bts_client::Client;
+use bts_cluster::{Process, Processes};
 use bts_core::configuration::ReplicaInfo;
 use bts_core::ids::ReplicaId;
 
@@ -110,22 +109,33 @@ impl Cluster {
             Some(lab) => lab.command(usize::from(replica), &self.program),
             None => Command::new(&self.program),
         };
-        match self.faulty.get(&ReplicaId(replica)) { Some(behavior) => command.args(["faulty", "--behavior", &behavior.name()]), None => command.arg("replica"), };
-self.nodes.restart(replica.into(), command).expect("the program was built");
-}
+        match self.faulty.get(&ReplicaId(replica)) {
+            Some(behavior) => command.args(["faulty", "--behavior", &behavior.name()]),
+            None => command.arg("replica"),
+        };
+        self.nodes
+            .restart(replica.into(), command)
+            .expect("the program was built");
+    }
 
-/// Asks a replica to end, and waits until it has. Panics unless it reports success.
-pub async fn stop(&mut self, replica: u16) {
-assert!(self.node(replica).stop(TIMEOUT).await, "unclean exit");
-}
+    /// Asks a replica to end, and waits until it has. Panics unless it reports success.
+    pub async fn stop(&mut self, replica: u16) {
+        assert!(self.node(replica).stop(TIMEOUT).await, "unclean exit");
+    }
 
-/// Fails if a replica has ended.
-pub(crate) fn check_alive(&mut self) -> Result<(), super::Failure> { Ok(self.nodes.check()?) }
+    /// Fails if a replica has ended.
+    pub(crate) fn check_alive(&mut self) -> Result<(), super::Failure> {
+        Ok(self.nodes.check()?)
+    }
 
-/// Keeps the files when the cluster is dropped, and returns their directory.
-pub(crate) fn keep_files(&mut self) -> &Path { self.deployment.keep_files(); self.deployment.path() }
+    /// Keeps the files when the cluster is dropped, and returns their directory.
+    pub(crate) fn keep_files(&mut self) -> &Path {
+        self.deployment.keep_files();
+        self.deployment.path()
+    }
 
-pub(crate) fn program(&self) -> &Path { &self.program
+    pub(crate) fn program(&self) -> &Path {
+        &self.program
     }
 
     /// Starts a further replica, which is on standby until operators add it.
@@ -169,4 +179,3 @@ pub(crate) fn program(&self) -> &Path { &self.program
             .collect()
     }
 }
-

@@ -5,7 +5,7 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use bts_certs::deployment::{DeploymentPlan, add_settings, create_deployment, settings_path};
+use bts_certs::deployment::{DeploymentPlan, add_settings, settings_path};
 use bts_certs::directory::{Existing, add_identity, load_identity, open_authority};
 use bts_certs::{JoinCode, JoinRole, Subject, Validity};
 use bts_client::{Client, Config, ConnectError};
@@ -64,8 +64,10 @@ impl Deployment {
         self
     }
 
-/// Keeps the files when the deployment is dropped.
-pub(super) fn keep_files(&mut self) { self.directory.disable_cleanup(true); }
+    /// Keeps the files when the deployment is dropped.
+    pub(super) fn keep_files(&mut self) {
+        self.directory.disable_cleanup(true);
+    }
 
     /// Returns where a replica has its store.
     pub fn data_of(&self, replica: ReplicaId) -> PathBuf {
@@ -96,11 +98,12 @@ pub(super) fn keep_files(&mut self) { self.directory.disable_cleanup(true); }
         self.with_settings("limits", lines)
     }
 
-fn with_settings(self, section: &str, lines: &str) -> Self {
-let replicas = self.cluster.replicas().count() as u32;
-bts_cluster::append_settings(self.path(), replicas, &format!("[{section}]\n{lines}")).expect("a writable directory");
-self
-}
+    fn with_settings(self, section: &str, lines: &str) -> Self {
+        let replicas = self.cluster.replicas().count() as u32;
+        bts_cluster::append_settings(self.path(), replicas, &format!("[{section}]\n{lines}"))
+            .expect("a writable directory");
+        self
+    }
 
     pub fn address_of(&self, replica: ReplicaId) -> SocketAddr {
         let address = &self.info(replica).address;

@@ -1,16 +1,13 @@
 //! The roles in which the program `bts-tests` starts itself.
 
-use std::fmt::Display;
-use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use bts_replica::Settings;
+use bts_replica::command::{end_with_stdin, log_to_stderr};
 use clap::Subcommand;
 use clap::builder::RangedU64ValueParser;
-use bts_replica::command::{end_with_stdin, log_to_stderr};
 
-use super::Failure;
 use super::farm_worker;
 use crate::faulty::{self, Behavior};
 
@@ -55,13 +52,16 @@ impl ProcessRole {
             }
         }
     }
-
 }
 
 /// Runs a future in a new runtime with one thread.
 pub fn block_on<T>(work: impl Future<Output = T>) -> T {
-let mut runtime = tokio::runtime::Builder::new_current_thread();
-runtime.enable_all().build().expect("a runtime").block_on(work)
+    let mut runtime = tokio::runtime::Builder::new_current_thread();
+    runtime
+        .enable_all()
+        .build()
+        .expect("a runtime")
+        .block_on(work)
 }
 
 pub fn exit_code(is_success: bool) -> ExitCode {
@@ -96,5 +96,3 @@ fn be_replica(config: &Path, behavior: Option<Behavior>) -> ExitCode {
         }
     }
 }
-
-

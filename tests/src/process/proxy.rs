@@ -1,16 +1,16 @@
 //! A slow or unreliable network: a UDP proxy in front of a replica, which drops and delays datagrams.
 
 use std::collections::{BTreeMap, HashMap};
-use std::ops::Range;
 use std::io;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bts_link::cluster::Cluster;
 use rand::random_range;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
-use bts_link::cluster::Cluster;
 
 use super::Deployment;
 

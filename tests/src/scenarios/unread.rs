@@ -1,7 +1,6 @@
 //! Passes many tasks through a cluster with a small quota. Nobody reads their results, and the queue has its default settings. The
 //! producer and the worker share a client key, so results and waiting tasks compete for one quota.
 
-use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bts_client::tasks::{TaskState, Tasks};
@@ -9,12 +8,10 @@ use tokio::time::sleep;
 
 use super::{Result, Scenario};
 use crate::process::farm_worker::STALL;
-use crate::process::{Cluster, Deployment, Failure};
+use crate::process::{Cluster, Deployment};
 
 /// Number of tasks between two messages about the progress.
 const CHUNK: u64 = 5_000;
-
-
 
 /// Number of tasks that the worker runs at a time.
 const SLOTS: usize = 16;
@@ -24,49 +21,55 @@ const RESULTS_PER_MIB_MAX: u64 = 300;
 /// Nobody reads the results of tasks, and they must not fill the quota.
 #[derive(Debug, clap::Args)]
 pub struct Unread {
-/// Number of tasks.
-#[arg(long, default_value_t = 200_000)]
-tasks: u64,
-/// The quota in MiB.
-#[arg(long, default_value_t = 64)]
-quota: u64,
+    /// Number of tasks.
+    #[arg(long, default_value_t = 200_000)]
+    tasks: u64,
+    /// The quota in MiB.
+    #[arg(long, default_value_t = 64)]
+    quota: u64,
 }
 
 impl Scenario for Unread {
-/// The queue of the producer, and that of the worker.
-type Round = [Tasks<u64, u64>; 2];
+    /// The queue of the producer, and that of the worker.
+    type Round = [Tasks<u64, u64>; 2];
 
-async fn deployment(&mut self) -> Deployment {
-let limits = format!("stored_bytes_per_client = {}", self.quota << 20);
-Deployment::new(4, 1, 2).with_limits(&limits)
-}
+    async fn deployment(&mut self) -> Deployment {
+        let limits = format!("stored_bytes_per_client = {}", self.quota << 20);
+        Deployment::new(4, 1, 2).with_limits(&limits)
+    }
 
-async fn prepare(&self, cluster: &mut Cluster) -> Result<Self::Round> {
-let producer = cluster.client(1).await.space("farm")?.with_timeout(STALL);
-let worker = cluster.client(1).await.space("farm")?;
-Ok([producer, worker].map(|it| it.tasks("unread")))
-}
+    async fn prepare(&self, cluster: &mut Cluster) -> Result<Self::Round> {
+        let producer = cluster.client(1).await.space("farm")?.with_timeout(STALL);
+        let worker = cluster.client(1).await.space("farm")?;
+        Ok([producer, worker].map(|it| it.tasks("unread")))
+    }
 
-async fn workload(&self, [queue, of_worker]: &Self::Round) -> Result {
-let worker = of_worker.worker().slots(SLOTS);
-let stopper = worker.stopper();
-let working = async { Ok(tokio::spawn(worker.run(|it| async move { it + 1 })).await??) };
-let producing = async {
-for first in (0..self.tasks).step_by(CHUNK as usize) {
-let end = self.tasks.min(first + CHUNK);
-queue.push_all(first..end).await?;
-println!("{end} pushed");
-}
-until_finished(queue).await.map(|()| stopper.stop())
-};
-match tokio::try_join!(working, producing)?.0 { worked if worked.finished == self.tasks => Ok(()), worked => Err(format!("not each task has one result: {worked:?}").into()), }
-}
+    async fn workload(&self, [queue, of_worker]: &Self::Round) -> Result {
+        let worker = of_worker.worker().slots(SLOTS);
+        let stopper = worker.stopper();
+        let working = async { Ok(tokio::spawn(worker.run(|it| async move { it + 1 })).await??) };
+        let producing = async {
+            for first in (0..self.tasks).step_by(CHUNK as usize) {
+                let end = self.tasks.min(first + CHUNK);
+                queue.push_all(first..end).await?;
+                println!("{end} pushed");
+            }
+            until_finished(queue).await.map(|()| stopper.stop())
+        };
+        match tokio::try_join!(working, producing)?.0 {
+            worked if worked.finished == self.tasks => Ok(()),
+            worked => Err(format!("not each task has one result: {worked:?}").into()),
+        }
+    }
 
-async fn check(&mut self, [queue, _]: Self::Round, _: &mut Cluster) -> Result<String> {
-let left = queue.info().await?.count(TaskState::Done);
-let figures = format!("{} tasks, {left} results left", self.tasks);
-match (1..self.quota * RESULTS_PER_MIB_MAX).contains(&left) { true => Ok(figures), false => Err(figures.into()), }
-}
+    async fn check(&mut self, [queue, _]: Self::Round, _: &mut Cluster) -> Result<String> {
+        let left = queue.info().await?.count(TaskState::Done);
+        let figures = format!("{} tasks, {left} results left", self.tasks);
+        match (1..self.quota * RESULTS_PER_MIB_MAX).contains(&left) {
+            true => Ok(figures),
+            false => Err(figures.into()),
+        }
+    }
 }
 
 /// Waits until no task is waiting or running. Fails if their number stays the same for too long.

@@ -36,7 +36,7 @@ use crate::kit::tuples;
 /// Time limit for each condition of [`Run::require`], in microseconds of virtual time.
 const TIMEOUT_US: u64 = 120_000_000;
 
-/// Maximum number of events in a run, without those that concern malicious clients.
+/// Maximum number of events in a run, without those that concern malicious clients or faulty replicas.
 const STEPS_MAX: u64 = 1_000_000;
 
 /// Maximum number of all events in a run. Malicious clients can have hundreds of waiters, and replicas may tell each waiter of each
@@ -359,7 +359,7 @@ impl Run {
         let stopped = self.world.run_until(span_us, stop);
         if has_too_many_events(&self.world) {
             let (all, counted) = (self.world.steps(), counted(&self.world));
-            let what = format!("too many events: {all}, or {counted} without malicious clients");
+            let what = format!("too many events: {all}, or {counted} among correct nodes");
             self.world.violation(what);
         }
         stopped

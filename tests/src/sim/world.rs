@@ -115,7 +115,7 @@ pub struct World {
     pub(super) intercepts: Intercepts,
     now_us: u64,
     steps: u64,
-    /// How many of the steps concerned malicious clients.
+    /// How many of the steps concerned malicious clients or faulty replicas.
     malicious_steps: u64,
     schedule: EventQueue<Self>,
     violations: Vec<String>,
@@ -245,7 +245,7 @@ impl World {
         self.steps -= 1;
     }
 
-    /// Returns how many of the events concerned malicious clients.
+    /// Returns how many of the events concerned malicious clients or faulty replicas.
     pub fn malicious_steps(&self) -> u64 {
         self.malicious_steps
     }
@@ -336,9 +336,15 @@ impl World {
             return self.schedule.postpone(slot, event, later);
         }
         self.steps += 1;
-        if let Some(Node::Client(number)) = event.node() {
-            self.malicious_steps += u64::from(!self.clients[number].correct);
-        }
+        let sender = match &event {
+            Event::Arrival(delivery) => Some(delivery.envelope.from),
+            _ => None,
+        };
+        let is_malicious = |node| match node {
+            Node::Client(number) => !self.clients[number].correct,
+            Node::Replica(id) => self.replicas.get(&id).is_some_and(|it| !it.correct),
+        };
+        self.malicious_steps += u64::from(event.node().into_iter().chain(sender).any(is_malicious));
         match event {
             Event::Arrival(delivery) => self.on_arrival(delivery),
             Event::Connect(link) => self.on_connect(link),

@@ -71,7 +71,7 @@ async fn change(cluster: &Cluster, edit: impl Fn(&mut ConfigurationChange)) {
 
 async fn start_work(cluster: &Cluster) -> Workers {
     let workers = Workers::connect(cluster.deployment(), WORKERS).await;
-    let mut workers = workers.resting(Duration::from_millis(20));
+    let mut workers = workers.resting(Duration::from_millis(200));
     workers.start(usize::MAX);
     workers.operations(20).await;
     workers
@@ -94,8 +94,8 @@ async fn changes_of_all_kinds_fail_no_operation_beside_a_liar() {
 
     renew(cluster.deployment().path(), Validity::days(30)).expect("the authority is there");
     for replica in cluster.correct() {
-        assert!(cluster.node(replica.0).stop());
-        cluster.node(replica.0).clear_log();
+        cluster.stop(replica.0).await;
+        cluster.node(replica.0).clear_log().expect("a log");
         cluster.restart(replica.0);
         cluster.wait_for_log(replica.0, "a quorum (").await;
         workers.operations(10).await;

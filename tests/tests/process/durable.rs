@@ -141,7 +141,7 @@ async fn durable_a8_replica_with_an_older_copy_is_excluded() {
     let mut cluster = cluster().await;
     let mut workers = Workers::connect(cluster.deployment(), 1..=3).await;
     workers = workers.resting(Duration::from_millis(50));
-    workers.start(120);
+    workers.start(usize::MAX);
     workers.operations(12).await;
     let (data, copy) = copy_store(&mut cluster).await;
     workers.operations(25).await;
@@ -152,6 +152,8 @@ async fn durable_a8_replica_with_an_older_copy_is_excluded() {
     copy_dir(&copy, &data);
     cluster.restart(3);
     assert_old_copy_is_rejected(&mut cluster).await;
+    workers.operations(12).await;
+    workers.stop();
     workers.finish().await;
 }
 
@@ -239,18 +241,13 @@ async fn durable_replica_without_free_space_answers_reads_and_recovers() {
     };
     let mut cluster = Cluster::start(NODE, deployment, &[]).await;
     let mut workers = Workers::connect(cluster.deployment(), 1..=3).await;
-    workers.start(250);
+    workers.start(usize::MAX);
     workers.operations(10).await;
     let hog = data.join("hog");
-    let mut bytes = 64 << 20;
-    while bytes > 512 {
-        // A write that does not fit fails, but stores a part of the bytes.
-        let mut all = fs::read(&hog).unwrap_or_default();
-        all.resize(all.len() + bytes, 1);
-        if fs::write(&hog, all).is_err() {
-            bytes /= 2;
-        }
-    }
+    let mut file = fs::File::create(&hog).expect("it is writable");
+    // A write that does not fit fails, but stores a part of the bytes.
+    while std::io::Write::write_all(&mut file, &vec![1; 1 << 20]).is_ok() {}
+    drop(file);
     let filled = fs::metadata(&hog).expect("it exists").len();
     assert!(filled > 1 << 20, "{filled}");
     cluster.wait_for_log(2, "Until disk space is freed").await;
@@ -268,6 +265,8 @@ async fn durable_replica_without_free_space_answers_reads_and_recovers() {
     cluster
         .wait_for_log(2, "the disk has enough free space again")
         .await;
+    workers.operations(20).await;
+    workers.stop();
     workers.finish().await;
     stop_and_start(&mut cluster, 2).await;
 }

@@ -24,19 +24,26 @@ async fn connect(cluster: &Cluster, number: usize) -> Client {
 
 #[tokio::test]
 async fn renewals_free_the_quota_of_released_locks_while_a_replica_is_down() -> Outcome {
-    let limits = "stored_bytes_per_client = 1048576\n[timing]\ngeneration_ms = 1000";
+    let limits = "stored_bytes_per_client = 1048576\n[timing]\ngeneration_ms = 5000";
     let deployment = Deployment::new(4, 1, 1).durable().with_limits(limits);
     let mut cluster = Cluster::start(NODE, deployment, &[]).await;
     let client = connect(&cluster, 0).await;
-    let space = client.space("jobs")?;
+    let space = client.space("jobs")?.with_timeout(4 * TIMEOUT);
     let reused = space.mutex("reused");
     let first = reused.lock().await?;
     let token = first.token();
     first.release().await?;
     cluster.node(3).kill();
-    for name in 0..NAMES {
-        let lock = space.mutex(&format!("job-{name}")).lock().await?;
-        lock.release().await?;
+    for first in (0..NAMES).step_by(20) {
+        let turn = async |name| {
+            space
+                .mutex(&format!("job-{name}"))
+                .lock()
+                .await?
+                .release()
+                .await
+        };
+        futures_util::future::try_join_all((first..first + 20).map(turn)).await?;
     }
     assert!(client.cluster().configuration().generation().key_floor > 0);
     assert!(reused.lock().await?.token() > token);
@@ -88,6 +95,20 @@ async fn drops_repair_a_permanent_key_and_trim_a_log() -> Outcome {
     for expected in [Some((4, 4)), Some((5, 5)), None] {
         assert_eq!(values.next().await.transpose()?, expected);
     }
+    Ok(())
+}
+
+/// an operation that misses a whole generation fails, so operators cannot end one at once.
+#[tokio::test]
+async fn changes_in_a_row_leave_time_for_operations_in_progress() -> Outcome {
+    let cluster = Cluster::start(NODE, Deployment::new(1, 0, 1).durable(), &[]).await;
+    let config = cluster.deployment().config(0).with_connect_timeout(TIMEOUT);
+    let (mut operator, began) = (Operator::connect(&config).await?, std::time::Instant::now());
+    for _ in 0..2 {
+        let change = operator.cluster().unchanged();
+        assert_eq!(operator.approve(change).await?, ApprovalOutcome::Done);
+    }
+    assert!(began.elapsed() >= Duration::from_secs(5));
     Ok(())
 }
 

@@ -16,7 +16,10 @@ use crate::NODE;
 
 const REPLICAS: [&str; 4] = ["paris", "lima", "oslo", "kyoto"];
 
-fn start(dir: &Path, name: &str) -> Process { let mut command = Command::new(NODE); command.arg("replica"); Process::start(command, &settings_path(dir, name)).expect("the program was built")
+fn start(dir: &Path, name: &str) -> Process {
+    let mut command = Command::new(NODE);
+    command.arg("replica");
+    Process::start(command, &settings_path(dir, name)).expect("the program was built")
 }
 
 fn config(dir: &Path, name: &str) -> Config {

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bts_client::{Access, Client, Error, Event, Field, Query, Space, WatchOptions, template};
 use bts_tests::faulty::Behavior;
+use bts_tests::kit::short_or_long;
 use bts_tests::process::{Cluster, Deployment};
 use rand::Rng;
 
@@ -52,9 +53,9 @@ async fn until_pieces(client: &Client, count: u64) {
 }
 
 #[tokio::test]
-async fn large_value_of_100_mb_arrives_intact_beside_a_liar() -> Outcome {
+async fn large_value_of_many_mb_arrives_intact_beside_a_liar() -> Outcome {
     let (mut cluster, [writer, reader, _]) = with_faulty_replica(Behavior::Altered).await;
-    let value = Field::Bytes(random(100_000_000));
+    let value = Field::Bytes(random(short_or_long(10_000_000, 100_000_000)));
     writer.space("files")?.out(("image", &value)).await?;
     let (_, taken) = reader.space("files")?.take(template!["image", _]).await?;
     assert!(taken == value && cluster.node(1).is_alive());
@@ -87,8 +88,14 @@ async fn large_pieces_stay_exactly_as_long_as_their_tuple() -> Outcome {
 async fn large_pieces_of_a_writer_that_stops_halfway_are_removed() -> Outcome {
     let (_cluster, [writer, reader, _]) = with_faulty_replica(Behavior::Liar).await;
     let space = files(&writer);
-    let writing =
-        tokio::spawn(async move { space.out(("image", Field::Bytes(random(50_000_000)))).await });
+    let writing = tokio::spawn(async move {
+        space
+            .out((
+                "image",
+                Field::Bytes(random(short_or_long(20_000_000, 50_000_000))),
+            ))
+            .await
+    });
     reader
         .space("files#pieces")?
         .rd(template![_, _, 20, _])

@@ -10,12 +10,12 @@ mod full_disks;
 mod generations;
 mod join;
 mod keys;
-mod scenarios;
 mod large;
 mod logged;
 mod malicious_clients;
 mod namespaces;
 mod network;
+mod scenarios;
 mod sealed;
 
 const NODE: &str = env!("CARGO_BIN_EXE_bts-tests");

@@ -13,6 +13,7 @@ use bts_core::tuple::Tuple;
 use bts_tests::adversary::forge::{certificate, take_hash_of};
 use bts_tests::check::history::Call;
 use bts_tests::kit::messages::client_request;
+use bts_tests::kit::short_or_long;
 use bts_tests::process::{
     ClientResult, Cluster, Deployment, HistoryRecorder, ScriptedClient, Target, Workers, of_key,
     space_name,
@@ -22,7 +23,7 @@ use tokio::sync::oneshot;
 use crate::NODE;
 
 /// Number of entries that each of these clients attacks.
-const ATTACKED: usize = 8;
+const ATTACKED: usize = short_or_long(4, 8);
 
 #[tokio::test]
 async fn malicious_client_with_two_takes_of_one_entry_wins_at_most_once() {

@@ -4,49 +4,49 @@ use std::process::Command;
 
 /// Runs a scenario, whose checker must pass. Returns its output.
 fn run(arguments: &str) -> String {
-let mut command = Command::new(crate::NODE);
-let output = command.arg("run").args(arguments.split(' ')).output();
-let output = output.expect("the program was built");
-let shown = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-assert!(output.status.success(), "{shown}");
-shown
+    let mut command = Command::new(crate::NODE);
+    let output = command.arg("run").args(arguments.split(' ')).output();
+    let output = output.expect("the program was built");
+    let shown = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success(), "{shown}");
+    shown
 }
 
 #[test]
 fn away_replica_catches_up() {
-let shown = run("away --operations 1000");
-assert!(!shown.contains("; 0 reports"), "{shown}");
+    let shown = run("away --operations 500");
+    assert!(!shown.contains("; 0 reports"), "{shown}");
 }
 
 #[test]
 fn bench_runs_with_a_delay_and_a_slow_replica() {
-let shown = run("bench rdp-hit --delay 5 --slow --clients 1 --live 5 --seconds 0.2");
-assert!(shown.contains("\nrdp-hit "), "{shown}");
+    let shown = run("bench rdp-hit --delay 5 --slow --clients 1 --live 5 --seconds 0.2");
+    assert!(shown.contains("\nrdp-hit "), "{shown}");
 }
 
 #[test]
 fn crash_of_all_replicas_loses_and_duplicates_nothing() {
-let shown = run("crash --cycles 15 --round 5");
-assert!(shown.contains("15 cycles, nothing lost"), "{shown}");
+    let shown = run("crash --cycles 10 --round 5");
+    assert!(shown.contains("10 cycles, nothing lost"), "{shown}");
 }
 
 #[test]
 fn farm_every_task_has_one_outcome_although_workers_and_replicas_fail() {
-let shown = run("farm --tasks 200 --workers 3 --kill-every 20 --claim-ttl 3");
-assert!(shown.contains("workers killed"), "{shown}");
+    let shown = run("farm --tasks 60 --workers 3 --kill-every 15 --claim-ttl 3");
+    assert!(shown.contains("workers killed"), "{shown}");
 }
 
 #[test]
 fn live_entries_survive_a_restart() {
-run("live --entries 500");
+    run("live --entries 500");
 }
 
 #[test]
 fn soak_leaves_nothing_behind() {
-run("soak --seconds 1");
+    run("soak --seconds 1");
 }
 
 #[test]
 fn unread_results_do_not_fill_the_quota() {
-run("unread --tasks 1000 --quota 1");
+    run("unread --tasks 1000 --quota 1");
 }

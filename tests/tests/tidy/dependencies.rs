@@ -9,9 +9,6 @@ use serde_json::Value;
 use crate::demand_none;
 use crate::tree;
 
-
-
-
 #[test]
 fn dependencies_codec_has_one_exact_version() {
     let found = packages().into_iter().filter(|p| p.name == "bincode");
@@ -71,7 +68,6 @@ fn dependencies_compile_with_the_oldest_compiler() {
         &findings,
     );
 }
-
 
 #[derive(Debug)]
 struct Package {
@@ -138,15 +134,8 @@ fn manifest(path: &str) -> toml::Table {
         .unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-
-
 /// Returns the three numbers of a version. Missing ones are 0.
 fn release(version: &str) -> [u64; 3] {
     let mut numbers = version.split('.').map(|part| part.parse().unwrap_or(0));
     std::array::from_fn(|_| numbers.next().unwrap_or(0))
 }
-
-
-
-
-

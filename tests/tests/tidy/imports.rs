@@ -65,18 +65,28 @@ fn consensus_imports_no_module_about_tuples_or_messages() {
 /// Each part of the replica can be read without the dispatcher, and without the other parts except the kernel and the takes.
 #[test]
 fn parts_of_the_replica_import_only_what_is_below_them() {
-let (files, mut findings) = (tree::files("rs"), Vec::new());
-let dispatcher = |path: &String| path.ends_with("::Replica") || path.ends_with("::Input");
-for file in files.iter().filter(|it| it.path.starts_with("bts-core/src/replica/")) {
-findings.extend(paths(&file.text).iter().any(dispatcher).then(|| file.path.clone()));
-}
-for (module, used) in imports(&files, CORE) {
-for part in ["replica::reads", "replica::repair", "replica::expiry"] {
-let may = is_within(&module, part) || module == "replica::report";
-if !may && used.iter().any(|it| is_within(it, part)) { findings.push(format!("{module} imports {part}")); }
-}
-}
-demand_none("only the dispatcher knows all parts", &findings);
+    let (files, mut findings) = (tree::files("rs"), Vec::new());
+    let dispatcher = |path: &String| path.ends_with("::Replica") || path.ends_with("::Input");
+    for file in files
+        .iter()
+        .filter(|it| it.path.starts_with("bts-core/src/replica/"))
+    {
+        findings.extend(
+            paths(&file.text)
+                .iter()
+                .any(dispatcher)
+                .then(|| file.path.clone()),
+        );
+    }
+    for (module, used) in imports(&files, CORE) {
+        for part in ["replica::reads", "replica::repair", "replica::expiry"] {
+            let may = is_within(&module, part) || module == "replica::report";
+            if !may && used.iter().any(|it| is_within(it, part)) {
+                findings.push(format!("{module} imports {part}"));
+            }
+        }
+    }
+    demand_none("only the dispatcher knows all parts", &findings);
 }
 
 #[test]

@@ -57,7 +57,7 @@ fn words_only_one_file_of_the_replica_discloses() {
     let mut findings = Vec::new();
     for file in tree::files("rs") {
         let path = file.path.strip_prefix("bts-core/src/replica/");
-        if path.is_some_and(|path| path != "disclose.rs") {
+        if path.is_some_and(|path| path != "reads/disclose.rs") {
             findings.extend(occurrences(&file, &["Disclosed("], |line| line));
         }
     }

@@ -1,14 +1,12 @@
 //! Producers write tuples to queues, and takers take them. After each take, the taker sends its producer a credit for one more
 //! tuple. This keeps the queues short, and refills them.
 
-use std::time::Instant;
-
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
 use super::Assignment;
 use crate::error::BenchError;
 use crate::tuples::{Tag, any_of};
-use crate::worker::{Histogram, Worker, histogram};
+use crate::worker::{Histogram, Worker};
 
 /// Number of queues in the workload `queues`.
 pub(super) const QUEUES: usize = 32;
@@ -31,7 +29,7 @@ pub(super) enum Role {
 }
 
 /// Assigns the roles. Half of the workers write tuples. The others take tuples from `queues` queues.
-pub(super) fn roles(workers: usize,  queues: usize) -> Vec<Role> {
+pub(super) fn roles(workers: usize, queues: usize) -> Vec<Role> {
     let producers = (workers / 2).max(1);
     let takers = workers.saturating_sub(producers);
     let (senders, receivers): (Vec<_>, Vec<_>) =
@@ -97,8 +95,9 @@ async fn take(
         worker.take(&template).await?;
         // The producer may have ended already.
         let _ = credits.send(queue);
-    Ok(()) };
-worker.repeat(take).await
+        Ok(())
+    };
+    worker.repeat(take).await
 }
 
 #[cfg(test)]
@@ -106,7 +105,7 @@ mod tests {
     use super::*;
 
     /// Returns the number of producers, and the queue of each taker.
-    fn assigned(workers: usize,  queues: usize) -> (usize, Vec<usize>) {
+    fn assigned(workers: usize, queues: usize) -> (usize, Vec<usize>) {
         let (mut last, mut taken, mut credit) = (Vec::new(), Vec::new(), Vec::new());
         for role in roles(workers, queues) {
             match role {

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bts_client::tasks::{self, Outcome, Tasks};
 
 use crate::error::BenchError;
-use crate::worker::{Histogram, Worker, histogram};
+use crate::worker::{Histogram, Worker};
 
 /// The name of the queue.
 pub(crate) const QUEUE: &str = "bench";
@@ -23,13 +23,14 @@ pub(super) fn claimers(workers: &[Worker]) -> BTreeMap<usize, Claimer> {
 
 /// Pushes a task and then executes any task, in a loop. The queue holds at most one task per worker, so the workers compete.
 pub(super) async fn tasks(worker: &Worker, claimer: Claimer) -> Result<Histogram, BenchError> {
-    let queue = queue(&worker);
+    let queue = queue(worker);
     let task = || async {
         queue.push(1).await?;
         let claim = claimer.claim().await?;
         claim.finish(vec![Outcome::Done(1)]).await?;
-        Ok(()) };
-worker.repeat(task).await
+        Ok(())
+    };
+    worker.repeat(task).await
 }
 
 fn queue(worker: &Worker) -> Tasks<u64, u64> {

@@ -11,7 +11,10 @@ use crate::worker::{Histogram, Worker, histogram};
 
 /// Measures the time from the start of the `out` until both operations have ended. The taker decides which tuple is the last, and
 /// tells the writer, so that neither waits forever.
-pub(super) async fn hand_off(taker: &Worker, assignment: Assignment) -> Result<Histogram, BenchError> {
+pub(super) async fn hand_off(
+    taker: &Worker,
+    assignment: Assignment,
+) -> Result<Histogram, BenchError> {
     let (writer, mut latencies) = (assignment.partner, histogram());
     let template = any_of(Tag::Worker, assignment.worker);
     let (waiting, mut is_waiting) = mpsc::unbounded_channel();

@@ -75,8 +75,13 @@ impl Workload {
         value.map_or_else(String::new, |value| value.get_name().to_owned())
     }
 
-/// Returns whether the workload is measured by default.
-pub(super) fn is_default(self) -> bool { matches!(self, Self::Out | Self::RdpHit | Self::RdpMiss | Self::Inp | Self::HandOff | Self::Swap) }
+    /// Returns whether the workload is measured by default.
+    pub(super) fn is_default(self) -> bool {
+        matches!(
+            self,
+            Self::Out | Self::RdpHit | Self::RdpMiss | Self::Inp | Self::HandOff | Self::Swap
+        )
+    }
 
     /// Returns whether all measured workers compete for the same data, so that some may be served less than others.
     pub(super) fn do_workers_compete(self) -> bool {
@@ -97,11 +102,7 @@ pub(super) fn is_default(self) -> bool { matches!(self, Self::Out | Self::RdpHit
         }
     }
 
-    pub(super) fn assignments(
-        self,
-        workers: &[Worker],
-        live: u64,
-    ) -> Vec<Assignment> {
+    pub(super) fn assignments(self, workers: &[Worker], live: u64) -> Vec<Assignment> {
         let roles = match self {
             Self::Queue => exchange::roles(workers.len(), 1),
             Self::Queues => exchange::roles(workers.len(), exchange::QUEUES),
@@ -132,26 +133,40 @@ pub(super) fn is_default(self) -> bool { matches!(self, Self::Out | Self::RdpHit
         }
     }
 
-/// Runs a worker, and returns its latencies. Returns `None` for a producer, which is not measured.
-pub(super) async fn work(self, worker: &Worker, assignment: Assignment) -> Result<Option<Histogram>, BenchError> {
-let (own, live) = (assignment.worker, assignment.live);
-Ok(Some(match self {
-Self::Out => worker.repeat(|| worker.out(Tag::Job, own)).await?,
-Self::RdpHit => worker.repeat(|| plain::read_live(worker, live)).await?,
-Self::RdpMiss => worker.repeat(|| plain::rdp_miss(worker)).await?,
-Self::Inp => worker.repeat(|| plain::inp(worker, own)).await?,
-Self::HandOff => hand_off::hand_off(worker, assignment).await?,
-Self::Swap => plain::swaps(worker, own).await?,
-Self::Hot => worker.repeat(|| plain::hot(worker)).await?,
-Self::Queue | Self::Queues => return exchange::exchange(worker, assignment).await,
-Self::Tasks => farm::tasks(worker, assignment.claimer).await?,
-Self::Counter => { let counter = worker.space.counter(KEY); worker.repeat(|| counter.add(1)).await? }
-Self::Log => { let log = worker.space.log(KEY); worker.repeat(|| log.append(0)).await? }
-Self::Mutex => { let mutex = worker.space.mutex(KEY); let turn = || async { mutex.lock().await?.release().await }; worker.repeat(turn).await? }
-Self::Mixed => worker.repeat(|| plain::mixed(worker, own, live)).await?,
-Self::Connect => worker.repeat(|| plain::connect(worker, live)).await?,
-}))
-}
+    /// Runs a worker, and returns its latencies. Returns `None` for a producer, which is not measured.
+    pub(super) async fn work(
+        self,
+        worker: &Worker,
+        assignment: Assignment,
+    ) -> Result<Option<Histogram>, BenchError> {
+        let (own, live) = (assignment.worker, assignment.live);
+        Ok(Some(match self {
+            Self::Out => worker.repeat(|| worker.out(Tag::Job, own)).await?,
+            Self::RdpHit => worker.repeat(|| plain::read_live(worker, live)).await?,
+            Self::RdpMiss => worker.repeat(|| plain::rdp_miss(worker)).await?,
+            Self::Inp => worker.repeat(|| plain::inp(worker, own)).await?,
+            Self::HandOff => hand_off::hand_off(worker, assignment).await?,
+            Self::Swap => plain::swaps(worker, own).await?,
+            Self::Hot => worker.repeat(|| plain::hot(worker)).await?,
+            Self::Queue | Self::Queues => return exchange::exchange(worker, assignment).await,
+            Self::Tasks => farm::tasks(worker, assignment.claimer).await?,
+            Self::Counter => {
+                let counter = worker.space.counter(KEY);
+                worker.repeat(|| counter.add(1)).await?
+            }
+            Self::Log => {
+                let log = worker.space.log(KEY);
+                worker.repeat(|| log.append(0)).await?
+            }
+            Self::Mutex => {
+                let mutex = worker.space.mutex(KEY);
+                let turn = || async { mutex.lock().await?.release().await };
+                worker.repeat(turn).await?
+            }
+            Self::Mixed => worker.repeat(|| plain::mixed(worker, own, live)).await?,
+            Self::Connect => worker.repeat(|| plain::connect(worker, live)).await?,
+        }))
+    }
 
     /// Removes tuples that would disturb the next load.
     pub(super) async fn clean(self, worker: &Worker) -> Result<(), BenchError> {

@@ -380,7 +380,8 @@ impl Args {
         let new = || format!("bench-{:08x}", rand::random::<u32>());
         let name = self.space.clone().unwrap_or_else(new);
         let space = SpaceName::new(&name).map_err(|error| Failure::new(Exit::Usage, error))?;
-        Ok(bts_bench::Context { replica: crate::program::replica,
+        Ok(bts_bench::Context {
+            replica: crate::program::replica,
             config: self.config.clone(),
             space,
             apply_timeout: Box::new(self.apply_timeout()),

@@ -3,11 +3,11 @@
 use std::fmt::Display;
 use std::process::ExitCode;
 
-use bts_cluster::ClusterError;
 use bts_bench::BenchError;
 use bts_client::admin::AdminError;
 use bts_client::seal::SealingKeyError;
 use bts_client::{ConfigError, ConnectError, Error};
+use bts_cluster::ClusterError;
 use bts_core::reconfiguration::InvalidChange;
 
 /// An exit code. `bts --help` explains them.
@@ -89,7 +89,12 @@ impl From<BenchError> for Failure {
 }
 
 impl From<ClusterError> for Failure {
-fn from(error: ClusterError) -> Self { match error { ClusterError::Unreachable(_) => Self::new(Exit::NoQuorum, error), _ => Self::new(Exit::Failed, error), } }
+    fn from(error: ClusterError) -> Self {
+        match error {
+            ClusterError::Unreachable(_) => Self::new(Exit::NoQuorum, error),
+            _ => Self::new(Exit::Failed, error),
+        }
+    }
 }
 
 impl From<ConnectError> for Failure {

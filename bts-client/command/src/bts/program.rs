@@ -14,15 +14,17 @@ pub fn set_command(program: OsString, arguments: &[&str]) {
 
 /// Returns a command that starts `bts` with these arguments.
 pub(crate) fn command(arguments: &[&str]) -> Command {
-let this = || std::env::current_exe().map_or("bts".into(), OsString::from);
-let bts = COMMAND.get_or_init(|| vec![this()]);
-let mut command = Command::new(&bts[0]);
-command.args(&bts[1..]).args(arguments);
-// With a process group for each child, Ctrl-C reaches only this process, which stops the others in order.
-#[cfg(unix)]
-std::os::unix::process::CommandExt::process_group(&mut command, 0);
-command
+    let this = || std::env::current_exe().map_or("bts".into(), OsString::from);
+    let bts = COMMAND.get_or_init(|| vec![this()]);
+    let mut command = Command::new(&bts[0]);
+    command.args(&bts[1..]).args(arguments);
+    // With a process group for each child, Ctrl-C reaches only this process, which stops the others in order.
+    #[cfg(unix)]
+    std::os::unix::process::CommandExt::process_group(&mut command, 0);
+    command
 }
 
 /// Returns the command of a replica that ends with this process.
-pub(crate) fn replica() -> Command { command(&["replica", "--end-with-stdin"]) }
+pub(crate) fn replica() -> Command {
+    command(&["replica", "--end-with-stdin"])
+}

@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use super::Context;
-use crate::counters;
 use crate::hash::Digest;
 use crate::ids::{ContentHash, PublicKey, ReplicaId, ReplicaSet, VersionId};
 use crate::limits::FETCHES_PER_SENDER_MAX;
@@ -190,7 +189,6 @@ impl Context {
         fetch.again_at = self.now + FETCH_AGAIN.doubled(fetch.tries);
         let at = fetch.again_at;
         self.effects.arm(Timer::Fetch(target.clone()), at);
-        self.count(counters::FETCH_REPEATED);
         self.broadcast(&PeerMessage::Fetch(target.clone()));
     }
 }

@@ -13,7 +13,6 @@ use super::quota::weight_of_expiry;
 use super::takes::Instances;
 use super::timers::{ExpiryLane, Timer};
 use crate::content::{HeldContent, TakeRequest};
-use crate::counters;
 use crate::expiry::Expiry;
 use crate::ids::{ContentHash, PublicKey, ReplicaId, VersionId};
 use crate::time::{Span, Time};
@@ -278,7 +277,6 @@ fn vote(ctx: &mut Context, instances: &mut Instances, take: &Verified<TakeReques
     let Some(take) = ctx.kernel.first_votable(take) else {
         return;
     };
-    ctx.count(counters::EXPIRED);
     instances.add_take(ctx, take.clone(), None);
     ctx.kernel.first_vote(&take);
     instances.advance(ctx, id);

@@ -81,24 +81,18 @@ impl Kernel {
         (signed, takes)
     }
 
-    /// Gives a prepare vote, if the acceptor may do so, and returns whether it may. The replica must have entered the
-    /// ballot.
-    pub(crate) fn prepare_vote(
-        &mut self,
-        proposal: &JustifiedProposal,
-        take: &VotableTake,
-    ) -> bool {
+    /// Gives a prepare vote, if the acceptor may do so. The replica must have entered the ballot.
+    pub(crate) fn prepare_vote(&mut self, proposal: &JustifiedProposal, take: &VotableTake) {
         let statement = proposal.statement();
         let (ballot, hash) = (statement.ballot, statement.hash);
         assert_eq!(take.0.hash(), hash, "the proposal names this take request");
         let own = self.state.acceptor(&statement.id);
         if own.may_prepare(ballot, hash).is_err() {
-            return false;
+            return;
         }
         if own.voted() != Some((ballot, hash)) {
             self.log(&Mutation::PrepareVote(statement.clone()));
         }
-        true
     }
 
     /// Stores a prepared certificate, and gives a commit vote. The replica must have entered the ballot.

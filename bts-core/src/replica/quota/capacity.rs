@@ -5,7 +5,6 @@
 //! dropped messages. Meanwhile the cluster needs a quorum without this replica.
 
 use crate::content::{ContentProof, HeldContent, TakeRequest};
-use crate::counters;
 use crate::ids::{ClientId, PublicKey, RequestId, SpaceName};
 use crate::message::{ClientBody, PeerMessage, Refused};
 use crate::replica::context::{Context, DiskState};
@@ -27,11 +26,6 @@ const REPLACED_IN_FULL_ZONE_MAX: u64 = 1 << 20;
 impl Context {
     /// Sets the state of the disk. Returns whether the state has just changed back to `Normal`.
     pub(in crate::replica) fn set_disk_state(&mut self, disk: DiskState) -> bool {
-        self.count(match disk {
-            DiskState::Normal => counters::DISK_NORMAL,
-            DiskState::Low(_) => counters::DISK_LOW,
-            DiskState::Full(_) => counters::DISK_FULL,
-        });
         let before = std::mem::replace(&mut self.disk, disk);
         before != DiskState::Normal && self.disk == DiskState::Normal
     }
@@ -63,13 +57,9 @@ impl Context {
     }
 
     /// Returns whether to drop a message of a peer. If nothing can be logged, the replica only answers fetches and digests.
-    pub(in crate::replica) fn drop_if_disk_full(&mut self, message: &PeerMessage) -> bool {
+    pub(in crate::replica) fn drop_if_disk_full(&self, message: &PeerMessage) -> bool {
         let is_request = matches!(message, PeerMessage::Fetch(_) | PeerMessage::RangeDigest(_));
-        let drops = !self.can_log() && !is_request;
-        if drops {
-            self.count(counters::DROPPED_DISK_FULL);
-        }
-        drops
+        !self.can_log() && !is_request
     }
 
     /// Returns a refusal if the disk is low, or if `bytes` more would use the share of another zone.

@@ -8,7 +8,6 @@ use std::sync::Arc;
 use super::Readers;
 use super::waiters::{Waiter, WaiterKey, WaiterKind};
 use crate::codec;
-use crate::counters;
 use crate::ids::{ClientId, ContentHash, PublicKey, RequestId, Session, VersionId};
 use crate::limits::REPLY_BYTES_MAX;
 use crate::message::{ReadMode, ReplyBody};
@@ -135,7 +134,6 @@ impl Readers {
         let Some(candidate) = self.candidates(ctx, &to.0, named, full).pop() else {
             return 0;
         };
-        ctx.count(counters::NEW_MATCHES_SENT);
         let bytes = codec::encoded_len(&candidate);
         ctx.kernel
             .send_matches(to, mode, MatchReply::NewMatch(Box::new(candidate)));

@@ -3,7 +3,6 @@
 
 use super::Readers;
 use super::index::Wanted;
-use crate::counters;
 use crate::ids::{ClientId, ContentHash, Lsn, RequestId, VersionId};
 use crate::message::{ClientBody, CountRequest, ReadRequest, Refused, ReplyBody};
 use crate::replica::context::{Context, Deferred, Need, PageRequest};
@@ -110,7 +109,6 @@ pub(in crate::replica) fn reply_current(
     let disclose = |content| ctx.options.disclose_content(&from, &content);
     if !ctx.kernel.answer_get((from, request), at_arrival, disclose) {
         let again = Deferred::Get(from, request, at_arrival.clone());
-        ctx.count(counters::GET_DEFERRED);
         ctx.defer(at_arrival, Need::Votes, again);
     }
 }

@@ -104,19 +104,17 @@ impl Collector {
         }
     }
 
-    /// Notes that a peer has logged a decision. Returns whether this replica keeps the same one.
+    /// Notes that a peer has logged a decision.
     pub(in crate::replica) fn on_peer_applied(
         &mut self,
         ctx: &mut Context,
         id: &VersionId,
         hash: TakeHash,
         from: ReplicaId,
-    ) -> bool {
-        let is_same = ctx.kernel.note_applied_by(id, hash, from);
-        if is_same {
+    ) {
+        if ctx.kernel.note_applied_by(id, hash, from) {
             self.check(ctx, id.clone());
         }
-        is_same
     }
 
     fn ask_later(&mut self, ctx: &mut Context, id: HashedId) {
@@ -161,7 +159,6 @@ impl Collector {
                     ctx.send_peer(peer, request);
                 }
             }
-            ctx.count(counters::ASKED_ABOUT_OLD_DECISION);
             self.ask_at(ctx, id, after.doubled(1).min(ASK_AFTER_MAX));
         }
     }

@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use super::collector::Collector;
 use crate::content::DecidedTake;
-use crate::counters;
 use crate::ids::{Lsn, ReplicaId, TakeHash, VersionId};
 use crate::limits::APPLIED_BATCH_MAX;
 use crate::message::{FetchTarget, PeerMessage};
@@ -85,7 +84,6 @@ impl Streams {
     ) {
         let mut next = self.expected_next(from);
         if after >= next.max(1) {
-            ctx.count(counters::STREAM_GAP);
             if !ctx.fetches.paused.contains(from) {
                 ctx.send_peer(from, PeerMessage::Resume { next });
             }
@@ -98,7 +96,6 @@ impl Streams {
                 continue;
             }
             if !self.note_applied(ctx, collector, from, &id, hash) {
-                ctx.count(counters::STREAM_PAUSED);
                 ctx.fetches.paused.insert(from);
                 break;
             }
@@ -153,8 +150,8 @@ impl Streams {
         hash: TakeHash,
     ) -> bool {
         let is_kept = ctx.state().kept(id).is_some();
-        if is_kept && !collector.on_peer_applied(ctx, id, hash, from) {
-            ctx.count(counters::OTHER_DECISION_APPLIED);
+        if is_kept {
+            collector.on_peer_applied(ctx, id, hash, from);
         }
         is_kept
     }

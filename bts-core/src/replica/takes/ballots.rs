@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::Instances;
 use super::pending::{Opener, Pending, rank, total_rank};
 use crate::consensus::ballot::proposer;
-use crate::consensus::choose::{Choice, values_behind};
+use crate::consensus::choose::values_behind;
 use crate::consensus::promise::{PromiseFault, SignedPromise, ValidPromise};
 use crate::content::{TakePromise, TakeRequest};
 use crate::counters;
@@ -129,7 +129,6 @@ impl Instances {
         let promise = match ValidPromise::new(&ctx.verifier, signed, known, allows) {
             Ok(promise) => promise,
             Err(fault) => {
-                ctx.count(counters::PROMISE_NOT_VALID);
                 if let PromiseFault::BadCertificate(invalid) = fault {
                     ctx.report_invalid(Principal::Replica(replica), invalid);
                 }
@@ -175,12 +174,8 @@ impl Instances {
         let hash = choice.pick(|take| rank(ctx, take));
         let takes = self.takes_behind(ctx, id, &promises, hash);
         if !takes.contains_key(&hash) {
-            return ctx.count(counters::PROPOSAL_LACKS_TAKE);
+            return;
         }
-        ctx.count(match choice {
-            Choice::Forced(_) => counters::PROPOSED_FORCED,
-            Choice::Free(_) => counters::PROPOSED_FREE,
-        });
         let signed = promises.iter().map(|promise| promise.signed().clone());
         let proposal = Proposal {
             id: id.clone(),

@@ -21,7 +21,6 @@ use super::timers::Timer;
 use crate::consensus::ballot::proposer;
 use crate::consensus::certificate::VoteKind;
 use crate::content::{DecidedTake, TakeRequest};
-use crate::counters;
 use crate::ids::{Ballot, PublicKey, ReplicaId, ReplicaSet, RequestId, TakeHash, VersionId};
 use crate::slow_replicas::SlowReplicas;
 use crate::time::{Estimate, Span, WindowedMin};
@@ -102,7 +101,6 @@ impl Instances {
         let times_out_at = ctx.now + self.timeout_of(ctx, Ballot::ZERO);
         let limit = ctx.options.limits.open_votes_per_client;
         let Some(pending) = self.open(ctx, &id, opener, limit) else {
-            ctx.count(counters::INSTANCE_OVER_LIMIT);
             return false;
         };
         if pending.takes.is_empty() {

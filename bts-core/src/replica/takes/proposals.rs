@@ -74,7 +74,7 @@ impl Instances {
             proposed.and_then(|take| ctx.kernel.votable(take)),
         ) {
             (Ok((_, Choice::Free(_))), _) if needs_headroom => {
-                return ctx.count(counters::FREE_CHOICE_ON_LOW_DISK);
+                return;
             }
             (Ok((justified, _)), Some(take)) => {
                 return self.accept_proposal(ctx, &justified, &take, &takes);
@@ -108,8 +108,6 @@ impl Instances {
         if ballot > ctx.state().promised(id) {
             self.enter(ctx, id, ballot);
         }
-        if !ctx.kernel.prepare_vote(proposal, proposed) {
-            ctx.count(counters::PROPOSAL_REFUSED);
-        }
+        ctx.kernel.prepare_vote(proposal, proposed);
     }
 }

@@ -82,7 +82,7 @@ impl Instances {
             }
         };
         if self.must_wait(ctx, &take) {
-            self.hold_back(ctx, &take.id, from.key);
+            self.hold_back(&take.id, from.key);
             ctx.defer(&take.id, Need::Room, again(from, request, &take, None));
             return false;
         }

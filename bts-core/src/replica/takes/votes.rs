@@ -8,7 +8,6 @@ use crate::consensus::certificate::{
     Statement, ValidQuorumCertificate, VerifiedVote, VoteBatch, VoteKind,
 };
 use crate::content::{DecidedTake, TakeRequest};
-use crate::counters;
 use crate::ids::{ReplicaId, VersionId};
 use crate::limits::VOTED_INSTANCES_PER_REPLICA_MAX;
 use crate::message::FetchTarget;
@@ -83,7 +82,6 @@ impl Instances {
         let votes = std::mem::replace(&mut self.unsent.votes, rest);
         self.unsent.sent_at = ctx.now;
         let own = ctx.kernel.send_votes(votes);
-        ctx.count(counters::VOTES_SENT);
         self.count_votes(ctx, ctx.options.id, own);
         true
     }
@@ -142,7 +140,6 @@ impl Instances {
             }
             let pending = self.open(ctx, &id, opener, VOTED_INSTANCES_PER_REPLICA_MAX);
             let Some(pending) = pending else {
-                ctx.count(counters::VOTE_OVER_LIMIT);
                 continue;
             };
             let is_in_time = vote.signed().kind == VoteKind::First && !pending.are_votes_late;
@@ -220,7 +217,6 @@ impl Instances {
         if ballot > ctx.state().promised(id) {
             self.enter(ctx, id, ballot);
         }
-        ctx.count(counters::COMMIT_VOTES);
         ctx.kernel.commit_vote(certificate, take);
         true
     }
@@ -245,7 +241,6 @@ impl Instances {
             // The timeout begins again, to leave time for the commit votes.
             pending.times_out_at = pending.times_out_at.map(|_| times_out_at);
         }
-        ctx.count(counters::VOTES_LATE);
     }
 
     /// Returns the replicas whose first votes are missing but may still arrive in time.

@@ -3,7 +3,6 @@
 
 use super::Instances;
 use crate::content::TakeRequest;
-use crate::counters;
 use crate::ids::{PublicKey, VersionId};
 use crate::limits::DEFERRED_PER_SENDER_MAX;
 use crate::replica::context::Context;
@@ -17,8 +16,7 @@ impl Instances {
     }
 
     /// Notes that a deferred take request waits for room in the window of this client key.
-    pub(super) fn hold_back(&mut self, ctx: &mut Context, id: &VersionId, of: PublicKey) {
-        ctx.count(counters::TAKE_HELD_BACK);
+    pub(super) fn hold_back(&mut self, id: &VersionId, of: PublicKey) {
         let waiting = self.held_back.entry(of).or_default();
         waiting.push_back(id.clone());
         if waiting.len() > DEFERRED_PER_SENDER_MAX {

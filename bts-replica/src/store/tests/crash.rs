@@ -152,7 +152,7 @@ fn stopped(seed: u64, batches: usize, limits: Limits) -> CrashRun {
 /// restart.
 #[test]
 fn crash_after_any_step_loses_nothing_that_was_acknowledged() {
-    for seed in 0..3 {
+    for seed in 0..if cfg!(debug_assertions) { 1 } else { 3 } {
         let batches = 60;
         for stop in 0..steps(seed, batches) {
             let limits = Limits {

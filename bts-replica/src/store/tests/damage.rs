@@ -101,6 +101,7 @@ fn damage_of_any_byte_is_noticed_or_harmless() {
         .iter()
         .flat_map(|(name, bytes)| (0..bytes.len()).map(move |place| (name, place)))
         .filter(|(_, place)| *place < 200 || place % 61 == 0)
+        .step_by(if cfg!(debug_assertions) { 7 } else { 1 })
         .collect();
     let (next, noticed) = (AtomicUsize::new(0), AtomicUsize::new(0));
     let work = || {

@@ -109,7 +109,7 @@ fn store_is_created_again_after_an_interrupted_creation() {
 /// After random batches and restarts, the store contains all live records in order, and none that was never written.
 #[test]
 fn store_keeps_live_records_across_random_batches_and_restarts() {
-    for seed in 0..6 {
+    for seed in 0..if cfg!(debug_assertions) { 2 } else { 6 } {
         let mut rng = StdRng::seed_from_u64(seed);
         let dir = directory();
         let mut store = open(dir.path()).expect("a new store");

@@ -3,8 +3,8 @@
 use std::io::{IsTerminal, Write, stdin, stdout};
 
 use bts_client::Error;
-use bts_examples::Result;
 use bts_cluster::Cluster;
+use bts_examples::Result;
 use bts_examples::faults::Probe;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt};
 use tokio::task::JoinSet;

@@ -45,7 +45,6 @@ impl Accounts {
         accounts
     }
 
-
     /// Returns whether no tuple is lost or duplicated.
     pub(super) fn are_right(&self) -> bool {
         self.lost.is_empty() && self.doubled.is_empty()
@@ -73,7 +72,6 @@ mod tests {
     fn accounts_name_lost_tuples() {
         assert_eq!(Accounts::of(&[1, 2, 3], &[2], &[3]), wrong(&[1], &[]));
     }
-
 
     #[test]
     fn accounts_name_reappeared_and_duplicated_tuples() {

@@ -30,27 +30,34 @@ pub(crate) struct RoundState {
     pub(super) recorder: Arc<HistoryRecorder>,
     /// Number of acknowledged increments of the counter.
     pub(super) counted: AtomicU64,
-    pub(super) is_over: AtomicBool, configs: Vec<Config>,
+    pub(super) is_over: AtomicBool,
+    configs: Vec<Config>,
 }
 
 impl RoundState {
-/// Writes the two tuples that clients only swap: the token and the counter.
-pub(super) async fn begin(deployment: &Deployment, space: SpaceName) -> Result<Self, String> {
-let round = Self { configs: (1..=CLIENTS).map(|it| config(deployment, it)).collect(), recorder: Arc::new(HistoryRecorder::new(&space)), space, counted: AtomicU64::new(0), is_over: AtomicBool::new(false) };
-let client = start(config(deployment, 1))?;
-let first = round.recorded("first".into(), &client);
-first.write(TOKEN).await?;
-first.out(counter(round.recorder.number(), 0)).await?;
-close(client);
-Ok(round)
-}
+    /// Writes the two tuples that clients only swap: the token and the counter.
+    pub(super) async fn begin(deployment: &Deployment, space: SpaceName) -> Result<Self, String> {
+        let round = Self {
+            configs: (1..=CLIENTS).map(|it| config(deployment, it)).collect(),
+            recorder: Arc::new(HistoryRecorder::new(&space)),
+            space,
+            counted: AtomicU64::new(0),
+            is_over: AtomicBool::new(false),
+        };
+        let client = start(config(deployment, 1))?;
+        let first = round.recorded("first".into(), &client);
+        first.write(TOKEN).await?;
+        first.out(counter(round.recorder.number(), 0)).await?;
+        close(client);
+        Ok(round)
+    }
 
-/// Runs the clients until the round is over. All their operations must succeed.
-pub(super) async fn work(&self, mut rng: Rng) -> Result<(), String> {
-let clients = (1..).zip(&self.configs);
-try_join_all(clients.map(|(number, it)| run_clients(number, it, self, rng.fork()))).await?;
-Ok(())
-}
+    /// Runs the clients until the round is over. All their operations must succeed.
+    pub(super) async fn work(&self, mut rng: Rng) -> Result<(), String> {
+        let clients = (1..).zip(&self.configs);
+        try_join_all(clients.map(|(number, it)| run_clients(number, it, self, rng.fork()))).await?;
+        Ok(())
+    }
 
     fn recorded(&self, who: String, client: &Client) -> RecordedSpace {
         let space = client.space(self.space.as_str()).expect("a valid name");
@@ -62,8 +69,6 @@ Ok(())
         }
     }
 }
-
-
 
 /// Returns the tuples of a space, as a new client finds them.
 pub(super) async fn list(deployment: &Deployment, space: &SpaceName) -> Result<Vec<Tuple>, String> {
@@ -94,7 +99,8 @@ pub(super) fn counter_in(listed: &[Tuple]) -> Option<u64> {
 /// Runs one client after the other with the client key of this number, until the round is over.
 async fn run_clients(
     number: usize,
-    config: &Config, round: &RoundState,
+    config: &Config,
+    round: &RoundState,
     mut rng: Rng,
 ) -> Result<(), String> {
     let is_over = || round.is_over.load(Ordering::Relaxed);
@@ -102,7 +108,7 @@ async fn run_clients(
         let client = start(config.clone())?;
         let space = round.recorded(format!("w{number}.{generation}"), &client);
         for _ in (0..rng.between(LIFE.0, LIFE.1)).take_while(|_| !is_over()) {
-            operate(&space, &round, &mut rng).await?;
+            operate(&space, round, &mut rng).await?;
         }
         close(client);
     }

@@ -39,87 +39,111 @@ const CHANGE_MAX_MS: u64 = 300;
 /// Replicas are killed again and again while clients work, and no tuple may be lost or duplicated.
 #[derive(Debug, clap::Args)]
 pub struct Crash {
-/// How many times replicas are killed.
-#[arg(long, default_value_t = 100)]
-cycles: u64,
-/// Number of cycles after which all tuples are counted and the history is checked.
-#[arg(long, default_value_t = 8, value_parser = positive::<u64>())]
-round: u64,
-/// Seed of the first round; it determines the kills and the operations, but not their timing (default: random).
-#[arg(long, default_value_t = rand::random_range(0..1 << 40), hide_default_value = true)]
-seed: u64,
-/// The tuples that earlier rounds left.
-#[arg(skip)]
-leftovers: BTreeMap<SpaceName, Vec<u64>>,
+    /// How many times replicas are killed.
+    #[arg(long, default_value_t = 100)]
+    cycles: u64,
+    /// Number of cycles after which all tuples are counted and the history is checked.
+    #[arg(long, default_value_t = 8, value_parser = positive::<u64>())]
+    round: u64,
+    /// Seed of the first round; it determines the kills and the operations, but not their timing (default: random).
+    #[arg(long, default_value_t = rand::random_range(0..1 << 40), hide_default_value = true)]
+    seed: u64,
+    /// The tuples that earlier rounds left.
+    #[arg(skip)]
+    leftovers: BTreeMap<SpaceName, Vec<u64>>,
 }
 
 impl Scenario for Crash {
-type Round = RoundState;
+    type Round = RoundState;
 
-async fn deployment(&mut self) -> Deployment {
-println!("from seed {}", self.seed);
-Deployment::new(REPLICAS.into(), 1, CLIENTS + 1).durable()
+    async fn deployment(&mut self) -> Deployment {
+        println!("from seed {}", self.seed);
+        Deployment::new(REPLICAS.into(), 1, CLIENTS + 1).durable()
+    }
+
+    fn rounds(&self) -> u64 {
+        self.cycles.div_ceil(self.round)
+    }
+
+    async fn prepare(&self, cluster: &mut Cluster) -> Result<RoundState> {
+        let space = SpaceName::new(&format!("seed-{}", self.seed))?;
+        Ok(RoundState::begin(cluster.deployment(), space).await?)
+    }
+
+    async fn workload(&self, round: &RoundState) -> Result {
+        Ok(round.work(Rng::new(self.seed)).await?)
+    }
+
+    async fn faults(&self, round: &RoundState, cluster: &mut Cluster) -> Result {
+        let (mut draws, before) = (Rng::new(!self.seed), self.leftovers.len() as u64);
+        let cycles = self.round.min(self.cycles - before * self.round);
+        let (changing, mut change) = (draws.below(cycles), JoinSet::new());
+        for number in 0..cycles {
+            let mut kills = KillSchedule::draw(&mut draws, REPLICAS);
+            if number == changing {
+                let config = cluster.deployment().config(0);
+                change.spawn(timeout(PROGRESS, change_to(config, before + 1)));
+                kills.when = Trigger::Time(Duration::from_millis(draws.below(CHANGE_MAX_MS)));
+            }
+            let done = cycle(cluster, &kills, round).await;
+            done.map_err(|why| format!("cycle {number}, {kills:?}: {why}"))?;
+        }
+        for changed in change.join_all().await {
+            changed.map_err(|_| "the change does not end")?;
+        }
+        round.is_over.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    async fn check(&mut self, round: RoundState, cluster: &mut Cluster) -> Result<String> {
+        let listed = list(cluster.deployment(), &round.space).await?;
+        let numbers: Vec<u64> = listed.iter().map(number_of).collect();
+        let (written, taken) = round.recorder.acknowledged();
+        demand_right(&Accounts::of(&written, &taken, &numbers), &round.space)?;
+        let (counted, value) = (round.counted.load(Ordering::Relaxed), counter_in(&listed));
+        if value != Some(counted) {
+            return Err(format!("{counted} steps counted, the counter is {value:?}").into());
+        }
+        let how = match round.recorder.try_check()? {
+            CheckedBy::Exact => "exactly",
+            CheckedBy::Fast => "by the fast checker alone",
+        };
+        self.leftovers.insert(round.space, numbers);
+        self.seed += 1;
+        let cycles = self.cycles.min(self.leftovers.len() as u64 * self.round);
+        for (space, left) in self.leftovers.iter().filter(|_| cycles == self.cycles) {
+            let listed = list(cluster.deployment(), space).await?;
+            let numbers: Vec<u64> = listed.iter().map(number_of).collect();
+            demand_right(&Accounts::of(left, &[], &numbers), space)?;
+        }
+        let ended = round.recorder.ended();
+        Ok(format!(
+            "{cycles} cycles, nothing lost or doubled; {ended} more operations, checked {how}"
+        ))
+    }
 }
 
-fn rounds(&self) -> u64 { self.cycles.div_ceil(self.round) }
-
-async fn prepare(&self, cluster: &mut Cluster) -> Result<RoundState> {
-let space = SpaceName::new(&format!("seed-{}", self.seed))?;
-Ok(RoundState::begin(cluster.deployment(), space).await?)
+fn demand_right(accounts: &Accounts, space: &SpaceName) -> Result {
+    match accounts.are_right() {
+        true => Ok(()),
+        false => Err(format!("in {space} {accounts:?}").into()),
+    }
 }
-
-async fn workload(&self, round: &RoundState) -> Result { Ok(round.work(Rng::new(self.seed)).await?) }
-
-async fn faults(&self, round: &RoundState, cluster: &mut Cluster) -> Result {
-let (mut draws, before) = (Rng::new(!self.seed), self.leftovers.len() as u64);
-let cycles = self.round.min(self.cycles - before * self.round);
-let (changing, mut change) = (draws.below(cycles), JoinSet::new());
-for number in 0..cycles {
-let mut kills = KillSchedule::draw(&mut draws, REPLICAS);
-if number == changing {
-let config = cluster.deployment().config(0);
-change.spawn(timeout(PROGRESS, change_to(config, before + 1)));
-kills.when = Trigger::Time(Duration::from_millis(draws.below(CHANGE_MAX_MS)));
-}
-let done = cycle(cluster, &kills, round).await;
-done.map_err(|why| format!("cycle {number}, {kills:?}: {why}"))?;
-}
-for changed in change.join_all().await { changed.map_err(|_| "the change does not end")?; }
-round.is_over.store(true, Ordering::Relaxed);
-Ok(())
-}
-
-async fn check(&mut self, round: RoundState, cluster: &mut Cluster) -> Result<String> {
-let listed = list(cluster.deployment(), &round.space).await?;
-let numbers: Vec<u64> = listed.iter().map(number_of).collect();
-let (written, taken) = round.recorder.acknowledged();
-demand_right(&Accounts::of(&written, &taken, &numbers), &round.space)?;
-let (counted, value) = (round.counted.load(Ordering::Relaxed), counter_in(&listed));
-if value != Some(counted) { return Err(format!("{counted} steps counted, the counter is {value:?}").into()); }
-let how = match round.recorder.try_check()? { CheckedBy::Exact => "exactly", CheckedBy::Fast => "by the fast checker alone", };
-self.leftovers.insert(round.space, numbers);
-self.seed += 1;
-let cycles = self.cycles.min(self.leftovers.len() as u64 * self.round);
-for (space, left) in self.leftovers.iter().filter(|_| cycles == self.cycles) {
-let listed = list(cluster.deployment(), space).await?;
-let numbers: Vec<u64> = listed.iter().map(number_of).collect();
-demand_right(&Accounts::of(left, &[], &numbers), space)?;
-}
-let ended = round.recorder.ended();
-Ok(format!("{cycles} cycles, nothing lost or doubled; {ended} more operations, checked {how}"))
-}
-}
-
-fn demand_right(accounts: &Accounts, space: &SpaceName) -> Result { match accounts.are_right() { true => Ok(()), false => Err(format!("in {space} {accounts:?}").into()), } }
 
 async fn cycle(cluster: &mut Cluster, kills: &KillSchedule, round: &RoundState) -> Result {
-match kills.when { Trigger::Operations(count) => wait_for(count, round).await?, Trigger::Time(time) => sleep(time).await, }
-sleep(kills.delay).await;
-cluster.check_alive()?;
-cluster.kill(&kills.order);
-sleep(kills.down).await;
-for replica in &kills.order { cluster.restart(*replica); sleep(kills.stagger).await; }
-Ok(())
+    match kills.when {
+        Trigger::Operations(count) => wait_for(count, round).await?,
+        Trigger::Time(time) => sleep(time).await,
+    }
+    sleep(kills.delay).await;
+    cluster.check_alive()?;
+    cluster.kill(&kills.order);
+    sleep(kills.down).await;
+    for replica in &kills.order {
+        cluster.restart(*replica);
+        sleep(kills.stagger).await;
+    }
+    Ok(())
 }
 
 /// Approves a change until the configuration has this number. Replicas that restart may lose the approval.
@@ -148,5 +172,3 @@ async fn wait_for(count: u64, round: &RoundState) -> Result {
     }
     Ok(())
 }
-
-

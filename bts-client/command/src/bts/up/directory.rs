@@ -2,13 +2,12 @@
 
 use std::error::Error;
 use std::fs::{self, File, TryLockError};
-use std::io::{ErrorKind, Write};
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
-use bts_certs::deployment::{DeploymentPlan, create_deployment, settings_path};
+use bts_certs::deployment::{create_deployment, settings_path};
 use bts_certs::directory::Existing;
 use bts_client::Config;
-use bts_link::replica_name;
 
 use crate::exit::{Exit, Failure};
 
@@ -98,9 +97,13 @@ pub(super) fn contains(settings: &Path) -> bool {
 fn create(path: &Path) -> Result<(), Box<dyn Error>> {
     fs::create_dir_all(path)?;
     let clients = [&[USER, PRODUCER][..], &WORKERS].concat();
-let plan = bts_cluster::durable(REPLICAS, &clients, &[USER])?;
+    let plan = bts_cluster::durable(REPLICAS, &clients, &[USER])?;
     create_deployment(path, &plan, Existing::Keep)?;
-    bts_cluster::append_settings(path, REPLICAS, &format!("[limits]\nstore_bytes = {STORE_BYTES}"))?;
+    bts_cluster::append_settings(
+        path,
+        REPLICAS,
+        &format!("[limits]\nstore_bytes = {STORE_BYTES}"),
+    )?;
     // The directory contains private keys, and is often inside a repository.
     fs::write(path.join(".gitignore"), "*\n")?;
     File::create_new(path.join(LOCK))?;

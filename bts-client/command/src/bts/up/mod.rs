@@ -104,7 +104,7 @@ fn welcome(directory: &Directory, console: &str, as_json: bool) -> String {
         return json!({ "console": console, "config": config.to_string_lossy() }).to_string();
     }
     let command = crate::program::command(&[]);
-let programs = Path::new(command.get_program()).parent();
+    let programs = Path::new(command.get_program()).parent();
     let programs = programs.unwrap_or(Path::new("."));
     let path = std::env::var_os("PATH").unwrap_or_default();
     let add_to_path = match std::env::split_paths(&path).any(|it| it == programs) {

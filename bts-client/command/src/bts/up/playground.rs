@@ -3,19 +3,19 @@
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
+use bts_client::Client;
 use bts_cluster::{Process, Processes};
-use bts_client::{Client, LinkState};
 use bts_link::replica_name;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
-use crate::program;
 use super::demo::{self, Producer};
 use super::directory::{Directory, REPLICAS, WORKERS};
 use crate::console::{Button, Controls};
 use crate::exit::{Exit, Failure};
+use crate::program;
 
 /// The hidden command that runs a lying replica.
 pub(crate) const LIAR_COMMAND: &str = "demo-liar";
@@ -32,8 +32,8 @@ const LYING_WORKER: usize = 2;
 pub(super) struct Playground<'a> {
     directory: &'a Directory,
     replicas: Processes,
-/// The replica that lies.
-liar: Option<u32>,
+    /// The replica that lies.
+    liar: Option<u32>,
     /// `None` unless the demo runs. While it runs, `workers` has one element for each name in `WORKERS`.
     producer: Option<Producer>,
     workers: Vec<Worker>,
@@ -41,7 +41,6 @@ liar: Option<u32>,
     pressed: mpsc::Receiver<(Button, oneshot::Sender<Result<(), String>>)>,
     state: watch::Sender<Value>,
 }
-
 
 enum Worker {
     Running(Process),
@@ -55,7 +54,8 @@ impl<'a> Playground<'a> {
         let (state, shown) = watch::channel(Value::Null);
         let playground = Self {
             directory,
-            replicas: Processes::start(&directory.path, 0..REPLICAS, |_| program::replica())?, liar: None,
+            replicas: Processes::start(&directory.path, 0..REPLICAS, |_| program::replica())?,
+            liar: None,
             producer: None,
             workers: Vec::new(),
             worker_lies: false,
@@ -71,11 +71,11 @@ impl<'a> Playground<'a> {
         ))
     }
 
-/// Waits until a quorum of replicas has accepted the client.
-pub(super) async fn wait_until_ready(&mut self, client: &Client) -> Result<(), Failure> {
-let quorum = client.cluster().configuration().size().quorum();
-Ok(self.replicas.wait_for(client, quorum).await?)
-}
+    /// Waits until a quorum of replicas has accepted the client.
+    pub(super) async fn wait_until_ready(&mut self, client: &Client) -> Result<(), Failure> {
+        let quorum = client.cluster().configuration().size().quorum();
+        Ok(self.replicas.wait_for(client, quorum).await?)
+    }
 
     pub(super) fn start_demo(&mut self) -> Result<(), Failure> {
         if self.producer.is_none() {
@@ -106,10 +106,10 @@ Ok(self.replicas.wait_for(client, quorum).await?)
         }
     }
 
-pub(super) async fn stop(mut self) {
-let processes = (0..REPLICAS).filter_map(|index| self.replicas.remove(index));
-join_all(processes.map(async |mut it| it.stop(STOP_TIMEOUT).await)).await;
-}
+    pub(super) async fn stop(mut self) {
+        let processes = (0..REPLICAS).filter_map(|index| self.replicas.remove(index));
+        join_all(processes.map(async |mut it| it.stop(STOP_TIMEOUT).await)).await;
+    }
 
     async fn on_button(&mut self, button: Button) -> Result<(), Failure> {
         let refused = |why| Err(Failure::new(Exit::Refused, why));
@@ -142,20 +142,29 @@ join_all(processes.map(async |mut it| it.stop(STOP_TIMEOUT).await)).await;
             Button::Start(index) => (index, Some(false)),
             Button::Stop(index) => (index, None),
         };
-        if index >= REPLICAS { return refused("There is no such replica."); }
-if let Some(mut process) = self.replicas.remove(index) { process.stop(STOP_TIMEOUT).await; }
-self.liar.take_if(|liar| *liar == index);
-match lies {
-Some(true) => { self.replicas.restart(index, program::command(&[LIAR_COMMAND]))?; self.liar = Some(index); }
-Some(false) => self.replicas.restart(index, program::replica())?,
-None => {}
-}
-Ok(())
+        if index >= REPLICAS {
+            return refused("There is no such replica.");
+        }
+        if let Some(mut process) = self.replicas.remove(index) {
+            process.stop(STOP_TIMEOUT).await;
+        }
+        self.liar.take_if(|liar| *liar == index);
+        match lies {
+            Some(true) => {
+                self.replicas
+                    .restart(index, program::command(&[LIAR_COMMAND]))?;
+                self.liar = Some(index);
+            }
+            Some(false) => self.replicas.restart(index, program::replica())?,
+            None => {}
+        }
+        Ok(())
     }
 
     fn check_processes(&mut self) {
-        self.liar.take_if(|liar| !self.replicas.get(*liar).is_some_and(Process::is_alive));
-for (worker, name) in self.workers.iter_mut().zip(WORKERS) {
+        self.liar
+            .take_if(|liar| !self.replicas.get(*liar).is_some_and(Process::is_alive));
+        for (worker, name) in self.workers.iter_mut().zip(WORKERS) {
             let later = Worker::StartsAt(Instant::now() + WORKER_PAUSE);
             match worker {
                 Worker::Running(process) => {
@@ -168,7 +177,8 @@ for (worker, name) in self.workers.iter_mut().zip(WORKERS) {
                         true => &[demo::WORKER_COMMAND, "--lie"],
                         false => &[demo::WORKER_COMMAND],
                     };
-                    let started = Process::start(program::command(arguments), &self.directory.settings(name));
+                    let started =
+                        Process::start(program::command(arguments), &self.directory.settings(name));
                     *worker = started.map_or(later, Worker::Running);
                 }
                 Worker::StartsAt(_) => {}
@@ -177,11 +187,11 @@ for (worker, name) in self.workers.iter_mut().zip(WORKERS) {
     }
 
     fn show(&mut self) -> Value {
-let replica = |index| {
-let ended = self.replicas.get(index).map(Process::ended);
-let (runs, lies) = (ended == Some(None), self.liar == Some(index));
-json!({ "name": replica_name(index), "runs": runs, "lies": lies, "failure": ended.flatten() })
-};
+        let replica = |index| {
+            let ended = self.replicas.get(index).map(Process::ended);
+            let (runs, lies) = (ended == Some(None), self.liar == Some(index));
+            json!({ "name": replica_name(index), "runs": runs, "lies": lies, "failure": ended.flatten() })
+        };
         let worker = |(it, name): (&Worker, _)| {
             let lies = self.worker_lies && name == WORKERS[LYING_WORKER];
             json!({ "name": name, "runs": matches!(it, Worker::Running(_)), "lies": lies })
@@ -193,4 +203,3 @@ json!({ "name": replica_name(index), "runs": runs, "lies": lies, "failure": ende
         })
     }
 }
-

@@ -141,7 +141,7 @@ impl AntiEntropy {
         digest: RangeDigest,
     ) {
         if !self.passes.entry(from).or_default().may_ask(ctx.now) {
-            return ctx.count(counters::DIGEST_TOO_OFTEN);
+            return;
         }
         let range = OwnRange::new(ctx.state(), digest.from.as_ref(), digest.to.as_ref());
         let is_same = range.digest() == digest;
@@ -167,7 +167,6 @@ impl AntiEntropy {
         if !pass.expects(&answer) {
             return ctx.count(counters::RANGE_NOT_ASKED);
         }
-        ctx.count(counters::RANGES_COMPARED);
         let upto = answer.upto;
         let own = ctx.state().present_after(pass.after.as_ref());
         let own = own.map(|(id, _)| id);
@@ -179,7 +178,6 @@ impl AntiEntropy {
             ..Fetching::default()
         };
         if let Some(items) = answer.items {
-            ctx.count(counters::RANGES_DIFFERED);
             let is_listed = |id: &VersionId| items.binary_search_by(|(of, _)| of.cmp(id)).is_ok();
             let unlisted: Vec<_> = own.into_iter().filter(|id| !is_listed(id)).collect();
             if !unlisted.is_empty() {
@@ -313,8 +311,6 @@ impl AntiEntropy {
             ctx.effects
                 .arm(Timer::MaybeRemoved(peer), ctx.now + IN_FLIGHT);
         }
-        ctx.effects
-            .count(counters::ASKED_WHETHER_REMOVED, ids.len() as u64);
         for id in ids {
             ctx.send_peer(peer, PeerMessage::Fetch(FetchTarget::Decision(id)));
         }

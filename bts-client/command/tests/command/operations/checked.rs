@@ -1,0 +1,107 @@
+//! Checked tasks and `bts verify` from the shell.
+
+use crate::operations::Site;
+
+#[test]
+fn checked_task_is_outvoted_shown_and_verified_without_a_cluster() {
+    let site = Site::start(1, "", "");
+    let push = "echo 91 | alice tasks push q --id a --workers ann,bob,eve";
+    site.expect(
+        &format!("{push} --agree 1"),
+        2,
+        "a majority of the 3 owners must agree",
+    );
+    site.expect(&format!("{push},nobody"), 2, "no client named \"nobody\"");
+    site.expect(push, 0, "a\n");
+    site.expect(
+        "eve tasks work q --until-empty -- echo prime",
+        0,
+        "1 task finished",
+    );
+    site.expect(
+        "ann tasks work q --until-empty --from alice -- factor",
+        0,
+        "",
+    );
+    site.expect(
+        "alice tasks show q a | tr -s ' '",
+        0,
+        "silent bob waits for a worker",
+    );
+    site.expect("alice --timeout 0.2 tasks wait q a", 3, "has not finished");
+    site.expect("bob tasks work q --until-empty -- factor", 0, "");
+    site.expect(
+        "alice tasks wait q a --receipt a.json 2>&1 > a.txt",
+        0,
+        "agreed: ann, bob; differed: eve",
+    );
+    site.expect(
+        "alice tasks show q a | tr -s ' '",
+        0,
+        "differed eve sha256 ",
+    );
+    site.expect("alice --json tasks results q", 0, r#""stance":"differed""#);
+    site.expect("eve tasks show q a | grep -c ^answered", 0, "3");
+    site.expect("alice tasks show q a --output-of eve", 0, "prime\n");
+    site.expect("eve tasks wait q a", 4, "only its submitter alice");
+
+    site.expect(
+        r#"grep -E '^"?(ann|bob|eve)"? =' cluster.toml > owners.toml"#,
+        0,
+        "",
+    );
+    let verify = |rest: &str| format!("bts verify --workers owners.toml --output a.txt {rest}");
+    site.expect(
+        &verify("a.json --task 91"),
+        0,
+        "2 of 3 owners vouch for this output: ann, bob",
+    );
+    site.expect(&verify("a.json --task 92"), 1, "for another task");
+    site.expect(
+        &verify("a.json --task 91 --agree 3"),
+        1,
+        "only 2 of the owners",
+    );
+    site.expect(&verify("a.json --task 91 --agree 1"), 2, "a majority");
+    site.expect(
+        &verify("a.json --task 91 --queue other"),
+        1,
+        "for another queue",
+    );
+    site.expect(&verify("/dev/zero --task 91"), 1, "too long");
+    site.expect(&verify("absent --task 91"), 2, "cannot read absent");
+}
+
+#[test]
+fn checked_options_handle_ordinary_tasks_deadlines_and_map() {
+    let site = Site::start(1, "", "");
+    let ordinary = "echo 4 | alice tasks push q --id b && bob tasks work q --until-empty --from alice -- factor";
+    site.expect(ordinary, 0, "1 task finished");
+    site.expect(
+        "alice tasks wait q b --receipt b.json",
+        2,
+        "only checked tasks count",
+    );
+    site.expect(
+        "echo 6 | alice tasks push q --id c --workers eve --deadline 0.1",
+        0,
+        "",
+    );
+    site.expect(
+        "alice tasks wait q c",
+        1,
+        "is disputed: 1 of 1 must agree; silent: eve",
+    );
+    site.expect("alice tasks show q c | tr -s ' '", 0, "state disputed");
+    site.expect(
+        "seq 3 | alice tasks map own --workers alice -- factor",
+        0,
+        "1:\n2: 2\n3: 3\n",
+    );
+    let absent = "alice tasks map own --workers alice,eve --deadline 1 -- factor";
+    site.expect(
+        &format!("seq 1 | {absent}"),
+        1,
+        "disputed: 2 of 2 must agree",
+    );
+}

@@ -1,0 +1,418 @@
+//! What operators see, and how spaces isolate their users. Each test runs replicas as processes, with the clients `alice`, `bob` and
+//! `eve`, and the operator `ann`.
+
+mod checked;
+mod misbehaved;
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant, SystemTime};
+
+use bts_certs::Validity;
+use bts_certs::deployment::settings_path;
+use bts_client::{Access, Client, Config, template};
+use bts_cluster::{Processes, append_settings, create_files, durable};
+use futures_util::future::{join_all, try_join_all};
+use tempfile::TempDir;
+
+type Outcome = Result<(), Box<dyn std::error::Error>>;
+
+const BTS: &str = env!("CARGO_BIN_EXE_bts");
+const SMALL_QUOTA: &str = "[limits]\nstored_bytes_per_client = 1048576";
+
+struct Site {
+    _replicas: Processes,
+    directory: TempDir,
+}
+
+impl Site {
+    /// Starts a cluster. `policy` is added to the cluster file, and `limits` to the settings of each replica.
+    fn start(replicas: u32, policy: &str, limits: &str) -> Self {
+        let plan =
+            durable(replicas, &["alice", "bob", "eve", "ann"], &["ann"]).expect("free ports");
+        let directory = create_files(&plan).expect("disk space");
+        let cluster = settings_path(directory.path(), "cluster");
+        let text = fs::read_to_string(&cluster).expect("it was just written");
+        fs::write(&cluster, format!("{text}\n{policy}\n")).expect("the directory is ours");
+        append_settings(directory.path(), replicas, limits).expect("the directory is ours");
+        let replicas = Processes::start(directory.path(), 0..replicas, |_| {
+            let mut replica = Command::new(BTS);
+            replica.args(["replica", "--end-with-stdin"]);
+            replica
+        });
+        let site = Self {
+            _replicas: replicas.expect("bts runs"),
+            directory,
+        };
+        site.until("ann status", 0, "");
+        site
+    }
+
+    async fn client(&self, name: &str) -> Client {
+        let config = Config::load(settings_path(self.directory.path(), name));
+        Client::connect(config.expect("settings"))
+            .await
+            .expect("a quorum")
+    }
+
+    /// Runs a script in which the name of a client runs `bts`. Returns its exit code and all its output.
+    fn run(&self, script: &str) -> (Option<i32>, String) {
+        let define = r#"for it in alice bob eve ann; do eval "$it() { bts --config $it.toml \"\$@\"; }"; done"#;
+        let mut shell = Command::new("sh");
+        shell.args([
+            "-c",
+            &format!("exec 2>&1; PATH=$0:$PATH; {define}; {script}"),
+        ]);
+        let shell = shell
+            .args(Path::new(BTS).parent())
+            .current_dir(&self.directory);
+        let output = shell.output().expect("there is a shell");
+        (
+            output.status.code(),
+            String::from_utf8_lossy(&output.stdout).into(),
+        )
+    }
+
+    /// Checks the exit code of a script, and that its output contains a text. Returns the output.
+    #[track_caller]
+    fn expect(&self, script: &str, code: i32, text: &str) -> String {
+        let (found, output) = self.run(script);
+        assert!(
+            found == Some(code) && output.contains(text),
+            "{script}: {found:?}\n{output}"
+        );
+        output
+    }
+
+    #[track_caller]
+    fn until(&self, script: &str, code: i32, text: &str) -> String {
+        let began = Instant::now();
+        loop {
+            match self.run(script) {
+                (found, output) if found == Some(code) && output.contains(text) => return output,
+                last => assert!(began.elapsed().as_secs() < 90, "{script}: {last:?}"),
+            }
+            std::thread::sleep(Duration::from_millis(200));
+        }
+    }
+}
+
+/// The worker's results and tuples fill its quota in `public`, where eve pushes the tasks.
+#[test]
+fn operations_full_quota_stays_in_its_space_is_reported_and_can_be_freed() {
+    let site = Site::start(1, "[policy.spaces.public]\ntake = ['bob']", SMALL_QUOTA);
+    site.expect("seq 4 | eve --space public tasks push q", 0, "");
+    let work = "bob --space public tasks work q --until-empty -- sh -c 'head -c 55000 /dev/zero'";
+    site.expect(work, 0, "");
+    for bytes in [60_000, 4_000] {
+        let out = format!(r#"bob --space public --timeout 1 out "(\"$(printf %0{bytes}d 0)\")""#);
+        site.until(&out, 3, "bts spaces");
+    }
+    site.expect(
+        r#"bob out '("a")' && bob key set k 1 && bob lock l -- true"#,
+        0,
+        "",
+    );
+    let warning = "client bob uses more than 80 % of its quota in the space public";
+    site.expect("ann status", 1, warning);
+    site.expect("bob status", 1, "  warning  ");
+    site.expect("ann status --ready && eve status", 0, "  ok  ");
+    site.expect("ann spaces | grep ^public", 0, "bob 1");
+    site.expect("eve spaces | grep -c bob", 1, "0");
+    site.expect("bob --space public purge --mine", 0, "");
+    site.until("ann status", 0, "  ok  ");
+    site.expect(
+        r#"bob --space public out '("a")' && bob rdp '("a")'"#,
+        0,
+        "",
+    );
+}
+
+#[tokio::test]
+async fn operations_writer_can_free_what_it_has_given_to_others() -> Outcome {
+    let site = Site::start(1, "", "");
+    let (alice, bob) = (site.client("alice").await, site.client("bob").await);
+    let (space, only_bob) = (alice.space("s")?, Some(vec![bob.public_key()]));
+    let access = Access {
+        read: only_bob.clone(),
+        take: only_bob,
+    };
+    space.with_access(access).out(("for bob", 1)).await?;
+    space.key("k").set(1).await?;
+    space.key("permanent").once(1).await?;
+    space
+        .with_lease_ttl(Duration::from_secs(5))
+        .out(("large", vec![0_u8; 200_000]))
+        .await?;
+    // The pieces stay as long as their entry does.
+    let permanent = Access {
+        read: None,
+        take: Some(Vec::new()),
+    };
+    let of_bob = bob.space("s")?.raw().with_access(permanent.clone());
+    of_bob
+        .swap(template!["large", _], |(_, reference)| ("kept", reference))
+        .await?;
+    space
+        .with_access(permanent)
+        .out(("audit", vec![0_u8; 100_000]))
+        .await?;
+    let lock = space.mutex("m").lock().await?;
+    assert_eq!(space.purge_own().await?, 3);
+    lock.release().await?;
+    site.until(
+        "alice --space s#pieces count '(_, _, _, _)' | grep -x 2",
+        0,
+        "",
+    );
+    assert_eq!(
+        space.rd(template!["audit", ?Vec<u8>]).await?.1.len(),
+        100_000
+    );
+    assert_eq!(space.count(template![_, _]).await?, 2);
+    assert_eq!(site.expect("bob --space s key ls", 0, ""), "permanent\n");
+    Ok(())
+}
+
+#[tokio::test]
+async fn operations_junk_spaces_hide_no_other_space() -> Outcome {
+    let site = Site::start(4, "", "");
+    let eve = site.client("eve").await;
+    let spaces = (0..1500).map(|number| eve.space(&format!("0{number}")));
+    let spaces = spaces.collect::<Result<Vec<_>, _>>()?;
+    for some in spaces.chunks(100) {
+        try_join_all(some.iter().map(|it| it.out((0,)))).await?;
+    }
+    site.expect(
+        "alice --space orders out '(1)' && alice --space orders key set k 1",
+        0,
+        "",
+    );
+    site.until("ann spaces | wc -l", 0, "1502");
+    site.until("ann spaces | tail -n 1 | tr -s ' '", 0, "orders 1 1 ");
+    Ok(())
+}
+
+#[test]
+fn operations_lists_of_keys_and_locks() {
+    let site = Site::start(1, "", "");
+    let script = "alice key set a/1 1 && bob counter add a/2 && alice key set b 1 && alice log append a/3 1 && \
+                  alice key set a/4 1 && alice key delete a/4 && alice lock released -- true";
+    site.expect(script, 0, "");
+    assert_eq!(site.expect("bob key ls", 0, ""), "a/1\na/2\nb\n");
+    site.expect(
+        "eve key ls a/2 --json",
+        0,
+        r#"[{"name":"a/2","version":1,"author":{"name":"bob","#,
+    );
+    let held =
+        "alice lock deploy -- bts --config bob.toml semaphore gpu 2 -- bts --config eve.toml locks";
+    let expected = "LOCK    KIND       HOLDER\ndeploy  exclusive  alice\ngpu     semaphore  bob\n";
+    assert_eq!(site.expect(held, 0, ""), expected);
+}
+
+/// R-8.4: each configuration serves for less than the TTL, so a timer that began anew in each would never fire.
+#[test]
+fn operations_ttl_continues_across_changes() {
+    let site = Site::start(1, "", "");
+    site.expect("alice out --ttl 3 '(1)'", 0, "");
+    site.until("ann admin change && alice count '(_)' | grep -x 0", 0, "");
+}
+
+#[test]
+fn operations_only_the_policy_and_the_client_itself_can_seal_a_space() {
+    let site = Site::start(1, "[policy.spaces.vault]\nsealed = true", "");
+    site.expect(
+        "eve key once bts-sealed 1 && eve seal create --fields open alice",
+        0,
+        "sealed = true",
+    );
+    site.expect("alice out '(1)'", 0, "");
+    site.expect("alice --space pay seal create --fields open bob && bob --space pay --sealed alice out '(1)'", 0, "");
+    let writes = [
+        "out '(1)'",
+        "swapp '(_)' '(1)'",
+        "key set k 1",
+        "log append l 1",
+        "tasks push q",
+        "hold tuple '(1)' -- true",
+    ];
+    for client in ["alice --space pay", "bob --space pay", "eve --space vault"] {
+        for write in writes {
+            site.expect(&format!("echo 1 | {client} {write}"), 2, "is sealed");
+        }
+    }
+    site.expect(
+        "bob --space pay lock l -- true && bob --space pay --raw key set k 1",
+        0,
+        "",
+    );
+    site.expect(
+        "bob --space pay seal forget && bob --space pay out '(1)'",
+        0,
+        "",
+    );
+}
+
+/// Neither before the first record nor after the last one can other clients add values that members would have to read.
+#[tokio::test]
+async fn operations_others_cannot_write_the_logs_of_a_sealing_key() -> Outcome {
+    let site = Site::start(1, "", "");
+    let (alice, eve) = (site.client("alice").await, site.client("eve").await);
+    let key = alice
+        .space("pay")?
+        .create_sealing_key(&[], &[eve.public_key()])
+        .await?;
+    key.replace(&[], &[eve.public_key()]).await?;
+    let keys = eve.space("pay#keys")?;
+    let names = keys.rd_all(template![?String, _, _]).await?;
+    let (marker, ..) = names
+        .iter()
+        .find(|it| it.0.ends_with("/sealed"))
+        .ok_or("no marker")?
+        .clone();
+    let unmarked = keys.swapp(template![marker.clone(), _, _], move |_| {
+        (marker.clone(), false, false)
+    });
+    assert!(matches!(
+        unmarked.await,
+        Err(bts_client::Error::Malformed(_))
+    ));
+    let logs = names.iter().filter(|it| it.0.contains("space-key/"));
+    assert_eq!(
+        logs.count(),
+        2,
+        "each record has its own log, and the next one has a secret name"
+    );
+    site.expect(
+        "alice --space pay --sealed alice seal replace --add bob",
+        0,
+        "",
+    );
+    site.expect("bob --space pay --sealed alice seal show", 0, "member bob");
+    Ok(())
+}
+
+#[test]
+fn operations_takes_skip_unreadable_tuples_and_keep_waiting() {
+    let site = Site::start(1, "", "");
+    let forge = r#"eve --raw out '("job", "bts-large-value:'$n':00000000000000000000000000000000:'$author:$z'")'"#;
+    let references = format!(
+        "z=$(printf %064d 0); eve=$(grep '^.eve' cluster.toml | cut -d '\"' -f 4); \
+         for author in $z $eve; do for n in 1 99999999999; do {forge}; done; done"
+    );
+    site.expect(&references, 0, "");
+    site.expect(r#"alice inp '("job", string)'"#, 1, "Operations skip it");
+    site.expect(r#"alice --timeout 1 in '("job", string)'"#, 3, "");
+    let later = r#"(sleep 1; bob out '("job", "real")') & alice in '("job", string)'"#;
+    site.expect(later, 0, r#"("job", "real")"#);
+    site.expect(r#"alice purge '("job", string)' 2>/dev/null"#, 0, "3");
+}
+
+#[tokio::test]
+async fn operations_references_to_one_broken_value_cost_one_download() -> Outcome {
+    let site = Site::start(1, "", "");
+    let (eve, bob) = (
+        site.client("eve").await.space("s")?,
+        site.client("bob").await,
+    );
+    eve.out(("large", "x".repeat(1 << 20))).await?;
+    let (_, reference) = eve.raw().rd(template!["large", ?String]).await?;
+    let wrong = |number| format!("{}{number:08}", &reference[..reference.len() - 8]);
+    eve.raw()
+        .out_all((0..50).map(|number| ("job", wrong(number))))
+        .await?;
+    assert_eq!(bob.space("s")?.inp(template!["job", _]).await?, None);
+    assert!(
+        bob.traffic().received_bytes < 10 << 20,
+        "{:?}",
+        bob.traffic()
+    );
+    Ok(())
+}
+
+/// The headroom is most of the smallest store.
+#[tokio::test]
+async fn operations_full_zone_leaves_room_in_a_small_store() -> Outcome {
+    let limits = "[limits]\nstore_bytes = 50331648\nstored_bytes_per_client = 50331648";
+    let site = Site::start(1, "[policy.spaces.public]", limits);
+    let public = site
+        .client("eve")
+        .await
+        .space("public")?
+        .with_timeout(Duration::from_secs(3));
+    while public.out(("x".repeat(60_000),)).await.is_ok() {}
+    site.expect("alice out '(1)'", 0, "");
+    Ok(())
+}
+
+#[tokio::test]
+async fn operations_status_names_a_client_at_its_limit_of_sessions() {
+    let site = Site::start(1, "", "[limits]\nsessions_per_client = 5");
+    let _clients = join_all([(); 5].map(|()| site.client("bob"))).await;
+    site.until(
+        "ann status",
+        1,
+        "client bob uses more than 80 % of the allowed sessions",
+    );
+    site.until("eve status", 0, "  ok  ");
+}
+
+#[test]
+fn operations_status_shows_a_disk_that_refuses_writes() {
+    let site = Site::start(1, "", "");
+    site.expect(
+        "cd replica-0.data && rm process.lock && mkdir process.lock",
+        0,
+        "",
+    );
+    site.until("ann status --ready", 1, "  disk failing  ");
+}
+
+/// Opening a pipe for writing blocks, as a write to a hung disk does.
+#[test]
+fn operations_status_shows_the_stalled_disk_of_an_idle_replica() {
+    let site = Site::start(4, "", "");
+    site.expect("mkfifo pipe && mv pipe replica-1.data/process.lock", 0, "");
+    site.until("ann status --ready", 1, "  disk stalled  ");
+    site.expect("ann status", 1, "s1: a write has not finished");
+}
+
+#[tokio::test]
+async fn operations_certificates_warn_and_are_renewed_without_a_restart() -> Outcome {
+    let site = Site::start(1, "", "");
+    let renew = |days_ago: u64, seconds: u64| {
+        let start = SystemTime::now() - Duration::from_secs(days_ago * 86_400);
+        let end = SystemTime::now() + Duration::from_secs(seconds);
+        bts_certs::renew(
+            site.directory.path(),
+            Validity::between(start.into(), end.into()),
+        )
+    };
+    renew(365, 9 * 86_400 - 600)?;
+    let shown = site.until(
+        "ann status",
+        1,
+        "s0: the certificate of replica-0 expires within 9 days",
+    );
+    assert!(
+        shown.contains("\nthe certificate of ann expires"),
+        "{shown}"
+    );
+    site.expect("bob out '(1)'", 0, "the certificate of bob expires");
+    site.expect(
+        "ann status",
+        1,
+        "client bob last connected with a certificate that expires",
+    );
+    renew(1, 10)?;
+    let old = Config::load(settings_path(site.directory.path(), "alice"))?;
+    site.until("bob out '(1)'", 2, "has expired");
+    renew(1, 365 * 86_400)?;
+    site.until("bob out '(1)' && ann status", 0, "  ok  ");
+    Client::connect(old).await?;
+    site.expect("cp bob.crt replica-0.crt", 0, "");
+    site.until("ann status", 1, "now holds the certificate of client bob");
+    Ok(())
+}

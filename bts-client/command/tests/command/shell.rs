@@ -1,0 +1,340 @@
+//! The `bts` command against a cluster, as a script uses it.
+
+use std::io::Write;
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
+
+use crate::cluster::Cluster;
+use crate::script::{bts, command, expect, expect_script, stderr, stdout, until, up_to_date};
+use bts_client::template;
+
+#[test]
+fn shell_commands_return_tuples_and_exit_codes() {
+    let cluster = Cluster::start();
+    let bts = |arguments: &[&str]| bts(&cluster, arguments);
+    expect(&bts(&["rdp", r#"("task", _)"#]), 1, "");
+    expect(
+        &bts(&[
+            "out",
+            r#"("task", 17)"#,
+            r#"["task", 18446744073709551615]"#,
+        ]),
+        0,
+        "",
+    );
+    expect(&bts(&["rd", r#"("task", int)"#]), 0, "(\"task\", 17)\n");
+    expect(
+        &bts(&["rdp", r#"("task", 18446744073709551615)"#, "--json"]),
+        0,
+        "[\"task\",18446744073709551615]\n",
+    );
+    expect(&bts(&["in", r#"("task", 17)"#]), 0, "(\"task\", 17)\n");
+    expect(&bts(&["inp", r#"("task", 17)"#]), 1, "");
+    expect(
+        &bts(&["swap", r#"("task", _)"#, r#"("done", $1, x"00")"#]),
+        0,
+        "(\"task\", 18446744073709551615)\n",
+    );
+    expect(&bts(&["inp", "(_, _, _)", "--space", "other"]), 1, "");
+    expect(
+        &bts(&["inp", "(_, _, _)"]),
+        0,
+        "(\"done\", 18446744073709551615, x\"00\")\n",
+    );
+    expect(&bts(&["swapp", r#"("task", _)"#, r#"("done")"#]), 1, "");
+    let beyond = bts(&["swap", "(\"log\")", "($1)"]);
+    expect(&beyond, 2, "");
+    assert!(stderr(&beyond).contains("the new tuple refers to $1, but the old one has 1 fields"));
+    let late = bts(&["in", r#"("task", _)"#, "--timeout", "2.5"]);
+    expect(&late, 3, "");
+    assert!(stderr(&late).contains("bts: not done within 2.5s; 3 replicas are required"));
+    expect(&bts(&["out", "(1)", "--space", ""]), 2, "");
+}
+
+#[test]
+fn shell_keys_logs_and_watches_print_values_and_exit_codes() {
+    expect_script(&[
+        ("bts key get leader", 1, ""),
+        ("bts key set leader alice; bts key get leader", 0, "alice\n"),
+        ("bts key set leader bob --if-version 0", 1, ""),
+        ("bts key watch leader | head -n 1", 0, "1 \"alice\"\n"),
+        (
+            "bts key delete leader; bts key get leader --json",
+            1,
+            "{\"version\":2,\"value\":null}\n",
+        ),
+        (
+            "bts key set a 0; bts key once a 0xbeef; bts key once a 1; bts key set a 2",
+            4,
+            "0xbeef\n0xbeef\n",
+        ),
+        (
+            "bts counter add n; bts counter add n -3; bts counter add a",
+            2,
+            "1\n-2\n",
+        ),
+        (
+            "bts log append l '\"a\"'; bts log append l 7; bts log read l",
+            0,
+            "0\n1\n0 \"a\"\n1 7\n",
+        ),
+        ("bts log read l --from 1 --follow | head -n 1", 0, "1 7\n"),
+        (
+            "bts out '(1)'; bts watch --existing '(int)' | head -n 1",
+            0,
+            "written (1)\n",
+        ),
+        (
+            "bts key set k 1 --ttl 0.1; bts hold key k 2 -- bts key get k",
+            0,
+            "2\n",
+        ),
+        (
+            "bts hold tuple '(2)' -- bts rdp '(2)'; bts rdp '(2)'",
+            1,
+            "(2)\n",
+        ),
+    ]);
+}
+
+#[test]
+fn shell_locks_elections_and_barriers_print_values_and_exit_codes() {
+    expect_script(&[
+        (
+            "bts lock m -- sh -c 'echo $BTS_FENCING_TOKEN; exit 9'",
+            9,
+            "1\n",
+        ),
+        ("bts lock m --lease-ttl 600 -- /no/program", 2, ""),
+        (
+            "bts lock m --shared --timeout 60 -- bts lock m --shared -- true",
+            0,
+            "",
+        ),
+        ("bts elect e me -- bts leader e; bts leader e", 1, "me\n"),
+        ("bts barrier b 2 --timeout 5", 3, ""),
+        ("bts barrier b 2 --timeout 5", 3, ""),
+        ("bts barrier b 2 & bts barrier b 2; wait", 0, "0\n0\n"),
+        (
+            "bts completions bash | grep -q barrier && bts man man && test -s man/bts-key-set.1",
+            0,
+            "",
+        ),
+    ]);
+}
+
+/// If a child survived, it would keep the output open, and print to it.
+#[test]
+#[cfg(target_os = "linux")]
+fn shell_lock_stops_the_children_of_its_program() {
+    expect_script(&[
+        // Waits until `bts` handles SIGHUP.
+        (
+            "echo 'until grep -q SigCgt.*[37bf]$ /proc/$PPID/status; do :; done' > job",
+            0,
+            "",
+        ),
+        (
+            "echo '(kill -$1 $PPID; sleep 4; kill -CONT $PPID; sleep 60; echo survived); true' >> job",
+            0,
+            "",
+        ),
+        (
+            "bts semaphore s 1 -- env --default-signal sh job HUP",
+            129,
+            "",
+        ),
+        ("bts lock m --lease-ttl 3 -- sh job STOP", 6, ""),
+        // The next holder waits for a child that cleans up.
+        (
+            "echo '(trap \"\" TERM; kill $PPID; sleep 1; echo first); sleep 60' > slow",
+            0,
+            "",
+        ),
+        (
+            "bts lock t -- sh slow; bts lock t -- echo second",
+            0,
+            "first\nsecond\n",
+        ),
+        (
+            "bts lock t -- bts semaphore t 1 -- printenv BTS_FENCING_TOKEN",
+            1,
+            "",
+        ),
+        // The standard input is a terminal.
+        ("bts lock m --lease-ttl 3 -- sh job STOP < /dev/ptmx", 6, ""),
+    ]);
+}
+
+/// Integers that the command writes match a program's template for `u64`, and the other way round.
+#[tokio::test]
+async fn shell_integers_match_those_of_programs() {
+    let cluster = Cluster::start();
+    let client = cluster.client("alice").await;
+    let jobs = client.space("default").expect("a good name");
+    expect(&bts(&cluster, &["out", r#"("task", 17)"#]), 0, "");
+    let taken = jobs.take(template!["task", ?u64]).await;
+    assert_eq!(taken.expect("it is there"), ("task".into(), 17));
+    jobs.out(("task", 18u64)).await.expect("a quorum");
+    let taken = bts(&cluster, &["in", r#"("task", int)"#]);
+    expect(&taken, 0, "(\"task\", 18)\n");
+    client.close().await;
+}
+
+/// U+009B starts a control sequence in some terminals, and U+202E reverses the text behind it.
+#[test]
+fn shell_malicious_text_is_escaped() {
+    let cluster = Cluster::start();
+    let bts = |arguments: &[&str]| bts(&cluster, arguments);
+    expect(&bts(&["out", "(\"a\u{9b}2J\u{202e}\")"]), 0, "");
+    expect(&bts(&["rd", "(_)"]), 0, "(\"a\\u{9b}2J\\u{202e}\")\n");
+    let json = "[\"a\\u009b2J\\u202e\"]";
+    expect(&bts(&["rd", "(_)", "--json"]), 0, &format!("{json}\n"));
+    expect(&bts(&["dump", "--json"]), 0, &format!("[\n{json}\n]\n"));
+    expect(&bts(&["in", json]), 0, "(\"a\\u{9b}2J\\u{202e}\")\n");
+}
+
+#[test]
+fn shell_dumped_tuples_can_be_loaded() {
+    let cluster = Cluster::start();
+    let bts = |arguments: &[&str]| bts(&cluster, arguments);
+    expect(&bts(&["dump"]), 0, "");
+    expect(&bts(&["dump", "--json"]), 0, "[]\n");
+    let file = cluster.file("tuples.json");
+    std::fs::write(
+        &file,
+        r#"[["a", 1, {"bytes": "00ff"}], ["b"], [], ["a", 1, {"bytes": "00ff"}]]"#,
+    )
+    .expect("the directory can be written to");
+    let path = file.to_str().expect("a readable path");
+    expect(&bts(&["load", path]), 0, "4 tuples loaded\n");
+    let text = "()\n(\"a\", 1, x\"00ff\")\n(\"a\", 1, x\"00ff\")\n(\"b\")\n";
+    expect(&bts(&["dump"]), 0, text);
+    expect(&bts(&["dump", "(_)"]), 0, "(\"b\")\n");
+    for json in [&[][..], &["--json"]] {
+        let dumped = bts(&[&["dump"], json].concat());
+        std::fs::write(&file, &dumped.stdout).expect("the directory can be written to");
+        let space = format!("copy {}", json.len());
+        expect(
+            &bts(&["load", path, "--space", &space]),
+            0,
+            "4 tuples loaded\n",
+        );
+        expect(&bts(&["dump", "--space", &space]), 0, text);
+    }
+    std::fs::write(&file, "[[1], [2, null]]").expect("the directory can be written to");
+    let wrong = bts(&["load", path]);
+    expect(&wrong, 2, "");
+    assert!(stderr(&wrong).ends_with("tuple 1: field 1: only templates can contain wildcards\n"));
+    expect(&bts(&["load", "no/such"]), 2, "");
+}
+
+#[test]
+fn shell_status_shows_unreachable_replicas() {
+    let mut cluster = Cluster::start();
+    assert_eq!(bts(&cluster, &["out", "(1)"]).status.code(), Some(0));
+    // While a replica still fetches the entry, its status has an additional line.
+    until(|| bts(&cluster, &["status"]).status.success());
+    let well = bts(&cluster, &["status"]);
+    let lines: Vec<String> = stdout(&well).lines().map(String::from).collect();
+    assert_eq!(
+        (well.status.code(), lines.len()),
+        (Some(0), 5),
+        "{lines:#?}"
+    );
+    assert!(
+        lines.iter().skip(1).all(|line| line.contains("  ok  ")),
+        "{lines:#?}"
+    );
+    cluster.stop(2);
+    // Without replica 2, the others are up to date only after each has compared its entries with both that are left.
+    until(|| up_to_date(&cluster) == 3);
+    let degraded = bts(&cluster, &["status", "--json"]);
+    assert_eq!(degraded.status.code(), Some(1));
+    let json: serde_json::Value = serde_json::from_str(&stdout(&degraded)).expect("JSON");
+    assert_eq!(json["health"], "degraded");
+    assert_eq!(json["replicas"][2]["connected"], false);
+    let reason = "unreachable: no answer";
+    assert_eq!(json["replicas"][2]["reason"], reason);
+    assert!(json["replicas"][2]["data"].is_null());
+    assert_eq!(json["replicas"][1]["data"]["state"], "up to date", "{json}");
+    let holds = |index: &usize| json["replicas"][*index]["report"]["entries"] == 1;
+    assert!(
+        [0, 1, 3].iter().filter(|index| holds(index)).count() >= 2,
+        "{json}"
+    );
+    cluster.stop(0);
+    assert_eq!(
+        bts(&cluster, &["status", "--timeout", "3"]).status.code(),
+        Some(5)
+    );
+    let lost = bts(&cluster, &["rdp", "(1)", "--timeout", "3"]);
+    expect(&lost, 5, "");
+    assert!(
+        stderr(&lost)
+            .contains("no quorum: 3 replicas are required, 2 answered (s1, s3); s0 (127.0.0.1:")
+    );
+}
+
+#[test]
+fn shell_refused_client_is_told_why() {
+    let cluster = Cluster::start();
+    let path = cluster.file("cluster.toml");
+    let text = std::fs::read_to_string(&path).expect("it was written");
+    let (before, rest) = text.split_once("id = \"").expect("a cluster has an id");
+    let other = format!("{before}id = \"{}{}", "0".repeat(8), &rest[8..]);
+    std::fs::write(&path, other).expect("the directory can be written to");
+    let refused = bts(&cluster, &["rdp", "(1)", "--timeout", "30"]);
+    expect(&refused, 4, "");
+    let message = stderr(&refused);
+    assert!(
+        message.contains("refuses this client: this replica belongs to another cluster"),
+        "{message}"
+    );
+}
+
+#[cfg(unix)]
+#[test]
+fn shell_interrupted_command_takes_no_tuple() {
+    let cluster = Cluster::start();
+    let mut command = command(&cluster, &["in", "(1)", "--timeout", "none"]);
+    let mut waiting = command
+        .stdout(Stdio::piped())
+        .spawn()
+        .expect("the command was built");
+    until(|| stdout(&bts(&cluster, &["status", "--json"])).contains("\"waiters\":1"));
+    let pid = waiting.id().to_string();
+    let kill = Command::new("kill").args(["-TERM", &pid]).status();
+    assert!(kill.expect("kill can be run").success());
+    let began = Instant::now();
+    assert_eq!(waiting.wait().expect("it is our child").code(), Some(130));
+    assert!(began.elapsed() < Duration::from_secs(10));
+    expect(&bts(&cluster, &["out", "(1)"]), 0, "");
+    expect(&bts(&cluster, &["inp", "(1)"]), 0, "(1)\n");
+}
+
+#[test]
+fn shell_closed_output_is_not_an_error() {
+    let cluster = Cluster::start();
+    assert_eq!(bts(&cluster, &["out", "(1)"]).status.code(), Some(0));
+    let (reader, writer) = std::io::pipe().expect("a pipe");
+    drop(reader);
+    let mut command = command(&cluster, &["rd", "(1)"]);
+    let output = command
+        .stdout(writer)
+        .output()
+        .expect("the command was built");
+    expect(&output, 0, "");
+    assert_eq!(stderr(&output), "");
+    let mut command = self::command(&cluster, &["load", "-"]);
+    let mut loading = command
+        .stdin(Stdio::piped())
+        .stdout(Stdio::null())
+        .spawn()
+        .expect("built");
+    let mut stdin = loading.stdin.take().expect("it is piped");
+    stdin.write_all(b"(2)\n").expect("it is read");
+    drop(stdin);
+    assert!(loading.wait().expect("it is our child").success());
+    expect(&bts(&cluster, &["inp", "(2)"]), 0, "(2)\n");
+}

@@ -1,0 +1,219 @@
+//! The `bts` command with large values, many tuples, authors, sealed spaces and evidence.
+
+use crate::cluster::Cluster;
+use crate::script::{bts, command, expect, expect_script, stderr, stdout, until};
+use bts_core::codec;
+use bts_core::consensus::certificate::Statement;
+use bts_core::crypto::sign::{Kind, PROTOCOL_VERSION, Signer};
+use bts_core::evidence::Evidence;
+use bts_core::hash::Digest;
+use bts_core::ids::{Ballot, SpaceName, TakeHash};
+
+/// `yes` runs until the pipe is closed.
+#[test]
+fn shell_closed_pipe_is_an_error_for_taken_tuples() {
+    expect_script(&[
+        (
+            "bts out '(1)'; { yes; bts in --field 0 '(_)'; } | true; bts count '(_)'",
+            0,
+            "1\n",
+        ),
+        (
+            "bts rd --author '(_)'; bts rd --author --json '(_)'",
+            0,
+            "(1) without author\n{\"tuple\":[1],\"author\":null}\n",
+        ),
+        (
+            "{ yes; bts in '(_)' 2> errors; } | true; grep -c 'was: (1)' errors",
+            0,
+            "1\n",
+        ),
+        (
+            "bts out '(2)'; { yes; bts inp --up-to 2 '(_)' 2> errors; } | true; grep -c 'was: (2)' errors",
+            0,
+            "1\n",
+        ),
+        (
+            "bts out '(3)'; { yes; bts swap '(_)' '(4)' 2> errors; } | true; grep -c 'was: (3)' errors",
+            0,
+            "1\n",
+        ),
+    ]);
+}
+
+#[test]
+fn shell_large_values_batches_and_authors() {
+    expect_script(&[
+        (
+            "seq 100000 > a; bts out --file a '(\"f\")'; bts rd --field 1 '(_, bytes)' | cmp - a",
+            0,
+            "",
+        ),
+        (
+            "bts dump | bts --space b load -; bts --space b in --field 1 '(_, _)' | cmp - a",
+            0,
+            "1 tuples loaded\n",
+        ),
+        (
+            "bts inp --size-limit 1000 '(_, _)' 2> errors; echo $?; grep -c 'size limit' errors",
+            0,
+            "1\n1\n",
+        ),
+        (
+            "bts --space t out --ttl 8 '(\"x\")'; bts --space t in --field 0 '(_)' > /dev/full; bts --space t count '(_)'",
+            0,
+            "1\n",
+        ),
+        (
+            "while bts --space t rdp '(_)' > /dev/null; do sleep 1; done",
+            0,
+            "",
+        ),
+        ("bts inp --field 2 '(_, _)'", 2, ""),
+        (
+            "bts inp --raw --field 1 '(_, _)' | head -c 23",
+            0,
+            "bts-large-value:588895:",
+        ),
+        (
+            "seq 9 | sed 's/.*/(&)/' | bts load -; bts inp --up-to 6 '(int)' > a; bts count '(_)'",
+            0,
+            "9 tuples loaded\n3\n",
+        ),
+        (
+            "bts rdp --all '(int)' | sort - a | tr -d '()\n'",
+            0,
+            "123456789",
+        ),
+        ("bts rdp --all '(string)'", 1, ""),
+        (
+            "bts out '(0.5)'; bts --config bob.toml swap --author '(float)' '(1.5)'; bts rd --author '(float)'",
+            0,
+            "(0.5) by alice\n(1.5) by bob\n",
+        ),
+        (
+            "bts key set k 1; bts log append l 2; bts key get k --author; bts log read l --author",
+            0,
+            "0\n1 by alice\n0 2 by alice\n",
+        ),
+        (
+            "bts rd --json --author '(float)' | cut -c 1-38",
+            0,
+            "{\"tuple\":[1.5],\"author\":{\"name\":\"bob\",\n",
+        ),
+        (
+            "echo 90000 | bts tasks push q > a; bts tasks work q --until-empty -- xargs seq; bts tasks results q | tail -c 10",
+            0,
+            "q: 1 task finished, 0 attempts failed\n90000\\n\"}\n",
+        ),
+    ]);
+}
+
+#[test]
+fn shell_sealed_space_follows_its_members() {
+    let bob = "bts --config bob.toml --sealed alice.crt";
+    expect_script(&[
+        ("bts --sealed alice rdp '(_)'", 4, ""),
+        (
+            "bts seal create --fields open,matchable bob | cut -d , -f 1",
+            0,
+            "fields open\nmember alice\nmember bob\n",
+        ),
+        ("bts seal create --fields open", 4, ""),
+        (
+            "bts --sealed alice out '(1, \"carol\", 52)'; bts --raw dump | grep -c carol",
+            1,
+            "0\n",
+        ),
+        (
+            &format!("{bob} rdp '(1, \"carol\", int)'; {bob} dump"),
+            0,
+            &"(1, \"carol\", 52)\n".repeat(2),
+        ),
+        (&format!("{bob} rdp '(1, _, 52)'"), 2, ""),
+        ("bts out '(1, \"erin\", 99)'", 2, ""),
+        (
+            &format!(
+                "bts --raw dump | bts --config bob.toml --raw load -; {bob} purge '(_, _, _)'; {bob} dump"
+            ),
+            0,
+            "1 tuples loaded\n1\n(1, \"carol\", 52)\n",
+        ),
+        (&format!("{bob} key set password 1"), 2, ""),
+        ("bts --sealed alice seal replace --remove eve", 2, ""),
+        (
+            &format!("bts --sealed alice seal replace --remove bob > a; {bob} dump"),
+            4,
+            "",
+        ),
+    ]);
+}
+
+#[test]
+fn shell_pieces_of_a_killed_writer_are_removed() {
+    let cluster = Cluster::start();
+    let file = cluster.file("large");
+    std::fs::write(&file, vec![0; 100_000_000]).expect("the directory can be written to");
+    let mut writer = command(&cluster, &["out", "(1)", "--file"])
+        .arg(file)
+        .spawn()
+        .expect("built");
+    let piece = |template| {
+        bts(&cluster, &["--space", "default#pieces", "rdp", template])
+            .status
+            .success()
+    };
+    until(|| piece("(_, _, 3, _)"));
+    writer.kill().expect("it is our child");
+    assert!(!writer.wait().expect("it is our child").success());
+    std::thread::sleep(std::time::Duration::from_secs(30));
+    until(|| !piece("(_, _, _, _)") && !piece("(_, _)"));
+    expect(&bts(&cluster, &["dump"]), 0, "");
+}
+
+#[test]
+fn shell_evidence_is_checked_with_the_cluster_file_alone() {
+    let cluster = Cluster::start();
+    expect(&bts(&cluster, &["evidence"]), 1, "");
+    let check = |signer: &str, takes: [u8; 2]| {
+        let path = cluster.file("evidence.txt");
+        std::fs::write(&path, two_votes(&cluster, signer, takes))
+            .expect("the directory can be written to");
+        let mut check = command(&cluster, &["evidence", "check", "evidence.txt"]);
+        check
+            .env_remove("BTS_CONFIG")
+            .current_dir(cluster.file(""))
+            .output()
+            .expect("built")
+    };
+    let proven = check("replica-2", [1, 2]);
+    assert!(proven.status.success() && stdout(&proven).starts_with("proven: replica-2 (key "));
+    for (failed, why) in [
+        (check("replica-2", [1, 1]), "do not conflict"),
+        (check("bob", [1, 2]), "not that of a replica"),
+    ] {
+        expect(&failed, 1, "");
+        assert!(stderr(&failed).contains(why), "{}", stderr(&failed));
+    }
+}
+
+/// Returns a line of evidence with first votes for these two take requests.
+fn two_votes(cluster: &Cluster, signer: &str, takes: [u8; 2]) -> String {
+    let local =
+        bts_certs::directory::load_identity(&cluster.file(""), signer).expect("an identity");
+    let file =
+        bts_link::cluster::Cluster::load(&cluster.file("cluster.toml")).expect("it was written");
+    let context = *file.configuration().signing_context();
+    let signer = Signer::new(local.signing_key().clone(), context);
+    let vote = |take| {
+        let id = bts_core::key::id(&SpaceName::new("jobs").expect("a name"), "key", 0);
+        let (ballot, hash) = (Ballot::ZERO, TakeHash(Digest([take; 32])));
+        signer.sign(Kind::First, codec::encode(&Statement { id, ballot, hash }))
+    };
+    format!("{PROTOCOL_VERSION}:")
+        + &bts_link::hex(&codec::encode(&Evidence {
+            configuration: context.configuration,
+            kind: Kind::First,
+            statements: takes.map(vote),
+        }))
+}

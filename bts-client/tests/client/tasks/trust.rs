@@ -1,0 +1,278 @@
+//! Signed tasks and results, and inputs that consist of parts. `bob` is the attacker.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use bts_client::tasks::{Push, TaskError, TaskState, Tasks};
+use bts_client::{Access, Field, Query, Space, Tuple, template};
+use futures_util::TryStreamExt;
+
+use crate::tasks::{CLUSTER, PATIENCE, connect, state, total, until};
+
+const QUEUE: usize = 1;
+const ID: usize = 4;
+const INPUT: usize = 7;
+const OUTPUT: usize = 8;
+const NOTES: usize = 11;
+
+async fn of_bob(space: &str) -> (bts_client::Client, Space) {
+    let client = CLUSTER.client("bob").await;
+    let space = client.space(space).expect("a name").with_timeout(PATIENCE);
+    (client, space)
+}
+
+/// Takes the tuple of a task.
+async fn take(space: &Space, id: &str) -> Tuple {
+    let task = template!["task", _, _, _, id, _, _, _, _, _, _, _];
+    space.take(task.template()).await.expect("a task")
+}
+
+fn with(tuple: &Tuple, position: usize, field: impl Into<Field>) -> Tuple {
+    let mut tuple = tuple.clone();
+    tuple.0[position] = field.into();
+    tuple
+}
+
+/// Starts a worker that returns its inputs, and counts them.
+fn echo(tasks: &Tasks<Field, Field>) -> Arc<AtomicU32> {
+    let runs = Arc::new(AtomicU32::new(0));
+    let counted = Arc::clone(&runs);
+    tokio::spawn(tasks.worker().slots(1).run(move |input| {
+        counted.fetch_add(1, Ordering::Relaxed);
+        async { input }
+    }));
+    runs
+}
+
+/// Waits until a worker has declined a task for this reason, and removes the task.
+async fn until_declined(tasks: &Tasks<Field, Field>, id: &str, reason: &str) {
+    let task = tasks.task(id);
+    until(async || task.info().await.expect("a task").report.contains(reason)).await;
+    assert!(task.remove_if(|_| true).await.expect("an answer"));
+}
+
+#[tokio::test]
+async fn worker_runs_only_the_task_that_a_trusted_client_has_signed() {
+    let ((_, space), (_, bob)) = (connect("signed").await, of_bob("signed").await);
+    let (_, elsewhere) = connect("elsewhere").await;
+    let [tasks, other, distant] = [(&space, "q"), (&space, "other"), (&elsewhere, "q")]
+        .map(|(space, name)| space.tasks::<Field, Field>(name).trusting([]));
+    let id = |id: &str| Push::default().id(id);
+    tasks
+        .push_with("work".into(), id("a"))
+        .await
+        .expect("a task");
+    let genuine = take(&bob, "a").await;
+    let runs = [&tasks, &other, &distant].map(echo);
+    let forgeries = [
+        (&bob, with(&genuine, INPUT, "evil"), &tasks, "a"),
+        (&bob, with(&genuine, ID, "b"), &tasks, "b"),
+        (&bob, with(&genuine, QUEUE, "other"), &other, "a"),
+        (&elsewhere, genuine.clone(), &distant, "a"),
+    ];
+    for (space, tuple, tasks, id) in forgeries {
+        space.out(tuple).await.expect("a write");
+        until_declined(tasks, id, "no valid signature").await;
+    }
+    let plain = bob.tasks::<&str, Field>("q");
+    for (of_bob, reason) in [
+        (plain.clone(), "has not named this client"),
+        (plain.trusting([]), "has not named this client"),
+    ] {
+        until_declined(
+            &tasks,
+            of_bob.push("evil").await.expect("a task").id(),
+            reason,
+        )
+        .await;
+    }
+    bob.out(genuine).await.expect("a write");
+    assert_eq!(
+        tasks.task("a").wait().await.expect("a result"),
+        "work".into()
+    );
+    assert_eq!(runs.map(|it| it.load(Ordering::Relaxed)), [1, 0, 0]);
+}
+
+#[tokio::test]
+async fn result_counts_only_for_its_task_and_from_a_trusted_client() {
+    let ((alice, space), (client, bob)) = (connect("results").await, of_bob("results").await);
+    let (wary, friendly) = (
+        space.tasks::<Field, Field>("q").trusting([]),
+        space
+            .tasks::<Field, Field>("q")
+            .trusting([client.public_key()]),
+    );
+    let of_bob = bob.tasks("q").trusting([alice.public_key()]);
+    echo(&of_bob);
+    let ids = friendly
+        .push_all([1.into(), 2.into(), 3.into()])
+        .await
+        .expect("tasks");
+    for (task, number) in ids.iter().zip(1..) {
+        assert_eq!(task.wait().await.expect("a result"), Field::from(number));
+    }
+    let refusal = async |tasks: &Tasks<Field, Field>, id: &str| match tasks.task(id).wait().await {
+        Err(TaskError::Failed { failed, .. }) => failed.to_string(),
+        other => panic!("{other:?}"),
+    };
+    assert!(
+        refusal(&wary, ids[0].id())
+            .await
+            .starts_with("the result is signed by")
+    );
+    let mut map = wary.map([Field::from(7)]).await.expect("a map");
+    assert!(
+        map.next()
+            .await
+            .expect("an answer")
+            .expect("an input")
+            .is_err()
+    );
+
+    let (first, second) = (take(&bob, ids[0].id()).await, take(&bob, ids[1].id()).await);
+    let moved = with(
+        &with(&second, OUTPUT, first.0[OUTPUT].clone()),
+        NOTES,
+        first.0[NOTES].clone(),
+    );
+    bob.out_all([with(&first, OUTPUT, "evil"), moved])
+        .await
+        .expect("writes");
+    for task in &ids[..2] {
+        assert_eq!(
+            refusal(&friendly, task.id()).await,
+            "the result has no valid signature"
+        );
+    }
+    let foreign = of_bob.push(4.into()).await.expect("a task");
+    assert!(
+        refusal(&wary, foreign.id())
+            .await
+            .starts_with("the task is signed by")
+    );
+    let results: Vec<_> = wary.results().try_collect().await.expect("results");
+    assert!(results.len() == 3 && results.iter().all(|it| it.result.is_err()));
+}
+
+#[tokio::test]
+async fn task_cannot_be_replayed_after_its_owner_has_ended() {
+    let ((_, space), (_, bob)) = (connect("replayed").await, of_bob("replayed").await);
+    let tasks = space.tasks::<Field, Field>("q").trusting([]);
+    let owned = tasks.owned().await.expect("a lease");
+    let id = owned.push(1.into()).await.expect("a task").id().to_owned();
+    let lease = || template!["task owner", _].template();
+    let copies = [
+        bob.rd(lease()).await.expect("a lease"),
+        take(&bob, &id).await,
+    ];
+    drop(owned);
+    until(async || bob.rdp(lease()).await.expect("an answer").is_none()).await;
+    bob.out_all(copies).await.expect("writes");
+    let runs = echo(&tasks);
+    until(async || total(&tasks).await == 0).await;
+    assert_eq!(runs.load(Ordering::Relaxed), 0);
+}
+
+#[tokio::test]
+async fn task_that_is_protected_while_it_runs_does_not_stop_the_worker() {
+    let ((_, space), (client, bob)) = (connect("protected").await, of_bob("protected").await);
+    let tasks = space.tasks::<u32, u32>("q");
+    let bob = bob.with_access(Access {
+        read: None,
+        take: Some(vec![client.public_key()]),
+    });
+    let running = tokio::spawn(tasks.worker().slots(1).run(move |input| {
+        let bob = bob.clone();
+        async move {
+            if input == 1 {
+                bob.out(take(&bob, "a").await).await.expect("a write");
+            }
+            input
+        }
+    }));
+    let first = tasks.push_with(1, Push::default().id("a")).await;
+    first.expect("a task");
+    for input in 2..5 {
+        let task = tasks.push(input).await.expect("a task");
+        assert_eq!(task.wait().await.expect("a result"), input);
+    }
+    assert!(!running.is_finished());
+}
+
+#[tokio::test]
+async fn copies_of_a_lease_do_not_hide_it() {
+    let ((_, space), (_, bob)) = (connect("decoys").await, of_bob("decoys").await);
+    let tasks = space.tasks::<Field, Field>("q").trusting([]);
+    let owned = tasks.owned().await.expect("a lease");
+    let lease = bob.rd(template!["task owner", _].template()).await;
+    bob.out_all(vec![lease.expect("a lease"); 30])
+        .await
+        .expect("writes");
+    let task = owned.push(1.into()).await.expect("a task");
+    echo(&tasks);
+    assert_eq!(task.wait().await.expect("a result"), 1.into());
+}
+
+#[tokio::test]
+async fn owned_task_fails_when_all_workers_have_declined_it() {
+    let ((_, space), (_, bob)) = (connect("refused").await, of_bob("refused").await);
+    echo(&bob.tasks("q").trusting([]));
+    let owned = space
+        .tasks::<u8, u8>("q")
+        .trusting([])
+        .owned()
+        .await
+        .expect("a lease");
+    let task = owned.push(1).await.expect("a task");
+    let error = task.wait().await.expect_err("it fails").to_string();
+    assert!(
+        error.contains("no worker can run it: the task is signed by"),
+        "{error}"
+    );
+}
+
+#[tokio::test]
+async fn large_part_is_stored_once_and_ends_with_its_tasks() {
+    let (client, space) = connect("parts").await;
+    let (tasks, pieces) = (
+        space.tasks::<Field, Field>("q").trusting([]),
+        client.space("parts#pieces").expect("a name"),
+    );
+    let count = async || pieces.count(template![_, _, _, _]).await.expect("a count");
+    assert!(matches!(
+        tasks.push_parts(Vec::new()).await,
+        Err(TaskError::Invalid { .. })
+    ));
+    let (owned, large) = (tasks.owned().await.expect("a lease"), vec![7; 17_000]);
+    let inputs = [b"a".to_vec(), b"bts-large-value:".to_vec()]
+        .map(|it| vec![large.clone(), it, large.clone()]);
+    let pushes = inputs.clone().map(|parts| owned.push_parts(parts));
+    let handles = futures_util::future::try_join_all(pushes)
+        .await
+        .expect("tasks");
+    assert_eq!(count().await, 2);
+    let waiting = owned
+        .push_parts(vec![Vec::new(); 2000])
+        .await
+        .expect("a task");
+    assert_eq!(state(&waiting).await, TaskState::Waiting);
+    assert!(
+        waiting
+            .remove_if(|it| it < TaskState::Running)
+            .await
+            .expect("an answer")
+    );
+
+    let inputs = inputs.map(|parts| Field::Bytes(parts.concat()));
+    tokio::spawn(
+        tasks
+            .worker()
+            .run(move |input| std::future::ready(Field::from(inputs.contains(&input)))),
+    );
+    for handle in handles {
+        assert_eq!(handle.wait().await.expect("a result"), true.into());
+    }
+    drop(owned);
+    until(async || count().await == 0).await;
+}

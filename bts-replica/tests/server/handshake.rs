@@ -1,0 +1,293 @@
+//! Tests which connections a replica admits, and what it tells the others.
+
+use std::sync::Arc;
+
+use crate::common::{Fixture, Running, TIMEOUT, ask, end_of, ping};
+use bts_certs::deployment::settings_path;
+use bts_certs::directory::{self, Existing};
+use bts_certs::{Authority, Subject, Validity};
+use bts_core::configuration::ConfigurationId;
+use bts_core::hash::Digest;
+use bts_core::ids::{ClusterId, ReplicaId};
+use bts_core::message::{ClientBody, Hello, HelloReply, ReplyBody};
+use bts_link::{LinkLimits, Listener};
+use tokio::time::timeout;
+
+#[tokio::test]
+async fn handshake_replicas_find_one_another_and_clients_are_served() {
+    let fixture = Fixture::new(4);
+    let replicas: Vec<Running> = (0..4).map(|index| fixture.start(index)).collect();
+    for (index, replica) in (0..4).zip(&replicas) {
+        for peer in (0..4).filter(|peer| *peer != index) {
+            // Each replica tells its peer where the peer's stream continues.
+            let stream_next = 100 + index;
+            replica
+                .seen
+                .wait(&format!("+peer s{peer} {stream_next}"))
+                .await;
+        }
+    }
+    let mut client = fixture.client("w1", 2, 7).await;
+    let reply = ask(&mut client, 5, ping()).await;
+    assert_eq!((reply.request.0, reply.body), (5, ReplyBody::Ack));
+    replicas[2].seen.wait("+client 7").await;
+    drop(client);
+    replicas[2].seen.wait("-client 7").await;
+}
+
+#[tokio::test]
+async fn handshake_refused_client_is_told_why() {
+    let fixture = Fixture::new(4);
+    let _running: Vec<Running> = (0..3).map(|index| fixture.start(index)).collect();
+    let hello = fixture.client_hello(1);
+    let version = Hello {
+        version: 99,
+        ..hello.clone()
+    };
+    refused(&fixture, "w1", &version, "version 99").await;
+    let cluster = Hello {
+        cluster: ClusterId([0; 32]),
+        ..hello.clone()
+    };
+    refused(&fixture, "w1", &cluster, "another cluster").await;
+    let configuration = Hello {
+        configuration: ConfigurationId {
+            generation: 0,
+            hash: Digest([0; 32]),
+        },
+        ..hello.clone()
+    };
+    refused(&fixture, "w1", &configuration, "your cluster file").await;
+    let why = "your certificate is that of a client";
+    refused(&fixture, "w1", &fixture.replica_hello(3, 1), why).await;
+    let why = "your public key is that of replica s3";
+    refused(&fixture, "replica-3", &hello, why).await;
+    let authority = directory::open_authority(fixture.path()).expect("the authority");
+    let stray = Subject::replica(9, &["localhost"]).expect("a subject");
+    let (days, keep) = (Validity::days(1), Existing::Keep);
+    directory::add_identity(fixture.path(), &authority, &stray, days, keep).expect("a certificate");
+    let why = "your certificate is that of a replica";
+    refused(&fixture, "replica-9", &hello, why).await;
+}
+
+#[tokio::test]
+async fn handshake_refused_replica_is_told_why() {
+    let fixture = Fixture::new(4);
+    let _running: Vec<Running> = (0..3).map(|index| fixture.start(index)).collect();
+    for claimed in [0, 2, 99] {
+        let hello = fixture.replica_hello(claimed, 1);
+        refused(
+            &fixture,
+            "replica-3",
+            &hello,
+            "not the one in the cluster file",
+        )
+        .await;
+    }
+    let why = "this replica has the same index";
+    refused(&fixture, "replica-0", &fixture.replica_hello(0, 1), why).await;
+    let hello = fixture.replica_hello(3, 2);
+    let (_link, reply) = fixture.greet("replica-3", 0, &hello).await;
+    let HelloReply::Ack {
+        replica,
+        stream_next,
+        ..
+    } = reply
+    else {
+        panic!("the real replica was refused, or a refusal was remembered: {reply:?}");
+    };
+    assert_eq!((replica, stream_next), (ReplicaId(0), 103));
+}
+
+#[tokio::test]
+async fn handshake_a8_second_incarnation_is_refused_in_both_directions() {
+    let fixture = Fixture::new(4);
+    let running: Vec<Running> = (0..3).map(|index| fixture.start(index)).collect();
+    let (first, reply) = fixture
+        .greet("replica-3", 0, &fixture.replica_hello(3, 1))
+        .await;
+    assert!(matches!(reply, HelloReply::Ack { .. }), "{reply:?}");
+    drop(first);
+    refused(
+        &fixture,
+        "replica-3",
+        &fixture.replica_hello(3, 2),
+        "lost records",
+    )
+    .await;
+    // The first incarnation is still admitted.
+    let (_link, reply) = fixture
+        .greet("replica-3", 0, &fixture.replica_hello(3, 1))
+        .await;
+    assert!(matches!(reply, HelloReply::Ack { .. }), "{reply:?}");
+    // The real replica 3 has another incarnation, so replica 0 refuses it. The other replicas have not met the first incarnation.
+    let real = fixture.start(3);
+    running[1].seen.wait("+peer s3 101").await;
+    running[2].seen.wait("+peer s3 102").await;
+    real.seen.wait("+peer s1 103").await;
+    real.seen.wait("+peer s2 103").await;
+    assert_eq!(running[0].seen.count("+peer s3 100"), 0);
+    assert_eq!(real.seen.count("+peer s0 103"), 0);
+}
+
+#[tokio::test]
+async fn handshake_impostor_at_a_peers_address_gets_no_hello() {
+    let fixture = Fixture::new(4);
+    let authority = directory::open_authority(fixture.path()).expect("the authority");
+    let subject = Subject::replica(1, &["localhost"]).expect("a subject");
+    let impostor = authority.issue_identity(&subject, Validity::days(1));
+    let impostor = impostor.expect("another key under the same name");
+    let mut listener = Listener::bind(fixture.address(1), &impostor, LinkLimits::default())
+        .expect("the address is free");
+    let running = fixture.start(0);
+    let dialed = timeout(TIMEOUT, listener.accept()).await;
+    let mut link = dialed.expect("it dials").expect("a link").link;
+    let end = crate::common::next(&mut link).await.expect_err("no Hello");
+    assert!(
+        end.to_string().contains("not the one in the cluster file"),
+        "{end}"
+    );
+    assert_eq!(running.seen.count("+peer s1 100"), 0);
+}
+
+#[tokio::test]
+async fn handshake_restarted_replica_serves_no_client() {
+    let fixture = Fixture::new(4);
+    let running: Vec<Running> = (0..4).map(|index| fixture.start(index)).collect();
+    for replica in &running[..3] {
+        let index = running
+            .iter()
+            .position(|other| Arc::ptr_eq(&other.seen, &replica.seen));
+        let stream_next = 100 + index.expect("it is one of them");
+        replica.seen.wait(&format!("+peer s3 {stream_next}")).await;
+    }
+    for peer in 0..3 {
+        running[3].seen.wait(&format!("+peer s{peer} 103")).await;
+    }
+    let mut running = running;
+    running
+        .pop()
+        .expect("the last one")
+        .stop()
+        .expect("it stops cleanly");
+    let again = fixture.start(3);
+    let (_link, reply) = fixture.greet("w1", 3, &fixture.client_hello(1)).await;
+    let HelloReply::Refused(why) = reply else {
+        panic!("a replica that has lost its records served a client: {reply:?}");
+    };
+    // The replica gives the first reason until enough peers have refused it.
+    assert!(
+        why.contains("not ready") || why.contains("lost records"),
+        "{why}"
+    );
+    assert_eq!(again.seen.count("+client 1"), 0);
+}
+
+#[tokio::test]
+async fn handshake_replica_is_ready_after_enough_peers() {
+    let fixture = Fixture::new(4);
+    let running = [fixture.start(0), fixture.start(1)];
+    let (_link, reply) = fixture.greet("w1", 0, &fixture.client_hello(1)).await;
+    let reply = format!("{reply:?}");
+    assert!(reply.contains("not ready"), "{reply}");
+    let connected = running.iter().map(|one| one.seen.count("+peer s1 100"));
+    assert_eq!(connected.sum::<usize>(), 0, "a new store is not used");
+    let _third = fixture.start(2);
+    let mut client = fixture.client("w1", 0, 1).await;
+    // Waiting does not count as a refusal.
+    let ReplyBody::Report(report) = ask(&mut client, 1, ClientBody::Inspect).await.body else {
+        panic!("no report");
+    };
+    assert!(
+        report
+            .counters
+            .contains(&("was refused a connection".into(), 0)),
+        "{report:?}"
+    );
+}
+
+#[tokio::test]
+async fn handshake_only_clients_of_the_policy_are_accepted() {
+    let mut fixture = Fixture::new(1);
+    let path = settings_path(fixture.path(), "cluster");
+    let text = std::fs::read_to_string(&path).expect("a file");
+    let w1 = fixture.local_identity("w1").identity().key_hex();
+    let text = text.replace("clients = \"all\"", &format!("clients = [\"{w1}\"]"));
+    std::fs::write(&path, text).expect("written");
+    fixture.cluster = bts_link::cluster::Cluster::load(&path).expect("a cluster file");
+    let _running = fixture.start(0);
+    let _admitted = fixture.client("w1", 0, 1).await;
+    refused(
+        &fixture,
+        "w2",
+        &fixture.client_hello(1),
+        "does not admit your public key",
+    )
+    .await;
+}
+
+#[tokio::test]
+async fn handshake_needs_a_certificate_of_the_authority() {
+    let fixture = Fixture::new(1);
+    let _running = fixture.start(0);
+    let other = Authority::create(Validity::days(2)).expect("an authority");
+    let subject = Subject::client("w1").expect("a subject");
+    let key_pair = other
+        .issue(&subject, Validity::days(1))
+        .expect("a certificate");
+    let ours = std::fs::read(fixture.path().join("ca.crt")).expect("a file");
+    let foreign = bts_link::LocalIdentity::from_pem(
+        key_pair.certificate_pem.as_bytes(),
+        key_pair.key_pem.as_bytes(),
+        &ours,
+    );
+    let foreign = foreign.expect("key and certificate fit");
+    let error = fixture
+        .dial(&foreign, 0)
+        .await
+        .expect_err("another authority");
+    assert!(error.to_string().contains("unknown authority"), "{error}");
+    let error = crate::common::dial_without_certificate(&fixture, 0).await;
+    assert!(error.contains("certificate"), "{error}");
+    let _admitted = fixture.client("w1", 0, 1).await;
+}
+
+#[tokio::test]
+async fn handshake_newest_connection_of_a_session_wins() {
+    let fixture = Fixture::new(1);
+    let running = fixture.start(0);
+    let mut old = fixture.client("w1", 0, 7).await;
+    ask(&mut old, 1, ping()).await;
+    let mut new = fixture.client("w1", 0, 7).await;
+    assert!(end_of(&old).await.contains("newer connection"));
+    let reply = ask(&mut new, 2, ping()).await;
+    assert_eq!(reply.request.0, 2);
+    assert_eq!(running.seen.count("+client 7"), 2);
+    assert_eq!(running.seen.count("-client 7"), 1);
+}
+
+#[tokio::test]
+async fn handshake_shutdown_tells_clients_the_reason() {
+    let fixture = Fixture::new(1);
+    let running = fixture.start(0);
+    let client = fixture.client("w1", 0, 7).await;
+    let stopped = tokio::task::spawn_blocking(move || running.stop());
+    assert!(
+        end_of(&client)
+            .await
+            .contains("this replica is shutting down")
+    );
+    let stopped = timeout(TIMEOUT, stopped).await;
+    let stopped = stopped.expect("it stops in time").expect("no panic");
+    stopped.expect("it stops cleanly");
+}
+
+async fn refused(fixture: &Fixture, name: &str, hello: &Hello, why: &str) {
+    let (link, reply) = fixture.greet(name, 0, hello).await;
+    let (HelloReply::Refused(reason) | HelloReply::WalRejected(reason)) = &reply else {
+        panic!("{name} was admitted, expected {why:?}");
+    };
+    assert!(reason.contains(why), "expected {why:?}: {reason}");
+    let end = end_of(&link).await;
+    assert!(end.contains(why), "expected {why:?}: {end}");
+}

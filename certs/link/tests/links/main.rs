@@ -1,0 +1,7 @@
+//! Tests authenticated links. They are one program, so that they are linked once and run side by side.
+
+mod admission;
+mod common;
+mod flood;
+mod link;
+mod replica_dialer;

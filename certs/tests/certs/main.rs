@@ -1,0 +1,8 @@
+//! Tests certificates, deployments and the command `bts-certs`. They are one program, so that they are linked once and run side by side.
+
+mod command;
+mod common;
+mod deployment;
+mod directory;
+mod issue;
+mod join;

@@ -1,0 +1,8 @@
+//! The checks that need no network, disk or clock. They are one program, so that they keep all cores busy.
+
+mod cost;
+mod directed;
+mod fuzz;
+mod memory;
+mod model;
+mod sim;
