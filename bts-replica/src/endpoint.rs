@@ -165,7 +165,9 @@ impl Endpoint {
             .state
             .wait_for(|state| state.running.is_some() || has_ended(state));
         drop(timeout(CHANGE_TIMEOUT, is_ready).await);
-        let ServerState { history, running } = self.state.borrow().clone();
+        let ServerState {
+            history, running, ..
+        } = self.state.borrow().clone();
         match (history.transitions.after(generation), running) {
             (Some(transition), _) => {
                 let reply = HelloReply::Ended(codec::encode(transition));

@@ -330,8 +330,6 @@ pub enum PeerMessage {
         /// The last durable record of the sender's write-ahead log. Peers remember it.
         durable: Lsn,
     },
-    /// An entry that a client has written back to the sender (R-4.2b).
-    Relay { entry: SignedBytes },
     /// Requests something that the sender lacks.
     Fetch(FetchTarget),
     /// The answer to a `Fetch` of the receiver.

@@ -77,11 +77,6 @@ impl ClientBody {
         self.properties().0
     }
 
-    /// Returns whether the replica may pass the request on to all peers, which then have the same work.
-    pub fn is_relayed(&self) -> bool {
-        matches!(self, Self::WriteBack { .. })
-    }
-
     pub(crate) fn stays_registered(&self) -> bool {
         self.properties().1 == RequestEffect::Registers
     }
@@ -141,7 +136,6 @@ impl PeerMessage {
             Self::Votes(_) => ("votes", AfterSync, Kernel),
             Self::Decide(_) => ("decide", AfterSync, Kernel),
             Self::Applied { .. } => ("applied", AfterSync, Kernel),
-            Self::Relay { .. } => ("relay", AfterSync, Handler),
             Self::Fetch(_) => ("fetch", AtOnce, Handler),
             Self::FetchReply(_) => ("fetch_reply", AfterSync, Handler),
             Self::NotHeld(_) => ("not_held", AtOnce, Handler),

@@ -408,7 +408,6 @@ impl Replica {
                     .anti_entropy
                     .on_range_contents(ctx, from, answer);
             }
-            PeerMessage::Relay { entry } => self.on_relay(from, entry),
             PeerMessage::Fetch(key) => repair::on_peer_fetch(ctx, &self.instances, from, key),
             PeerMessage::FetchReply(reply) => self.on_fetch_reply(from, reply),
             PeerMessage::NotHeld(key) => self.repair.on_not_held(ctx, from, key),
@@ -528,11 +527,10 @@ impl Replica {
         else {
             return;
         };
-        if self.ctx.state().lacks(id, &held.hash) {
-            if let Err(refused) = self.store_copy(Principal::Client(from), &held) {
-                return self.ctx.refuse(from, request, refused);
-            }
-            writes::relay(&mut self.ctx, &held);
+        if self.ctx.state().lacks(id, &held.hash)
+            && let Err(refused) = self.store_copy(Principal::Client(from), &held)
+        {
+            return self.ctx.refuse(from, request, refused);
         }
         writes::answer_write_back(&mut self.ctx, (from, request), &held);
     }
@@ -574,18 +572,6 @@ impl Replica {
                     .on_take_fetched(ctx, &mut self.instances, from, take),
                 Err(invalid) => ctx.report_invalid(by, invalid),
             },
-        }
-    }
-
-    /// Stores an entry that a peer received by a write-back.
-    fn on_relay(&mut self, from: ReplicaId, entry: SignedBytes) {
-        match self.ctx.verifier.entry(entry).map(HeldContent::from_entry) {
-            Ok(content) if !writes::is_forbidden(&self.ctx, &content) => {
-                // If the entry does not fit, anti-entropy finds it again later.
-                let _ = self.insert_copy(Principal::Replica(from), &content);
-            }
-            Ok(_) => {}
-            Err(invalid) => self.ctx.report_invalid(Principal::Replica(from), invalid),
         }
     }
 

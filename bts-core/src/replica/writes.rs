@@ -5,7 +5,7 @@ use crate::content::{Attributes, Content, ContentProof, EntryPayload, HeldConten
 use crate::crypto::sign::Kind;
 use crate::ids::{ClientId, RequestId, VersionId};
 use crate::limits::CONTENTS_PER_ID_MAX;
-use crate::message::{ClientBody, PeerMessage, Refused};
+use crate::message::{ClientBody, Refused};
 use crate::replica::context::{Context, Deferred, Need};
 use crate::replica::outputs::Principal;
 use crate::verified::Verified;
@@ -62,21 +62,6 @@ pub(super) fn admit_write_back(
         return None;
     }
     Some(held)
-}
-
-/// Relays an entry that was written back to the peers, so that later readers need not write it back. This causes work that no quota
-/// limits. So the replica relays only the first few contents of an entry. Anti-entropy finds the others.
-pub(super) fn relay(ctx: &mut Context, held: &HeldContent) {
-    if let ContentProof::Entry(entry) = &held.proof
-        && ctx
-            .state()
-            .hashes(&held.id)
-            .nth(CONTENTS_PER_ID_MAX)
-            .is_none()
-    {
-        let entry = entry.signed().clone();
-        ctx.broadcast(&PeerMessage::Relay { entry });
-    }
 }
 
 /// Answers a write-back. If the version is contested, or the replica still holds an earlier one, the reply waits for the decision.

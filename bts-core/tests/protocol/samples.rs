@@ -452,12 +452,6 @@ impl Samples {
             ("peer.votes", PeerMessage::Votes(self.votes())),
             ("peer.decide", PeerMessage::Decide(self.decision())),
             ("peer.applied", applied),
-            (
-                "peer.relay",
-                PeerMessage::Relay {
-                    entry: self.entry.signed().clone(),
-                },
-            ),
             ("peer.fetch", PeerMessage::Fetch(content)),
             (
                 "peer.fetch-reply",

@@ -3,6 +3,7 @@
 
 use bts_core::content::Content;
 use bts_core::counters;
+use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
 use bts_core::ids::{ContentHash, ReplicaId, VersionId};
 use bts_core::limits::RANGE_CONTENTS_MAX;
@@ -46,6 +47,30 @@ pub(crate) fn list_of_all(items: Vec<(VersionId, ContentHash)>) -> PeerMessage {
         upto: None,
         items: Some(items),
     })
+}
+
+impl World {
+    /// Lets a peer list these entries in a new pass, and send them whether the replica asks or not.
+    pub(crate) fn send_copies(
+        &mut self,
+        from: u16,
+        to: u16,
+        entries: impl IntoIterator<Item = SignedBytes>,
+    ) {
+        let with_item = |entry: SignedBytes| {
+            let target = self.target(entry.clone());
+            ((target.id, target.hash), entry)
+        };
+        let entries: std::collections::BTreeMap<_, _> =
+            entries.into_iter().map(with_item).collect();
+        self.step(to, Input::PeerConnected(ReplicaId(from), 0));
+        self.pass_ms(50);
+        self.peer(from, to, list_of_all(entries.keys().cloned().collect()));
+        for ((id, _), entry) in entries {
+            let reply = FetchReply::Content(id, Content::Signed(entry));
+            self.peer(from, to, PeerMessage::FetchReply(reply));
+        }
+    }
 }
 
 /// A replica has missed an `out`. It gets the entry although no client reads or takes it, and no replica reconnects.

@@ -86,15 +86,18 @@ fn churn_r99_leaves_nothing_behind() {
 }
 
 fn replay(world: &mut World, records: &[Record]) {
-    for record in records {
-        let message = match record.clone() {
-            Record::Entry(entry, _) => PeerMessage::Relay { entry },
-            Record::Decided(decision) => PeerMessage::Decide(decision),
-            _ => continue,
-        };
-        CORRECT
-            .into_iter()
-            .for_each(|i| world.peer(3, i, message.clone()));
+    for to in CORRECT {
+        let mut entries = Vec::new();
+        for record in records {
+            match record.clone() {
+                Record::Entry(entry, _) => entries.push(entry),
+                Record::Decided(decision) => world.peer(3, to, PeerMessage::Decide(decision)),
+                _ => {}
+            }
+        }
+        if !entries.is_empty() {
+            world.send_copies(3, to, entries);
+        }
     }
 }
 

@@ -37,15 +37,14 @@ fn durability_a9_acknowledgement_waits() {
 }
 
 #[test]
-fn durability_a9_write_back_and_relay_wait() {
+fn durability_a9_write_back_waits() {
     let (mut world, client, _) = with_slow_disk();
     let entry = client.entry(2, task(2));
-    let relayed = |world: &World| world.sent(|m| matches!(m, PeerMessage::Relay { .. })) > 0;
     let back = world.target(entry).write_back();
     let request = world.send(&client, 0, back);
-    assert!(!relayed(&world) && world.answer(0, &client, request).is_none());
+    assert!(world.answer(0, &client, request).is_none());
     world.sync(0);
-    assert!(relayed(&world) && world.answer(0, &client, request).is_some());
+    assert!(world.answer(0, &client, request).is_some());
 }
 
 #[test]

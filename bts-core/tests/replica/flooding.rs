@@ -4,10 +4,9 @@
 use bts_core::content::Attributes;
 use bts_core::ids::{ClientId, Session};
 use bts_core::limits::{
-    CONTENTS_PER_ID_MAX, CONTENTS_PER_STATUS_MAX, NOTIFICATIONS_PER_WAITER_MAX,
-    WAITING_SHAPES_PER_CLIENT_MAX,
+    CONTENTS_PER_STATUS_MAX, NOTIFICATIONS_PER_WAITER_MAX, WAITING_SHAPES_PER_CLIENT_MAX,
 };
-use bts_core::message::{ClientBody, PeerMessage, ReadMode, Refused, ReplyBody, Since};
+use bts_core::message::{ClientBody, ReadMode, Refused, ReplyBody, Since};
 use bts_core::replica::Input;
 use bts_core::template::{Pattern, Template};
 use bts_core::time::Span;
@@ -321,23 +320,17 @@ fn flooding_r73_replies_that_wait_for_the_disk_are_limited() {
     assert_eq!(replies(modest.at), 1);
 }
 
-/// A writer signs many contents for one id. A waiting worker gets only two notifications, and the replica relays a limited number of
-/// contents.
+/// A writer signs many contents for one id. A waiting worker gets only two notifications.
 #[test]
 fn flooding_h5_further_contents_cause_little_work_for_others() {
     let mut world = World::with_real(&[0]);
     let (writer, malicious, worker) = (world.client(1), world.client(2), world.client(3));
     world.send(&worker, 0, read(any("task"), ReadMode::In));
-    let mut relayed = 0;
     for number in 0..50 {
         let answer = world.write_back(&malicious, writer.entry(1, task(number)));
         assert_eq!(answer, ACK, "stored");
-        let is_relay = |(_, to, message): &(u16, u16, PeerMessage)| {
-            *to == 1 && matches!(message, PeerMessage::Relay { .. })
-        };
-        relayed += world.wire.drain(..).filter(is_relay).count();
     }
-    assert_eq!((world.pushes(&worker), relayed), (1, CONTENTS_PER_ID_MAX));
+    assert_eq!(world.pushes(&worker), 1);
     world.pass(RESERVATION.times(20));
     assert_eq!(
         world.pushes(&worker),

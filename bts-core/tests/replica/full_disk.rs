@@ -41,7 +41,7 @@ fn low_disk_r33_allows_only_operations_that_do_not_grow() {
         let answer = world.ask(&client, 0, body.clone());
         assert!(is_disk_full(&answer), "{body:?}: {answer:?}");
     }
-    world.peer(2, 0, PeerMessage::Relay { entry: entry() });
+    world.send_copies(2, 0, [entry()]);
     let absent = world.target(entry());
     assert!(!world.is_held(&client, 0, &absent));
     let same_size = client.take_and_replace(&target, 2, task(9));
@@ -151,7 +151,7 @@ fn full_disk_replica_promises_and_logs_nothing() {
         assert!(is_disk_full(&answer), "{body:?}: {answer:?}");
     }
     let entry = entry();
-    world.peer(2, 0, PeerMessage::Relay { entry });
+    world.send_copies(2, 0, [entry]);
     world.peer(2, 0, PeerMessage::Decide(decision));
     let stmt = statement(&target.id, 1, world.hash(&take));
     world.votes(&[1, 2, 3], 0, VoteKind::Commit, &stmt);

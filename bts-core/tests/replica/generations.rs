@@ -8,7 +8,7 @@ use bts_core::generation::Generation;
 use bts_core::hash::FileId;
 use bts_core::invalid::InvalidMessage;
 use bts_core::key;
-use bts_core::message::{ClientBody, PeerMessage, ReplyBody};
+use bts_core::message::{ClientBody, ReplyBody};
 use bts_core::reconfiguration::{Cause, InvalidChange, Selection};
 use bts_core::replica::{Input, Outputs, Record};
 use bts_core::time::Span;
@@ -134,13 +134,7 @@ fn generation_r98_forgotten_entry_cannot_be_replayed() {
     };
     world.renew();
     let client = world.renew();
-    world.peer(
-        3,
-        0,
-        PeerMessage::Relay {
-            entry: signed.clone(),
-        },
-    );
+    world.send_copies(3, 0, [signed.clone()]);
     world.ask(&client, 0, taken.write_back());
     world.ask(
         &client,

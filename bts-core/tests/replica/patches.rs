@@ -384,7 +384,12 @@ fn patch_r810_expiries_cannot_overdraw_a_quota_without_limit() {
     for seq in 0..10 {
         let target = world.target(entry(&client, seq, growing(0)));
         match world.ask(&client, 0, target.write_back()) {
-            ACK => stored.push(target),
+            ACK => {
+                for i in 1..4 {
+                    world.ask(&client, i, target.write_back());
+                }
+                stored.push(target);
+            }
             refusal => assert!(is_limit(&refusal)),
         }
         world.pass(SECOND);

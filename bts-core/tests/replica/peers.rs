@@ -277,12 +277,13 @@ fn peers_c1_entry_is_removed_only_by_its_decision_or_f_plus_1_peers() {
     );
 }
 
-/// R-4.2b, E8: a replica relays an entry to all others when it was written back.
+/// R-4.2b, E8: an entry that was written back to one replica reaches all others.
 #[test]
-fn peers_e8_write_back_is_relayed_to_all() {
+fn peers_e8_write_back_reaches_all() {
     let (mut world, client) = World::with_client(&ALL);
     let target = world.target(client.entry(1, task(1)));
     world.ask(&client, 0, target.write_back());
+    world.pass(crate::anti_entropy::PASS_TIME);
     for i in 0..4 {
         assert!(world.is_held(&client, i, &target), "s{i}");
     }

@@ -4,7 +4,6 @@
 use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::ids::{PublicKey, Session};
 use bts_core::limits::{DECISION_BYTES, TOMBSTONE_RANGE_BYTES};
-use bts_core::message::PeerMessage;
 use bts_core::tuple::{Field, Tuple};
 
 use crate::limits::ENTRY_BYTES;
@@ -277,7 +276,7 @@ fn quota_r72_write_backs_beyond_the_writers_limit_count_for_the_reader() {
     world.out_tasks(&reader, 1..=3, &[0]);
     for _ in 0..5 {
         let entry = entry();
-        world.peer(3, 0, PeerMessage::Relay { entry });
+        world.send_copies(3, 0, [entry]);
     }
     assert_eq!(world.replica(0).present_contents().count(), 3 + 3 + 3 + 3);
     let target = world.target(copied[0].clone());
@@ -315,7 +314,7 @@ fn quota_r72_one_key_fills_at_most_twice_its_limit() {
             0 => drop(world.write_back(&writer, entry)),
             peer => {
                 let peer = u16::try_from(peer).expect("below 4");
-                world.peer(peer, 0, PeerMessage::Relay { entry });
+                world.send_copies(peer, 0, [entry]);
             }
         }
     }

@@ -4,7 +4,7 @@ use bts_core::consensus::certificate::VoteKind;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{AbsenceCheckId, RequestId, VersionId};
 use bts_core::limits::WAITER_OVERHEAD_BYTES;
-use bts_core::message::{Candidate, ClientBody, PeerMessage, ReadMode, ReplyBody, Since};
+use bts_core::message::{Candidate, ClientBody, ReadMode, ReplyBody, Since};
 use bts_core::replica::Input;
 use bts_core::tuple::Tuple;
 
@@ -41,7 +41,7 @@ fn reads_b3_absence_check_breaks_however_the_entry_arrives() {
         let entry = client.entry(10 + way, tuple.clone());
         match way {
             0 => drop(world.write_back(&client, entry)),
-            1 => world.peer(1, 0, PeerMessage::Relay { entry }),
+            1 => world.send_copies(1, 0, [entry]),
             2 => {
                 let other = world.target(entry);
                 let request = vote_request_with(client.take(&other, 50), &other.content);

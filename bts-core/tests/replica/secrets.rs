@@ -228,7 +228,11 @@ fn secrets_report_is_complete_for_operators_only() {
     forged.payload.reverse();
     let entry = forged.clone();
     world.ask_out(&clients[1], entry);
-    world.peer(2, 0, PeerMessage::Relay { entry: forged });
+    world.peer(
+        2,
+        0,
+        PeerMessage::FetchReply(bts_core::message::FetchReply::Take(forged)),
+    );
     let replica = world.keys.replicas[2].public();
     let reports = clients.map(|client| {
         let report = world.report(&client, 0);

@@ -153,11 +153,10 @@ where
         while now.saturating_sub(began) < HANDLING_TIME_MAX
             && let Some((sender, arrival)) = self.shared.inbox.pop()
         {
-            let factor = self.charge_factor(&arrival);
             self.on_arrival(arrival);
             let before = std::mem::replace(&mut now, (self.clock)());
             let took = now.saturating_sub(before);
-            self.shared.inbox.charge(sender, took * factor);
+            self.shared.inbox.charge(sender, took);
         }
         self.observed.busy += now.saturating_sub(began);
     }
@@ -169,17 +168,6 @@ where
         let behind = Span::from_millis(u64::try_from(millis).unwrap_or(u64::MAX));
         if std::mem::replace(&mut self.behind, behind) != behind {
             self.handle(Input::Behind(behind));
-        }
-    }
-
-    /// Returns how many times the time of an item is charged. A relayed request causes the same work at all peers, in the lane that
-    /// also carries this replica's votes. Its client pays twice for all replicas, so that it cannot fill these lanes.
-    fn charge_factor(&self, arrival: &Arrival) -> u32 {
-        match arrival {
-            Arrival::Client(_, _, request) if request.body.is_relayed() => {
-                2 * self.shared.configuration().size().replicas() as u32
-            }
-            _ => 1,
         }
     }
 

@@ -6,7 +6,9 @@ use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::content::{Content, Decision, EntryPayload};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Seq, VersionId};
-use bts_core::message::{Candidate, ClientBody, PeerMessage, ReplyBody};
+use bts_core::message::{
+    Candidate, ClientBody, FetchReply, FetchTarget, PeerMessage, RangeContents, ReplyBody,
+};
 use bts_core::replica::{Input, Outgoing};
 
 use super::forge;
@@ -14,25 +16,32 @@ use super::liar_context::{LiarContext, answer};
 use crate::kit::messages::uncontested;
 use crate::kit::parts::{HasParts, Part};
 
-/// Relays a forged entry to the peers when a client writes, and offers one to each client that reads.
+/// Offers a forged entry to each client that reads. Lists one in anti-entropy, and sends one to each peer that fetches a content.
 pub(super) fn spread_invented(context: &mut LiarContext, input: &Input) -> Vec<Outgoing> {
-    let Input::Client(client, request) = input else {
-        return Vec::new();
-    };
-    match &request.body {
-        ClientBody::Out { .. } => match invent(context) {
-            Some((_, entry)) => context.to_peers(&PeerMessage::Relay { entry }),
-            None => Vec::new(),
-        },
-        ClientBody::Read(_) => {
-            let pushed = invented_candidate(context).map(|candidate| {
-                let body = ReplyBody::NewMatch(Box::new(candidate));
-                answer(*client, request, body)
-            });
-            pushed.into_iter().collect()
+    let lie = match input {
+        Input::Client(client, request) if matches!(request.body, ClientBody::Read(_)) => {
+            let body = invented_candidate(context).map(|it| ReplyBody::NewMatch(Box::new(it)));
+            body.map(|body| answer(*client, request, body))
         }
-        _ => Vec::new(),
-    }
+        Input::Peer(peer, PeerMessage::RangeDigest(range)) => {
+            invented_candidate(context).map(|it| {
+                let list = RangeContents {
+                    from: range.from.clone(),
+                    upto: range.to.clone(),
+                    items: Some(vec![(it.id, it.hash)]),
+                };
+                Outgoing::Peer(*peer, PeerMessage::RangeContents(list))
+            })
+        }
+        Input::Peer(peer, PeerMessage::Fetch(FetchTarget::Content(id, _))) => {
+            invent(context).map(|(_, entry)| {
+                let reply = FetchReply::Content(id.clone(), Content::Signed(entry));
+                Outgoing::Peer(*peer, PeerMessage::FetchReply(reply))
+            })
+        }
+        _ => None,
+    };
+    lie.into_iter().collect()
 }
 
 /// Adds a forged entry as the first candidate.

@@ -154,7 +154,6 @@ fn garble_peer(context: &mut LiarContext, mut message: PeerMessage) -> PeerMessa
                 flip(context, &mut digest.0);
             }
         }
-        PeerMessage::Relay { entry } => flip(context, &mut entry.payload),
         PeerMessage::Promise { promise, .. } => flip(context, &mut promise.payload),
         PeerMessage::Propose(proposal) => {
             if let Some(promise) = proposal.promises.first_mut() {

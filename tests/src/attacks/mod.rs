@@ -68,8 +68,6 @@ pub enum Attack {
     Listing,
     /// Sends two take requests for each of its own entries, each to half of the replicas, so that the entry needs a recovery.
     Recoveries,
-    /// Writes back new entries of its own, each at one replica, which relays it to the others.
-    Relays,
 }
 
 impl Attack {
@@ -110,7 +108,6 @@ impl Attack {
             Self::Decoys => waiters::decoys(attacker).await,
             Self::Listing => entries::listing(attacker).await,
             Self::Recoveries => recoveries::recoveries(attacker).await,
-            Self::Relays => storage::relays(attacker).await,
         }
     }
 }

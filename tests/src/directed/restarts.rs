@@ -1,8 +1,9 @@
 //! Power cuts. A replica that restarts is still bound by what it said before. The attacks are those on one
 //! instance, with a power cut in the middle.
 
+use bts_core::content::Content;
 use bts_core::ids::ReplicaId;
-use bts_core::message::PeerMessage;
+use bts_core::message::{FetchReply, PeerMessage};
 
 use super::Schedule;
 use super::attackers::send_as_faulty;
@@ -109,10 +110,11 @@ fn a8_promise_after_disk_loss() {
     decide_slowly(s, &item, &a, &[0, 1]).expect("q replicas vote");
     s.c.world.lose_log(ReplicaId(0), None, AWAY_MS * 1_000);
     s.advance_ms(BALLOT_TIMEOUT_MS);
-    let entry = item.signed.clone();
-    send_as_faulty(&mut s.c, &[0], &PeerMessage::Relay { entry });
     s.advance_ms(AWAY_MS);
     s.announce_takes(&item, 1, &[&b], &[0]);
+    s.advance_ms(BALLOT_TIMEOUT_MS);
+    let content = FetchReply::Content(item.id.clone(), Content::Signed(item.signed.clone()));
+    send_as_faulty(&mut s.c, &[0], &PeerMessage::FetchReply(content));
     s.advance_ms(2 * BALLOT_TIMEOUT_MS);
     let promise = s.promise_of(0, &item, 1);
     assert_eq!(promise, None, "a replica that lost its disk stays silent");

@@ -131,7 +131,6 @@ impl HasParts for PeerMessage {
             }
             Self::Votes(votes) => see(Part::Votes(votes)),
             Self::Decide(decision) => decision.visit_mut(see),
-            Self::Relay { entry } => see(Part::Entry(entry)),
             Self::FetchReply(FetchReply::Content(_, content)) => content.visit_mut(see),
             Self::FetchReply(FetchReply::Take(take)) => see(Part::Take(take)),
             Self::Applied { .. }

@@ -80,7 +80,6 @@ pub const REQUIRED: &[&str] = &[
     "read sees a contested entry",
     "read sees a reservation",
     "refused",
-    "relay",
     "removed",
     "read deferred",
     "restart with a shortened log",

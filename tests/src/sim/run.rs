@@ -36,7 +36,7 @@ use crate::kit::tuples;
 /// Time limit for each condition of [`Run::require`], in microseconds of virtual time.
 const TIMEOUT_US: u64 = 120_000_000;
 
-/// Maximum number of events in a run, without those that concern malicious clients or faulty replicas.
+/// Maximum number of events in a run that concern only correct nodes.
 const STEPS_MAX: u64 = 1_000_000;
 
 /// Maximum number of all events in a run. Malicious clients can have hundreds of waiters, and replicas may tell each waiter of each
@@ -352,7 +352,7 @@ impl Run {
 
     /// As [`World::run_until`], but reports a violation if there are too many events.
     pub(super) fn run(&mut self, span_us: u64, holds: impl Fn(&World) -> bool) -> bool {
-        let counted = |world: &World| world.steps() - world.malicious_steps();
+        let counted = World::correct_steps;
         let has_too_many_events =
             |world: &World| counted(world) > STEPS_MAX || world.steps() > EVENTS_MAX;
         let stop = |world: &World| has_too_many_events(world) || holds(world);

@@ -91,7 +91,6 @@ fn peer(message: &PeerMessage) -> String {
                 items.join(", ")
             )
         }
-        PeerMessage::Relay { entry } => format!("relay {}", entry_of(entry)),
         PeerMessage::Fetch(key) => format!("fetch {key:?}"),
         PeerMessage::FetchReply(what) => fetch_reply(what),
         PeerMessage::NotHeld(key) => format!("not-held {key:?}"),

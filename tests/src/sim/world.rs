@@ -115,8 +115,8 @@ pub struct World {
     pub(super) intercepts: Intercepts,
     now_us: u64,
     steps: u64,
-    /// How many of the steps concerned malicious clients or faulty replicas.
-    malicious_steps: u64,
+    /// How many of the steps concerned correct nodes, and no others.
+    correct_steps: u64,
     schedule: EventQueue<Self>,
     violations: Vec<String>,
     healing: bool,
@@ -143,7 +143,7 @@ impl World {
             intercepts: Intercepts::default(),
             now_us: 0,
             steps: 0,
-            malicious_steps: 0,
+            correct_steps: 0,
             schedule: EventQueue::new(),
             violations: Vec::new(),
             healing: false,
@@ -245,9 +245,9 @@ impl World {
         self.steps -= 1;
     }
 
-    /// Returns how many of the events concerned malicious clients or faulty replicas.
-    pub fn malicious_steps(&self) -> u64 {
-        self.malicious_steps
+    /// Returns how many of the events concerned correct nodes, and no others.
+    pub fn correct_steps(&self) -> u64 {
+        self.correct_steps
     }
 
     /// Returns whether the faults have ended.
@@ -344,7 +344,9 @@ impl World {
             Node::Client(number) => !self.clients[number].correct,
             Node::Replica(id) => self.replicas.get(&id).is_some_and(|it| !it.correct),
         };
-        self.malicious_steps += u64::from(event.node().into_iter().chain(sender).any(is_malicious));
+        self.correct_steps += u64::from(
+            event.node().is_some_and(|it| !is_malicious(it)) && !sender.is_some_and(is_malicious),
+        );
         match event {
             Event::Arrival(delivery) => self.on_arrival(delivery),
             Event::Connect(link) => self.on_connect(link),

@@ -6,7 +6,7 @@ use bts_tests::kit::short_or_long;
 use bts_tests::sim::coverage::Coverage;
 use bts_tests::sim::params::RunParams;
 use bts_tests::sim::run::Run;
-use bts_tests::sim::seeds::{self, Batch, Ended};
+use bts_tests::sim::seeds::{self, Ended};
 
 /// Number of seeds besides those that failed before.
 const SEEDS: u64 = short_or_long(100, 300);

@@ -30,7 +30,7 @@ impl Cluster {
     }
 
     pub(crate) async fn client(&self, name: &str) -> Client {
-        let client = self.0.client(name).await;
+        let client = Client::connect(self.config(name)).await;
         client.unwrap_or_else(|error| panic!("{name} cannot connect: {error}"))
     }
 

@@ -6,7 +6,6 @@ mod producers;
 mod trust;
 mod workers;
 
-use std::sync::LazyLock;
 use std::time::Duration;
 
 use bts_client::tasks::{Handle, TaskState, Tasks};

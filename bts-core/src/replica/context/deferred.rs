@@ -292,9 +292,11 @@ mod tests {
         let signer = Signer::new(SigningKey::from_bytes(&[1; 32]), context);
         let long = |seq| {
             let payload = vec![0; PEER_FRAME_BYTES_MAX / 2];
-            let entry = signer.sign(Kind::Entry, payload);
-            let relay = PeerMessage::Relay { entry };
-            (id(seq), Deferred::Peer(ReplicaId(1), relay))
+            let reply = crate::message::FetchReply::Take(signer.sign(Kind::Take, payload));
+            (
+                id(seq),
+                Deferred::Peer(ReplicaId(1), PeerMessage::FetchReply(reply)),
+            )
         };
         let mut deferred = DeferredForVersion::default();
         (0..9)

@@ -49,9 +49,9 @@ async fn driver_ignores_the_late_end_of_a_replaced_connection() {
     assert_eq!(inputs(), before + 1);
 }
 
-/// Peers repeat the work of a relayed request, so a flood of these would delay this replica's votes at its peers.
+/// The requests of one client key do not wait behind those of another.
 #[tokio::test]
-async fn driver_r73_charges_a_relayed_request_for_all_replicas() {
+async fn driver_r73_shares_its_time_among_client_keys() {
     let (mut driver, trace) = driver(StoreFault::Never);
     let space = SpaceName::new("jobs").expect("a valid name");
     let id = VersionId::written(space, CLIENT.key, CLIENT.session, Seq(0));
@@ -76,7 +76,7 @@ async fn driver_r73_charges_a_relayed_request_for_all_replicas() {
     (0..6).for_each(|_| driver.on_arrivals());
     let trace = trace.lock().expect("not poisoned");
     let count = |name| trace.iter().filter(|it| *it == name).count();
-    assert_eq!((count("write_back"), count("inspect")), (4, 8));
+    assert_eq!((count("write_back"), count("inspect")), (6, 6));
 }
 
 /// Returns the replica's end of a new connection, the client's end, and what keeps them open.

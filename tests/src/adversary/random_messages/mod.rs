@@ -66,11 +66,8 @@ impl<'a> RandomMessages<'a> {
                 }),
                 durable: Lsn(self.number(50)),
             },
-            9 => PeerMessage::Relay {
-                entry: self.entry()?,
-            },
             10 => PeerMessage::Fetch(self.fetch_key(id)),
-            11 => PeerMessage::FetchReply(self.fetch_reply(id)?),
+            9 | 11 => PeerMessage::FetchReply(self.fetch_reply(id)?),
             12 => match self.rng.chance(500) {
                 true => PeerMessage::NotHeld(self.fetch_key(id)),
                 false => PeerMessage::Resume {

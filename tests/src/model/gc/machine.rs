@@ -192,7 +192,6 @@ impl RealReplica {
             | Action::DecisionFrom(..)
             | Action::Collected(..)
             | Action::CollectedX(_)
-            | Action::Relayed(_)
             | Action::WrittenBack
             | Action::Dropped(_)
             | Action::TakenAgain => {

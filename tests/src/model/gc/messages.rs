@@ -77,8 +77,6 @@ pub(super) enum Action {
     Collected(u8, Entry),
     /// A peer has collected the decision about x, but not that about y.
     CollectedX(u8),
-    /// A peer relays x, which a reader has written back.
-    Relayed(u8),
     /// A reader writes x back.
     WrittenBack,
     /// A reader says that the entry is removed.
@@ -102,12 +100,7 @@ impl Action {
         collects: bool,
     ) -> Vec<Self> {
         let entries = &Entry::ALL[..1 + usize::from(with_replacement)];
-        let mut all = vec![
-            Self::WrittenBack,
-            Self::TakenAgain,
-            Self::Time,
-            Self::Relayed(LIAR),
-        ];
+        let mut all = vec![Self::WrittenBack, Self::TakenAgain, Self::Time];
         for entry in entries.iter().copied() {
             all.extend([
                 Self::Decided(entry),
@@ -143,8 +136,7 @@ impl Action {
             Self::Told(by, _)
             | Self::DecisionFrom(by, _)
             | Self::Collected(by, _)
-            | Self::CollectedX(by)
-            | Self::Relayed(by) => Some(by),
+            | Self::CollectedX(by) => Some(by),
             Self::Decided(_)
             | Self::Settled(_)
             | Self::WrittenBack
@@ -186,7 +178,6 @@ impl fmt::Display for Action {
                 write!(f, "s{by} says that {entry:?} is removed and collected")
             }
             Self::CollectedX(by) => write!(f, "s{by} says that X is collected, but not Y"),
-            Self::Relayed(by) => write!(f, "s{by} relays X"),
             Self::WrittenBack => f.write_str("a reader writes X back"),
             Self::Dropped(entry) => write!(f, "a reader says that {entry:?} is removed"),
             Self::TakenAgain => f.write_str("another client takes X"),
@@ -339,7 +330,6 @@ impl Messages {
             Action::CollectedX(by) => {
                 vec![peer(by, collected(Entry::X, self.id(Entry::Y).version()))]
             }
-            Action::Relayed(by) => vec![peer(by, PeerMessage::Relay { entry })],
             Action::WrittenBack => vec![self.written()],
             Action::Dropped(entry) => {
                 let id = self.id(entry).clone();

@@ -315,7 +315,6 @@ impl World {
             Action::Decided(Entry::X)
             | Action::Collected(..)
             | Action::CollectedX(_)
-            | Action::Relayed(_)
             | Action::WrittenBack
             | Action::Time => true,
         }

@@ -31,7 +31,7 @@ use bts_tests::sim::seeds::catch_panic;
 use crate::memory::hostile::{Attack, Client, HONEST_FIELDS, SHARED, Style, space};
 use crate::memory::metered::{Cluster, Metered, REPLICAS};
 
-const SEEDS: u64 = short_or_long(12, 40);
+const SEEDS: u64 = short_or_long(20, 40);
 
 /// The space in which only the honest client has rights.
 const PRIVATE: &str = "private";
@@ -258,8 +258,6 @@ impl Bounds {
                 bytes * MEMORY_PER_CHARGED_BYTE + (it.fetches + it.sessions) as u64 * SMALL_BYTES
             };
             let charged = charges.iter().map(memory).sum::<u64>() + open_votes * UNDECIDED_BYTES;
-            // A relayed entry waits for the disk once for each peer. The driver limits the records that wait for the disk.
-            let charged = charged + u64::from(REPLICAS - 1) * metered.unsynced_bytes;
             let (bytes, charged) = (metered.bytes - self.empty, charged.cast_signed());
             assert!(
                 bytes <= charged + FIXED_BYTES,

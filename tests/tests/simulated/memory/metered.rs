@@ -25,8 +25,6 @@ pub(crate) struct Metered {
     pub(crate) replica: Replica,
     /// The bytes that the replica has allocated and not freed.
     pub(crate) bytes: i64,
-    /// The length of the records that are not durable yet.
-    pub(crate) unsynced_bytes: u64,
     options: Options,
     /// The records that are not obsolete.
     log: BTreeMap<Lsn, Record>,
@@ -66,7 +64,6 @@ impl Cluster {
                 for (lsn, record) in &out.records {
                     metered.log.insert(*lsn, copy(record));
                     metered.unsynced = Some(*lsn);
-                    metered.unsynced_bytes += codec::encoded_len(record) as u64;
                 }
                 out.obsolete
                     .iter()
@@ -102,7 +99,6 @@ impl Cluster {
             .replica
             .deadline()
             .is_some_and(|(at, _)| at <= self.now);
-        metered.unsynced_bytes = 0;
         match metered.unsynced.take() {
             Some(lsn) => self.step(number, || Input::Synced(lsn)),
             None if is_due => self.step(number, || Input::Tick),
@@ -140,7 +136,6 @@ impl Metered {
             options,
             log,
             unsynced: None,
-            unsynced_bytes: 0,
         }
     }
 
