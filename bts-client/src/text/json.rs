@@ -10,8 +10,7 @@ use super::escape::escape_json;
 use super::field::{self, Role, TextField, type_named};
 use super::parse::{from_hex, number, special_float};
 use super::show::show_special_float;
-use crate::template::{Pattern, Template};
-use crate::tuple::{Field, Int, Tuple, type_name};
+use crate::tuple::{Field, Int, Tuple};
 
 pub(super) fn fields(text: &str, role: Role) -> Result<Vec<TextField>, ParseError> {
     let list: Vec<Value> = parse(text)?;
@@ -40,24 +39,9 @@ pub fn tuple_values(tuple: &Tuple) -> Vec<Value> {
     tuple.fields().iter().map(field_value).collect()
 }
 
-/// Returns the elements of the JSON list for a template.
-pub fn template_values(template: &Template) -> Vec<Value> {
-    let pattern = |pattern: &Pattern| match pattern {
-        Pattern::Exact(field) => field_value(field),
-        Pattern::Typed(field_type) => json!({ "type": type_name(*field_type) }),
-        Pattern::Any => Value::Null,
-    };
-    template.patterns().iter().map(pattern).collect()
-}
-
 /// Parses a tuple from the elements of a JSON list.
-pub fn tuple_of(list: Vec<Value>) -> Result<Tuple, ParseError> {
+fn tuple_of(list: Vec<Value>) -> Result<Tuple, ParseError> {
     parse_list(list, Role::Tuple).and_then(field::tuple)
-}
-
-/// Parses a template from the elements of a JSON list.
-pub fn template_of(list: Vec<Value>) -> Result<Template, ParseError> {
-    parse_list(list, Role::Template).and_then(field::template)
 }
 
 /// Parses JSON, and refuses what serde_json would change silently: numbers that no field can hold, and repeated keys.

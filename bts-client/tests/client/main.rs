@@ -1,4 +1,5 @@
-//! Tests the client library against real replicas. They are one program, so that they are linked once and run side by side.
+//! Tests the client library against real replicas.
+//! The tests are one program, so that they are linked once and run side by side.
 
 mod cluster;
 mod connect;

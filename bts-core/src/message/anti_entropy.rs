@@ -14,7 +14,6 @@ pub struct RangeDigest {
     pub from: Option<VersionId>,
     /// The last id of the range, or `None` if the range has no end.
     pub to: Option<VersionId>,
-    pub count: u64,
     /// Hash of all ids and contents in the range.
     pub digest: Digest,
 }

@@ -25,7 +25,6 @@ impl Samples {
         let compare = RangeDigest {
             from: None,
             to: Some(self.id()),
-            count: 300,
             digest: Digest([6; 32]),
         };
         let compared = |items| {

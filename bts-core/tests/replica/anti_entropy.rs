@@ -258,10 +258,7 @@ fn anti_entropy_unrequested_answers_are_ignored() {
             _ => None,
         });
     let asked = asked.expect("a pass begins");
-    assert_eq!(
-        (asked.from.as_ref(), asked.to.as_ref(), asked.count),
-        (None, None, 1)
-    );
+    assert_eq!((asked.from.as_ref(), asked.to.as_ref()), (None, None));
     let list = invented(&target.id, 3);
     let backwards: Vec<_> = list.iter().rev().cloned().collect();
     let last = list.last().map(|(id, _)| id.clone());
@@ -306,7 +303,6 @@ fn anti_entropy_digests_are_answered_at_a_bounded_rate() {
     let question = RangeDigest {
         from: None,
         to: None,
-        count: 7,
         digest: Digest([0; 32]),
     };
     for _ in 0..1000 {

@@ -1,4 +1,5 @@
-//! Tests the server over real connections. They are one program, so that they are linked once and run side by side.
+//! Tests the server over real connections.
+//! The tests are one program, so that they are linked once and run side by side.
 
 mod check;
 mod cluster;

@@ -1,4 +1,5 @@
-//! Tests certificates, deployments and the command `bts-certs`. They are one program, so that they are linked once and run side by side.
+//! Tests certificates, deployments and the command `bts-certs`.
+//! The tests are one program, so that they are linked once and run side by side.
 
 mod command;
 mod common;

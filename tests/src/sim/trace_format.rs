@@ -100,7 +100,7 @@ fn peer(message: &PeerMessage) -> String {
         PeerMessage::Resume { next } => format!("resume from {next}"),
         PeerMessage::RangeDigest(question) => {
             let from = question.from.as_ref().map(ToString::to_string);
-            format!("range digest of {} contents after {from:?}", question.count)
+            format!("range digest after {from:?}")
         }
         PeerMessage::RangeContents(answer) => {
             let count = answer.items.as_ref().map(Vec::len);

@@ -13,6 +13,7 @@ const PACKAGES: &[&str] = &[
     CORE,
     "bts-client/src/",
     "bts-client/bench/src/",
+    "bts-client/cluster/src/",
     "bts-client/command/src/bts/",
     "bts-replica/src/",
     "certs/link/src/",

@@ -1,4 +1,5 @@
-//! Tests the command `bts`. They are one program, so that they are linked once and run side by side.
+//! Tests the command `bts`.
+//! The tests are one program, so that they are linked once and run side by side.
 
 mod admin;
 mod backup;

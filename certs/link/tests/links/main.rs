@@ -1,4 +1,5 @@
-//! Tests authenticated links. They are one program, so that they are linked once and run side by side.
+//! Tests authenticated links.
+//! The tests are one program, so that they are linked once and run side by side.
 
 mod admission;
 mod common;

@@ -78,7 +78,6 @@ impl<'a> RandomMessages<'a> {
                 true => PeerMessage::RangeDigest(RangeDigest {
                     from: self.rng.chance(300).then(|| id.clone()),
                     to: self.rng.chance(300).then(|| self.related(&id)),
-                    count: self.number(3),
                     digest: Digest(self.rng.bytes()),
                 }),
                 false => PeerMessage::RangeContents(self.range_contents(id)),

@@ -53,7 +53,6 @@ impl OwnRange {
         RangeDigest {
             from: self.from.clone(),
             to: self.to.clone(),
-            count: self.items.len() as u64,
             digest: hasher.finish(),
         }
     }
