@@ -21,6 +21,12 @@ impl Party {
     async fn marked(&self, marker: &str) -> Vec<bts_client::Authored<Tuple>> {
         let template = template!["task", _, _, _, _, _, _, _, _, marker, _, _].template();
         let raw = self.space.raw();
+        // The replicas unblock new runs by swaps, and a listing may miss an entry during a swap.
+        if marker.starts_with("run of") {
+            let blocked =
+                template!["task", _, _, "blocked", _, _, _, _, _, marker, _, _].template();
+            until(async || raw.rdp(&blocked).await.expect("a quorum").is_none()).await;
+        }
         raw.rd_all(template.with_author()).await.expect("tuples")
     }
 
