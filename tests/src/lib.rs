@@ -11,10 +11,8 @@
 //! * [`process`]: clusters of real processes
 //! * [`faulty`]: malicious replicas as real processes, most of which run a state machine of [`adversary`]
 //! * [`scenarios`]: long runs with real processes, each with a workload, a schedule of faults and a checker
-//! * [`attacks`]: a benchmark with real processes, which measures how much malicious clients slow down correct ones
 
 pub mod adversary;
-pub mod attacks;
 pub mod check;
 pub mod directed;
 pub mod faulty;

@@ -1,7 +1,6 @@
 //! The program for all long checks: `cargo run --release -p bts-tests -- --help`. It also starts itself as a replica, a worker or
 //! an attacker.
 
-mod attacks;
 mod check_history;
 mod fuzz_seeds;
 mod model;
@@ -10,9 +9,9 @@ mod sim;
 
 use std::process::ExitCode;
 
-use bts_tests::attacks::Role;
 use bts_tests::process::{ProcessRole, block_on};
 use bts_tests::scenarios::LongRun;
+use bts_tests::scenarios::attack::AttackerProcess;
 use clap::Parser;
 
 /// The long checks of BTS. See docs/verification.md.
@@ -23,13 +22,12 @@ enum Command {
     Mutants(mutants::Arguments),
     #[command(subcommand)]
     Run(LongRun),
-    Attacks(attacks::Arguments),
     CheckHistory(check_history::Arguments),
     FuzzSeeds(fuzz_seeds::Arguments),
     #[command(flatten)]
     Process(ProcessRole),
-    #[command(flatten)]
-    Background(Role),
+    #[command(hide = true)]
+    Attacker(AttackerProcess),
 }
 
 fn main() -> std::io::Result<ExitCode> {
@@ -39,10 +37,9 @@ fn main() -> std::io::Result<ExitCode> {
         Command::Model(it) => model::run(it),
         Command::Mutants(it) => mutants::run(it),
         Command::Run(it) => block_on(it.run(&program)),
-        Command::Attacks(it) => block_on(attacks::run(it, &program)),
         Command::CheckHistory(it) => check_history::run(it),
         Command::FuzzSeeds(it) => fuzz_seeds::run(it).map(|()| ExitCode::SUCCESS)?,
         Command::Process(it) => it.run(),
-        Command::Background(it) => it.run(),
+        Command::Attacker(it) => it.run(),
     })
 }

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use bts_client::Client;
+use bts_client::{Client, Space, StatusReport};
 use bts_cluster::{Process, Processes};
 use bts_core::configuration::ReplicaInfo;
 use bts_core::ids::ReplicaId;
@@ -79,6 +79,12 @@ impl Cluster {
         Client::connect(config).await.expect("a quorum")
     }
 
+    /// Connects the client of this number, and returns one of its spaces. Blocking operations wait without a time limit.
+    pub async fn space(&self, number: usize, name: &str) -> Space {
+        let client = Client::connect(self.deployment.config(number)).await;
+        client.expect("a quorum").space(name).expect("a valid name")
+    }
+
     pub fn deployment(&self) -> &Deployment {
         &self.deployment
     }
@@ -101,6 +107,12 @@ impl Cluster {
         ScriptedClient::new(&self.deployment, 0)
             .connect_to(&self.correct())
             .await
+    }
+
+    /// Returns the status report of a replica.
+    pub async fn report(&self, replica: ReplicaId) -> Box<StatusReport> {
+        let scripted = ScriptedClient::new(&self.deployment, 0);
+        scripted.connect_to(&[replica]).await.report(replica).await
     }
 
     /// Starts a replica. Kills it first if it is running.

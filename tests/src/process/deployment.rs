@@ -8,16 +8,21 @@ use std::path::{Path, PathBuf};
 use bts_certs::deployment::{DeploymentPlan, add_settings, settings_path};
 use bts_certs::directory::{Existing, add_identity, load_identity, open_authority};
 use bts_certs::{JoinCode, JoinRole, Subject, Validity};
-use bts_client::{Client, Config, ConnectError};
+use bts_client::Config;
 use bts_core::ids::{PublicKey, ReplicaId};
 use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::{Identity, LocalIdentity, replica_name};
 use tempfile::TempDir;
 
+use super::TIMEOUT;
+use super::disk::SmallDisk;
+
 /// A temporary deployment. Clients are called `c0`, `c1`, ..., the first of which is an operator. By default, replicas store
 /// nothing, and the files are removed when the deployment is dropped.
 #[derive(Debug)]
 pub struct Deployment {
+    /// These are unmounted before the directory is removed.
+    disks: Vec<SmallDisk>,
     directory: TempDir,
     cluster: Cluster,
 }
@@ -49,7 +54,11 @@ impl Deployment {
         let directory = bts_cluster::create_files(plan).expect("disk space");
         let file = settings_path(directory.path(), "cluster");
         let cluster = Cluster::load(&file).expect("the cluster file was just written");
-        Self { directory, cluster }
+        Self {
+            disks: Vec::new(),
+            directory,
+            cluster,
+        }
     }
 
     /// Makes the replicas store their logs, each in [`Deployment::data_of`].
@@ -62,6 +71,16 @@ impl Deployment {
             fs::write(&file, changed).expect("a writable directory");
         }
         self
+    }
+
+    /// Gives a replica a disk of this many MiB. If this process may not mount, says so and returns false.
+    pub fn mount_small_disk(&mut self, replica: u16, mib: u32) -> bool {
+        let Some(disk) = SmallDisk::mount(&self.data_of(ReplicaId(replica)), mib) else {
+            eprintln!("skipped: mounting a small disk takes rights that this process lacks");
+            return false;
+        };
+        self.disks.push(disk);
+        true
     }
 
     /// Keeps the files when the deployment is dropped.
@@ -115,14 +134,12 @@ impl Deployment {
         load(self.path(), number).1
     }
 
-    /// Returns the default settings of a client.
+    /// Returns the settings of a client. They always name the first configuration.
     pub fn config(&self, number: usize) -> Config {
-        Config::new(self.cluster.clone(), self.client(number)).expect("a client's certificate")
-    }
-
-    /// Connects a client with the default settings.
-    pub async fn connect(&self, number: usize) -> Result<Client, ConnectError> {
-        Client::connect(self.config(number)).await
+        let config = Config::new(self.cluster.clone(), self.client(number));
+        config
+            .expect("a client's certificate")
+            .with_connect_timeout(TIMEOUT)
     }
 
     /// Makes the key, the certificate and the settings of a further replica. The cluster does not contain it yet.

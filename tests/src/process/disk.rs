@@ -6,11 +6,11 @@ use std::process::Command;
 
 /// A file system in memory. It is unmounted when the handle is dropped.
 #[derive(Debug)]
-pub struct SmallDisk(PathBuf);
+pub(super) struct SmallDisk(PathBuf);
 
 impl SmallDisk {
     /// Mounts a disk of this many MiB. Returns `None` if this process may not mount.
-    pub fn mount(at: &Path, mib: u32) -> Option<Self> {
+    pub(super) fn mount(at: &Path, mib: u32) -> Option<Self> {
         fs::create_dir_all(at).expect("a writable directory");
         let mounted = Command::new("mount")
             .args(["-t", "tmpfs", "-o", &format!("size={mib}m"), "bts-test"])

@@ -3,7 +3,6 @@
 //!
 //! * [`Deployment`] creates an authority, certificates and settings in a temporary directory.
 //! * [`Cluster`] runs one process per replica, and kills all of them when the test ends.
-//! * [`SmallDisk`] is a disk that a replica fills soon.
 //! * [`Proxies`] drop and delay datagrams between a client and the replicas.
 //! * [`Lab`] gives each process its own network namespace, with links that can be cut.
 //! * [`Workers`] are correct clients. A [`HistoryRecorder`] records and checks their history.
@@ -26,7 +25,6 @@ mod workers;
 pub use cluster::Cluster;
 pub use deployment::Deployment;
 pub(crate) use deployment::load;
-pub use disk::SmallDisk;
 pub use lab::{Lab, NamespaceThread};
 pub(crate) use program::positive;
 pub use program::{ProcessRole, block_on, exit_code};

@@ -7,9 +7,11 @@ use bts_core::message::{ClientBody, ReadMode, ReadRequest, ReplyBody, TakeMessag
 use bts_core::template::Template;
 use bts_core::tuple::Tuple;
 
+use super::recorder::{ClientResult, HistoryRecorder};
 use super::scripted::ScriptedClient;
 use super::workers::space_name;
 use crate::adversary::forge::content_hash;
+use crate::check::history::Call;
 
 /// An entry that is written, and can be taken.
 #[derive(Clone, Debug)]
@@ -41,6 +43,19 @@ impl ScriptedClient {
         let ack = |body| (body == ReplyBody::Ack).then_some(());
         self.answers(request, quorum, ack).await;
         target
+    }
+
+    /// Writes a new tuple with this key, and records this as an operation of `who`.
+    pub async fn write_recorded(
+        &mut self,
+        recorder: &HistoryRecorder,
+        who: &str,
+        key: &str,
+    ) -> (Target, Tuple) {
+        let (tuple, began) = (recorder.new_tuple(key), recorder.moment());
+        let target = self.write(tuple.clone()).await;
+        recorder.note(who, Call::Out(tuple.clone()), began, ClientResult::Written);
+        (target, tuple)
     }
 
     /// Sends the read with which an `inp` begins to all connected replicas, and waits until a quorum has answered.

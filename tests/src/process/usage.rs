@@ -27,16 +27,15 @@ pub(crate) fn mib(kib: u64) -> f64 {
     kib as f64 / 1024.0
 }
 
-/// Returns p50, p99.9 and the maximum.
-pub(crate) fn latency(all: &mut [Duration]) -> [Duration; 3] {
-    all.sort_unstable();
-    [500, 999, 1000].map(|share| per_mille(all, share))
-}
-
-/// Returns the quantile of a sorted list. `share` is in thousandths.
-pub(crate) fn per_mille(sorted: &[Duration], share: usize) -> Duration {
-    let place = (sorted.len() * share / 1000).min(sorted.len().saturating_sub(1));
-    sorted.get(place).copied().unwrap_or_default()
+/// Describes the number of operations that took these times, and their quantiles.
+pub(crate) fn latency(mut took: Vec<Duration>) -> String {
+    took.sort_unstable();
+    let count = took.len();
+    let [p50, p99, p999, max] = [500, 990, 999, 1000].map(|per_mille| {
+        let place = (count * per_mille / 1000).min(count.saturating_sub(1));
+        took.get(place).copied().unwrap_or_default()
+    });
+    format!("{count} operations, p50 {p50:.1?}, p99 {p99:.1?}, p99.9 {p999:.1?}, max {max:.1?}")
 }
 
 #[cfg(test)]
@@ -45,9 +44,10 @@ mod tests {
 
     #[test]
     fn usage_latency_reports_the_right_quantiles() {
-        let mut all: Vec<Duration> = (1..=1000).rev().map(Duration::from_millis).collect();
-        let [p50, p999, max] = latency(&mut all).map(|took| took.as_millis());
-        assert_eq!([p50, p999, max], [501, 1000, 1000]);
-        assert_eq!(latency(&mut []), [Duration::ZERO; 3]);
+        assert_eq!(
+            latency((1..=1000).rev().map(Duration::from_millis).collect()),
+            "1000 operations, p50 501.0ms, p99 991.0ms, p99.9 1.0s, max 1.0s"
+        );
+        assert!(latency(Vec::new()).ends_with("max 0.0ns"));
     }
 }

@@ -46,6 +46,13 @@ impl Workers {
         workers
     }
 
+    /// Connects the clients 1 to 3, and lets each work this many rounds.
+    pub async fn working(deployment: &Deployment, rounds: usize) -> Self {
+        let mut workers = Self::connect(deployment, 1..=3).await;
+        workers.start(rounds);
+        workers
+    }
+
     /// Lets each client sleep for this time in each round, so that few operations overlap.
     #[must_use]
     pub fn resting(mut self, rest: Duration) -> Self {

@@ -41,9 +41,7 @@ impl Pairs {
 
     /// Describes the operations since the last call.
     pub(super) fn sample(&self) -> String {
-        let mut took = self.took.take();
-        let ([p50, p999, max], count) = (latency(&mut took), took.len());
-        format!("{count} operations, p50 {p50:.1?}, p99.9 {p999:.1?}, max {max:.1?}")
+        latency(self.took.take())
     }
 }
 

@@ -1,6 +1,7 @@
 //! Long runs with real processes: `cargo run --release -p bts-tests -- run SCENARIO`. A *scenario* consists of a workload, a
 //! schedule of faults and a checker. This file runs it.
 
+pub mod attack;
 mod away;
 mod bench;
 mod crash;
@@ -25,6 +26,7 @@ type Result<T = ()> = std::result::Result<T, Failure>;
 /// Runs a workload on real processes, causes faults meanwhile, and checks the outcome.
 #[derive(Debug, clap::Subcommand)]
 pub enum LongRun {
+    Attack(attack::Attacked),
     Away(away::Away),
     Bench(bench::Bench),
     Crash(crash::Crash),
@@ -38,6 +40,7 @@ impl LongRun {
     /// Runs the scenario, and prints its results. `program` must be `bts-tests`.
     pub async fn run(self, program: &Path) -> ExitCode {
         match self {
+            Self::Attack(it) => run(it, program).await,
             Self::Away(it) => run(it, program).await,
             Self::Bench(it) => run(it, program).await,
             Self::Crash(it) => run(it, program).await,

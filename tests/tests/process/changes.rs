@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use bts_certs::{Validity, renew};
 use bts_client::admin::{AdminError, ApprovalOutcome, ConfigurationChange, Operator};
-use bts_client::{Client, Config, Error, PublicKey, ReplicaId, Space, template};
+use bts_client::{Client, Error, PublicKey, ReplicaId, template};
 use bts_core::configuration::{Allow, SpacePolicy};
 use bts_core::crypto::sign::Signer;
 use bts_core::ids::SpaceName;
@@ -28,19 +28,6 @@ fn deployment() -> Deployment {
     Deployment::with_operators(4, 1, STOLEN + 1, OPERATORS).durable()
 }
 
-/// Returns the settings of a client. They always name the first configuration.
-fn config(cluster: &Cluster, number: usize) -> Config {
-    cluster
-        .deployment()
-        .config(number)
-        .with_connect_timeout(TIMEOUT)
-}
-
-async fn space(cluster: &Cluster, number: usize, name: &str) -> Space {
-    let client = Client::connect(config(cluster, number)).await;
-    client.expect("a quorum").space(name).expect("a name")
-}
-
 fn key(cluster: &Cluster, number: usize) -> PublicKey {
     PublicKey(cluster.deployment().client(number).identity().key)
 }
@@ -50,7 +37,7 @@ async fn approve(
     operator: usize,
     edit: impl Fn(&mut ConfigurationChange),
 ) -> Result<ApprovalOutcome, AdminError> {
-    let mut operator = Operator::connect(&config(cluster, operator)).await?;
+    let mut operator = Operator::connect(&cluster.deployment().config(operator)).await?;
     let mut change = operator.cluster().unchanged();
     edit(&mut change);
     operator.approve(change).await
@@ -82,7 +69,7 @@ async fn start_work(cluster: &Cluster) -> Workers {
 async fn changes_of_all_kinds_fail_no_operation_beside_a_liar() {
     let mut cluster = Cluster::start(NODE, deployment(), &[(LIAR, Behavior::Liar)]).await;
     let workers = start_work(&cluster).await;
-    let other = space(&cluster, WORKERS[0], "other").await;
+    let other = cluster.space(WORKERS[0], "other").await;
     let lock = other.mutex("held").lock().await.expect("nobody holds it");
     let waiting = other.clone();
     let waiting = tokio::spawn(async move { waiting.take(template!["last", ?u64]).await });
@@ -144,7 +131,7 @@ async fn changes_of_all_kinds_fail_no_operation_beside_a_liar() {
 async fn add_a_client(cluster: &Cluster) {
     let number = STOLEN + 1;
     cluster.deployment().add_client(number);
-    let refused = Client::connect(config(cluster, number)).await;
+    let refused = Client::connect(cluster.deployment().config(number)).await;
     let refused = refused.expect_err("it is not listed").to_string();
     assert!(refused.contains("bts admin change --add"), "{refused}");
     let key = key(cluster, number);
@@ -153,12 +140,12 @@ async fn add_a_client(cluster: &Cluster) {
         Allow::All => panic!("the clients are listed"),
     })
     .await;
-    let space = space(cluster, number, "other").await;
+    let space = cluster.space(number, "other").await;
     space.out(("new", 1u64)).await.expect("it is listed");
 }
 
 async fn restrict_and_exclude_a_client(cluster: &Cluster) {
-    let (stolen, key) = (space(cluster, STOLEN, "other").await, key(cluster, STOLEN));
+    let (stolen, key) = (cluster.space(STOLEN, "other").await, key(cluster, STOLEN));
     stolen.out(("left", 1u64)).await.expect("a quorum");
     let brief = stolen.with_ttl(Duration::from_secs(3));
     let rights = SpacePolicy {
@@ -166,7 +153,7 @@ async fn restrict_and_exclude_a_client(cluster: &Cluster) {
         ..SpacePolicy::default()
     };
     let name = SpaceName::new("locked").expect("a name");
-    let locked = space(cluster, STOLEN, "locked").await;
+    let locked = cluster.space(STOLEN, "locked").await;
     change(cluster, |it| {
         drop(it.policy.spaces.insert(name.clone(), rights.clone()))
     })
@@ -184,9 +171,13 @@ async fn restrict_and_exclude_a_client(cluster: &Cluster) {
         .expect("no panic");
     assert!(matches!(ended, Err(Error::Excluded)), "{ended:?}");
     assert!(matches!(stolen.out((1u64,)).await, Err(Error::Excluded)));
-    assert!(Client::connect(config(cluster, STOLEN)).await.is_err());
+    assert!(
+        Client::connect(cluster.deployment().config(STOLEN))
+            .await
+            .is_err()
+    );
 
-    let other = space(cluster, WORKERS[1], "other").await;
+    let other = cluster.space(WORKERS[1], "other").await;
     let left = other.inp(template!["left", ?u64]).await.expect("a quorum");
     assert!(left.is_some(), "the tuples of an excluded client stay");
     let has_expired = async || {
@@ -245,7 +236,7 @@ async fn changes_survive_crashed_operators_and_a_replica_that_shows_the_old_conf
     cluster.restart(0);
     workers.operations(30).await;
 
-    let operator = Operator::connect(&config(&cluster, 0))
+    let operator = Operator::connect(&cluster.deployment().config(0))
         .await
         .expect("a quorum");
     let decided = operator.cluster().configuration();
@@ -311,7 +302,7 @@ async fn changes_that_cannot_work_are_not_approved() {
 
     let new = cluster.add_replica(4);
     cluster.node(4).kill();
-    let hasty = config(&cluster, 0);
+    let hasty = cluster.deployment().config(0);
     let hasty = hasty.with_connect_timeout(Duration::from_secs(5));
     let mut operator = until("a quorum", async || Operator::connect(&hasty).await.ok()).await;
     let mut change = operator.cluster().unchanged();

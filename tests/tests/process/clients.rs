@@ -1,7 +1,6 @@
 //! Clients that crash after each step of an `in` and of a swap, and in the middle of an `out`.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use bts_client::template;
 use bts_core::message::{ClientBody, ReplyBody};
@@ -9,7 +8,7 @@ use bts_core::tuple::Tuple;
 use bts_tests::check::history::Call;
 use bts_tests::process::{
     ClientResult, Cluster, Deployment, HistoryRecorder, KEYS, ScriptedClient, Target, Workers,
-    of_key, space_name,
+    of_key, space_name, until,
 };
 
 use crate::NODE;
@@ -33,8 +32,7 @@ async fn clients_that_crash_in_a_swap_leave_a_correct_space() {
 /// Lets clients crash after each step, while others work on the same keys.
 async fn die_at_every_step(swaps: bool) {
     let cluster = Cluster::start(NODE, Deployment::new(4, 1, 4), &[]).await;
-    let mut workers = Workers::connect(cluster.deployment(), 1..=3).await;
-    workers.start(20);
+    let workers = Workers::working(cluster.deployment(), 20).await;
     for (votes, key) in VOTES.into_iter().zip(KEYS.iter().cycle()) {
         let mut attempts = 0..ATTEMPTS_MAX;
         while !die_after(votes, key, swaps, &cluster, workers.recorder()).await {
@@ -53,16 +51,8 @@ async fn die_after(
     recorder: &Arc<HistoryRecorder>,
 ) -> bool {
     let mut scripted = cluster.scripted_client().await;
-    let tuple = || recorder.new_tuple(key);
-    let (taken, replacement) = (tuple(), swaps.then(tuple));
-    let began = recorder.moment();
-    let target = scripted.write(taken.clone()).await;
-    recorder.note(
-        "dying",
-        Call::Out(taken.clone()),
-        began,
-        ClientResult::Written,
-    );
+    let (target, taken) = scripted.write_recorded(recorder, "dying", key).await;
+    let replacement = swaps.then(|| recorder.new_tuple(key));
     scripted.begin_inp(of_key(key)).await;
     let began = recorder.moment();
     match request_votes(votes, &mut scripted, &target, replacement.clone()).await {
@@ -159,21 +149,16 @@ async fn clients_that_crash_in_an_out_write_all_or_nothing() {
 #[tokio::test]
 async fn clients_r64_leave_no_decision_when_they_close() {
     let cluster = Cluster::start(NODE, Deployment::new(4, 1, 2), &[]).await;
-    let client = cluster.deployment().connect(1).await.expect("a quorum");
+    let client = cluster.client(1).await;
     let space = client.space("jobs").expect("a valid name");
     space.out(("job", 1u64)).await.expect("written");
     space.take(template!["job", ?u64]).await.expect("taken");
     client.close().await;
-    let mut scripted = cluster.scripted_client().await;
-    let deadline = Instant::now() + Duration::from_secs(60);
     for replica in cluster.correct() {
-        loop {
-            let report = scripted.report(replica).await;
-            if (report.entries, report.kept_decisions) == (0, 0) {
-                break;
-            }
-            assert!(Instant::now() < deadline, "{replica} keeps the decision");
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        let has_forgotten = async || {
+            let report = cluster.report(replica).await;
+            ((report.entries, report.kept_decisions) == (0, 0)).then_some(())
+        };
+        until(&format!("{replica} forgets the decision"), has_forgotten).await;
     }
 }

@@ -10,8 +10,7 @@ use crate::NODE;
 async fn crash_of_one_replica_is_survived() {
     let deployment = Deployment::new(4, 1, 4).without_reservations();
     let mut cluster = Cluster::start(NODE, deployment, &[]).await;
-    let mut workers = Workers::connect(cluster.deployment(), 1..=3).await;
-    workers.start(14);
+    let workers = Workers::working(cluster.deployment(), 14).await;
     workers.operations(25).await;
     cluster.node(2).kill();
     workers.finish().await;
@@ -21,8 +20,7 @@ async fn crash_of_one_replica_is_survived() {
 #[tokio::test]
 async fn crash_with_loss_of_the_log_excludes_the_replica() {
     let mut cluster = Cluster::start(NODE, Deployment::new(4, 1, 4), &[]).await;
-    let mut workers = Workers::connect(cluster.deployment(), 1..=3).await;
-    workers.start(16);
+    let workers = Workers::working(cluster.deployment(), 16).await;
     workers.operations(25).await;
     cluster.node(3).kill();
     cluster.restart(3);
@@ -36,8 +34,7 @@ async fn crash_with_loss_of_the_log_excludes_the_replica() {
 #[tokio::test]
 async fn crash_pause_of_one_replica_is_survived() {
     let mut cluster = Cluster::start(NODE, Deployment::new(4, 1, 4), &[]).await;
-    let mut workers = Workers::connect(cluster.deployment(), 1..=3).await;
-    workers.start(30);
+    let workers = Workers::working(cluster.deployment(), 30).await;
     for replica in 0..4 {
         cluster.node(replica).pause();
         workers.operations(12).await;
@@ -49,8 +46,7 @@ async fn crash_pause_of_one_replica_is_survived() {
 #[tokio::test]
 async fn crash_pause_of_a_majority_delays_operations() {
     let mut cluster = Cluster::start(NODE, Deployment::new(4, 1, 4), &[]).await;
-    let mut workers = Workers::connect(cluster.deployment(), 1..=3).await;
-    workers.start(14);
+    let workers = Workers::working(cluster.deployment(), 14).await;
     workers.operations(15).await;
     cluster.node(0).pause();
     cluster.node(1).pause();

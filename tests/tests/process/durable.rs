@@ -6,7 +6,7 @@ use std::process::{Command, Stdio};
 
 use bts_core::ids::ReplicaId;
 use bts_core::tuple::Tuple;
-use bts_tests::process::{Cluster, Deployment, ScriptedClient, SmallDisk, Workers, until};
+use bts_tests::process::{Cluster, Deployment, ScriptedClient, Workers, until};
 use tokio::time::{Duration, sleep};
 
 use crate::NODE;
@@ -18,8 +18,7 @@ async fn cluster() -> Cluster {
 /// Starts a cluster, and three clients that work this many rounds.
 async fn working(rounds: usize) -> (Cluster, Workers) {
     let cluster = cluster().await;
-    let mut workers = Workers::connect(cluster.deployment(), 1..=3).await;
-    workers.start(rounds);
+    let workers = Workers::working(cluster.deployment(), rounds).await;
     (cluster, workers)
 }
 
@@ -79,9 +78,7 @@ async fn durable_cluster_killed_at_once_loses_nothing() {
     let (mut cluster, workers) = working(60).await;
     for _ in 0..3 {
         workers.operations(20).await;
-        for replica in 0..4 {
-            cluster.node(replica).kill();
-        }
+        cluster.kill(&[0, 1, 2, 3]);
         for replica in 0..4 {
             cluster.restart(replica);
         }
@@ -233,15 +230,13 @@ async fn durable_directory_of_another_replica_is_refused() {
 /// another program fills the disk of a replica.
 #[tokio::test]
 async fn durable_replica_without_free_space_answers_reads_and_recovers() {
-    let deployment = Deployment::new(4, 1, 4).durable();
+    let mut deployment = Deployment::new(4, 1, 4).durable();
     let data = deployment.data_of(ReplicaId(2));
-    let Some(_disk) = SmallDisk::mount(&data, 100) else {
-        eprintln!("skipped: mounting a small disk takes rights that this process lacks");
+    if !deployment.mount_small_disk(2, 100) {
         return;
-    };
+    }
     let mut cluster = Cluster::start(NODE, deployment, &[]).await;
-    let mut workers = Workers::connect(cluster.deployment(), 1..=3).await;
-    workers.start(usize::MAX);
+    let workers = Workers::working(cluster.deployment(), usize::MAX).await;
     workers.operations(10).await;
     let hog = data.join("hog");
     let mut file = fs::File::create(&hog).expect("it is writable");
@@ -252,10 +247,7 @@ async fn durable_replica_without_free_space_answers_reads_and_recovers() {
     assert!(filled > 1 << 20, "{filled}");
     cluster.wait_for_log(2, "Until disk space is freed").await;
     workers.operations(20).await;
-    let mut scripted = ScriptedClient::new(cluster.deployment(), 0)
-        .connect_to(&[ReplicaId(2)])
-        .await;
-    let report = scripted.report(ReplicaId(2)).await;
+    let report = cluster.report(ReplicaId(2)).await;
     let problem = &report.problems[0];
     assert!(
         ["disk_full", "disk_reserve"].contains(&&*problem.name),
@@ -274,12 +266,11 @@ async fn durable_replica_without_free_space_answers_reads_and_recovers() {
 /// the default quota follows the disk space, also if another program had most of the disk at the start.
 #[tokio::test]
 async fn durable_quota_grows_when_the_disk_is_cleaned() -> Result<(), Box<dyn std::error::Error>> {
-    let deployment = Deployment::new(1, 0, 2).durable();
+    let mut deployment = Deployment::new(1, 0, 2).durable();
     let data = deployment.data_of(ReplicaId(0));
-    let Some(_disk) = SmallDisk::mount(&data, 400) else {
-        eprintln!("skipped: mounting a small disk takes rights that this process lacks");
+    if !deployment.mount_small_disk(0, 400) {
         return Ok(());
-    };
+    }
     fs::write(data.join("hog"), vec![1; 330 << 20])?;
     let cluster = Cluster::start(NODE, deployment, &[]).await;
     let space = cluster.client(1).await.space("jobs")?;

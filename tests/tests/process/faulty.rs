@@ -6,14 +6,11 @@ use bts_client::evidence::VerifiedEvidence;
 use bts_core::ids::{PublicKey, ReplicaId};
 use bts_core::message::StatusReport;
 use bts_tests::faulty::Behavior;
-use bts_tests::process::{Cluster, Deployment, Workers};
+use bts_tests::process::{Cluster, Deployment, TIMEOUT, Workers, until};
 
 use crate::{NODE, logged};
 
 const FAULTY: u16 = 1;
-
-/// Time limit for the others to notice the faulty replica. It is long because the machine may be busy.
-const NOTICED_WITHIN: Duration = Duration::from_secs(30);
 
 #[tokio::test]
 async fn faulty_forger_is_survived_and_reported() {
@@ -53,12 +50,7 @@ async fn faulty_altered_entries_are_survived_and_reported() {
 async fn faulty_two_votes_are_survived_and_proven() {
     let cluster = survives(Behavior::TwoVotes).await;
     let client = cluster.client(0).await;
-    let collect = async || {
-        client
-            .evidence(NOTICED_WITHIN)
-            .await
-            .expect("replicas answer")
-    };
+    let collect = async || client.evidence(TIMEOUT).await.expect("replicas answer");
     let space = client.space("evidence").expect("a name");
     noticed(async || {
         // The replica lies at random, so these operations give it further chances to lie.
@@ -144,7 +136,10 @@ async fn faulty_liar_is_survived_and_reported() {
 async fn faulty_two_of_seven_are_survived() {
     let faulty = [(1, Behavior::Liar), (4, Behavior::TwoVotes)];
     let cluster = Cluster::start(NODE, Deployment::new(7, 2, 4), &faulty).await;
-    work(&cluster, 6).await;
+    Workers::working(cluster.deployment(), 6)
+        .await
+        .finish()
+        .await;
     noticed(async || forgeries_of(&cluster, 1).await).await;
 }
 
@@ -155,23 +150,19 @@ async fn survives(behavior: Behavior) -> Cluster {
 async fn survives_at(faulty: u16, behavior: Behavior) -> Cluster {
     let deployment = Deployment::new(4, 1, 4).without_reservations();
     let cluster = Cluster::start(NODE, deployment, &[(faulty, behavior)]).await;
-    work(&cluster, 10).await;
+    Workers::working(cluster.deployment(), 10)
+        .await
+        .finish()
+        .await;
     cluster
-}
-
-async fn work(cluster: &Cluster, rounds: usize) {
-    let mut workers = Workers::connect(cluster.deployment(), 1..=3).await;
-    workers.start(rounds);
-    workers.finish().await;
 }
 
 /// Waits until `count` returns more than 0. The clients may finish before the first invalid message arrives.
 async fn noticed(count: impl AsyncFn() -> u64) {
-    let began = Instant::now();
-    while count().await == 0 {
-        assert!(began.elapsed() < NOTICED_WITHIN, "nobody noticed");
-        tokio::time::sleep(Duration::from_millis(200)).await;
-    }
+    until("somebody notices", async || {
+        (count().await > 0).then_some(())
+    })
+    .await;
 }
 
 /// Returns how many forgeries this replica has relayed, according to the others.

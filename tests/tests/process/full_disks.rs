@@ -6,7 +6,7 @@ use std::time::Duration;
 use bts_client::tasks::{Handle, Job};
 use bts_client::{Error, Space, template};
 use bts_core::ids::ReplicaId;
-use bts_tests::process::{Cluster, Deployment, ScriptedClient, TIMEOUT, until};
+use bts_tests::process::{Cluster, Deployment, TIMEOUT, until};
 
 use crate::NODE;
 
@@ -20,11 +20,6 @@ async fn small_cluster(limits: &str) -> Cluster {
     let limits = format!("store_bytes = {STORE_BYTES}\n{limits}");
     let deployment = Deployment::new(4, 1, 3).durable().with_limits(&limits);
     Cluster::start(NODE, deployment, &[]).await
-}
-
-async fn space_of(cluster: &Cluster, number: usize) -> Space {
-    let client = cluster.deployment().connect(number).await;
-    client.expect("connected").space("jobs").expect("a name")
 }
 
 fn junk(number: u64) -> (&'static str, u64, String) {
@@ -76,7 +71,10 @@ async fn empty_queue(space: &Space, tasks: Vec<Handle<u64>>) {
 #[tokio::test]
 async fn full_disks_r72_one_client_fills_its_quota_and_empties_it() {
     let cluster = small_cluster("").await;
-    let (one, other) = (space_of(&cluster, 1).await, space_of(&cluster, 2).await);
+    let (one, other) = (
+        cluster.space(1, "jobs").await,
+        cluster.space(2, "jobs").await,
+    );
     let (written, refusal) = fill(&one).await;
     assert!(refusal.contains("may store at most"), "{refusal}");
     assert!(written * 60_000 <= STORE_BYTES / 4, "{written}");
@@ -92,7 +90,10 @@ async fn full_disks_r72_one_client_fills_its_quota_and_empties_it() {
 #[tokio::test]
 async fn full_disks_r33_full_cluster_recovers_by_takes() {
     let cluster = small_cluster("stored_bytes_per_client = 1000000000").await;
-    let (one, other) = (space_of(&cluster, 1).await, space_of(&cluster, 2).await);
+    let (one, other) = (
+        cluster.space(1, "jobs").await,
+        cluster.space(2, "jobs").await,
+    );
     other.out(("task", 7_u64)).await.expect("it fits");
     let tasks = push_tasks(&other).await;
     let (written, refusal) = fill(&one).await;
@@ -100,11 +101,7 @@ async fn full_disks_r33_full_cluster_recovers_by_takes() {
     let done = other.swap(template!["task", ?u64], |(_, task)| ("done", task));
     let done = done.await.expect("it stores no more than it removes");
     assert_eq!(done.1, 7);
-    let report = ScriptedClient::new(cluster.deployment(), 0)
-        .connect_to(&[ReplicaId(0)])
-        .await
-        .report(ReplicaId(0))
-        .await;
+    let report = cluster.report(ReplicaId(0)).await;
     assert_eq!(report.problems[0].name, "disk_reserve");
     empty_queue(&other, tasks).await;
     take_junk(&one, written).await;

@@ -1,12 +1,12 @@
 //! Renewals and drops with real processes.
 
 use bts_client::admin::{ApprovalOutcome, Operator, Selection};
-use bts_client::{Client, Error, SpaceName, template};
+use bts_client::{Error, SpaceName, template};
 use bts_core::ids::ReplicaId;
 use bts_core::key;
 use bts_core::reconfiguration::{ChangeReply, ChangeRequest};
 use bts_link::Poller;
-use bts_tests::process::{Cluster, Deployment, SmallDisk, TIMEOUT};
+use bts_tests::process::{Cluster, Deployment, TIMEOUT};
 use std::time::Duration;
 
 use crate::NODE;
@@ -16,18 +16,12 @@ const NAMES: usize = 600;
 
 type Outcome = Result<(), Box<dyn std::error::Error>>;
 
-async fn connect(cluster: &Cluster, number: usize) -> Client {
-    let config = cluster.deployment().config(number);
-    let client = Client::connect(config.with_connect_timeout(TIMEOUT));
-    client.await.expect("a quorum")
-}
-
 #[tokio::test]
 async fn renewals_free_the_quota_of_released_locks_while_a_replica_is_down() -> Outcome {
     let limits = "stored_bytes_per_client = 1048576\n[timing]\ngeneration_ms = 5000";
     let deployment = Deployment::new(4, 1, 1).durable().with_limits(limits);
     let mut cluster = Cluster::start(NODE, deployment, &[]).await;
-    let client = connect(&cluster, 0).await;
+    let client = cluster.client(0).await;
     let space = client.space("jobs")?.with_timeout(4 * TIMEOUT);
     let reused = space.mutex("reused");
     let first = reused.lock().await?;
@@ -50,14 +44,8 @@ async fn renewals_free_the_quota_of_released_locks_while_a_replica_is_down() -> 
     // The replica and a new client know only generation 0.
     cluster.restart(3);
     cluster.node(0).kill();
-    let late = connect(&cluster, 0).await;
-    assert!(
-        late.space("jobs")?
-            .key("new")
-            .compare_and_set(0, 1)
-            .await?
-            .is_some()
-    );
+    let late = cluster.space(0, "jobs").await;
+    assert!(late.key("new").compare_and_set(0, 1).await?.is_some());
     Ok(())
 }
 
@@ -66,10 +54,7 @@ async fn renewals_free_the_quota_of_released_locks_while_a_replica_is_down() -> 
 async fn drops_repair_a_permanent_key_and_trim_a_log() -> Outcome {
     let deployment = Deployment::with_operators(4, 1, 2, 1).durable();
     let cluster = Cluster::start(NODE, deployment, &[]).await;
-    let (space, mallory) = (
-        connect(&cluster, 0).await.space("jobs")?,
-        connect(&cluster, 1).await,
-    );
+    let (space, mallory) = (cluster.space(0, "jobs").await, cluster.client(1).await);
     mallory.space("jobs")?.key("owner").once(1).await?;
     assert!(matches!(
         space.key("owner").set(2).await,
@@ -78,7 +63,7 @@ async fn drops_repair_a_permanent_key_and_trim_a_log() -> Outcome {
     for value in 0..5 {
         space.log("events").append(value).await?;
     }
-    let config = cluster.deployment().config(0).with_connect_timeout(TIMEOUT);
+    let config = cluster.deployment().config(0);
     let mut operator = Operator::connect(&config).await?;
     let mut change = operator.cluster().unchanged();
     change.policy.remove(&mallory.public_key());
@@ -102,7 +87,7 @@ async fn drops_repair_a_permanent_key_and_trim_a_log() -> Outcome {
 #[tokio::test]
 async fn changes_in_a_row_leave_time_for_operations_in_progress() -> Outcome {
     let cluster = Cluster::start(NODE, Deployment::new(1, 0, 1).durable(), &[]).await;
-    let config = cluster.deployment().config(0).with_connect_timeout(TIMEOUT);
+    let config = cluster.deployment().config(0);
     let (mut operator, began) = (Operator::connect(&config).await?, std::time::Instant::now());
     for _ in 0..2 {
         let change = operator.cluster().unchanged();
@@ -118,10 +103,10 @@ async fn changes_become_known_while_a_replica_fills_its_store() -> Outcome {
     let deployment = Deployment::with_operators(1, 0, 1, 1).durable();
     let obstacle = deployment.data_of(ReplicaId(0)).join("generation.new");
     let cluster = Cluster::start(NODE, deployment, &[]).await;
-    let space = connect(&cluster, 0).await.space("jobs")?;
+    let space = cluster.space(0, "jobs").await;
     space.out((1,)).await?;
     std::fs::write(&obstacle, "")?;
-    let config = cluster.deployment().config(0).with_connect_timeout(TIMEOUT);
+    let config = cluster.deployment().config(0);
     let mut operator = Operator::connect(&config).await?;
     let (_, replica) = config.cluster().replicas().next().ok_or("one replica")?;
     let mut peer = Poller::new(
@@ -144,14 +129,13 @@ async fn changes_become_known_while_a_replica_fills_its_store() -> Outcome {
 #[tokio::test]
 async fn changes_succeed_with_the_largest_store_that_a_disk_allows() -> Outcome {
     let deployment = Deployment::with_operators(1, 0, 1, 1).durable();
-    let deployment = deployment.with_limits("stored_bytes_per_client = 1000000000");
-    let Some(_disk) = SmallDisk::mount(&deployment.data_of(ReplicaId(0)), 240) else {
-        eprintln!("skipped: mounting a small disk takes rights that this process lacks");
+    let mut deployment = deployment.with_limits("stored_bytes_per_client = 1000000000");
+    if !deployment.mount_small_disk(0, 240) {
         return Ok(());
-    };
+    }
     let cluster = Cluster::start(NODE, deployment, &[]).await;
-    let space = connect(&cluster, 0).await.space("jobs")?;
-    let config = cluster.deployment().config(0).with_connect_timeout(TIMEOUT);
+    let space = cluster.space(0, "jobs").await;
+    let config = cluster.deployment().config(0);
     for _ in 0..2 {
         let impatient = space.with_timeout(Duration::from_secs(3));
         let block = || (0..20).map(|_| ("x".repeat(60_000),));

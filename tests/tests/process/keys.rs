@@ -311,11 +311,7 @@ fn restart_all(cluster: &mut Cluster) {
 }
 
 async fn connect(cluster: &Cluster, number: u64) -> (Client, Space) {
-    let client = cluster
-        .deployment()
-        .connect(number as usize)
-        .await
-        .expect("a quorum");
+    let client = cluster.client(number as usize).await;
     let space = client.space("tools").expect("a valid name");
     (client, space.with_timeout(Duration::from_secs(120)))
 }

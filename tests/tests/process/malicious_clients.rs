@@ -11,12 +11,11 @@ use bts_core::ids::{Ballot, ReplicaId};
 use bts_core::message::{ClientBody, Refused, ReplyBody, TakeMessage};
 use bts_core::tuple::Tuple;
 use bts_tests::adversary::forge::{certificate, take_hash_of};
-use bts_tests::check::history::Call;
 use bts_tests::kit::messages::client_request;
 use bts_tests::kit::short_or_long;
 use bts_tests::process::{
-    ClientResult, Cluster, Deployment, HistoryRecorder, ScriptedClient, Target, Workers, of_key,
-    space_name,
+    ClientResult, Cluster, Deployment, HistoryRecorder, ScriptedClient, Target, Workers, block_on,
+    of_key, space_name,
 };
 use tokio::sync::oneshot;
 
@@ -31,7 +30,9 @@ async fn malicious_client_with_two_takes_of_one_entry_wins_at_most_once() {
     workers.start(12);
     let replicas = cluster.correct();
     for round in 0..ATTACKED {
-        let (target, taken) = write(&mut scripted, workers.recorder(), "a").await;
+        let (target, taken) = scripted
+            .write_recorded(workers.recorder(), "malicious", "a")
+            .await;
         let replacement = workers.recorder().new_tuple("b");
         let one = take_request(&mut scripted, &target, None);
         let other = take_request(&mut scripted, &target, Some(replacement.clone()));
@@ -110,7 +111,9 @@ async fn malicious_client_with_forged_decisions_is_reported() {
     workers.start(12);
     let replicas = cluster.correct();
     for _ in 0..ATTACKED {
-        let (target, _) = write(&mut scripted, workers.recorder(), "a").await;
+        let (target, _) = scripted
+            .write_recorded(workers.recorder(), "malicious", "a")
+            .await;
         let replacement = workers.recorder().new_tuple("b");
         let take = scripted.take_of(&target, Some(replacement));
         for (kind, ballot) in [
@@ -154,7 +157,9 @@ async fn malicious_client_that_replays_old_messages_changes_nothing() {
     let replicas = cluster.correct();
     let mut old = Vec::new();
     for _ in 0..ATTACKED {
-        let (target, taken) = write(&mut scripted, workers.recorder(), "a").await;
+        let (target, taken) = scripted
+            .write_recorded(workers.recorder(), "malicious", "a")
+            .await;
         let replacement = workers.recorder().new_tuple("b");
         suspect(workers.recorder(), &taken, Some(replacement.clone()));
         let take = scripted.take_of(&target, Some(replacement));
@@ -182,7 +187,9 @@ async fn malicious_client_that_never_finishes_does_not_block_others() {
     let (cluster, mut workers, mut scripted) = start().await;
     let replicas = cluster.correct();
     for round in 0..ATTACKED {
-        let (target, taken) = write(&mut scripted, workers.recorder(), "a").await;
+        let (target, taken) = scripted
+            .write_recorded(workers.recorder(), "malicious", "a")
+            .await;
         suspect(workers.recorder(), &taken, None);
         let take = scripted.take_of(&target, None);
         scripted
@@ -207,10 +214,7 @@ async fn malicious_client_that_floods_does_not_block_others() {
     workers.finish().await;
     flood.stop();
     drop(scripted);
-    let mut observer = ScriptedClient::new(cluster.deployment(), 1)
-        .connect_to(&replicas)
-        .await;
-    let report = observer.report(replicas[0]).await;
+    let report = cluster.report(replicas[0]).await;
     let checked = report.signatures_checked;
     assert!(checked > 500, "the flood did not arrive: {report:?}");
 }
@@ -227,12 +231,8 @@ impl Flood {
         let (stop, stopped) = oneshot::channel();
         let mut scripted = ScriptedClient::new(deployment, 0);
         let replicas: Vec<_> = scripted.configuration().replicas().collect();
-        let runtime = tokio::runtime::Builder::new_current_thread()
-            .enable_all()
-            .build();
-        let runtime = runtime.expect("a runtime");
         let thread = thread::spawn(move || {
-            runtime.block_on(async move {
+            block_on(async move {
                 scripted = scripted.connect_to(&replicas).await;
                 let mut entry = scripted.new_entry(&space_name(), Tuple(vec!["spam".into()]));
                 entry.signature.of_root[0] ^= 1;
@@ -266,23 +266,6 @@ async fn start() -> (Cluster, Workers, ScriptedClient) {
     let workers = Workers::connect(cluster.deployment(), 1..=3).await;
     let scripted = cluster.scripted_client().await;
     (cluster, workers, scripted)
-}
-
-async fn write(
-    scripted: &mut ScriptedClient,
-    recorder: &HistoryRecorder,
-    key: &str,
-) -> (Target, Tuple) {
-    let tuple = recorder.new_tuple(key);
-    let began = recorder.moment();
-    let target = scripted.write(tuple.clone()).await;
-    recorder.note(
-        "malicious",
-        Call::Out(tuple.clone()),
-        began,
-        ClientResult::Written,
-    );
-    (target, tuple)
 }
 
 fn suspect(recorder: &HistoryRecorder, taken: &Tuple, replacement: Option<Tuple>) {

@@ -13,6 +13,12 @@ fn run(arguments: &str) -> String {
 }
 
 #[test]
+fn attack_fails_no_operation_of_a_correct_client() {
+    let shown = run("attack recoveries --seconds 1");
+    assert!(shown.contains("recoveries: "), "{shown}");
+}
+
+#[test]
 fn away_replica_catches_up() {
     let shown = run("away --operations 500");
     assert!(!shown.contains("; 0 reports"), "{shown}");

@@ -1,37 +1,16 @@
-//! Measures what malicious clients with valid certificates do to correct ones.
-//!
-//! For each [`Attack`] the measurement starts a temporary cluster of real processes and runs a correct client beside the attack.
-//! It compares the results with those of the same client beside a busy loop that uses as much CPU, since attacker and victim share
-//! the machine. `bin/attacks.rs` explains how to read the table.
-
-mod absence_checks;
-mod attacker;
-mod background;
-mod claims;
-mod contents;
-mod correct_client;
-mod entries;
-mod handshakes;
-mod indices;
-mod measure;
-mod recoveries;
-mod report;
-mod reservations;
-mod sessions;
-mod storage;
-mod waiters;
+//! The list of attacks, and the conditions that each one needs.
 
 use clap::ValueEnum;
 
-use attacker::Attacker;
-
-pub use background::Role;
-pub use measure::measure;
-pub use report::{Row, TABLE_HEAD};
+use super::attacker::Attacker;
+use super::{
+    absence_checks, claims, contents, entries, handshakes, indices, recoveries, reservations,
+    sessions, storage, waiters,
+};
 
 /// An attack. The names are those that the command takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Attack {
+pub(super) enum Attack {
     /// No attack, but a correct client that works as fast as it can, as a baseline.
     Neighbour,
     /// Writes 1500 tuples that match the template of correct readers, and that only the attacker may read.
@@ -72,13 +51,13 @@ pub enum Attack {
 
 impl Attack {
     /// Returns the name of the attack on the command line.
-    pub fn name(self) -> String {
+    pub(super) fn name(self) -> String {
         let value = self.to_possible_value().expect("no attack is skipped");
         value.get_name().to_owned()
     }
 
     /// Returns the conditions that the attack needs.
-    fn conditions(self) -> Conditions {
+    pub(super) fn conditions(self) -> Conditions {
         Conditions {
             stock: if self == Self::Indices { 20_000 } else { 0 },
             disk_mib: (self == Self::Fill).then_some(64),
@@ -88,7 +67,7 @@ impl Attack {
     }
 
     /// Attacks until the process ends.
-    async fn run(self, attacker: &Attacker) {
+    pub(super) async fn run(self, attacker: &Attacker) {
         match self {
             Self::Neighbour => sessions::neighbour(attacker).await,
             Self::Hide => entries::hide(attacker).await,
@@ -114,13 +93,13 @@ impl Attack {
 
 /// The circumstances of a run. They are the same with and without the attack.
 #[derive(Clone, Copy, Debug)]
-struct Conditions {
+pub(super) struct Conditions {
     /// Number of tuples that correct clients have written before.
-    stock: u64,
+    pub(super) stock: u64,
     /// Size of each replica's disk, if it is small.
-    disk_mib: Option<u32>,
+    pub(super) disk_mib: Option<u32>,
     /// Whether the correct client connects again for each operation.
-    connects: bool,
+    pub(super) connects: bool,
     /// Whether the attacker may win tuples of the correct client, which then misses them.
-    competes: bool,
+    pub(super) competes: bool,
 }

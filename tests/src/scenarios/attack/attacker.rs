@@ -1,7 +1,7 @@
 //! The malicious client, with the functions that all attacks use.
 
-use std::io::Write;
 use std::path::Path;
+use std::sync::Once;
 use std::time::Duration;
 
 use bts_client::{Client, Config};
@@ -19,8 +19,8 @@ use crate::process::{ScriptedClient, load};
 pub(super) const NUMBER: usize = 3;
 /// The attacker's own space.
 pub(super) const SPACE: &str = "attack";
-/// The line that a background process prints when the measurement can begin.
-pub(super) const READY: &str = "ready";
+/// The line that the attacker logs when the measurement can begin.
+pub(super) const READY: &str = "the attack is ready";
 /// Time limit for the answer to a request. Replicas may refuse to answer an attacker.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(20);
 /// Pause before a new session if a replica refuses one or ends it.
@@ -54,8 +54,8 @@ impl Attacker {
 
     /// Tells the measurement that the attack is prepared. Only the first call matters.
     pub(super) fn ready(&self) {
-        // The measurement reads one line and then closes the pipe.
-        let _ = writeln!(std::io::stdout(), "{READY}");
+        static TOLD: Once = Once::new();
+        TOLD.call_once(|| eprintln!("{READY}"));
     }
 
     /// Connects with the client library, for attacks that need nothing else.
