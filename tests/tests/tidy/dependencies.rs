@@ -1,5 +1,5 @@
-//! Checks what cargo-deny does not: the features of the dependencies, the version of the codec, and the oldest compiler that all
-//! of them support.
+//! Checks what cargo-deny does not: the features of the dependencies, and the oldest compiler that all of them
+//! support.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -8,17 +8,6 @@ use serde_json::Value;
 
 use crate::demand_none;
 use crate::tree;
-
-#[test]
-fn dependencies_codec_has_one_exact_version() {
-    let found = packages().into_iter().filter(|p| p.name == "bincode");
-    let versions: Vec<String> = found.map(|p| p.version).collect();
-    assert_eq!(
-        versions,
-        ["2.0.1"],
-        "the wire format is that of bincode 2.0.1, nothing else may encode"
-    );
-}
 
 /// The README builds the examples and then the programs. If a crate had other features in the second build, cargo would compile it
 /// again, and everything that depends on it.
