@@ -9,7 +9,6 @@ use bts_client::{Client, Config, Query, Space, Template, Tuple, template, to_tup
 use futures_util::future::try_join_all;
 use tokio::time::timeout;
 
-use super::kinds::Conditions;
 use crate::process::{Cluster, Failure, TIMEOUT};
 use crate::scenarios::Result;
 
@@ -47,6 +46,19 @@ pub(super) fn handed() -> Template {
 
 /// Jobs from this number on are not from the correct client.
 pub(super) const FOREIGN: u64 = 1 << 60;
+
+/// The circumstances of a run. They are the same with and without the attack.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Conditions {
+    /// Number of tuples that correct clients have written before.
+    pub(super) stock: u64,
+    /// Size of each replica's disk, if it is small.
+    pub(super) disk_mib: Option<u32>,
+    /// Whether the correct client connects again for each operation.
+    pub(super) connects: bool,
+    /// Whether the attacker may win tuples of the correct client, which then misses them.
+    pub(super) competes: bool,
+}
 
 /// The correct client. Its work ends with the first error or wrong answer.
 #[derive(Debug)]

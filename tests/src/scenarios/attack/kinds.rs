@@ -3,6 +3,7 @@
 use clap::ValueEnum;
 
 use super::attacker::Attacker;
+use super::correct_client::Conditions;
 use super::{
     absence_checks, claims, contents, entries, handshakes, indices, recoveries, reservations,
     sessions, storage, waiters,
@@ -89,17 +90,4 @@ impl Attack {
             Self::Recoveries => recoveries::recoveries(attacker).await,
         }
     }
-}
-
-/// The circumstances of a run. They are the same with and without the attack.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Conditions {
-    /// Number of tuples that correct clients have written before.
-    pub(super) stock: u64,
-    /// Size of each replica's disk, if it is small.
-    pub(super) disk_mib: Option<u32>,
-    /// Whether the correct client connects again for each operation.
-    pub(super) connects: bool,
-    /// Whether the attacker may win tuples of the correct client, which then misses them.
-    pub(super) competes: bool,
 }
