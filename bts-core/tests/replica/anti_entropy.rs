@@ -22,14 +22,14 @@ use crate::support::World;
 pub(crate) const PASS_TIME: Span = Span::from_millis(5_000);
 
 /// Returns how many messages `pick` selects, and their bytes.
-pub(crate) fn traffic(world: &World, pick: impl Fn(&PeerMessage) -> bool) -> (usize, usize) {
+fn traffic(world: &World, pick: impl Fn(&PeerMessage) -> bool) -> (usize, usize) {
     let picked = world.wire.iter().filter(|(_, _, message)| pick(message));
     picked.fold((0, 0), |(count, bytes), (_, _, message)| {
         (count + 1, bytes + bts_core::codec::encode(message).len())
     })
 }
 
-pub(crate) fn is_range_message(message: &PeerMessage) -> bool {
+fn is_range_message(message: &PeerMessage) -> bool {
     matches!(
         message,
         PeerMessage::RangeDigest(_) | PeerMessage::RangeContents(_)
@@ -121,8 +121,7 @@ fn anti_entropy_r66_removed_entry_is_not_fetched_again() {
     let (mut world, client, target) = World::with_entry(&[0, 1]);
     world.isolate(0);
     let decision = world.decision(&client.take(&target, 1));
-    world.step(1, Input::Peer(ReplicaId(2), PeerMessage::Decide(decision)));
-    world.deliver();
+    world.peer(2, 1, PeerMessage::Decide(decision));
     world.heal();
     let before = world.wire.len();
     world.pass(PASS_TIME);
@@ -169,14 +168,9 @@ fn anti_entropy_r66_an_empty_replica_catches_up() {
         .filter(|t| !world.is_held(&client, 0, t))
         .count();
     assert_eq!(missing, 0);
-    let (compared, bytes) = traffic(&world, is_range_message);
+    let compared = world.sent(is_range_message);
     let fetched = world.sent(is_fetch_of_content);
-    let (_, reply_bytes) = traffic(&world, |m| matches!(m, PeerMessage::FetchReply(_)));
     let questions = world.sent(|m| matches!(m, PeerMessage::Fetch(FetchTarget::Decision(_))));
-    println!(
-        "{entries} entries: {compared} messages of {bytes} bytes to compare, {fetched} fetches, \
-         {reply_bytes} bytes of contents, {questions} requests for decisions"
-    );
     assert_eq!(fetched as u64, entries, "each is fetched once");
     assert!(compared < 100 && questions < 400, "{compared} {questions}");
     assert!(progress(&mut world, &client, 0, 1).is_caught_up);
@@ -198,7 +192,6 @@ fn anti_entropy_r66_only_differences_are_transferred() {
         assert!(world.is_held(&client, 0, target));
     }
     let (compared, bytes) = traffic(&world, is_range_message);
-    println!("5000 entries, 10 missed: {compared} messages of {bytes} bytes");
     assert!(
         compared <= 2 * 2 * 6 && bytes < 250_000,
         "{compared} {bytes}"

@@ -29,7 +29,7 @@ fn archives_r92_of_similar_replicas_share_their_chunks() {
     let named = ALL.map(|i| {
         let mut log = all.clone();
         log.remove(500 * usize::from(i));
-        let options = world.options[usize::from(i)].clone();
+        let options = world.options_of(i);
         (ReplicaId(i), files.snapshot_of_log(options, &log))
     });
     let merged = merge_stored(&world, &named, &[], &files).expect("nobody lies");

@@ -10,9 +10,8 @@ use bts_core::message::{
 use bts_core::replica::Input;
 use bts_core::time::Span;
 use bts_core::tuple::Tuple;
-use bts_test_signing::statement;
 
-use crate::anti_entropy::{PASS_TIME, is_fetch_of_content, is_range_message, list_of_all, traffic};
+use crate::anti_entropy::{PASS_TIME, is_fetch_of_content, list_of_all};
 use crate::queries::State;
 use crate::signed_messages::{Client, Target, any, applied, collected, read, task};
 use crate::support::{ALL, SECOND, World};
@@ -83,7 +82,6 @@ fn is_answer(message: &PeerMessage) -> bool {
 /// The operations that ran while replica 0 was cut off. They took the entries in `old`, which replica 0 holds. Of the new
 /// entries, only those in `left` are still present.
 struct Outage {
-    operations: u64,
     old: Vec<Target>,
     left: Vec<Target>,
 }
@@ -115,13 +113,8 @@ impl Outage {
         world.deliver();
         world.pass_ms(20_000);
         world.wire.clear();
-        world.bursts.clear();
         let left = left.into_iter().map(|(_, target)| target).collect();
-        Self {
-            operations,
-            old,
-            left,
-        }
+        Self { old, left }
     }
 
     /// Returns whether replica 0 has caught up: it holds as many entries as are left.
@@ -129,7 +122,7 @@ impl Outage {
         world.replica(0).present_contents().count() == self.left.len()
     }
 
-    /// Lets time pass until replica 0 has caught up, and prints how many messages this took.
+    /// Lets time pass until replica 0 has caught up.
     fn await_catch_up(&self, world: &mut World, client: &Client) {
         let began = world.now;
         while !self.is_caught_up(world) {
@@ -139,17 +132,6 @@ impl Outage {
                 "s0 does not catch up"
             );
         }
-        let took = world.now.since(began).as_micros() / 1000;
-        let (compared, bytes) = traffic(world, is_range_message);
-        let (asked, asked_bytes) = traffic(world, |m| matches!(m, PeerMessage::Fetch(_)));
-        let (answers, answer_bytes) = traffic(world, is_answer);
-        let (messages, at_once) = largest_burst(world, 1);
-        println!(
-            "caught up with {} operations in {took} ms: {compared} messages of {bytes} bytes to \
-             compare, {asked} requests of {asked_bytes} bytes, {answers} answers of {answer_bytes} \
-             bytes; a peer sent at most {messages} messages of {at_once} bytes at once",
-            self.operations
-        );
         for target in &self.left {
             assert!(world.is_held(client, 0, target), "{}", target.id);
         }
@@ -193,7 +175,7 @@ fn catch_up_r66_only_remaining_entries_are_fetched() {
 /// The peers have garbage-collected the decisions that the replica missed, and say only that the entries are removed.
 ///
 /// To try more operations:
-/// `BTS_OUTAGE=100000 cargo test --release -p bts-core --test replica -- --nocapture catch_up_r66_collected`
+/// `BTS_OUTAGE=100000 cargo test --release -p bts-core --test replica catch_up_r66_collected`
 #[test]
 fn catch_up_r66_collected_decisions_do_not_prevent_catching_up() {
     let more = option_env!("BTS_OUTAGE");
@@ -207,22 +189,6 @@ fn catch_up_r66_collected_decisions_do_not_prevent_catching_up() {
     }
     world.heal();
     outage.await_catch_up(&mut world, &client);
-}
-
-/// Returns the largest number of messages, and of bytes, that a replica sent its peers because of one input.
-fn largest_burst(world: &World, by: u16) -> (usize, usize) {
-    let ends = world.bursts.iter().skip(1).map(|(_, begin)| *begin);
-    let ends = ends.chain([world.wire.len()]);
-    let bursts = world.bursts.iter().zip(ends);
-    let own = bursts.filter(|((replica, _), _)| *replica == by);
-    let sizes = own.map(|((_, begin), end)| {
-        let sent = &world.wire[*begin..end];
-        let bytes = sent.iter().map(|m| bts_core::codec::encode(&m.2).len());
-        (sent.len(), bytes.sum())
-    });
-    sizes.fold((0, 0), |most: (usize, usize), one: (usize, usize)| {
-        (most.0.max(one.0), most.1.max(one.1))
-    })
 }
 
 /// A faulty peer lists the same entries as a correct one, but does not send them. The replica soon gets all of them from the
@@ -287,8 +253,7 @@ fn catch_up_a5_invented_version_does_not_remove_the_entry() {
 /// that it won. A late replica must get this swap, or it would tell the winner that it lost.
 #[test]
 fn catch_up_a5_swap_before_a_collected_take_is_fetched() {
-    let mut world = World::with_real(&[0, 1, 2]);
-    let (writer, winner, last) = (world.client(1), world.client(2), world.client(3));
+    let (mut world, [writer, winner, last]) = World::with_clients(&[0, 1, 2]);
     let target = world.out(&writer, 1, task(1), &[0, 1, 2]);
     world.isolate(2);
     let (swapped, replacement) = world.swap(&winner, &[0, 1], &target, 0);
@@ -382,11 +347,9 @@ fn catch_up_r45_version_removed_without_decision_is_not_voted_on() {
     let decision = world.decision(&takes[0]);
     let third = world.replacement_of(&decision);
     for (by, take) in (1..).zip(&takes) {
-        let stmt = statement(&second.id, 0, world.hash(take));
-        world.votes(&[by], 0, VoteKind::First, &stmt);
+        world.votes(&[by], 0, VoteKind::First, 0, take);
     }
-    let stmt = statement(&second.id, 1, world.hash(&takes[0]));
-    world.votes(&[1, 2, 3], 0, VoteKind::Prepare, &stmt);
+    world.votes(&[1, 2, 3], 0, VoteKind::Prepare, 1, &takes[0]);
     world.pass_ms(60);
     for by in [1, 2] {
         let id = first.id.clone();

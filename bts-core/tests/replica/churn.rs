@@ -4,13 +4,12 @@
 use std::collections::VecDeque;
 
 use bts_core::content::NewTuple;
-use bts_core::ids::{ClientId, Session};
 use bts_core::key;
 use bts_core::message::{PeerMessage, ReplyBody};
 use bts_core::replica::{Input, Limits, Record};
 
 use crate::merge::merge_dropping;
-use crate::signed_messages::{Client, jobs, lease_of, task};
+use crate::signed_messages::{jobs, lease_of, task};
 use crate::support::{Plan, SECOND, World};
 
 const CORRECT: [u16; 3] = [0, 1, 2];
@@ -105,15 +104,8 @@ fn replay(world: &mut World, records: &[Record]) {
 fn work(world: &mut World, step: u64) {
     let generation = world.keys.configuration.generation();
     for number in (4 * step..).take(4) {
-        let key = world.keys.session(101, Session(number));
-        let at = ClientId {
-            key: key.public(),
-            session: key.session(),
-        };
-        let client = Client { key, at };
-        CORRECT
-            .into_iter()
-            .for_each(|i| world.step(i, Input::ClientConnected(at)));
+        let client = world.session(1, number);
+        let at = client.at;
         let written = world.out(&client, generation.first_seq().0, task(number), &CORRECT);
         world.submit(&client, &client.take(&written, 0), &CORRECT);
         let crashes = (step + number % 4).is_multiple_of(CRASH_EVERY);
@@ -130,7 +122,7 @@ fn work(world: &mut World, step: u64) {
             {
                 let tuple = key::tuple(&name, value);
                 let new = Some(NewTuple { tuple, attributes });
-                let request = client.forge().take(take, version.0, version.1, new);
+                let request = client.key.take(take, version.0, version.1, new);
                 version = world.submit(&client, &request, &CORRECT);
                 world.pass_ms(300);
             }

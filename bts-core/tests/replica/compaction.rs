@@ -23,8 +23,7 @@ fn states(world: &mut World, client: &Client, at: u16, targets: &[Target]) -> Ve
 /// part of the time.
 fn random_run(seed: u64) -> (World, Client, Vec<Target>) {
     let mut rng = Rng(seed);
-    let mut world = World::of_four();
-    let (client, crashed) = (world.client(1), world.client(2));
+    let (mut world, [client, crashed]) = World::with_clients(&ALL);
     let mut all = Vec::new();
     let mut present: Vec<Target> = Vec::new();
     let (mut number, mut at) = (0, ALL.to_vec());

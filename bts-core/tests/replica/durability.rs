@@ -77,8 +77,7 @@ fn durability_a9_repeated_first_vote_waits_like_the_first() {
 fn durability_a9_entries_found_by_rdp_and_rd_wait() {
     for mode in [ReadMode::Rdp, ReadMode::Rd] {
         let (mut world, client, _) = with_slow_disk();
-        let entry = client.entry(2, task(2));
-        world.send(&client, 0, ClientBody::Out { entry });
+        world.send(&client, 0, client.out_task(2));
         let answer = deferred(&mut world, &client, read(any("task"), mode));
         assert!(matches!(answer, ReplyBody::Found { .. }), "{answer:?}");
     }
@@ -90,8 +89,7 @@ fn durability_a9_push_to_rd_waits_but_push_to_in_does_not() {
         let (mut world, client) = World::with_client(&[0]);
         let waiter = world.send(&client, 0, read(any("task"), mode));
         world.slow.insert(0);
-        let entry = client.entry(2, task(2));
-        world.send(&client, 0, ClientBody::Out { entry });
+        world.send(&client, 0, client.out_task(2));
         let pushed = |world: &World| {
             let answer = world.answer(0, &client, waiter);
             matches!(answer, Some(ReplyBody::NewMatch(_)))
@@ -108,8 +106,7 @@ fn durability_a9_push_to_rd_waits_but_push_to_in_does_not() {
 fn durability_push_does_not_overtake_an_earlier_answer() {
     for mode in [ReadMode::Rd, ReadMode::In] {
         let (mut world, client, _) = with_slow_disk();
-        let entry = client.entry(2, task(2));
-        world.send(&client, 0, ClientBody::Out { entry });
+        world.send(&client, 0, client.out_task(2));
         let waiter = world.send(&client, 0, read(any("other"), mode));
         let other = Tuple(vec!["other".into(), 1u64.into()]);
         let entry = client.entry(3, other);
@@ -128,8 +125,7 @@ fn durability_a9_commit_vote_waits() {
     let take = client.take(&target, 1);
     world.send(&client, 0, vote_request(&take));
     world.sync(0);
-    let stmt = statement(&target.id, 1, world.hash(&take));
-    world.votes(&[1, 2, 3], 0, VoteKind::Prepare, &stmt);
+    let stmt = world.votes(&[1, 2, 3], 0, VoteKind::Prepare, 1, &take);
     world.pass(LONGER_THAN_VOTE_DELAY);
     assert_eq!(world.votes_of(0, VoteKind::Commit), []);
     world.sync(0);

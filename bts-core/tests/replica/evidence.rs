@@ -11,8 +11,7 @@ use crate::support::World;
 /// Lets replica 3 send one commit vote to replica 0, and another to its peers. Returns the evidence that replica 0 reports.
 fn equivocation() -> (World, Evidence, Statement) {
     let (mut world, client, target) = World::with_entry(&[0]);
-    let false_vote = statement(&target.id, 1, world.hash(&client.take(&target, 1)));
-    world.votes(&[3], 0, VoteKind::Commit, &false_vote);
+    let false_vote = world.votes(&[3], 0, VoteKind::Commit, 1, &client.take(&target, 1));
     assert_eq!(world.report(&client, 0).evidence, []);
     world.decide_take(&[0], &client.take(&target, 2));
     let [evidence] = world

@@ -4,38 +4,27 @@ use bts_core::configuration::Allow;
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::content::{Attributes, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::expiry::Expiry;
 use bts_core::ids::VersionId;
 use bts_core::message::{FetchReply, PeerMessage};
 use bts_core::replica::Record;
 use bts_core::{codec, key};
-use bts_test_signing::statement;
 
 use crate::initial_state::next_configuration;
 use crate::keys::unwritten;
 use crate::limits::ENTRY_BYTES;
 use crate::merge::merge_logs;
 use crate::queries::{VOTED, assert_refused};
-use crate::signed_messages::{Client, Target, proposal, task, vote_request};
+use crate::signed_messages::{Client, Target, after, proposal, removed_at, task, vote_request};
 use crate::support::{ALL, Plan, SECOND, World};
 
 fn ttl(ttl_ms: u64) -> Option<Attributes> {
-    let expiry = Some(Expiry {
-        parent: None,
-        ttl_ms,
-        written_at_ms: 0,
-    });
-    Some(Attributes {
-        expiry,
-        ..Attributes::default()
-    })
+    removed_at(after(ttl_ms, None))
 }
 
 /// Creates these real replicas, and an entry with this TTL.
 fn expiring(real: &[u16], ttl_ms: u64) -> (World, Client, Target) {
     let (mut world, client) = World::with_client(real);
-    let id = client.id_in("jobs", 1);
-    let target = world.target(client.key.entry_with(id, task(1), ttl(ttl_ms)));
+    let target = world.target(client.entry_with(1, task(1), ttl(ttl_ms)));
     for i in real {
         world.ask(&client, *i, target.write_back());
     }
@@ -47,6 +36,13 @@ pub(crate) fn say_expired(world: &mut World, by: &[u16], to: u16, target: &Targe
         world.peer(*i, to, PeerMessage::Expired(target.id.clone(), target.hash));
     }
     world.pass_ms(10);
+}
+
+pub(crate) fn expiry_of(world: &World, target: &Target) -> SignedBytes {
+    let verifier = &world.keys.verifier;
+    let content = verifier.content(target.content.clone(), &target.id);
+    let take = verifier.expiry_take(&content.expect("a valid content"));
+    take.signed().clone()
 }
 
 /// Returns how often the only real replica has told its three peers that a content has expired, and its number of first votes.
@@ -96,10 +92,9 @@ fn expiry_r84_restart_begins_the_ttl_again_unless_it_had_elapsed() {
 
 /// Writes an entry to replica 0 that expires 500 ms after its parent is removed.
 fn write_child(world: &mut World, client: &Client, parent: VersionId) {
-    let mut attributes = ttl(500).expect("a TTL");
-    attributes.expiry.as_mut().expect("a TTL").parent = Some(Box::new(parent));
+    let attributes = removed_at(after(500, Some(&parent)));
     let id = client.id_in("pieces", 9);
-    world.write_back(client, client.key.entry_with(id, task(9), Some(attributes)));
+    world.write_back(client, client.key.entry_with(id, task(9), attributes));
 }
 
 fn expires_after_500_ms(world: &mut World) -> bool {
@@ -130,14 +125,10 @@ fn expiry_r88_ttl_begins_when_the_version_of_the_parent_is_removed() {
 #[test]
 fn expiry_r73_many_children_start_in_batches() {
     let (mut world, client, parent) = World::with_entry(&[0]);
-    let mut attributes = ttl(0);
-    let expiry = attributes.iter_mut().flat_map(|it| &mut it.expiry);
-    expiry.for_each(|it| it.parent = Some(Box::new(parent.id.clone())));
+    let attributes = removed_at(after(0, Some(&parent.id)));
     let authors = [2, 3, 4, 5, 6, 7, 8, 9].map(|seed| world.client(seed));
     for (seq, author) in (0..256).zip(authors.iter().cycle()) {
-        let entry = author
-            .key
-            .entry_with(author.id_in("jobs", seq), task(seq), attributes.clone());
+        let entry = author.entry_with(seq, task(seq), attributes.clone());
         world.ask_out(author, entry);
     }
     world.decide_take(&[0], &client.take(&parent, 1));
@@ -158,15 +149,9 @@ fn expiry_r73_many_children_start_in_batches() {
 #[test]
 fn expiry_r74_announcements_wait_for_the_window() {
     let (mut world, client) = World::with_client(&[0]);
-    let write = |seq| {
-        let entry = client
-            .key
-            .entry_with(client.id_in("jobs", seq), task(seq), ttl(100));
-        world.ask_out(&client, entry.clone());
-        world.target(entry)
-    };
+    let write = |seq| world.out_entry(&client, client.entry_with(seq, task(seq), ttl(100)), &[0]);
     let targets: Vec<_> = (0..200).map(write).collect();
-    let announced = |world: &World| world.sent(|it| matches!(it, PeerMessage::Expired(..))) / 3;
+    let announced = |world: &World| announced_and_voted(world).0;
     for (ms, expected) in [(1_000, 32), (1_000, 40), (1_000, 48)] {
         world.pass_ms(ms);
         assert_eq!(announced(&world), expected);
@@ -216,9 +201,7 @@ fn expiry_r85_removes_a_tuple_and_is_settled_at_once() {
 #[test]
 fn expiry_r85_take_gets_no_vote_before_the_replica_agrees() {
     let (mut world, client, target) = expiring(&[0], u64::MAX);
-    let verifier = &world.keys.verifier;
-    let content = verifier.content(target.content.clone(), &target.id);
-    let expiry = verifier.expiry_take(&content.expect("a valid entry"));
+    let expiry = world.verified(&expiry_of(&world, &target));
     let of_other_author = SignedBytes::unsigned(codec::encode(&TakeRequest {
         client: world.client(2).at.key,
         ..(*expiry).clone()
@@ -246,12 +229,9 @@ fn expiry_r85_promise_names_no_unagreed_request() {
     // Hashes rank the take requests of disconnected clients, so the expiry request comes first for some of these numbers.
     for number in 0..8 {
         let (mut world, client, target) = expiring(&[0], u64::MAX);
-        let verifier = &world.keys.verifier;
-        let content = verifier.content(target.content.clone(), &target.id);
-        let expiry = verifier.expiry_take(&content.expect("a valid entry"));
+        let expiry = world.verified(&expiry_of(&world, &target));
         world.disconnect(&client);
-        let votes = statement(&target.id, 1, expiry.hash());
-        world.votes(&[1, 2, 3], 0, VoteKind::Prepare, &votes);
+        world.votes(&[1, 2, 3], 0, VoteKind::Prepare, 1, expiry.signed());
         world.pass(SECOND.times(3));
         let fetched = FetchReply::Take(expiry.signed().clone());
         world.peer(1, 0, PeerMessage::FetchReply(fetched));
@@ -288,7 +268,7 @@ fn expiry_r85_deleted_key_still_counts_for_its_author() {
     let (author, other) = (world.client(1), world.client(2));
     let written = world.submit(&author, &author.put(&unwritten(0), 1, ttl(500)), &ALL);
     world.settled.insert(author.at, 2);
-    let _ = ALL.map(|i| world.report(&author, i));
+    world.send_settled(&author, &ALL);
     world.pass(SECOND.times(3));
     let expiry = world.decided(0, &written.0).expect("an expiry").take;
     let expiry = world.verified(&expiry);

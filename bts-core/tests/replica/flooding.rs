@@ -6,7 +6,7 @@ use bts_core::ids::{ClientId, Session};
 use bts_core::limits::{
     CONTENTS_PER_STATUS_MAX, NOTIFICATIONS_PER_WAITER_MAX, WAITING_SHAPES_PER_CLIENT_MAX,
 };
-use bts_core::message::{ClientBody, ReadMode, Refused, ReplyBody, Since};
+use bts_core::message::{ReadMode, Refused, ReplyBody, Since};
 use bts_core::replica::Input;
 use bts_core::template::{Pattern, Template};
 use bts_core::time::Span;
@@ -17,9 +17,7 @@ use crate::signed_messages::{Client, access, any, list, read, readable_by, task}
 use crate::support::{RESERVATION, World};
 
 fn write(world: &mut World, writer: &Client, seq: u64, attributes: Option<Attributes>) {
-    let id = writer.id_in("jobs", seq);
-    let entry = writer.key.entry_with(id, task(seq), attributes);
-    assert_eq!(world.ask_out(writer, entry), ACK);
+    world.out_entry(writer, writer.entry_with(seq, task(seq), attributes), &[0]);
 }
 
 /// Returns a template of 12 fields. Its shape differs for each number below 4096.
@@ -34,8 +32,7 @@ fn shaped(number: usize) -> Template {
 /// However many entries a reader may not see, it finds those that it may see. An index contains, for each client, exactly these.
 #[test]
 fn flooding_h1_restricted_entries_do_not_hide_others() {
-    let mut world = World::with_real(&[0]);
-    let (writer, reader, taker) = (world.client(1), world.client(2), world.client(3));
+    let (mut world, [writer, reader, taker]) = World::with_clients(&[0]);
     for seq in 0..200 {
         let attributes = match seq % 2 {
             0 => access(Some(&[writer.at.key]), None),
@@ -58,26 +55,14 @@ fn flooding_h1_restricted_entries_do_not_hide_others() {
         let found = world.find_tasks(client, mode).len();
         assert_eq!(found, expected, "{:?} {mode:?}", client.at);
     }
-    let (mut after, mut listed) = (None, 0);
-    loop {
-        let answer = world.ask(&reader, 0, list(any("task"), after));
-        let Some(ReplyBody::Page { candidates, next }) = answer else {
-            panic!("no page");
-        };
-        listed += candidates.len();
-        match next {
-            Some(_) => after = next,
-            None => break,
-        }
-    }
+    let listed = world.list_tasks(&reader).len();
     assert_eq!(listed, 101, "the entries that all may read");
 }
 
 /// If one `out` matches thousands of blocked `rd`s, the replica sends a few copies at a time.
 #[test]
 fn flooding_h2_pushes_to_many_blocked_reads_are_spread_out() {
-    let mut world = World::with_real(&[0]);
-    let (writer, flooder, single) = (world.client(1), world.client(2), world.client(3));
+    let (mut world, [writer, flooder, single]) = World::with_clients(&[0]);
     for _ in 0..1000 {
         world.send(&flooder, 0, read(any("task"), ReadMode::Rd));
     }
@@ -94,8 +79,7 @@ fn flooding_h2_pushes_to_many_blocked_reads_are_spread_out() {
 /// A replica sends a limited number of entries to a waiter. It sends more when the client repeats its request.
 #[test]
 fn flooding_h2_pushes_per_request_are_limited() {
-    let mut world = World::with_real(&[0]);
-    let (writer, idle) = (world.client(1), world.client(2));
+    let (mut world, [writer, idle]) = World::with_clients(&[0]);
     let request = world.send(&idle, 0, read(any("task"), ReadMode::Rd));
     world.out_tasks(&writer, 0..100, &[0]);
     world.pass_ms(100);
@@ -110,8 +94,7 @@ fn flooding_h2_pushes_per_request_are_limited() {
 /// could fill the memory by repeating its reads fast.
 #[test]
 fn flooding_h2_repeated_read_drops_its_pending_pushes() {
-    let mut world = World::with_real(&[0]);
-    let (writer, flooder) = (world.client(1), world.client(2));
+    let (mut world, [writer, flooder]) = World::with_clients(&[0]);
     let requests: Vec<_> = (0..300)
         .map(|_| world.send(&flooder, 0, read(any("task"), ReadMode::Rd)))
         .collect();
@@ -129,10 +112,9 @@ fn flooding_h2_repeated_read_drops_its_pending_pushes() {
 /// Thousands of `in`s that ignore every offer do not come before the `in` of another client.
 #[test]
 fn flooding_b4_unused_offers_to_one_key_do_not_delay_other_keys() {
-    let mut world = World::with_real(&[0]);
-    let (writer, mut flooder, worker) = (world.client(1), world.client(2), world.client(3));
+    let (mut world, [writer, _, worker]) = World::with_clients(&[0]);
     for session in 0..4 {
-        world.switch_session(&mut flooder, 1000 + session);
+        let flooder = world.session(2, 1000 + session);
         for _ in 0..500 {
             world.send(&flooder, 0, read(any("task"), ReadMode::In));
         }
@@ -150,8 +132,7 @@ fn flooding_b4_unused_offers_to_one_key_do_not_delay_other_keys() {
 /// Each template shape makes every `out` more expensive, so a client key can wait only with a limited number of them.
 #[test]
 fn flooding_h3_shapes_of_blocked_operations_are_limited() {
-    let mut world = World::with_real(&[0]);
-    let (client, other) = (world.client(1), world.client(2));
+    let (mut world, [client, other]) = World::with_clients(&[0]);
     let mut wait = |client: &Client, number: usize| {
         let answer = world.ask(client, 0, read(shaped(number), ReadMode::Rd));
         !is_limit(&answer)
@@ -175,7 +156,7 @@ fn flooding_long_templates_are_limited_by_their_bytes() {
     };
     let (mut registered, mut refused) = (0, 0);
     for session in 0..4 {
-        world.switch_session(&mut client, 1000 + session);
+        client = world.session(1, 1000 + session);
         for number in 0..100 {
             match world.ask(&client, 0, read(long(number), ReadMode::Rd)) {
                 Some(ReplyBody::Found { .. }) => registered += 1,
@@ -218,8 +199,7 @@ fn flooding_renewed_reads_are_limited_by_their_bytes() {
 /// register other reads, so the limit applies to repeated reads too.
 #[test]
 fn flooding_h3_shapes_are_limited_for_renewed_reads_too() {
-    let mut world = World::with_real(&[0]);
-    let (client, writer) = (world.client(1), world.client(2));
+    let (mut world, [client, writer]) = World::with_clients(&[0]);
     let limit = WAITING_SHAPES_PER_CLIENT_MAX;
     let register = |world: &mut World, numbers: std::ops::Range<usize>| -> Vec<_> {
         let reads = numbers.map(|number| (number, read(shaped(number), ReadMode::Rd)));
@@ -247,8 +227,7 @@ fn flooding_h3_shapes_are_limited_for_renewed_reads_too() {
 /// After a match has arrived, the absence check stays broken, even if the entry is removed.
 #[test]
 fn flooding_b3_broken_absence_check_stays_broken() {
-    let mut world = World::with_real(&[0]);
-    let (client, writer) = (world.client(1), world.client(2));
+    let (mut world, [client, writer]) = World::with_clients(&[0]);
     let check = world.absence_check(&client, "task");
     world.out(&writer, 1, Tuple(vec!["other".into()]), &[0]);
     assert_eq!(world.since(&client, check), Since::Nothing);
@@ -261,8 +240,7 @@ fn flooding_b3_broken_absence_check_stays_broken() {
 
 #[test]
 fn flooding_h5_answers_about_many_contents_of_one_id_are_limited() {
-    let mut world = World::with_real(&[0]);
-    let (writer, reader) = (world.client(1), world.client(2));
+    let (mut world, [writer, reader]) = World::with_clients(&[0]);
     let mut last = None;
     for number in 0..500 {
         let target = world.target(writer.entry(1, task(number)));
@@ -285,8 +263,7 @@ fn flooding_h5_answers_about_many_contents_of_one_id_are_limited() {
 /// A client that ignores offers makes the replica repeat them. One tick repeats only a few, and authors take turns.
 #[test]
 fn flooding_r73_offers_are_repeated_in_small_steps() {
-    let mut world = World::with_real(&[0]);
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(&[0]);
     for _ in 0..100 {
         world.send(&client, 0, read(any("task"), ReadMode::In));
     }
@@ -303,13 +280,11 @@ fn flooding_r73_offers_are_repeated_in_small_steps() {
 /// Reads log nothing, so they continue while a slow disk holds back their replies.
 #[test]
 fn flooding_r73_replies_that_wait_for_the_disk_are_limited() {
-    let mut world = World::with_real(&[0]);
-    let (greedy, modest) = (world.client(1), world.client(2));
+    let (mut world, [greedy, modest]) = World::with_clients(&[0]);
     let long = Tuple(vec![Field::Bytes(vec![0; 60_000])]);
     world.out(&greedy, 1, long.clone(), &[0]);
     world.slow.insert(0);
-    let entry = greedy.entry(2, task(2));
-    world.send(&greedy, 0, ClientBody::Out { entry });
+    world.send(&greedy, 0, greedy.out_task(2));
     for client in [[&greedy; 400].as_slice(), &[&modest]].concat() {
         world.send(client, 0, read(long.clone().into(), ReadMode::Rdp));
     }
@@ -323,8 +298,7 @@ fn flooding_r73_replies_that_wait_for_the_disk_are_limited() {
 /// A writer signs many contents for one id. A waiting worker gets only two notifications.
 #[test]
 fn flooding_h5_further_contents_cause_little_work_for_others() {
-    let mut world = World::with_real(&[0]);
-    let (writer, malicious, worker) = (world.client(1), world.client(2), world.client(3));
+    let (mut world, [writer, malicious, worker]) = World::with_clients(&[0]);
     world.send(&worker, 0, read(any("task"), ReadMode::In));
     for number in 0..50 {
         let answer = world.write_back(&malicious, writer.entry(1, task(number)));
@@ -344,8 +318,7 @@ fn flooding_h5_further_contents_cause_little_work_for_others() {
 #[test]
 fn flooding_h5_later_content_reaches_every_waiter() {
     for kinds in [["a", "b"], ["b", "a"]] {
-        let mut world = World::with_real(&[0]);
-        let (writer, worker) = (world.client(1), world.client(2));
+        let (mut world, [writer, worker]) = World::with_clients(&[0]);
         let waits = ["a", "b"].map(|kind| world.send(&worker, 0, read(any(kind), ReadMode::In)));
         for kind in kinds {
             let entry = writer.entry(1, Tuple(vec![kind.into(), 1_u64.into()]));

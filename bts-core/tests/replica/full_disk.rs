@@ -7,7 +7,6 @@ use bts_core::message::{
 };
 use bts_core::replica::{DiskState, Input};
 use bts_core::tuple::Tuple;
-use bts_test_signing::statement;
 
 use crate::queries::VOTED;
 use crate::signed_messages::{Client, Target, task, vote_request};
@@ -90,8 +89,7 @@ fn low_disk_r33_headroom_is_not_used_by_free_choices_of_a_recovery() {
 /// refuses this take request in every ballot, and another one is silent. A worker must still be able to take the entry.
 #[test]
 fn low_disk_r33_refused_take_does_not_block_others() {
-    let mut world = World::with_real(&[0, 1, 2]);
-    let (malicious, worker) = (world.client(1), world.client(2));
+    let (mut world, [malicious, worker]) = World::with_clients(&[0, 1, 2]);
     let targets = world.out_tasks(&worker, 1..=8, &[0, 1, 2]);
     world.step(0, Input::Disk(DiskState::Low("full".into())));
     for (number, target) in (1..).zip(&targets) {
@@ -153,8 +151,7 @@ fn full_disk_replica_promises_and_logs_nothing() {
     let entry = entry();
     world.send_copies(2, 0, [entry]);
     world.peer(2, 0, PeerMessage::Decide(decision));
-    let stmt = statement(&target.id, 1, world.hash(&take));
-    world.votes(&[1, 2, 3], 0, VoteKind::Commit, &stmt);
+    world.votes(&[1, 2, 3], 0, VoteKind::Commit, 1, &take);
     world.pass(BALLOT_TIMEOUT);
     world.pass(BALLOT_TIMEOUT);
     assert_eq!(world.logged[0], logged);

@@ -43,7 +43,7 @@ fn gc_a5_decision_is_kept_until_the_winner_settles_it() {
 #[test]
 fn gc_c3_settling_affects_only_the_own_session() {
     let (mut world, client) = World::with_client(&ALL);
-    let other = world.sibling(1, 77);
+    let other = world.session(1, 77);
     let target = world.out(&client, 1, task(1), &ALL);
     world.take(&client, &ALL, &target, 0);
     world.settled.insert(other.at, 100);
@@ -195,8 +195,7 @@ fn gc_removed_entry_stays_removed_after_a_restart() {
 /// changes nothing.
 #[test]
 fn gc_repeated_swaps_use_bounded_memory_and_log() {
-    let mut world = World::of_four();
-    let (client, crashed) = (world.client(1), world.client(2));
+    let (mut world, [client, crashed]) = World::with_clients(&ALL);
     let mut head = world.out(&client, 1, task(1), &ALL);
     let mut sizes = Vec::new();
     for number in 0..60 {

@@ -3,7 +3,6 @@
 use bts_core::configuration::Genesis;
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::crypto::sign::Kind;
-use bts_core::expiry::{Expiry, Patch};
 use bts_core::generation::Generation;
 use bts_core::hash::FileId;
 use bts_core::invalid::InvalidMessage;
@@ -15,9 +14,11 @@ use bts_core::time::Span;
 use bts_test_signing::Keys;
 
 use crate::keys::{Version, log_index, unwritten};
-use crate::merge::{merge_dropping, merged};
+use crate::merge::{merge_dropping, with_faulty};
 use crate::queries::{State, assert_refused};
-use crate::signed_messages::{Client, Target, jobs, lease_of, task};
+use crate::signed_messages::{
+    Client, Target, after, jobs, lease_of, patched_at, removed_at, set_field, task,
+};
 use crate::support::{ALL, Plan, SECOND, World};
 
 impl World {
@@ -44,7 +45,7 @@ impl World {
         let deleted = Some(key::tuple("k", None).into());
         self.submit(
             client,
-            &client.forge().take(number, old.0.clone(), old.1, deleted),
+            &client.key.take(number, old.0.clone(), old.1, deleted),
             &ALL,
         )
     }
@@ -58,8 +59,7 @@ impl World {
 
 /// Returns a cluster with a present entry, and one that was taken by a client that never settles.
 fn with_present_and_taken() -> (World, Target, Target) {
-    let mut world = World::of_four();
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(&ALL);
     let [present, taken] = [1, 2].map(|n| world.out(&client, n, task(n), &ALL));
     world.submit(&client, &client.take(&taken, 0), &ALL);
     (world, present, taken)
@@ -93,27 +93,17 @@ fn renew_with_timers(world: &mut World, pause: Span) {
 
 #[test]
 fn generation_r84_timers_continue_after_renewals_and_the_pauses_do_not_count() {
-    let mut world = World::of_four();
-    let client = world.client(1);
-    let [taken, present] = [1, 2].map(|n| world.out(&client, n, task(n), &ALL).id);
-    let parents = [(3, None), (4, Some(taken.clone())), (5, Some(present))];
+    let (mut world, client) = World::with_client(&ALL);
+    let [taken, present] = [1, 2].map(|n| world.out(&client, n, task(n), &ALL));
+    let parents = [(3, None), (4, Some(&taken.id)), (5, Some(&present.id))];
     let ids = parents.map(|(n, parent)| {
-        let attributes = Attributes {
-            expiry: Some(Expiry {
-                ttl_ms: 3_000,
-                written_at_ms: 0,
-                parent: parent.map(Box::new),
-            }),
-            ..Attributes::default()
-        };
-        let id = client.id_in("jobs", n);
-        let entry = client.key.entry_with(id.clone(), task(n), Some(attributes));
+        let entry = client.entry_with(n, task(n), removed_at(after(3_000, parent)));
+        let target = world.target(entry);
         for i in ALL {
-            world.ask(&client, i, world.target(entry.clone()).write_back());
+            world.ask(&client, i, target.write_back());
         }
-        id
+        target.id
     });
-    let taken = world.target(client.key.entry_with(taken, task(1), None));
     world.submit(&client, &client.take(&taken, 0), &ALL);
     for _ in 0..2 {
         world.pass(SECOND);
@@ -136,21 +126,9 @@ fn generation_r98_forgotten_entry_cannot_be_replayed() {
     let client = world.renew();
     world.send_copies(3, 0, [signed.clone()]);
     world.ask(&client, 0, taken.write_back());
-    world.ask(
-        &client,
-        0,
-        ClientBody::Out {
-            entry: signed.clone(),
-        },
-    );
+    world.ask_out(&client, signed.clone());
     assert_eq!(world.state(&client, 0, &taken), State::Collected);
-    let with_lie = merged(&world, &[2], |i| {
-        if i == 3 {
-            vec![entry.clone()]
-        } else {
-            world.records(i)
-        }
-    });
+    let with_lie = with_faulty(&world, &[2], 3, std::slice::from_ref(entry));
     assert_eq!(with_lie.expect("one is faulty").present().len(), 1);
 }
 
@@ -209,9 +187,9 @@ fn generation_r99_old_entry_with_a_recent_swap_stays_removed() {
         &swapper.take_and_replace(&present, 1, task(7)),
         &ALL,
     );
-    world.submit(&taker, &taker.forge().take(0, id.clone(), hash, None), &ALL);
+    world.submit(&taker, &taker.key.take(0, id.clone(), hash, None), &ALL);
     world.settled.insert(taker.at, 1);
-    ALL.into_iter().for_each(|i| _ = world.report(&taker, i));
+    world.send_settled(&taker, &ALL);
     world.pass(SECOND.times(10));
     assert_eq!(world.report(&taker, 0).kept_decisions, 1);
     let client = world.renew();
@@ -222,8 +200,7 @@ fn generation_r99_old_entry_with_a_recent_swap_stays_removed() {
 
 #[test]
 fn generation_r99_forgotten_key_begins_above_all_its_versions() {
-    let mut world = World::of_four();
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(&ALL);
     let set = world.submit(&client, &client.put(&unwritten(0), 0, None), &ALL);
     let deleted = world.delete(&client, &set, 1);
     let client = world.renew();
@@ -246,8 +223,7 @@ fn generation_r99_forgotten_key_begins_above_all_its_versions() {
 
 #[test]
 fn generation_r99_deleted_key_stays_below_a_higher_index() {
-    let mut world = World::of_four();
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(&ALL);
     let set = [0, 1, 2]
         .map(|index| world.submit(&client, &client.put(&unwritten(index), index, None), &ALL));
     world.delete(&client, &set[0], 3);
@@ -301,26 +277,16 @@ fn drop_r911_of_a_client_removes_what_it_has_made_permanent() {
 /// A claim keeps the access lists of its task, which contain the creator. A patch must not shield other lists from the drop.
 #[test]
 fn drop_r911_of_a_client_spares_only_claims_that_the_creator_can_still_take() {
-    let mut world = World::of_four();
-    let (alice, mallory) = (world.client(1), world.client(2));
+    let (mut world, [alice, mallory]) = World::with_clients(&ALL);
     let (own, both) = (vec![mallory.at.key], vec![alice.at.key, mallory.at.key]);
     let lists = [(1, &both, &both), (2, &own, &both), (3, &both, &own)];
     let claims = lists.map(|(n, read, take)| {
-        let attributes = Some(Attributes {
-            read: Some(read.clone()),
-            take: Some(take.clone()),
-            expiry: Some(Expiry {
-                ttl_ms: u64::MAX,
-                written_at_ms: 0,
-                parent: None,
-            }),
-            patch: Some(Box::new(Patch {
-                fields: vec![(0, "late".into())],
-                expiry: None,
-                rank: None,
-            })),
-            ..Attributes::default()
-        });
+        let attributes =
+            patched_at(after(u64::MAX, None), set_field(0, "late")).map(|it| Attributes {
+                read: Some(read.clone()),
+                take: Some(take.clone()),
+                ..it
+            });
         let (target, tuple) = (world.out(&alice, n, task(n), &ALL), task(n));
         let claim = mallory.take_or_swap(&target, n, Some(NewTuple { tuple, attributes }));
         world.submit(&mallory, &claim, &ALL)
@@ -346,8 +312,7 @@ fn drop_r911_of_a_space_leaves_nothing_of_old_data() {
 
 #[test]
 fn drop_r911_trims_a_log_whose_indexes_are_never_reused() {
-    let mut world = World::of_four();
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(&ALL);
     (0..3).for_each(|index| _ = world.submit(&client, &client.append(index), &ALL));
     let (space, name_hash) = (jobs(), key::hash_of("k"));
     world.drop_data(&[Selection::Keys {
@@ -368,8 +333,7 @@ fn drop_r911_trims_a_log_whose_indexes_are_never_reused() {
 
 #[test]
 fn drop_r911_spares_held_locks_and_the_values_of_a_client_in_logs() {
-    let mut world = World::of_four();
-    let client = world.client(1);
+    let (mut world, client) = World::with_client(&ALL);
     let lease = lease_of(client.at.key, 15_000);
     let held = world.submit(&client, &client.put(&unwritten(0), 0, lease), &ALL);
     let appended = world.submit(&client, &client.append(0), &ALL);

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use bts_core::codec;
+use bts_core::configuration::Policy;
 use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::content::Decision;
 use bts_core::hash::Digest;
@@ -14,7 +15,7 @@ use bts_core::message::{PeerMessage, ReadMode, ReplyBody};
 use bts_core::replica::Record;
 use bts_core::tombstones::CreatorSession;
 use bts_test_signing::archives::Merged;
-use bts_test_signing::statement;
+use bts_test_signing::{CLUSTER, Keys, statement};
 
 use crate::merge::{merge_logs, merged};
 use crate::queries::VOTED;
@@ -48,7 +49,9 @@ impl Summary {
 /// Creates the replicas of the next configuration. Those in `empty` begin with an empty log.
 pub(crate) fn next_configuration(world: &World, state: &Merged, empty: &[u16]) -> World {
     let initial = state.unforgotten(&world.keys.configuration);
-    World::with_initial_state(Plan::default(), Some((&initial, empty)))
+    let root = Some(initial.genesis.decisions_root);
+    let keys = Keys::of(1..5, 1, CLUSTER, 2, Policy::default(), root);
+    World::with_keys(Plan::default(), keys, Some((&initial, empty)))
 }
 
 /// The gaps in the counters of one session fill several records. A single record would be too long to decode, and no next

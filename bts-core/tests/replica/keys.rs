@@ -33,7 +33,7 @@ impl Client {
     ) -> SignedBytes {
         let tuple = key::tuple("k", Some(number.into()));
         let new = NewTuple { tuple, attributes };
-        self.forge().take(number, old.0.clone(), old.1, Some(new))
+        self.key.take(number, old.0.clone(), old.1, Some(new))
     }
 
     pub(crate) fn append(&self, index: u64) -> SignedBytes {

@@ -142,7 +142,7 @@ fn limits_b5_write_back_is_not_refused() {
 #[test]
 fn limits_c3_sessions_of_one_key_settle_separately() {
     let (mut world, one) = limited();
-    let other = world.sibling(1, 99);
+    let other = world.session(1, 99);
     let target = world.out(&one, 1, task(1), &[0]);
     world.settled.insert(other.at, 1_000_000);
     world.send_settled(&other, &[0]);

@@ -39,7 +39,7 @@ pub(crate) fn merge_dropping(
 ) -> Result<Merged, MergeError> {
     let files = MemoryFiles::default();
     let store = |i: &u16| {
-        let options = world.options[usize::from(*i)].clone();
+        let options = world.options_of(*i);
         (ReplicaId(*i), files.snapshot_of_log(options, &records(*i)))
     };
     merge_stored(
@@ -65,9 +65,14 @@ pub(crate) fn merge_logs(world: &World, lost: &[u16]) -> Merged {
     merged(world, lost, |i| world.records(i)).expect("at most f are missing")
 }
 
-/// Merges the true logs of three replicas with a false one.
-fn with_faulty(world: &World, faulty: u16, lie: &[Record]) -> Result<Merged, MergeError> {
-    merged(world, &[], |i| match i == faulty {
+/// Like `merge_logs`, with a false log of one replica.
+pub(crate) fn with_faulty(
+    world: &World,
+    lost: &[u16],
+    faulty: u16,
+    lie: &[Record],
+) -> Result<Merged, MergeError> {
+    merged(world, lost, |i| match i == faulty {
         true => lie.to_vec(),
         false => world.records(i),
     })
@@ -80,11 +85,10 @@ fn prepare(world: &mut World, client: &Client, ballot: u32, take: &SignedBytes, 
         0 => VoteKind::First,
         _ => VoteKind::Prepare,
     };
-    let stmt = statement(&world.verified(take).id, ballot, world.hash(take));
     world.isolate_all();
     world.submit(client, take, at);
     for i in at {
-        world.votes(&[0, 1, 3], *i, kind, &stmt);
+        world.votes(&[0, 1, 3], *i, kind, ballot, take);
     }
     // Now the replicas no longer wait for the vote of s2.
     world.pass_ms(300);
@@ -117,7 +121,7 @@ fn merge_c7_first_votes_decide_a_take_that_no_replica_counted() {
     let lie = [entry, Record::FirstVote(other)];
     for faulty in ALL {
         for length in [0, 1, 2] {
-            let merged = with_faulty(&world, faulty, &lie[..length]).expect("one is faulty");
+            let merged = with_faulty(&world, &[], faulty, &lie[..length]).expect("one is faulty");
             assert!(merged.recovered.contains_key(&target.id), "s{faulty}");
             let replacement = target.id.next();
             assert!(merged.is_present(&replacement) && !merged.is_present(&target.id));
@@ -159,7 +163,7 @@ fn merge_e5_decision_of_one_replica_suffices() {
     let merged = merge_logs(&world, &[]);
     assert!(merged.decided.contains_key(&target.id));
     assert_eq!(merged.swapped, [target.id.next()].into());
-    let hidden = with_faulty(&world, 2, &[]).expect("one is faulty");
+    let hidden = with_faulty(&world, &[], 2, &[]).expect("one is faulty");
     assert!(hidden.is_present(&target.id), "no other replica has voted");
 }
 
@@ -181,14 +185,14 @@ fn collected_entry() -> (World, Target, Vec<Record>) {
 #[test]
 fn merge_c1_entry_is_removed_if_enough_replicas_say_so() {
     let (world, target, before) = collected_entry();
-    let merged = with_faulty(&world, 2, &before).expect("one is faulty");
+    let merged = with_faulty(&world, &[], 2, &before).expect("one is faulty");
     assert!(!merged.is_present(&target.id));
     assert_eq!(merged.removed.len(), 1);
 
     let (mut world, client, _) = World::with_entry(&ALL);
     let other = world.out(&client, 2, task(2), &ALL);
     let lie = collected_entry().0.records(0);
-    let merged = with_faulty(&world, 0, &lie).expect("one is faulty");
+    let merged = with_faulty(&world, &[], 0, &lie).expect("one is faulty");
     assert!(merged.is_present(&other.id));
     assert!(merged.removed.is_empty());
 }
@@ -219,17 +223,14 @@ fn merge_c7_entry_is_either_taken_or_removed() {
 #[test]
 fn merge_c7_single_removal_report_needs_further_snapshots() {
     let (world, target, before) = collected_entry();
-    let records = |i| match i {
-        2 => before.clone(),
-        _ => world.records(i),
-    };
+    let without = |lost: &[u16]| with_faulty(&world, lost, 2, &before);
     let unconfirmed = Some(MergeError::UnconfirmedRemoval(target.id.clone()));
-    assert_eq!(merged(&world, &[1], records).err(), unconfirmed);
+    assert_eq!(without(&[1]).err(), unconfirmed);
     // Even if nobody holds the entry, its writer could send it again.
-    let only_report = |i| if i == 0 { records(0) } else { Vec::new() };
+    let only_report = |i| if i == 0 { world.records(0) } else { Vec::new() };
     assert_eq!(merged(&world, &[1], only_report).err(), unconfirmed);
     for missing in [&[][..], &[2]] {
-        let merged = merged(&world, missing, records).expect("all correct replicas");
+        let merged = without(missing).expect("all correct replicas");
         assert!(!merged.is_present(&target.id));
     }
 }
@@ -269,7 +270,7 @@ fn with_stored_lie(world: &World, lie: impl Fn(&MemoryFiles) -> FileId) -> Merge
     let files = MemoryFiles::default();
     let of = |i: u16| match i {
         0 => lie(&files),
-        _ => files.snapshot_of_log(world.options[usize::from(i)].clone(), &world.records(i)),
+        _ => files.snapshot_of_log(world.options_of(i), &world.records(i)),
     };
     let named = [0, 1, 2].map(|i| (ReplicaId(i), of(i)));
     merge_stored(world, &named, &[], &files).expect("one is faulty")
@@ -365,12 +366,9 @@ fn merge_c7_votes_for_the_loser_do_not_refute_a_removal() {
     world.settled.insert(alice.at, 2);
     world.send_settled(&alice, &[0, 1, 2]);
     world.pass_ms(1_000);
-    let records = |i| match i {
-        2 => lie.clone(),
-        _ => world.records(i),
-    };
+    let without = |lost: &[u16]| with_faulty(&world, lost, 2, &lie);
     let unconfirmed = Some(MergeError::UnconfirmedRemoval(target.id.clone()));
-    assert_eq!(merged(&world, &[1], records).err(), unconfirmed);
-    let all = merged(&world, &[], records).expect("all correct replicas");
+    assert_eq!(without(&[1]).err(), unconfirmed);
+    let all = without(&[]).expect("all correct replicas");
     assert!(all.recovered.is_empty() && !all.is_present(&target.id));
 }

@@ -7,7 +7,7 @@ use bts_core::replica::Record;
 use bts_core::tombstones::CreatorSession;
 use bts_test_signing::archives::Merged;
 
-use crate::merge::{merge_logs, merged};
+use crate::merge::{merge_logs, with_faulty};
 use crate::queries::statement_of;
 use crate::random_history::{Facts, RandomHistory, Rng};
 use crate::support::World;
@@ -120,11 +120,7 @@ fn check_history(history: &RandomHistory, rng: &mut Rng, coverage: &mut Coverage
         let facts = Facts::of(world, &correct, 1);
         for _ in 0..3 {
             let lie = lie(world, faulty, rng);
-            let records = |i| match i == faulty {
-                true => lie.clone(),
-                false => world.records(i),
-            };
-            let merged = merged(world, &[], records).expect("one is faulty");
+            let merged = with_faulty(world, &[], faulty, &lie).expect("one is faulty");
             check_state(&facts, &merged, &format!("with faulty s{faulty}"));
             coverage.note(&merged);
         }

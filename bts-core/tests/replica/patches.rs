@@ -6,7 +6,7 @@ use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Attributes, NewTuple, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::expiry::{Expiry, Patch};
-use bts_core::ids::{Lsn, PublicKey, VersionId};
+use bts_core::ids::{Lsn, PublicKey};
 use bts_core::limits::OPEN_VOTE_BYTES;
 use bts_core::message::{
     ClientBody, Cursor, PeerMessage, ReadMode, ReplyBody, Since, WatchRequest,
@@ -14,59 +14,34 @@ use bts_core::message::{
 use bts_core::rank::Rank;
 use bts_core::replica::{DiskState, Input, Record};
 use bts_core::tuple::Tuple;
-use bts_test_signing::statement;
 
-use crate::expiry::say_expired;
+use crate::expiry::{expiry_of, say_expired};
 use crate::initial_state::next_configuration;
-use crate::merge::{merge_logs, merged};
+use crate::merge::{merge_logs, with_faulty};
 use crate::queries::{ACK, is_limit};
-use crate::signed_messages::{Client, Target, any, jobs, list, promise_of, proposal, read, task};
+use crate::signed_messages::{
+    Client, Target, after, any, jobs, list, patched_at, promise_of, proposal, read, set_field, task,
+};
 use crate::support::{ALL, SECOND, World};
-
-fn after(ttl_ms: u64, parent: Option<&VersionId>) -> Expiry {
-    Expiry {
-        ttl_ms,
-        written_at_ms: 0,
-        parent: parent.cloned().map(Box::new),
-    }
-}
 
 /// Returns a task that becomes `("late", 1)` at `expiry`. That tuple is removed at `then`.
 fn patched_task(expiry: Expiry, then: Option<Expiry>) -> NewTuple {
     let patch = Patch {
-        fields: vec![(0, "late".into())],
         expiry: then,
-        rank: None,
+        ..set_field(0, "late")
     };
-    let attributes = Some(Attributes {
-        expiry: Some(expiry),
-        patch: Some(Box::new(patch)),
-        ..Attributes::default()
-    });
+    let attributes = patched_at(expiry, patch);
     let tuple = task(1);
     NewTuple { tuple, attributes }
 }
 
 fn entry(client: &Client, seq: u64, new: NewTuple) -> SignedBytes {
-    let id = client.id_in("jobs", seq);
-    client.key.entry_with(id, new.tuple, new.attributes)
+    client.entry_with(seq, new.tuple, new.attributes)
 }
 
 /// Writes an entry to all real replicas.
 fn write(world: &mut World, client: &Client, new: NewTuple) -> Target {
-    let entry = entry(client, 7, new);
-    for i in world.real() {
-        let entry = entry.clone();
-        assert_eq!(world.ask(client, i, ClientBody::Out { entry }), ACK);
-    }
-    world.target(entry)
-}
-
-fn expiry_of(world: &World, target: &Target) -> SignedBytes {
-    let verifier = &world.keys.verifier;
-    let content = verifier.content(target.content.clone(), &target.id);
-    let take = verifier.expiry_take(&content.expect("a valid content"));
-    take.signed().clone()
+    world.out_entry(client, entry(client, 7, new), &world.real())
 }
 
 /// Returns the replacement of a version, if replica 0 has applied the decision.
@@ -257,8 +232,7 @@ fn patch_r810_entry_is_either_renewed_or_patched() {
 /// Offers replica 0 a request in every way: from a client, and in the votes, promises and proposals of all peers.
 fn offer(world: &mut World, client: &Client, target: &Target, take: &SignedBytes) {
     world.submit(client, take, &[0]);
-    let hash = world.hash(take);
-    world.votes(&[3], 0, VoteKind::First, &statement(&target.id, 0, hash));
+    let hash = world.votes(&[3], 0, VoteKind::First, 0, take).hash;
     // The test plays the proposer of at least one of these ballots.
     for (ballot, by) in [1, 2].into_iter().flat_map(|b| [(b, 1), (b, 2), (b, 3)]) {
         let promise = PromisePayload {
@@ -324,12 +298,10 @@ fn patch_r810_a14_forged_replacement_wins_no_merge() {
         }
         let expected = (voters >= 2).then(|| expiry_of(&world, &target));
         for forged in forgeries(&world, &target) {
-            let log = |i| {
-                let lie = (i == 0).then(|| Record::FirstVote(forged.clone()));
-                world.records(i).into_iter().chain(lie).collect()
-            };
+            let mut lie = world.records(0);
+            lie.push(Record::FirstVote(forged));
             for lost in [&[][..], &[3]] {
-                let state = merged(&world, lost, log).expect("one is faulty");
+                let state = with_faulty(&world, lost, 0, &lie).expect("one is faulty");
                 let winner = state.last_take(&target.id).map(|it| it.signed());
                 assert_eq!(winner, expected.as_ref());
             }
@@ -354,10 +326,9 @@ fn patch_r810_continues_in_the_next_configuration() {
 
 /// Returns a small tuple that grows at its expiry.
 fn growing(ttl_ms: u64) -> NewTuple {
-    let mut new = patched_task(after(ttl_ms, None), None);
-    let patch = new.attributes.as_mut().and_then(|it| it.patch.as_mut());
-    patch.expect("a patch").fields = vec![(1, vec![0; 4000].into())];
-    new
+    let attributes = patched_at(after(ttl_ms, None), set_field(1, vec![0; 4000]));
+    let tuple = task(1);
+    NewTuple { tuple, attributes }
 }
 
 /// the content has paid for its replacement.

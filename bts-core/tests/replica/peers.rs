@@ -54,8 +54,7 @@ fn peers_many_deferred_decisions_do_not_overflow_the_stack() {
 /// When a client disconnects, its deferred messages are dropped. Otherwise each new session would use more memory.
 #[test]
 fn peers_deferred_messages_are_dropped_when_the_client_disconnects() {
-    let mut world = World::with_real(&[0]);
-    let (client, other) = (world.client(1), world.client(2));
+    let (mut world, [client, other]) = World::with_clients(&[0]);
     let target = world.target(client.entry(1, task(0)));
     let decisions = world.swap_chain(&client, &target, 2).0;
     let back = world.replacement_of(&decisions[1]).write_back();

@@ -2,7 +2,6 @@
 
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::consensus::promise::PromisePayload;
-use bts_core::content::Decision;
 use bts_core::crypto::sign::Kind;
 use bts_core::ids::{Ballot, ReplicaId};
 use bts_core::message::{FetchReply, PeerMessage};
@@ -17,12 +16,10 @@ use crate::support::{BALLOT_TIMEOUT, VOTE_IS_LATE, World};
 /// possible until they are late.
 #[test]
 fn promises_r51_split_votes_enter_ballot_1_at_once() {
-    let mut world = World::with_real(&[0]);
-    let (one, two) = (world.client(1), world.client(2));
+    let (mut world, [one, two]) = World::with_clients(&[0]);
     let targets = [1, 2].map(|seq| world.out(&one, seq, task(seq), &[0]));
     let vote = |world: &mut World, target: &Target, by, client: &Client| {
-        let stmt = statement(&target.id, 0, world.hash(&client.take(target, 1)));
-        world.votes(&[by], 0, VoteKind::First, &stmt);
+        world.votes(&[by], 0, VoteKind::First, 0, &client.take(target, 1));
         world.ballot(0, &target.id)
     };
     for target in &targets {
@@ -59,8 +56,7 @@ fn promises_e3_prepared_certificate_causes_a_promise() {
     let (mut world, client, target) = World::with_entry(&[0]);
     let take = client.take(&target, 1);
     world.ask_vote(&client, 0, &take);
-    let stmt = statement(&target.id, 7, world.hash(&take));
-    world.votes(&[1, 2, 3], 0, VoteKind::Prepare, &stmt);
+    world.votes(&[1, 2, 3], 0, VoteKind::Prepare, 7, &take);
     let promise = world.first_promise();
     assert_eq!(promise.ballot, Ballot(7));
     assert_eq!(
@@ -80,15 +76,10 @@ fn promises_contradicting_promises_are_evidence() {
         first: Some(hash),
         ..one.clone()
     };
-    let reported = |world: &World| {
-        let promises =
-            |(_, e): &(u16, Event)| matches!(e, Event::Equivocation(e) if e.kind == Kind::Promise);
-        world.events.iter().any(promises)
-    };
     for (promise, is_evidence) in [(&one, false), (&one, false), (&two, true)] {
         let message = world.promise_message(3, promise, &take);
         world.peer(3, 0, message);
-        assert_eq!(reported(&world), is_evidence);
+        assert_eq!(world.has_evidence(Kind::Promise), is_evidence);
     }
 }
 
@@ -152,7 +143,6 @@ fn proposals(world: &World) -> usize {
 fn promises_d2_proposer_repeats_proposal_and_votes() {
     let (mut world, client, target) = World::with_proposer(0);
     let take = client.take(&target, 1);
-    let hash = world.hash(&take);
     world.send_take(&client, &[0], &take);
     world.promises(&[1, 2], 0, 1, &take);
     let voted = |world: &World, kind| world.votes_of(0, kind).len();
@@ -160,12 +150,11 @@ fn promises_d2_proposer_repeats_proposal_and_votes() {
     assert_eq!(prepared(&world), (1, 1));
     world.step(0, Input::PeerConnected(ReplicaId(1), 0));
     assert_eq!(prepared(&world), (2, 2));
-    let stmt = statement(&target.id, 1, hash);
-    world.votes(&[1, 2], 0, VoteKind::Prepare, &stmt);
+    world.votes(&[1, 2], 0, VoteKind::Prepare, 1, &take);
     assert_eq!(voted(&world, VoteKind::Commit), 1);
     world.step(0, Input::PeerConnected(ReplicaId(1), 0));
     assert_eq!(voted(&world, VoteKind::Commit), 2);
-    world.votes(&[1, 2], 0, VoteKind::Commit, &stmt);
+    world.votes(&[1, 2], 0, VoteKind::Commit, 1, &take);
     assert!(world.is_removed(&client, 0, &target.id));
 }
 
@@ -198,11 +187,7 @@ fn promises_r51_ballot_timeout_adapts_to_slow_clients() {
         world.pass(span);
         let has_recovered = world.ballot(0, &target.id) > Ballot(0);
         assert_eq!(has_recovered, recovers, "entry {number} after {span}");
-        let stmt = statement(&target.id, 0, world.hash(&take));
-        let decision = Decision {
-            certificate: world.keys.certificate(VoteKind::Commit, &stmt, [1, 2, 3]),
-            take,
-        };
+        let decision = world.keys.decision(&take, VoteKind::Commit, 0, [1, 2, 3]);
         world.peer(1, 0, PeerMessage::Decide(decision));
     };
     let timeouts = |times: u64| Span::from_micros(BALLOT_TIMEOUT.as_micros() * times / 10);

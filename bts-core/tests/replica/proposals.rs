@@ -8,7 +8,7 @@ use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{Ballot, ReplicaId};
 use bts_core::message::{FetchReply, FetchTarget, PeerMessage, Proposal};
 
-use crate::signed_messages::{Client, Target, promise_of, task};
+use crate::signed_messages::{Target, promise_of, task};
 use crate::support::World;
 
 /// Returns whether replica 0 has given a prepare vote.
@@ -42,8 +42,7 @@ fn proposal_naming(
 /// this take request to one voter only. The proposer cannot know it, and proposes the next one.
 #[test]
 fn proposal_d3_take_that_only_the_voter_knows_is_ignored() {
-    let mut world = World::with_real(&[0]);
-    let clients: Vec<Client> = (1..3).map(|seed| world.client(seed)).collect();
+    let (mut world, clients) = World::with_clients::<2>(&[0]);
     let target = world.out(&clients[0], 1, task(1), &[0]);
     let mut takes: Vec<_> = clients
         .iter()
@@ -98,8 +97,7 @@ fn proposal_a2_voter_requests_missing_content() {
 /// another take request. Otherwise a proposer could not propose the take request that all others allow.
 #[test]
 fn promise_a2_proposer_requests_missing_content() {
-    let mut world = World::with_real(&[0]);
-    let (writer, other) = (world.client(1), world.client(2));
+    let (mut world, [writer, other]) = World::with_clients(&[0]);
     let held = world.out(&writer, 1, task(1), &[0]);
     let missing = world.target(writer.entry(1, task(2)));
     let takes = vec![other.take(&held, 1), other.take(&missing, 2)];
@@ -115,16 +113,8 @@ fn promise_a2_proposer_requests_missing_content() {
 /// of this.
 #[test]
 fn proposal_d3_late_content_does_not_invalidate_the_choice() {
-    let (mut world, client) = World::with_client(&[0]);
-    let size = world.keys.configuration.size();
-    let is_proposer = |seq: &u64| {
-        let id = world.target(client.entry(*seq, task(1))).id;
-        ballot::proposer(size, &id, Ballot(1)) == ReplicaId(0)
-    };
-    let seq = (1..)
-        .find(is_proposer)
-        .expect("replica 0 is the proposer for some entry");
-    let held = world.out(&client, seq, task(1), &[0]);
+    let (mut world, client, held) = World::with_proposer(0);
+    let seq = held.id.seq().0;
     let late = world.target(client.entry(seq, task(2)));
     let known = client.take(&held, 1);
     let hidden = (2..)

@@ -4,17 +4,17 @@ use bts_core::codec;
 use bts_core::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::Decision;
-use bts_core::crypto::sign::SignedBytes;
+use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::hash::Digest;
 use bts_core::ids::{AbsenceCheckId, Ballot, ContentHash, VersionId};
 use bts_core::message::{
     Candidate, ClientBody, PeerMessage, ReadMode, Refused, ReplyBody, Since, StatusReport,
 };
-use bts_core::replica::Record;
+use bts_core::replica::{Event, Record};
 use bts_core::template::Template;
 use bts_core::verified::Verified;
 
-use crate::signed_messages::{Client, Target, any, read};
+use crate::signed_messages::{Client, Target, any, list, read};
 use crate::support::World;
 
 pub(crate) const ACK: Option<ReplyBody> = Some(ReplyBody::Ack);
@@ -105,6 +105,23 @@ impl World {
         self.find(client, any("task"), mode).0
     }
 
+    /// Returns the candidates on all pages of a listing of the tasks at replica 0.
+    #[track_caller]
+    pub(crate) fn list_tasks(&mut self, client: &Client) -> Vec<Candidate> {
+        let (mut all, mut after) = (Vec::new(), None);
+        loop {
+            let answer = self.ask(client, 0, list(any("task"), after));
+            let Some(ReplyBody::Page { candidates, next }) = answer else {
+                panic!("{answer:?}");
+            };
+            all.extend(candidates);
+            if next.is_none() {
+                return all;
+            }
+            after = next;
+        }
+    }
+
     /// Sends round 1 of an `rdp` that finds nothing at replica 0, and returns the absence check.
     #[track_caller]
     pub(crate) fn absence_check(&mut self, client: &Client, kind: &str) -> AbsenceCheckId {
@@ -142,6 +159,12 @@ impl World {
     pub(crate) fn counter(&mut self, client: &Client, at: u16, name: &str) -> Option<u64> {
         let mut counters = self.report(client, at).counters.into_iter();
         counters.find_map(|(known, count)| (known == name).then_some(count))
+    }
+
+    /// Returns whether a replica has reported two contradicting statements of this kind.
+    pub(crate) fn has_evidence(&self, kind: Kind) -> bool {
+        let mut events = self.events.iter();
+        events.any(|(_, event)| matches!(event, Event::Equivocation(it) if it.kind == kind))
     }
 
     /// Returns how many messages between replicas `pick` selects.

@@ -8,7 +8,7 @@ use bts_core::tuple::{Field, Tuple};
 
 use crate::limits::ENTRY_BYTES;
 use crate::queries::{ACK, VOTED, assert_refused, is_limit};
-use crate::signed_messages::{Client, access, task};
+use crate::signed_messages::{Client, access, jobs, task};
 use crate::support::{ALL, SECOND, World};
 
 /// Creates a replica at which each client may store this many small entries, and take them all.
@@ -24,10 +24,9 @@ fn quota_r72_counts_bytes_and_the_keys_of_access_lists() {
     let text = |length: usize| Tuple(vec!["x".repeat(length).into()]);
     let long = client.entry(1, text(3800));
     assert_refused!(world.ask_out(&client, long), Limit(_));
-    let id = client.id_in("jobs", 2);
     let keys: Vec<_> = (0..20).map(|key| PublicKey([key; 32])).collect();
     let readers = access(Some(&keys), None);
-    let entry = client.key.entry_with(id, text(3), readers);
+    let entry = client.entry_with(2, text(3), readers);
     assert_refused!(world.ask_out(&client, entry), Limit(_));
     assert_eq!(world.ask_out(&client, client.entry(3, text(3000))), ACK);
     assert_refused!(world.ask_out(&client, client.entry(4, text(3))), Limit(_));
@@ -138,8 +137,7 @@ fn quota_h6_unsettled_swaps_are_limited_by_their_bytes() {
 /// about the tasks for as long as these tuples. Otherwise they would soon refuse all swaps of the client.
 #[test]
 fn quota_h6_remaining_replacements_of_others_do_not_block_swaps() {
-    let mut world = World::of_four();
-    let (client, reader) = (world.client(1), world.client(2));
+    let (mut world, [client, reader]) = World::with_clients(&ALL);
     let notice = Tuple(vec![Field::Bytes(vec![7; 60_000])]);
     for number in 0..150 {
         let target = world.out(&client, number, task(number), &ALL);
@@ -178,9 +176,9 @@ fn quota_r73_unsettled_takes_are_limited_by_their_bytes() {
         limits.stored_bytes_per_client = 3 * ENTRY_BYTES;
         limits.takes_bytes_min = 10 * DECISION_BYTES;
     });
-    let (writer, mut taker) = (world.client(1), world.client(2));
+    let writer = world.client(1);
     let taken = (0..100).take_while(|number| {
-        world.switch_session(&mut taker, 1000 + number);
+        let taker = world.session(2, 1000 + number);
         let target = world.out(&writer, *number, task(0), &[0]);
         let take = taker.take(&target, 0);
         let is_voted = world.ask_vote(&taker, 0, &take) == VOTED;
@@ -229,20 +227,17 @@ fn quota_r72_gaps_between_collected_entries_count() {
 #[test]
 fn quota_r72_sessions_of_collected_entries_count() {
     collected_entries_count(|client, number| {
-        let session = client.at.session;
-        client.at.session = Session(1000 + number);
-        let entry = client.entry(1, task(number));
-        client.at.session = session;
-        entry
+        let session = client.key.in_session(Session(1000 + number));
+        session.entry(session.id(&jobs(), 1), task(number))
     });
 }
 
 /// Writes, takes and collects these entries, and asserts that the quota is full at some point.
-fn collected_entries_count(entry: impl Fn(&mut Client, u64) -> SignedBytes) {
+fn collected_entries_count(entry: impl Fn(&Client, u64) -> SignedBytes) {
     let mut world = limited(10);
-    let mut client = world.client(1);
+    let client = world.client(1);
     for number in 0..200 {
-        let entry = entry(&mut client, number);
+        let entry = entry(&client, number);
         if is_limit(&world.ask_out(&client, entry.clone())) {
             assert!(number > 10, "{number}");
             return;

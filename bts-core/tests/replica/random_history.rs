@@ -4,16 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bts_core::consensus::certificate::{Statement, VoteKind};
-use bts_core::content::{Decision, TakeRequest};
+use bts_core::content::Decision;
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Ballot, TakeHash, VersionId};
+use bts_core::ids::{TakeHash, VersionId};
 use bts_core::replica::{Input, Record};
 use bts_core::time::Span;
-use bts_core::verified::Verified;
+use bts_test_signing::statement;
 
 use crate::queries::statement_of;
 use crate::signed_messages::{Client, Target, task, vote_request_with};
-use crate::support::World;
+use crate::support::{ALL, World};
 
 /// A deterministic source of random numbers.
 pub(crate) struct Rng(pub(crate) u64);
@@ -42,7 +42,6 @@ impl Rng {
 struct Attempt {
     client: usize,
     take: SignedBytes,
-    verified: Verified<TakeRequest>,
 }
 
 /// A cluster with a random history.
@@ -114,12 +113,7 @@ impl RandomHistory {
         for i in self.rng.replicas(4) {
             self.world.ask(&self.clients[client], i, request.clone());
         }
-        let verified = self.world.verified(&take);
-        self.attempts.push(Attempt {
-            client,
-            take,
-            verified,
-        });
+        self.attempts.push(Attempt { client, take });
     }
 
     /// Makes a client repeat a take request.
@@ -141,7 +135,7 @@ impl RandomHistory {
         let Some(decision) = self.proof_of(attempt) else {
             return;
         };
-        if attempt.verified.replacement.is_some() {
+        if self.world.verified(&attempt.take).replacement.is_some() {
             self.targets.push(self.world.replacement_of(&decision));
         }
         let at = self.rng.replicas(4);
@@ -149,23 +143,11 @@ impl RandomHistory {
     }
 
     fn proof_of(&self, attempt: &Attempt) -> Option<Decision> {
-        let size = self.world.keys.configuration.size();
-        let ballots = (0..40).map(Ballot);
-        let kinds = ballots.map(|ballot| (VoteKind::Commit, ballot, size.quorum()));
-        let fast = (VoteKind::First, Ballot::ZERO, size.fast_quorum());
-        let mut kinds = [fast].into_iter().chain(kinds);
-        kinds.find_map(|(kind, ballot, enough)| {
-            let statement = Statement {
-                id: attempt.verified.id.clone(),
-                ballot,
-                hash: attempt.verified.hash(),
-            };
-            let voters = self.voters(kind, &statement);
-            (voters.len() >= enough).then(|| Decision {
-                certificate: self.world.keys.certificate(kind, &statement, voters),
-                take: attempt.take.clone(),
-            })
-        })
+        let mut deciding = deciding_votes(&self.world, &ALL, 0).into_iter();
+        let hash = self.world.hash(&attempt.take);
+        let ((kind, stmt), voters) = deciding.find(|((_, stmt), _)| stmt.hash == hash)?;
+        let keys = &self.world.keys;
+        Some(keys.decision(&attempt.take, kind, stmt.ballot.0, voters))
     }
 
     /// Makes a client say that it knows the outcome of all its take requests. If this is false, it harms only the client.
@@ -190,22 +172,6 @@ impl RandomHistory {
         }
         self.world.deliver();
     }
-
-    /// Returns the replicas that gave this vote, according to their logs.
-    fn voters(&self, kind: VoteKind, statement: &Statement) -> Vec<u16> {
-        let is_vote = |(_, record): &(_, Record)| match (kind, record) {
-            (VoteKind::First, Record::FirstVote(take)) => {
-                let take = self.world.verified(take);
-                take.hash() == statement.hash && take.id == statement.id
-            }
-            (VoteKind::Commit, Record::CommitVote(prepared, _)) => {
-                statement_of(prepared) == *statement
-            }
-            _ => false,
-        };
-        let voted = |i: &u16| self.world.log_of(*i).iter().any(is_vote);
-        (0..4).filter(voted).collect()
-    }
 }
 
 /// The facts that the logs of some replicas prove by their votes and acknowledgements. Each faulty replica may have added a vote
@@ -225,23 +191,10 @@ impl Facts {
     pub(crate) fn of(world: &World, correct: &[u16], faulty: usize) -> Self {
         let size = world.keys.configuration.size();
         let mut facts = Self::default();
-        let mut firsts = BTreeMap::<(VersionId, TakeHash), BTreeSet<u16>>::new();
-        let mut commits = BTreeMap::<Statement, BTreeSet<u16>>::new();
         let mut holders = BTreeMap::<VersionId, BTreeSet<u16>>::new();
         for i in correct {
             for (_, record) in world.log_of(*i) {
                 match record {
-                    Record::FirstVote(take) => {
-                        let take = world.verified(take);
-                        let voters = firsts.entry((take.id.clone(), take.hash())).or_default();
-                        voters.insert(*i);
-                    }
-                    Record::CommitVote(prepared, _) => {
-                        commits
-                            .entry(statement_of(prepared))
-                            .or_default()
-                            .insert(*i);
-                    }
                     Record::Entry(entry, _) => {
                         let entry = world.keys.verifier.entry(entry.clone()).expect("logged");
                         holders.entry(entry.id.clone()).or_default().insert(*i);
@@ -257,21 +210,40 @@ impl Facts {
                 }
             }
         }
-        let enough = |voters: &BTreeSet<u16>, quorum| voters.len() + faulty >= quorum;
-        let fast = firsts
-            .into_iter()
-            .filter(|(_, v)| enough(v, size.fast_quorum()));
-        facts.won.extend(fast.map(|(won, _)| won));
-        for (stmt, _) in commits
-            .into_iter()
-            .filter(|(_, v)| enough(v, size.quorum()))
-        {
+        for (_, stmt) in deciding_votes(world, correct, faulty).into_keys() {
             facts.won.insert((stmt.id, stmt.hash));
         }
-        let acked = holders
-            .into_iter()
-            .filter(|(_, v)| enough(v, size.quorum()));
-        facts.acknowledged = acked.map(|(id, _)| id).collect();
+        holders.retain(|_, holders| holders.len() + faulty >= size.quorum());
+        facts.acknowledged = holders.into_keys().collect();
         facts
     }
+}
+
+/// Returns the votes in the logs of these replicas that decide a take request if this many faulty replicas join them, each with
+/// its voters.
+fn deciding_votes(
+    world: &World,
+    correct: &[u16],
+    faulty: usize,
+) -> BTreeMap<(VoteKind, Statement), BTreeSet<u16>> {
+    let mut votes = BTreeMap::<_, BTreeSet<u16>>::new();
+    for i in correct {
+        for (_, record) in world.log_of(*i) {
+            let vote = match record {
+                Record::FirstVote(take) => {
+                    let take = world.verified(take);
+                    (VoteKind::First, statement(&take.id, 0, take.hash()))
+                }
+                Record::CommitVote(prepared, _) => (VoteKind::Commit, statement_of(prepared)),
+                _ => continue,
+            };
+            votes.entry(vote).or_default().insert(*i);
+        }
+    }
+    let size = world.keys.configuration.size();
+    votes.retain(|(kind, _), voters| match kind {
+        VoteKind::First => voters.len() + faulty >= size.fast_quorum(),
+        _ => voters.len() + faulty >= size.quorum(),
+    });
+    votes
 }

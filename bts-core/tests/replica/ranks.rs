@@ -4,12 +4,12 @@ use std::collections::BTreeSet;
 
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::expiry::{Expiry, Patch};
+use bts_core::expiry::Patch;
 use bts_core::message::{Candidate, ClientBody, ReadMode, ReadRequest, ReplyBody};
 use bts_core::rank::Rank;
 
 use crate::queries::ACK;
-use crate::signed_messages::{Client, any, list, read, task};
+use crate::signed_messages::{Client, after, any, patched_at, read, task};
 use crate::support::World;
 
 fn ranked(tier: u8, place: u64) -> Option<Attributes> {
@@ -20,9 +20,7 @@ fn ranked(tier: u8, place: u64) -> Option<Attributes> {
 }
 
 fn entry(client: &Client, seq: u64, attributes: Option<Attributes>) -> SignedBytes {
-    client
-        .key
-        .entry_with(client.id_in("jobs", seq), task(seq), attributes)
+    client.entry_with(seq, task(seq), attributes)
 }
 
 fn counters(candidates: &[Candidate]) -> Vec<u64> {
@@ -31,18 +29,7 @@ fn counters(candidates: &[Candidate]) -> Vec<u64> {
 
 /// Returns the counters of all entries, in the order of a listing.
 fn listed(world: &mut World, client: &Client) -> Vec<u64> {
-    let (mut all, mut after) = (Vec::new(), None);
-    loop {
-        let answer = world.ask(client, 0, list(any("task"), after));
-        let Some(ReplyBody::Page { candidates, next }) = answer else {
-            panic!("{answer:?}");
-        };
-        all.extend(counters(&candidates));
-        if next.is_none() {
-            return all;
-        }
-        after = next;
-    }
+    counters(&world.list_tasks(client))
 }
 
 /// Returns the counters of the entries that a read finds.
@@ -120,20 +107,12 @@ fn ranks_r47_each_content_of_a_version_has_its_own_place() {
 fn ranks_r47_out_of_range_are_refused() {
     let (mut world, client) = World::with_client(&[0]);
     for (tier, place) in [(Rank::TIER_MAX + 1, 0), (0, Rank::PLACE_MAX + 1)] {
-        let in_patch = Attributes {
-            expiry: Some(Expiry {
-                ttl_ms: 1000,
-                written_at_ms: 0,
-                parent: None,
-            }),
-            patch: Some(Box::new(Patch {
-                fields: Vec::new(),
-                expiry: None,
-                rank: Some(Rank { tier, place }),
-            })),
-            ..Attributes::default()
+        let patch = Patch {
+            fields: Vec::new(),
+            expiry: None,
+            rank: Some(Rank { tier, place }),
         };
-        for attributes in [ranked(tier, place), Some(in_patch)] {
+        for attributes in [ranked(tier, place), patched_at(after(1000, None), patch)] {
             let answer = world.ask_out(&client, entry(&client, 1, attributes));
             assert!(format!("{answer:?}").contains("a rank has"), "{answer:?}");
         }

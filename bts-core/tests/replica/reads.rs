@@ -9,7 +9,7 @@ use bts_core::replica::Input;
 use bts_core::tuple::Tuple;
 
 use crate::queries::ACK;
-use crate::signed_messages::{Client, Target, any, list, read, task, vote_request_with};
+use crate::signed_messages::{Client, Target, any, read, task, vote_request_with};
 use crate::support::{RESERVATION, World};
 
 fn reported(world: &mut World, client: &Client, mode: ReadMode) -> Vec<(VersionId, bool)> {
@@ -73,7 +73,7 @@ fn reads_b3_oldest_absence_check_of_the_client_key_is_evicted() {
     let mut world = World::with_limits(&[0], |limits| {
         limits.waiting_bytes_per_client = 3 * (WAITER_OVERHEAD_BYTES + 100);
     });
-    let (idle, other) = (world.client(1), world.sibling(1, 99));
+    let (idle, other) = (world.client(1), world.session(1, 99));
     let checks = [(); 3].map(|()| world.absence_check(&idle, "task"));
     let check = world.absence_check(&other, "task");
     assert_eq!(world.since(&idle, checks[0]), Since::UnknownCheck);
@@ -144,10 +144,7 @@ fn reads_listing_names_contested_entries() {
     let targets = [1, 2].map(|seq| world.out(&client, seq, task(seq), &[0]));
     let take = client.take(&targets[0], 1);
     world.ask_vote(&client, 0, &take);
-    let answer = world.ask(&client, 0, list(any("task"), None));
-    let Some(ReplyBody::Page { candidates, .. }) = answer else {
-        panic!("{answer:?}");
-    };
+    let candidates = world.list_tasks(&client);
     assert_eq!(candidates.len(), 2);
     for candidate in candidates {
         let is_contested = candidate.id == targets[0].id;

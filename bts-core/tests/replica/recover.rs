@@ -40,8 +40,7 @@ fn split_votes(world: &mut World, target: &Target, at: &[u16]) -> TakeHash {
 /// if the first votes are split, the replicas still decide one take request, and tell both clients the outcome.
 #[test]
 fn recover_split_votes_end_in_one_decision() {
-    let mut world = World::of_four();
-    let (one, two) = (world.client(1), world.client(2));
+    let (mut world, [one, two]) = World::with_clients(&ALL);
     let target = world.out(&one, 1, task(1), &ALL);
     let takes = [one.take(&target, 1), two.take(&target, 1)];
     world.send_take(&one, &[0, 1], &takes[0]);
@@ -66,8 +65,7 @@ fn recover_split_votes_end_in_one_decision() {
 
 #[test]
 fn recover_client_crashed_after_one_vote() {
-    let mut world = World::of_four();
-    let (crashed, other) = (world.client(1), world.client(2));
+    let (mut world, [crashed, other]) = World::with_clients(&ALL);
     let target = world.out(&other, 1, task(1), &ALL);
     let take = crashed.take(&target, 1);
     world.ask_vote(&crashed, 0, &take);
@@ -82,8 +80,7 @@ fn recover_client_crashed_after_one_vote() {
 /// without their client and without a higher ballot.
 #[test]
 fn recover_q_first_votes_are_decided_without_their_client() {
-    let mut world = World::of_four();
-    let (crashed, other) = (world.client(1), world.client(2));
+    let (mut world, [crashed, other]) = World::with_clients(&ALL);
     let target = world.out(&other, 1, task(1), &ALL);
     let take = crashed.take(&target, 1);
     world.send_take(&crashed, &[0, 1, 2], &take);
@@ -190,8 +187,7 @@ fn recover_d2_everything_is_repeated() {
 /// proposer uses the promises of the others.
 #[test]
 fn recover_prepared_certificate_without_its_take_is_ignored() {
-    let mut world = World::with_real(&[1, 2, 3]);
-    let (client, hidden) = (world.client(1), world.client(2));
+    let (mut world, [client, hidden]) = World::with_clients(&[1, 2, 3]);
     let target = world.out_with_proposer(&client, 1, &[1, 2, 3]);
     let take = client.take(&target, 1);
     let secret = hidden.take(&target, 1);
@@ -233,8 +229,7 @@ fn recover_b2_connected_client_is_preferred() {
 #[test]
 fn recover_b2_take_that_frees_space_is_preferred_on_full_disks() {
     for seq in 1..9 {
-        let mut world = World::of_four();
-        let (disconnected, greedy) = (world.client(1), world.client(2));
+        let (mut world, [disconnected, greedy]) = World::with_clients(&ALL);
         let target = world.out(&greedy, seq, task(1), &ALL);
         let fits = disconnected.take(&target, 0);
         let long = Tuple(vec![Field::Bytes(vec![7; 60_000])]);

@@ -17,8 +17,7 @@ fn assert_can_reserve(world: &mut World, worker: &Client, writer: &Client) {
 /// A client writes an entry and takes it back while another one has reserved it. The other one does not lose its turn for that.
 #[test]
 fn reservation_h7_holder_is_not_penalized_if_the_writer_takes() {
-    let mut world = World::with_real(&[0]);
-    let (owner, worker, writer) = (world.client(1), world.client(2), world.client(3));
+    let (mut world, [owner, worker, writer]) = World::with_clients(&[0]);
     let entry = world.out(&owner, 1, task(1), &[0]);
     world.find_tasks(&worker, ReadMode::Inp);
     world.receive_decision(&owner.take(&entry, 1));
@@ -29,8 +28,7 @@ fn reservation_h7_holder_is_not_penalized_if_the_writer_takes() {
 /// key would compete without reservations.
 #[test]
 fn reservation_h7_late_take_of_an_own_entry_is_not_penalized() {
-    let mut world = World::with_real(&[0]);
-    let (worker, writer) = (world.client(1), world.client(2));
+    let (mut world, [worker, writer]) = World::with_clients(&[0]);
     let own = world.out(&worker, 1, task(1), &[0]);
     world.find_tasks(&worker, ReadMode::Inp);
     world.pass(RESERVATION);
@@ -42,8 +40,7 @@ fn reservation_h7_late_take_of_an_own_entry_is_not_penalized() {
 /// own.
 #[test]
 fn reservation_h4_penalty_does_not_end_with_the_write_of_a_key() {
-    let mut world = World::with_real(&[0]);
-    let (greedy, worker) = (world.client(1), world.client(2));
+    let (mut world, [greedy, worker]) = World::with_clients(&[0]);
     let reserved = world.out(&worker, 1, task(1), &[0]);
     world.find_tasks(&greedy, ReadMode::Inp);
     world.pass(RESERVATION);
@@ -62,8 +59,7 @@ fn reservation_h4_penalty_does_not_end_with_the_write_of_a_key() {
 /// A client cannot keep an entry reserved by changing its session.
 #[test]
 fn reservation_h4_reservation_is_not_renewed_by_another_session_of_the_key() {
-    let mut world = World::with_real(&[0]);
-    let (mut greedy, worker) = (world.client(1), world.client(2));
+    let (mut world, [greedy, worker]) = World::with_clients(&[0]);
     world.out(&worker, 1, task(1), &[0]);
     world.find_tasks(&greedy, ReadMode::Inp);
     let sees_it_reserved = |world: &mut World| {
@@ -73,7 +69,7 @@ fn reservation_h4_reservation_is_not_renewed_by_another_session_of_the_key() {
     assert!(sees_it_reserved(&mut world));
     world.pass(RESERVATION);
     for session in [50, 51] {
-        world.switch_session(&mut greedy, session);
+        let greedy = world.session(1, session);
         world.find_tasks(&greedy, ReadMode::Inp);
     }
     assert!(!sees_it_reserved(&mut world), "it is the other's turn");
@@ -82,8 +78,7 @@ fn reservation_h4_reservation_is_not_renewed_by_another_session_of_the_key() {
 /// A client that ignored an offer comes after all others. Otherwise it would delay them by one reservation each time.
 #[test]
 fn reservation_b4_client_that_ignores_an_offer_comes_last() {
-    let mut world = World::with_real(&[0]);
-    let (writer, idle, worker) = (world.client(1), world.client(2), world.client(3));
+    let (mut world, [writer, idle, worker]) = World::with_clients(&[0]);
     world.send(&idle, 0, read(any("task"), ReadMode::In));
     world.out(&writer, 0, task(0), &[0]);
     world.pass(RESERVATION);

@@ -3,13 +3,12 @@
 
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::ids::{Ballot, Lsn, ReplicaId};
-use bts_core::message::{PeerMessage, ReadMode, ReplyBody, Since};
+use bts_core::message::{PeerMessage, ReadMode, Since};
 use bts_core::replica::{BadRecord, Input, Outputs, Record, Replica};
 use bts_core::tuple::Tuple;
-use bts_test_signing::statement;
 
 use crate::queries::{VOTED, statement_of};
-use crate::signed_messages::{any, list, proposal, task, vote_request};
+use crate::signed_messages::{any, proposal, task, vote_request};
 use crate::support::{ALL, BALLOT_TIMEOUT, SECOND, VOTE_IS_LATE, World};
 
 /// A11: a replica that voted for a take request before a restart gives no first vote to another one afterwards.
@@ -101,8 +100,7 @@ fn restart_prepared_certificate_is_kept() {
     let (mut world, one, target) = World::with_entry(&[0]);
     let take = one.take(&target, 1);
     world.ask_vote(&one, 0, &take);
-    let stmt = statement(&target.id, 0, world.hash(&take));
-    world.votes(&[1, 2], 0, VoteKind::First, &stmt);
+    let stmt = world.votes(&[1, 2], 0, VoteKind::First, 0, &take);
     world.pass(VOTE_IS_LATE);
     let expected = [stmt.clone()];
     assert_eq!(world.votes_of(0, VoteKind::Commit)[..1], expected);
@@ -143,18 +141,14 @@ fn restart_templates_match_the_same_entries() {
         let take = one.take(target, 1 + place as u64);
         world.receive_decision(&take);
     }
-    let page = |world: &mut World| match world.ask(&one, 0, list(any("task"), None)) {
-        Some(ReplyBody::Page { candidates, next }) => (candidates, next),
-        other => panic!("{other:?}"),
-    };
-    let before = page(&mut world);
-    assert_eq!(before.0.len(), 4);
+    let before = world.list_tasks(&one);
+    assert_eq!(before.len(), 4);
     world.restart_with(0, &[&one, &other]);
-    assert_eq!(page(&mut world), before);
+    assert_eq!(world.list_tasks(&one), before);
     // Later changes are found as well.
     world.out(&one, 8, task(8), &[0]);
     world.receive_decision(&one.take(&targets[2], 3));
-    assert_eq!(page(&mut world).0.len(), 4);
+    assert_eq!(world.list_tasks(&one).len(), 4);
 }
 
 /// B3 (iv): the absence checks of a replica end when it restarts. A new absence check does not answer for an old one.

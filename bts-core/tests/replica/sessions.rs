@@ -97,7 +97,7 @@ fn sessions_r64_last_watermark_of_a_kept_decision_is_durable() {
 #[test]
 fn sessions_f4_decisions_of_a_crashed_session_stay_and_are_charged() {
     let (mut world, _, target) = World::with_entry(&ALL);
-    let (crashed, successor) = (world.client(2), world.sibling(2, 9));
+    let (crashed, successor) = (world.client(2), world.session(2, 9));
     world.decide_take(&ALL, &crashed.take(&target, 0));
     world.disconnect(&crashed);
     close(&mut world, &successor, &ALL);
@@ -110,7 +110,7 @@ fn sessions_f4_decisions_of_a_crashed_session_stay_and_are_charged() {
 fn sessions_r73_closed_sessions_of_a_key_are_bounded() {
     let (mut world, client) = World::with_client(&[0]);
     for session in 0..SESSIONS_PER_CLIENT_MAX as u64 + 10 {
-        let sibling = world.sibling(1, 100 + session);
+        let sibling = world.session(1, 100 + session);
         close(&mut world, &sibling, &[0]);
     }
     world.disconnect(&client);

@@ -4,14 +4,14 @@ use bts_core::configuration::{Allow, Policy};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Attributes, Content, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::expiry::Expiry;
+use bts_core::expiry::{Expiry, Patch};
 use bts_core::hash::Digest;
 use bts_core::ids::{
-    Ballot, ClientId, ContentHash, Lsn, PublicKey, ReplicaId, Seq, SpaceName, TakeHash, VersionId,
+    Ballot, ClientId, ContentHash, Lsn, PublicKey, ReplicaId, SpaceName, TakeHash, VersionId,
 };
 use bts_core::message::{ClientBody, PeerMessage, Proposal, ReadMode, ReadRequest, TakeMessage};
 use bts_core::template::{Pattern, Template};
-use bts_core::tuple::Tuple;
+use bts_core::tuple::{Field, Tuple};
 use bts_test_signing::forge::ClientForge;
 
 use crate::support::World;
@@ -47,19 +47,30 @@ pub(crate) struct Client {
 }
 
 impl Client {
-    /// Returns a signer for the current session, which tests may change.
-    pub(crate) fn forge(&self) -> ClientForge {
-        self.key.in_session(self.at.session)
-    }
-
     pub(crate) fn entry(&self, seq: u64, tuple: Tuple) -> SignedBytes {
         self.entry_in("jobs", seq, tuple)
+    }
+
+    pub(crate) fn entry_with(
+        &self,
+        seq: u64,
+        tuple: Tuple,
+        attributes: Option<Attributes>,
+    ) -> SignedBytes {
+        self.key
+            .entry_with(self.id_in("jobs", seq), tuple, attributes)
+    }
+
+    /// Returns the request that writes the task with this number.
+    pub(crate) fn out_task(&self, number: u64) -> ClientBody {
+        let entry = self.entry(number, task(number));
+        ClientBody::Out { entry }
     }
 
     /// Returns the id of an entry that this client writes.
     pub(crate) fn id_in(&self, space: &str, seq: u64) -> VersionId {
         let space = SpaceName::new(space).expect("a valid name");
-        VersionId::written(space, self.at.key, self.at.session, Seq(seq))
+        self.key.id(&space, seq)
     }
 
     pub(crate) fn entry_in(&self, space: &str, seq: u64, tuple: Tuple) -> SignedBytes {
@@ -86,7 +97,7 @@ impl Client {
         number: u64,
         replacement: Option<NewTuple>,
     ) -> SignedBytes {
-        self.forge()
+        self.key
             .take(number, target.id.clone(), target.hash, replacement)
     }
 }
@@ -161,20 +172,45 @@ pub(crate) fn access(read: Option<&[PublicKey]>, take: Option<&[PublicKey]>) -> 
     Some(Attributes {
         read: read.map(Vec::from),
         take: take.map(Vec::from),
-        expiry: None,
-        is_anonymous: false,
-        patch: None,
-        rank: None,
+        ..Attributes::default()
     })
+}
+
+/// Returns an expiry with this TTL. If there is a parent, the TTL begins when the parent is removed.
+pub(crate) fn after(ttl_ms: u64, parent: Option<&VersionId>) -> Expiry {
+    Expiry {
+        ttl_ms,
+        written_at_ms: 0,
+        parent: parent.cloned().map(Box::new),
+    }
+}
+
+/// Returns the attributes of a content that is removed at `expiry`.
+pub(crate) fn removed_at(expiry: Expiry) -> Option<Attributes> {
+    Some(Attributes {
+        expiry: Some(expiry),
+        ..Attributes::default()
+    })
+}
+
+/// Returns the attributes of a content that is patched at `expiry`.
+pub(crate) fn patched_at(expiry: Expiry, patch: Patch) -> Option<Attributes> {
+    let patch = Some(Box::new(patch));
+    removed_at(expiry).map(|it| Attributes { patch, ..it })
+}
+
+/// Returns a patch that changes only one field.
+pub(crate) fn set_field(position: u8, value: impl Into<Field>) -> Patch {
+    Patch {
+        fields: vec![(position, value.into())],
+        expiry: None,
+        rank: None,
+    }
 }
 
 /// Returns the attributes of a lease of this client key.
 pub(crate) fn lease_of(holder: PublicKey, ttl_ms: u64) -> Option<Attributes> {
-    let expiry = Some(Expiry {
-        ttl_ms,
-        written_at_ms: 0,
-        parent: None,
-    });
+    let expiry = Some(after(ttl_ms, None));
     access(None, Some(&[holder])).map(|it| Attributes { expiry, ..it })
 }
 

@@ -6,9 +6,10 @@ use bts_core::consensus::certificate::{Statement, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, Decision};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Ballot, ContentHash, ReplicaId, Session, VersionId};
+use bts_core::ids::{Ballot, ContentHash, ReplicaId, VersionId};
 use bts_core::message::{ClientBody, PeerMessage, ReplyBody};
 use bts_core::replica::{Input, Limits};
+use bts_test_signing::statement;
 
 use crate::signed_messages::{Client, Target, collected, promise_of, proposal, task, vote_request};
 use crate::support::{ALL, Plan, World};
@@ -19,6 +20,13 @@ impl World {
         let mut world = Self::with_real(real);
         let client = world.client(1);
         (world, client)
+    }
+
+    /// Like `with_client`, for the clients with the seeds 1, 2 and so on.
+    pub(crate) fn with_clients<const N: usize>(real: &[u16]) -> (Self, [Client; N]) {
+        let mut world = Self::with_real(real);
+        let clients = std::array::from_fn(|i| world.client(1 + i as u8));
+        (world, clients)
     }
 
     /// Like `with_client`, and the client writes an entry to the real replicas.
@@ -60,21 +68,6 @@ impl World {
             policy,
             ..Plan::default()
         })
-    }
-
-    /// Connects the client with this seed, and then another session of its key, which is returned.
-    pub(crate) fn sibling(&mut self, seed: u8, session: u64) -> Client {
-        let mut sibling = self.client(seed);
-        self.switch_session(&mut sibling, session);
-        sibling
-    }
-
-    /// Connects a client in a new session. Its previous session stays connected.
-    pub(crate) fn switch_session(&mut self, client: &mut Client, session: u64) {
-        client.at.session = Session(session);
-        for i in self.real() {
-            self.step(i, Input::ClientConnected(client.at));
-        }
     }
 
     /// Disconnects a client from every real replica.
@@ -139,12 +132,21 @@ impl World {
         self.deliver();
     }
 
-    /// Sends a replica the votes of these replicas for one statement.
-    pub(crate) fn votes(&mut self, by: &[u16], to: u16, kind: VoteKind, stmt: &Statement) {
+    /// Sends a replica the votes of these replicas for a take request. Returns their statement.
+    pub(crate) fn votes(
+        &mut self,
+        by: &[u16],
+        to: u16,
+        kind: VoteKind,
+        ballot: u32,
+        take: &SignedBytes,
+    ) -> Statement {
+        let stmt = statement(&self.verified(take).id, ballot, self.hash(take));
         for voter in by {
             let batch = self.keys.batch(*voter, kind, stmt.clone());
             self.peer(*voter, to, PeerMessage::Votes(batch));
         }
+        stmt
     }
 
     /// Sends a replica the promises of these replicas for a ballot. They name this take request, and report no votes.

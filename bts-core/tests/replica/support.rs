@@ -16,7 +16,7 @@ use bts_core::time::{Span, Time};
 use bts_core::tuple::Tuple;
 use bts_core::verified::Verified;
 use bts_test_signing::archives::InitialState;
-use bts_test_signing::{CLUSTER, Keys, statement};
+use bts_test_signing::{CLUSTER, Keys};
 
 use crate::signed_messages::{Client, Target};
 
@@ -37,15 +37,13 @@ pub(crate) struct World {
     pub(crate) replies: Vec<(u16, ClientId, RequestId, ReplyBody)>,
     /// Messages between replicas, in order.
     pub(crate) wire: Vec<(u16, u16, PeerMessage)>,
-    /// For each input: the replica that handled it, and where the messages that it then sent begin in `wire`.
-    pub(crate) bursts: Vec<(u16, usize)>,
     /// Events that replicas reported.
     pub(crate) events: Vec<(u16, Event)>,
     /// Number of the last record of each replica.
     pub(crate) logged: Vec<u64>,
     /// The log of each replica, and how many of its records are durable.
     disks: Vec<(Vec<(Lsn, Record)>, usize)>,
-    pub(crate) options: Vec<Options>,
+    options: Vec<Options>,
     /// Replicas whose disk is slow: their records become durable only when the test calls `sync`.
     pub(crate) slow: BTreeSet<u16>,
     /// One-way links that lose everything.
@@ -94,25 +92,12 @@ impl World {
     }
 
     pub(crate) fn new(plan: Plan) -> Self {
-        Self::with_initial_state(plan, None)
+        let seeds = 1..1 + plan.n as u8;
+        let keys = Keys::of(seeds, plan.faults, CLUSTER, 1, plan.policy.clone(), None);
+        Self::with_keys(plan, keys, None)
     }
 
     /// Creates a cluster whose real replicas begin with an initial state. The replicas listed with it begin with an empty log.
-    pub(crate) fn with_initial_state(plan: Plan, initial: Option<(&InitialState, &[u16])>) -> Self {
-        let number = if initial.is_some() { 2 } else { 1 };
-        let root = initial.map(|(state, _)| state.genesis.decisions_root);
-        let seeds = 1..1 + plan.n as u8;
-        let keys = Keys::of(
-            seeds,
-            plan.faults,
-            CLUSTER,
-            number,
-            plan.policy.clone(),
-            root,
-        );
-        Self::with_keys(plan, keys, initial)
-    }
-
     pub(crate) fn with_keys(
         plan: Plan,
         keys: Keys,
@@ -146,7 +131,6 @@ impl World {
             now: Time::from_micros(1),
             replies: Vec::new(),
             wire: Vec::new(),
-            bursts: Vec::new(),
             events: Vec::new(),
             slow: BTreeSet::new(),
             cut: BTreeSet::new(),
@@ -258,7 +242,6 @@ impl World {
         self.disks[usize::from(i)].0.extend(out.records);
         self.obsolete[usize::from(i)].extend(out.obsolete);
         self.events.extend(out.events.into_iter().map(|e| (i, e)));
-        self.bursts.push((i, self.wire.len()));
         for outgoing in out.send {
             match outgoing {
                 Outgoing::Client(client, reply) => {
@@ -340,7 +323,12 @@ impl World {
 
     /// Connects a client to every real replica.
     pub(crate) fn client(&mut self, seed: u8) -> Client {
-        let key = self.keys.session(100 + seed, Session(u64::from(seed)));
+        self.session(seed, seed.into())
+    }
+
+    /// Connects this session of a client to every real replica.
+    pub(crate) fn session(&mut self, seed: u8, session: u64) -> Client {
+        let key = self.keys.session(100 + seed, Session(session));
         let at = ClientId {
             key: key.public(),
             session: key.session(),
@@ -399,7 +387,10 @@ impl World {
     }
 
     pub(crate) fn out(&mut self, client: &Client, seq: u64, tuple: Tuple, at: &[u16]) -> Target {
-        let entry = client.entry(seq, tuple);
+        self.out_entry(client, client.entry(seq, tuple), at)
+    }
+
+    pub(crate) fn out_entry(&mut self, client: &Client, entry: SignedBytes, at: &[u16]) -> Target {
         for i in at {
             let body = ClientBody::Out {
                 entry: entry.clone(),
@@ -437,13 +428,8 @@ impl World {
 
     /// Returns a decision by `q` commit votes in ballot 1, as if other replicas had reached it.
     pub(crate) fn decision(&self, take: &SignedBytes) -> Decision {
-        let verified = self.verified(take);
-        let statement = statement(&verified.id, 1, verified.hash());
         let size = self.keys.configuration.size();
         let voters = (0..size.replicas() as u16).rev().take(size.quorum());
-        Decision {
-            certificate: self.keys.certificate(VoteKind::Commit, &statement, voters),
-            take: take.clone(),
-        }
+        self.keys.decision(take, VoteKind::Commit, 1, voters)
     }
 }

@@ -8,8 +8,6 @@ use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::ids::Ballot;
 use bts_core::limits::UNSETTLED_TAKES_MAX;
 use bts_core::message::{FetchReply, FetchTarget, PeerMessage, ReadMode, ReplyBody};
-use bts_core::replica::Event;
-use bts_test_signing::statement;
 
 use crate::queries::{VOTED, assert_refused};
 use crate::signed_messages::{
@@ -29,10 +27,8 @@ fn votes_a2_two_contents_have_one_instance() {
     let one = world.out(&client, 1, task(1), &[0]);
     let other = world.out(&client, 1, task(2), &[0]);
     assert_eq!(one.id, other.id);
-    let reported =
-        |(_, e): &(u16, Event)| matches!(e, Event::Equivocation(e) if e.kind == Kind::Entry);
     assert!(
-        world.events.iter().any(reported),
+        world.has_evidence(Kind::Entry),
         "the replica reports its writer"
     );
     assert_eq!(world.ask_vote(&client, 0, &client.take(&one, 1)), VOTED);
@@ -200,12 +196,10 @@ fn votes_a11_prepared_certificate_below_the_promise_is_refused() {
     let (mut world, client, target) = World::with_entry(&[0]);
     let take = client.take(&target, 1);
     world.promises(&[1, 2], 0, 3, &take);
-    let stmt = |ballot| statement(&target.id, ballot, world.hash(&take));
-    let [first, low, high] = [0, 2, 4].map(stmt);
-    world.votes(&[1, 2, 3], 0, VoteKind::Prepare, &low);
+    world.votes(&[1, 2, 3], 0, VoteKind::Prepare, 2, &take);
     assert_eq!(world.votes_of(0, VoteKind::Commit), []);
-    world.votes(&[1, 2, 3], 0, VoteKind::Prepare, &high);
-    world.votes(&[1, 2, 3], 0, VoteKind::First, &first);
+    let high = world.votes(&[1, 2, 3], 0, VoteKind::Prepare, 4, &take);
+    world.votes(&[1, 2, 3], 0, VoteKind::First, 0, &take);
     world.pass_ms(250);
     assert_eq!(world.votes_of(0, VoteKind::Commit), [high]);
 }
@@ -217,8 +211,7 @@ fn votes_r54_commit_vote_waits_for_the_take_and_its_content() {
     let (mut world, client) = World::with_client(&[0]);
     let target = world.target(client.entry(1, task(1)));
     let take = client.take(&target, 1);
-    let stmt = statement(&target.id, 1, world.hash(&take));
-    world.votes(&[1, 2, 3], 0, VoteKind::Prepare, &stmt);
+    let stmt = world.votes(&[1, 2, 3], 0, VoteKind::Prepare, 1, &take);
     let asked = |world: &World, key| world.wire.contains(&(0, 2, PeerMessage::Fetch(key)));
     world.pass_ms(50);
     let missing_take = FetchTarget::Take(target.id.clone(), stmt.hash);
@@ -241,10 +234,9 @@ fn votes_r43_f_first_votes_decide() {
     let (take, other) = (client.take(&target, 1), competitor.take(&target, 1));
     let won = world.send(&client, 0, vote_request(&take));
     let lost = world.send(&competitor, 0, vote_request(&other));
-    let stmt = statement(&target.id, 0, world.hash(&take));
-    world.votes(&[1, 2], 0, VoteKind::First, &stmt);
+    world.votes(&[1, 2], 0, VoteKind::First, 0, &take);
     assert!(!world.is_removed(&client, 0, &target.id));
-    world.votes(&[3], 0, VoteKind::First, &stmt);
+    world.votes(&[3], 0, VoteKind::First, 0, &take);
     assert_eq!(world.answer(0, &client, won), VOTED);
     let removed = ReplyBody::Removed { id: target.id };
     assert_eq!(world.answer(0, &competitor, lost), Some(removed));
@@ -261,8 +253,7 @@ fn votes_r43_winner_is_told_when_it_repeats_its_take() {
         if asks_again {
             world.send_as(&client, 0, request, vote_request(&take));
         }
-        let stmt = statement(&target.id, 0, world.hash(&take));
-        world.votes(&[1, 2, 3], 0, VoteKind::First, &stmt);
+        world.votes(&[1, 2, 3], 0, VoteKind::First, 0, &take);
         let last = match asks_again {
             true => ReplyBody::Won,
             false => ReplyBody::Voted,
@@ -279,7 +270,6 @@ fn votes_r54_q_first_votes_cause_a_commit_vote_if_f_cannot_be_reached() {
         let (mut world, client, target) = World::with_entry(&[0]);
         let competitor = world.client(2);
         let take = client.take(&target, 1);
-        let stmt = statement(&target.id, 0, world.hash(&take));
         let voters: &[u16] = match has_competitor {
             true => &[1, 2, 3],
             false => &[1, 2],
@@ -288,7 +278,7 @@ fn votes_r54_q_first_votes_cause_a_commit_vote_if_f_cannot_be_reached() {
             world.ask_vote(&competitor, 0, &competitor.take(&target, 1));
         }
         world.ask_vote(&client, 0, &take);
-        world.votes(voters, 0, VoteKind::First, &stmt);
+        let stmt = world.votes(voters, 0, VoteKind::First, 0, &take);
         let at_once = world.votes_of(0, VoteKind::Commit).len();
         assert_eq!(at_once, usize::from(has_competitor));
         world.pass_ms(25);
@@ -322,11 +312,9 @@ fn votes_contradicting_votes_are_evidence() {
     let (mut world, client, target) = World::with_entry(&[0]);
     for number in [1, 2] {
         let take = client.take(&target, number);
-        let stmt = statement(&target.id, 0, world.hash(&take));
-        world.votes(&[3], 0, VoteKind::First, &stmt);
+        world.votes(&[3], 0, VoteKind::First, 0, &take);
     }
-    let is_proof = |(_, event): &(u16, Event)| matches!(event, Event::Equivocation(proof) if proof.kind == Kind::First);
-    assert!(world.events.iter().any(is_proof), "{:?}", world.events);
+    assert!(world.has_evidence(Kind::First), "{:?}", world.events);
 }
 
 /// The take request of a replacement waits until the replica has applied the swap. Then its number is checked against what the

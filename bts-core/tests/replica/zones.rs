@@ -1,9 +1,7 @@
 //! Tests of what keeps spaces apart: quotas for each zone, listings of spaces, and owned names.
 
-use bts_core::configuration::{Allow, Policy, SpacePolicy};
-use bts_core::content::{Attributes, NewTuple};
-use bts_core::expiry::{Expiry, Patch};
-use bts_core::ids::ContentHash;
+use bts_core::configuration::{Policy, SpacePolicy};
+use bts_core::content::NewTuple;
 use bts_core::key;
 use bts_core::limits::TOMBSTONE_RANGE_BYTES;
 use bts_core::message::{ClientBody, NearLimit, ReplyBody, SpaceUsage};
@@ -12,7 +10,7 @@ use bts_core::tuple::Tuple;
 
 use crate::limits::ENTRY_BYTES;
 use crate::queries::{ACK, VOTED};
-use crate::signed_messages::{Client, jobs, task};
+use crate::signed_messages::{Client, after, jobs, patched_at, readable_by, set_field, task};
 use crate::support::{Plan, World};
 
 impl World {
@@ -92,38 +90,21 @@ fn zones_r72_swaps_cannot_overfill_a_zone() {
     let mut world = zoned(10_000, 80);
     let client = world.client(1);
     let long = Tuple(vec!["x".repeat(60_000).into()]);
-    let target = world.out(&client, 1, long.clone(), &[0]);
-    let mut version = (target.id, target.hash);
+    let mut target = world.out(&client, 1, long.clone(), &[0]);
     for number in 0..30 {
-        let swap = client.forge().take(
-            number,
-            version.0.clone(),
-            version.1,
-            Some(long.clone().into()),
-        );
+        let swap = client.take_and_replace(&target, number, long.clone());
         if world.ask_vote(&client, 0, &swap) != VOTED {
             return assert!(number > 10, "{number}");
         }
         world.receive_decision(&swap);
-        version = (version.0.next(), ContentHash(world.hash(&swap).0));
+        target = world.replacement_of(&world.decision(&swap));
     }
     panic!("the zone has no limit");
 }
 
 #[test]
 fn zones_r49_client_that_may_not_read_sees_only_its_own_bytes() {
-    let closed = SpacePolicy {
-        read: Allow::Keys([].into()),
-        ..SpacePolicy::default()
-    };
-    let spaces = [(jobs(), closed)].into();
-    let mut world = World::with_policy(
-        &[0],
-        Policy {
-            spaces,
-            ..Policy::default()
-        },
-    );
+    let mut world = World::with_policy(&[0], readable_by(&[]));
     let [one, two, three] = [1, 2, 3].map(|seed| world.client(seed));
     world.out(&one, 1, task(1), &[0]);
     world.out(&two, 1, task(1), &[0]);
@@ -160,8 +141,7 @@ fn zones_r72_whoever_keeps_a_gap_open_pays_for_it() {
     for seq in 0..41 {
         let target = world.out(&victim, seq, task(seq), &[0]);
         if seq % 2 == 1 {
-            let kept = Some(task(0).into());
-            world.receive_decision(&keeper.forge().take(seq, target.id, target.hash, kept));
+            world.receive_decision(&keeper.take_and_replace(&target, seq, task(0)));
         } else {
             world.receive_decision(&keeper.take(&target, seq));
             world.receive_collected(&target.id);
@@ -203,7 +183,7 @@ fn zones_r812_only_its_owner_writes_an_owned_name() {
     let put = |client: &Client| {
         let new = NewTuple::from(key::tuple(&name, Some(1.into())));
         client
-            .forge()
+            .key
             .take(0, key::id(&jobs(), &name, 0), key::UNWRITTEN, Some(new))
     };
     assert!(matches!(
@@ -216,23 +196,10 @@ fn zones_r812_only_its_owner_writes_an_owned_name() {
     assert_ne!(world.ask_out(&other, piece(&other, "jobs#pieces")), ACK);
     assert_eq!(world.ask_out(&owner, piece(&owner, "jobs#pieces")), ACK);
     assert_eq!(world.ask_out(&other, piece(&other, "jobs")), ACK);
-    let fields = vec![(0, name.as_str().into())];
-    let attributes = Attributes {
-        expiry: Some(Expiry {
-            ttl_ms: 1,
-            written_at_ms: 0,
-            parent: None,
-        }),
-        patch: Some(Box::new(Patch {
-            fields,
-            expiry: None,
-            rank: None,
-        })),
-        ..Attributes::default()
-    };
+    let attributes = patched_at(after(1, None), set_field(0, name.as_str()));
     let patched = other
         .key
-        .entry_with(other.id_in("jobs#pieces", 2), task(1), Some(attributes));
+        .entry_with(other.id_in("jobs#pieces", 2), task(1), attributes);
     assert!(matches!(
         world.ask_out(&other, patched),
         Some(ReplyBody::Refused(_))

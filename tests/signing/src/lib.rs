@@ -11,6 +11,7 @@ use bts_core::consensus::certificate::{
     QuorumCertificate, SignedVote, Statement, VoteBatch, VoteKind,
 };
 use bts_core::consensus::promise::PromisePayload;
+use bts_core::content::Decision;
 use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
 use bts_core::generation::Generation;
 use bts_core::hash::{Digest, FileId};
@@ -20,7 +21,7 @@ use bts_core::verified::{VerifiedRoots, Verifier};
 use bts_core::{client, codec, replica};
 use ed25519_dalek::SigningKey;
 
-use crate::forge::ClientForge;
+use crate::forge::{ClientForge, first_statement};
 
 /// The id of the cluster, unless a test chooses another one.
 pub const CLUSTER: ClusterId = ClusterId([9; 32]);
@@ -47,19 +48,19 @@ impl Keys {
 
     /// Returns the same keys, for the agreement on the successor of this configuration.
     pub fn for_agreement(&self) -> Self {
-        self.with(self.configuration.for_agreement())
+        Self::with(self.first_seed, self.configuration.for_agreement())
     }
 
     /// Returns the same replicas in another generation.
     pub fn renewed(&self, genesis: Genesis) -> Self {
-        self.with(self.configuration.renewed(Some(genesis)))
+        Self::with(self.first_seed, self.configuration.renewed(Some(genesis)))
     }
 
-    fn with(&self, configuration: Configuration) -> Self {
+    fn with(first_seed: u8, configuration: Configuration) -> Self {
         let configuration = Arc::new(configuration);
-        let seeds = (self.first_seed..).take(self.replicas.len());
+        let seeds = (first_seed..).take(configuration.size().replicas());
         Self {
-            first_seed: self.first_seed,
+            first_seed,
             replicas: seeds
                 .map(|seed| signer(&configuration, key(seed)))
                 .collect(),
@@ -88,15 +89,7 @@ impl Keys {
         });
         let configuration =
             Configuration::with_genesis(cluster, number, replica_keys, faults, policy, genesis);
-        let configuration = Arc::new(configuration.expect("a legal cluster"));
-        Self {
-            first_seed: seeds.start,
-            replicas: seeds
-                .map(|seed| signer(&configuration, key(seed)))
-                .collect(),
-            verifier: Verifier::new(Arc::clone(&configuration)),
-            configuration,
-        }
+        Self::with(seeds.start, configuration.expect("a legal cluster"))
     }
 
     /// Returns the public key of a replica.
@@ -138,6 +131,21 @@ impl Keys {
             payload: codec::encode(statement),
             votes: votes.map(|vote| (vote.replica, vote.signature)).collect(),
             inherited: None,
+        }
+    }
+
+    /// Returns a decision for a take request, with the votes of these replicas in this ballot, even if they are too few.
+    pub fn decision(
+        &self,
+        take: &SignedBytes,
+        kind: VoteKind,
+        ballot: u32,
+        by: impl IntoIterator<Item = u16>,
+    ) -> Decision {
+        let first = first_statement(&self.configuration, take).expect("a take request");
+        Decision {
+            certificate: self.certificate(kind, &statement(&first.id, ballot, first.hash), by),
+            take: take.clone(),
         }
     }
 
