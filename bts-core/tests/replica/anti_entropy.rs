@@ -15,7 +15,7 @@ use bts_core::time::Span;
 use bts_core::tuple::{Field, Tuple};
 
 use crate::catch_up::progress;
-use crate::signed_messages::{Client, Target, task};
+use crate::signed_messages::task;
 use crate::support::World;
 
 /// Time for a pass over a few entries with every peer.
@@ -86,32 +86,21 @@ fn anti_entropy_r66_missed_entry_is_fetched() {
     assert_eq!(fetched, Some(1));
 }
 
-/// Writes an entry at each of two replicas that are not connected, with these numbers, and then connects them.
-fn write_during_partition(numbers: [u64; 2]) -> (World, Client, Target, Target) {
-    let (mut world, client) = World::with_client(&[0, 1]);
-    world.isolate(0);
-    let one = world.out(&client, numbers[0], task(1), &[0]);
-    let other = world.out(&client, numbers[1], task(2), &[1]);
-    world.heal();
-    world.pass_ms(1000);
-    (world, client, one, other)
-}
-
+/// Two replicas store different contents during a partition. If the counters are equal, the contents have one id.
 #[test]
 fn anti_entropy_r66_both_replicas_fetch_what_they_lack() {
-    let (mut world, client, one, other) = write_during_partition([1, 2]);
-    assert!(world.is_held(&client, 0, &other));
-    assert!(world.is_held(&client, 1, &one));
-}
-
-/// The writer has signed two contents with one id. Each replica gets the content that it lacks.
-#[test]
-fn anti_entropy_r66_several_contents_of_one_id_are_compared() {
-    let (mut world, client, one, other) = write_during_partition([1, 1]);
-    assert_eq!(one.id, other.id);
-    for target in [&one, &other] {
-        assert!(world.is_held(&client, 0, target));
-        assert!(world.is_held(&client, 1, target));
+    for other_seq in [2, 1] {
+        let (mut world, client) = World::with_client(&[0, 1]);
+        world.isolate(0);
+        let one = world.out(&client, 1, task(1), &[0]);
+        let other = world.out(&client, other_seq, task(2), &[1]);
+        assert_eq!(one.id == other.id, other_seq == 1);
+        world.heal();
+        world.pass_ms(1000);
+        for target in [&one, &other] {
+            assert!(world.is_held(&client, 0, target));
+            assert!(world.is_held(&client, 1, target));
+        }
     }
 }
 

@@ -30,21 +30,14 @@ fn deferred(world: &mut World, client: &Client, body: ClientBody) -> ReplyBody {
 
 #[test]
 fn durability_a9_acknowledgement_waits() {
-    let (mut world, client, _) = with_slow_disk();
-    let entry = client.entry(2, task(2));
-    let answer = deferred(&mut world, &client, ClientBody::Out { entry });
-    assert_eq!(answer, ReplyBody::Ack);
-}
-
-#[test]
-fn durability_a9_write_back_waits() {
-    let (mut world, client, _) = with_slow_disk();
-    let entry = client.entry(2, task(2));
-    let back = world.target(entry).write_back();
-    let request = world.send(&client, 0, back);
-    assert!(world.answer(0, &client, request).is_none());
-    world.sync(0);
-    assert!(world.answer(0, &client, request).is_some());
+    for is_write_back in [false, true] {
+        let (mut world, client, _) = with_slow_disk();
+        let body = match is_write_back {
+            false => client.out_task(2),
+            true => world.target(client.entry(2, task(2))).write_back(),
+        };
+        assert_eq!(deferred(&mut world, &client, body), ReplyBody::Ack);
+    }
 }
 
 #[test]

@@ -14,7 +14,9 @@ use crate::keys::unwritten;
 use crate::limits::ENTRY_BYTES;
 use crate::merge::merge_logs;
 use crate::queries::{VOTED, assert_refused};
-use crate::signed_messages::{Client, Target, after, proposal, removed_at, task, vote_request};
+use crate::signed_messages::{
+    Client, Target, after, patched_at, proposal, removed_at, set_field, task, vote_request,
+};
 use crate::support::{ALL, Plan, SECOND, World};
 
 fn ttl(ttl_ms: u64) -> Option<Attributes> {
@@ -245,18 +247,27 @@ fn expiry_r85_promise_names_no_unagreed_request() {
     }
 }
 
+/// an entry with a patch is replaced instead.
 #[test]
 fn expiry_r85_entry_is_either_renewed_or_removed() {
-    for voters in 0..=4 {
-        let (mut world, client, target) = expiring(&ALL, 500);
-        world.pass_ms(499);
-        let renewal = client.take_and_replace(&target, 1, task(1));
-        world.submit(&client, &renewal, &ALL[..voters]);
-        world.pass(SECOND.times(5));
-        let winners = ALL.map(|i| world.decided(i, &target.id).expect("a decision").take);
-        assert!(winners.iter().all(|take| *take == winners[0]));
-        assert!(voters == 2 || (winners[0] == renewal) == (voters > 2));
-        assert_eq!(world.report(&client, 0).entries == 1, winners[0] == renewal);
+    let patched = patched_at(after(500, None), set_field(0, "late"));
+    for (attributes, has_patch) in [(ttl(500), false), (patched, true)] {
+        for voters in 0..=4 {
+            let (mut world, client) = World::with_client(&ALL);
+            let entry = client.entry_with(1, task(1), attributes.clone());
+            let target = world.out_entry(&client, entry, &ALL);
+            world.pass_ms(499);
+            let renewal = client.take_and_replace(&target, 1, task(1));
+            world.submit(&client, &renewal, &ALL[..voters]);
+            world.pass(SECOND.times(5));
+            let winners = ALL.map(|i| world.decided(i, &target.id).expect("a decision").take);
+            assert!(winners.iter().all(|take| *take == winners[0]));
+            let is_renewed = winners[0] == renewal;
+            assert!(is_renewed || winners[0] == expiry_of(&world, &target));
+            assert!(voters == 2 || is_renewed == (voters > 2));
+            let entries = world.report(&client, 0).entries;
+            assert_eq!(entries, u64::from(is_renewed || has_patch));
+        }
     }
 }
 

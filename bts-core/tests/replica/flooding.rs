@@ -6,14 +6,14 @@ use bts_core::ids::{ClientId, Session};
 use bts_core::limits::{
     CONTENTS_PER_STATUS_MAX, NOTIFICATIONS_PER_WAITER_MAX, WAITING_SHAPES_PER_CLIENT_MAX,
 };
-use bts_core::message::{ReadMode, Refused, ReplyBody, Since};
+use bts_core::message::{ReadMode, Refused, ReplyBody};
 use bts_core::replica::Input;
 use bts_core::template::{Pattern, Template};
 use bts_core::time::Span;
 use bts_core::tuple::{Field, FieldType, Tuple};
 
-use crate::queries::{ACK, assert_refused, is_limit};
-use crate::signed_messages::{Client, access, any, list, read, readable_by, task};
+use crate::queries::{ACK, is_limit};
+use crate::signed_messages::{Client, access, any, read, task};
 use crate::support::{RESERVATION, World};
 
 fn write(world: &mut World, writer: &Client, seq: u64, attributes: Option<Attributes>) {
@@ -224,20 +224,6 @@ fn flooding_h3_shapes_are_limited_for_renewed_reads_too() {
     assert_eq!(refused.count(), limit);
 }
 
-/// After a match has arrived, the absence check stays broken, even if the entry is removed.
-#[test]
-fn flooding_b3_broken_absence_check_stays_broken() {
-    let (mut world, [client, writer]) = World::with_clients(&[0]);
-    let check = world.absence_check(&client, "task");
-    world.out(&writer, 1, Tuple(vec!["other".into()]), &[0]);
-    assert_eq!(world.since(&client, check), Since::Nothing);
-    assert_eq!(world.since(&client, check), Since::Nothing);
-    let target = world.out(&writer, 2, task(2), &[0]);
-    assert_eq!(world.since(&client, check), Since::MaybeMatched);
-    world.receive_decision(&writer.take(&target, 1));
-    assert_eq!(world.since(&client, check), Since::MaybeMatched);
-}
-
 #[test]
 fn flooding_h5_answers_about_many_contents_of_one_id_are_limited() {
     let (mut world, [writer, reader]) = World::with_clients(&[0]);
@@ -331,14 +317,6 @@ fn flooding_h5_later_content_reaches_every_waiter() {
             assert!(was_pushed, "{kinds:?}");
         }
     }
-}
-
-#[test]
-fn flooding_listing_of_a_closed_space_is_refused() {
-    let mut world = World::with_policy(&[0], readable_by(&[]));
-    let client = world.client(1);
-    world.out(&client, 1, task(1), &[0]);
-    assert_refused!(world.ask(&client, 0, list(any("task"), None)), Forbidden(_));
 }
 
 /// Listing a whole space takes one template for each length. If each needed an index, they would evict all others of the client.

@@ -89,16 +89,6 @@ fn limits_refused_take_opens_no_instance() {
 }
 
 #[test]
-fn limits_out_beyond_the_quota_is_refused() {
-    let (mut world, client) = limited();
-    world.out_tasks(&client, 1..=5, &[0]);
-    let entry = client.entry(6, task(6));
-    assert_refused!(world.ask_out(&client, entry.clone()), Limit(_));
-    let answer = world.write_back(&client, entry);
-    assert_eq!(answer, ACK, "a write-back is accepted (B7, G8)");
-}
-
-#[test]
 fn limits_excess_blocked_operations_are_refused() {
     let (mut world, client) = limited();
     for _ in 0..2 {
@@ -125,17 +115,19 @@ fn limits_a2_excess_contents_are_refused_from_the_writer_but_not_from_readers() 
 }
 
 /// B5: the writer has reached its limit here, but another replica stored this entry before. A reader can write it back. Otherwise
-/// the reader could return neither the entry nor None.
+/// the reader could return neither the entry nor None. The reader may be the writer itself (B7, G8).
 #[test]
 fn limits_b5_write_back_is_not_refused() {
-    let (mut world, writer) = limited();
-    world.out_tasks(&writer, 1..=5, &[0]);
-    let elsewhere = writer.entry(6, task(6));
-    assert_refused!(world.ask_out(&writer, elsewhere.clone()), Limit(_));
-    let reader = world.client(2);
-    assert_eq!(world.write_back(&reader, elsewhere.clone()), ACK);
-    let target = world.target(elsewhere);
-    assert!(world.is_held(&reader, 0, &target));
+    for reader in [1, 2] {
+        let (mut world, writer) = limited();
+        world.out_tasks(&writer, 1..=5, &[0]);
+        let elsewhere = writer.entry(6, task(6));
+        assert_refused!(world.ask_out(&writer, elsewhere.clone()), Limit(_));
+        let reader = world.client(reader);
+        assert_eq!(world.write_back(&reader, elsewhere.clone()), ACK);
+        let target = world.target(elsewhere);
+        assert!(world.is_held(&reader, 0, &target));
+    }
 }
 
 /// C3: a process that settles its take requests does not settle those of other processes with its key.

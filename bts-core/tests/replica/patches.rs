@@ -212,23 +212,6 @@ fn patch_r810_a1_readers_see_the_replacement_like_that_of_a_swap() {
     assert_eq!(Vec::from_iter(events), [written]);
 }
 
-#[test]
-fn patch_r810_entry_is_either_renewed_or_patched() {
-    for voters in 0..=4 {
-        let (mut world, client) = World::with_client(&ALL);
-        let target = write(&mut world, &client, patched_task(after(500, None), None));
-        world.pass_ms(499);
-        let renewal = client.take_and_replace(&target, 1, task(1));
-        world.submit(&client, &renewal, &ALL[..voters]);
-        world.pass(SECOND.times(5));
-        let winners = ALL.map(|i| world.decided(i, &target.id).expect("a decision").take);
-        assert!(winners.iter().all(|take| *take == winners[0]));
-        assert!(winners[0] == renewal || winners[0] == expiry_of(&world, &target));
-        assert!(voters == 2 || (winners[0] == renewal) == (voters > 2));
-        assert_eq!(world.report(&client, 0).entries, 1);
-    }
-}
-
 /// Offers replica 0 a request in every way: from a client, and in the votes, promises and proposals of all peers.
 fn offer(world: &mut World, client: &Client, target: &Target, take: &SignedBytes) {
     world.submit(client, take, &[0]);

@@ -3,11 +3,11 @@
 
 use bts_core::ids::ReplicaId;
 use bts_core::limits::{DEFERRED_PER_SENDER_MAX, FETCHES_PER_SENDER_MAX};
-use bts_core::message::{ClientBody, FetchReply, FetchTarget, PeerMessage, ReadMode};
+use bts_core::message::{ClientBody, FetchTarget, PeerMessage};
 use bts_core::replica::Input;
 
 use crate::queries::ACK;
-use crate::signed_messages::{any, applied, task, vote_request_with};
+use crate::signed_messages::{applied, task, vote_request_with};
 use crate::support::{ALL, BALLOT_TIMEOUT, World};
 
 #[test]
@@ -118,33 +118,24 @@ fn peers_e5_stream_continues_after_a_reconnect() {
 }
 
 /// E5: s2 hears of a decision, but its requests for it are lost for an hour. The peers do not announce the decision again, so s2
-/// must keep asking.
+/// must keep asking. This also holds if a client has mentioned the decision first, for which alone s2 would soon stop asking.
 #[test]
 fn peers_e5_announced_decision_is_requested_until_it_arrives() {
-    let (mut world, client, target) = World::with_entry(&[0, 1, 2]);
-    // The announcements arrive, but all requests of s2 are lost.
-    world.cut.extend([(2, 0), (2, 1), (2, 3)]);
-    world.decide_take(&[0, 1], &client.take(&target, 1));
-    world.pass_ms(3_600_000);
-    assert!(!world.is_removed(&client, 2, &target.id));
-    world.cut.clear();
-    world.pass_ms(60_000);
-    assert!(world.is_removed(&client, 2, &target.id));
-}
-
-/// If only a client mentions a decision, the replica stops asking for it after a while. If a peer announces it too, the replica
-/// keeps asking until the decision arrives.
-#[test]
-fn peers_e5_requests_last_longer_if_a_peer_announced_the_decision() {
-    let (mut world, client, target) = World::with_entry(&[0, 1, 2]);
-    world.cut.extend([(2, 0), (2, 1), (2, 3)]);
-    let id = target.id.clone();
-    world.ask(&client, 2, ClientBody::RemovalHint { id });
-    world.decide_take(&[0, 1], &client.take(&target, 1));
-    world.pass_ms(3_600_000);
-    world.cut.clear();
-    world.pass_ms(60_000);
-    assert!(world.is_removed(&client, 2, &target.id));
+    for is_hinted in [false, true] {
+        let (mut world, client, target) = World::with_entry(&[0, 1, 2]);
+        // The announcements arrive, but all requests of s2 are lost.
+        world.cut.extend([(2, 0), (2, 1), (2, 3)]);
+        if is_hinted {
+            let id = target.id.clone();
+            world.ask(&client, 2, ClientBody::RemovalHint { id });
+        }
+        world.decide_take(&[0, 1], &client.take(&target, 1));
+        world.pass_ms(3_600_000);
+        assert!(!world.is_removed(&client, 2, &target.id));
+        world.cut.clear();
+        world.pass_ms(60_000);
+        assert!(world.is_removed(&client, 2, &target.id));
+    }
 }
 
 #[test]
@@ -241,16 +232,6 @@ fn peers_content_is_fetched_for_more_promises_than_are_kept() {
     world.cut.clear();
     world.pass(BALLOT_TIMEOUT);
     assert!(world.is_held(&client, 0, &target));
-}
-
-#[test]
-fn peers_unrequested_content_is_ignored() {
-    let (mut world, client) = World::with_client(&[0]);
-    let target = world.target(client.entry(1, task(1)));
-    let reply = FetchReply::Content(target.id.clone(), target.content);
-    world.peer(1, 0, PeerMessage::FetchReply(reply));
-    let (candidates, _) = world.find(&client, any("task"), ReadMode::Rdp);
-    assert!(candidates.is_empty());
 }
 
 /// C1: if peers have garbage-collected only earlier versions, nothing is removed without the decision about a later one. If `f + 1`

@@ -18,18 +18,22 @@ fn reported(world: &mut World, client: &Client, mode: ReadMode) -> Vec<(VersionI
     candidates.into_iter().map(pair).collect()
 }
 
+/// After a match has arrived, the absence check stays broken, even if the entry is removed.
 #[test]
 fn reads_b3_absence_check_breaks_by_insertion() {
-    let (mut world, client) = World::with_client(&[0]);
-    let check = world.absence_check(&client, "task");
-    assert_eq!(world.since(&client, check), Since::Nothing);
-    let target = world.out(&client, 1, task(1), &[0]);
-    world.receive_decision(&client.take(&target, 1));
-    assert_eq!(
-        world.since(&client, check),
-        Since::MaybeMatched,
-        "a match came and went"
-    );
+    for asks_in_between in [false, true] {
+        let (mut world, [client, writer]) = World::with_clients(&[0]);
+        let check = world.absence_check(&client, "task");
+        assert_eq!(world.since(&client, check), Since::Nothing);
+        world.out(&writer, 1, Tuple(vec!["other".into()]), &[0]);
+        assert_eq!(world.since(&client, check), Since::Nothing);
+        let target = world.out(&writer, 2, task(2), &[0]);
+        if asks_in_between {
+            assert_eq!(world.since(&client, check), Since::MaybeMatched);
+        }
+        world.receive_decision(&writer.take(&target, 1));
+        assert_eq!(world.since(&client, check), Since::MaybeMatched);
+    }
 }
 
 #[test]
