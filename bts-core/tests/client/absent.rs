@@ -159,7 +159,8 @@ fn none_after_a_declined_tuple_needs_new_answers() {
     let asked = round_2(&mut harness);
     confirm_empty(&mut harness, &asked);
     harness.assert_pending();
-    assert_eq!(harness.read_request().0, search, "it searches again");
+    let (request, read) = harness.read_request();
+    assert_eq!((request, read.mode), (search, ReadMode::Inp));
     for replica in [0, 1, 3] {
         harness.pass_ms(1);
         assert!(round_2(&mut harness).is_empty(), "too few new replies");

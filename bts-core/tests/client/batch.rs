@@ -2,12 +2,10 @@
 //! is signed.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use bts_core::client::{Handle, Input, Outcome};
 use bts_core::ids::{ReplicaId, RequestId, TakeNumber};
-use bts_core::message::{ClientBody, Reply, ReplyBody};
-use bts_core::verified::Verifier;
+use bts_core::message::{Reply, ReplyBody};
 
 use crate::harness::{Entry, Harness, any, tuple};
 use crate::reports::{empty, found, found_entry, in_full, removed};
@@ -35,16 +33,12 @@ fn batch_r25_simultaneous_messages_share_a_signature() {
     (0..5).for_each(|number| write(&mut harness, number));
     assert!(harness.sent().is_empty(), "it is not signed yet");
     harness.sign();
-    let sent = harness.sent_of(|body| match body {
-        ClientBody::Out { entry } => Some(entry.clone()),
-        _ => None,
-    });
+    let sent = harness.outs();
     assert_eq!(sent.len(), 5 * 4);
     let signatures = sent.iter().map(|(_, _, entry)| entry.signature.of_root);
     assert_eq!(signatures.collect::<BTreeSet<_>>().len(), 1);
-    let verifier = Verifier::new(Arc::clone(&harness.keys.configuration));
     for (to, request, entry) in sent {
-        assert!(verifier.entry(entry).is_ok());
+        assert!(harness.keys.verifier.entry(entry).is_ok());
         harness.reply(to, request, ReplyBody::Ack);
     }
     assert_eq!(harness.done().len(), 5);
@@ -90,9 +84,9 @@ fn batch_omits_takes_of_entries_removed_before_signing() {
 
 /// Lets all replicas acknowledge the written tuples after this time.
 fn acknowledge(harness: &mut Harness, after_ms: u64) {
-    let sent = harness.sent_where(|body| matches!(body, ClientBody::Out { .. }));
+    let sent = harness.outs();
     harness.pass_ms(after_ms);
-    for (to, request) in sent {
+    for (to, request, _) in sent {
         let body = ReplyBody::Ack;
         harness.input_in_batch(Input::Reply(ReplicaId(to), Reply { request, body }));
     }
@@ -133,9 +127,9 @@ fn read_two(harness: &mut Harness, first: u64, held_ms: u64) {
     }
     harness.pass_ms(held_ms);
     harness.sign();
-    let sent = harness.sent_where(|body| matches!(body, ClientBody::Read(_)));
+    let sent = harness.reads();
     harness.pass_ms(1);
-    for (to, request) in sent {
+    for (to, request, _) in sent {
         let body = found_entry(&entry);
         harness.input_in_batch(Input::Reply(ReplicaId(to), Reply { request, body }));
     }

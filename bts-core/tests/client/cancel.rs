@@ -4,23 +4,11 @@ use bts_core::client::{Input, Outcome};
 use bts_core::codec;
 use bts_core::content::EntryPayload;
 use bts_core::ids::RequestId;
-use bts_core::message::{ClientBody, ReplyBody};
+use bts_core::message::ReplyBody;
 
 use crate::harness::{Harness, tuple};
 use crate::reports::{empty, found_entry, removed};
 use crate::steps::swap_for;
-
-fn outs(harness: &mut Harness) -> Vec<(RequestId, EntryPayload)> {
-    let sent = harness.sent_of(|body| match body {
-        ClientBody::Out { entry } => {
-            Some(codec::decode_payload::<EntryPayload>(&entry.payload).expect("an entry"))
-        }
-        _ => None,
-    });
-    sent.into_iter()
-        .map(|(_, request, entry)| (request, entry))
-        .collect()
-}
 
 #[test]
 fn cancel_read_and_unsent_take_have_no_effect() {
@@ -33,12 +21,7 @@ fn cancel_read_and_unsent_take_have_no_effect() {
     let request = RequestId(2);
     harness.input(Input::Cancel(take));
     assert_eq!(harness.outcome(), Outcome::Cancelled);
-    let cancels = harness.sent_of(|body| match body {
-        ClientBody::Cancel { waiter } => Some(*waiter),
-        _ => None,
-    });
-    assert_eq!(cancels.len(), 4);
-    assert!(cancels.iter().all(|(_, _, waiter)| *waiter == request));
+    assert_eq!(harness.cancels(), [request; 4]);
     assert!(harness.client.is_idle() && harness.client.deadline().is_none());
     harness.reply(0, request, found_entry(&harness.entry(1)));
     harness.input(Input::Cancel(take));
@@ -61,16 +44,17 @@ fn cancel_in_that_wins_puts_the_tuple_back() {
     harness.input(Input::Cancel(handle));
     assert_eq!(harness.outcome(), Outcome::Unknown);
     assert!(!harness.client.is_idle(), "the take request is still open");
-    assert!(outs(&mut harness).is_empty(), "nothing is won yet");
+    assert!(harness.outs().is_empty(), "nothing is won yet");
     harness.replies(0..4, request, &ReplyBody::Voted);
-    let back = outs(&mut harness);
+    let back = harness.outs();
     assert_eq!(back.len(), 4);
-    assert_eq!(back[0].1.tuple, entry.tuple);
-    assert_ne!(back[0].1.id, entry.id);
-    let attributes = back[0].1.attributes.as_ref();
+    let written: EntryPayload = codec::decode_payload(&back[0].2.payload).expect("an entry");
+    assert_eq!(written.tuple, entry.tuple);
+    assert_ne!(written.id, entry.id);
+    let attributes = written.attributes.as_ref();
     assert!(attributes.is_some_and(|it| it.is_anonymous), "R-4.3b");
     assert!(!harness.client.is_idle());
-    harness.replies(0..3, back[0].0, &ReplyBody::Ack);
+    harness.replies(0..3, back[0].1, &ReplyBody::Ack);
     assert!(harness.client.is_idle());
     harness.assert_pending();
 }
@@ -83,7 +67,7 @@ fn cancel_in_that_loses_takes_nothing_else() {
     harness.input(Input::Cancel(handle));
     harness.replies(0..2, request, &removed(&entry));
     assert!(harness.client.is_idle());
-    assert!(outs(&mut harness).is_empty());
+    assert!(harness.outs().is_empty());
     assert_eq!(harness.outcome(), Outcome::Unknown, "only one outcome");
 }
 
@@ -96,7 +80,7 @@ fn cancel_swap_that_wins_takes_effect() {
     assert_eq!(harness.outcome(), Outcome::Unknown);
     harness.replies(0..4, request, &ReplyBody::Voted);
     assert!(harness.client.is_idle());
-    assert!(outs(&mut harness).is_empty());
+    assert!(harness.outs().is_empty());
 }
 
 /// The client repeats the take request of a cancelled operation until it knows the outcome, however long this takes.

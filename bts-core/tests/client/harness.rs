@@ -1,25 +1,22 @@
 //! Drives the state machine of a client step by step. The test has the keys of all replicas, and sets the clock.
 
 use std::ops::Range;
-use std::sync::Arc;
 
 use bts_core::client::{Client, Handle, Input, Op, Options, Outcome, Outputs, WatchEvent};
 use bts_core::codec;
 use bts_core::consensus::certificate::VoteKind;
-use bts_core::content::{Attributes, Content, Decision, NewTuple, TakeRequest};
+use bts_core::content::{Attributes, Content, NewTuple, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{
     ContentHash, PublicKey, ReplicaId, RequestId, Session, SpaceName, TakeNumber, VersionId,
 };
-use bts_core::message::{
-    ClientBody, ClientRequest, ReadMode, ReadRequest, Reply, ReplyBody, TakeMessage,
-};
+use bts_core::message::{ClientBody, ReadMode, ReadRequest, Reply, ReplyBody, TakeMessage};
 use bts_core::rank::Rank;
 use bts_core::template::{Pattern, Template};
 use bts_core::time::Time;
 use bts_core::tuple::Tuple;
+use bts_test_signing::Keys;
 use bts_test_signing::forge::{ClientForge, take_hash_of};
-use bts_test_signing::{Keys, statement};
 
 /// A request that the client sent to one replica.
 #[derive(Clone, Debug)]
@@ -37,7 +34,7 @@ pub(crate) struct Harness {
     pub(crate) watched: Vec<WatchEvent>,
     other_client: ClientForge,
     now: u64,
-    sent: Vec<(ReplicaId, ClientRequest)>,
+    sent: Vec<Sent>,
     settled_below: TakeNumber,
     done: Vec<(Handle, Outcome)>,
     invoked: u64,
@@ -115,9 +112,12 @@ impl Harness {
         if let Some((_, last)) = out.send.last() {
             self.settled_below = last.settled_below;
         }
-        let sent = out.send.into_iter();
         self.sent
-            .extend(sent.map(|(to, request)| (to, Arc::unwrap_or_clone(request))));
+            .extend(out.send.into_iter().map(|(to, request)| Sent {
+                to: to.0,
+                request: request.request,
+                body: request.body.clone(),
+            }));
         self.done.extend(out.done);
         self.events.extend(out.faults);
         self.watched.extend(out.watched.into_iter().map(|it| it.1));
@@ -175,13 +175,7 @@ impl Harness {
 
     /// Returns the requests that were sent since the last call.
     pub(crate) fn sent(&mut self) -> Vec<Sent> {
-        let sent = std::mem::take(&mut self.sent).into_iter();
-        sent.map(|(to, request)| Sent {
-            to: to.0,
-            request: request.request,
-            body: request.body,
-        })
-        .collect()
+        std::mem::take(&mut self.sent)
     }
 
     /// Returns what `pick` returns for the requests that were sent since the last call.
@@ -204,16 +198,49 @@ impl Harness {
     }
 
     /// Returns the take requests that were just sent, each with its replica.
-    pub(crate) fn takes(&mut self) -> Vec<(u16, RequestId)> {
-        self.sent_where(|body| matches!(body, ClientBody::Take(_)))
+    pub(crate) fn takes(&mut self) -> Vec<(u16, RequestId, TakeMessage)> {
+        self.sent_of(|body| match body {
+            ClientBody::Take(take) => Some(take.clone()),
+            _ => None,
+        })
+    }
+
+    /// Returns the reads that were just sent, each with its replica.
+    pub(crate) fn reads(&mut self) -> Vec<(u16, RequestId, ReadRequest)> {
+        self.sent_of(|body| match body {
+            ClientBody::Read(read) => Some(read.clone()),
+            _ => None,
+        })
+    }
+
+    /// Returns the entries that were just written, each with its replica.
+    pub(crate) fn outs(&mut self) -> Vec<(u16, RequestId, SignedBytes)> {
+        self.sent_of(|body| match body {
+            ClientBody::Out { entry } => Some(entry.clone()),
+            _ => None,
+        })
+    }
+
+    /// Returns the contents that were just requested, each with its replica.
+    pub(crate) fn fetches(&mut self) -> Vec<(u16, RequestId, (VersionId, ContentHash))> {
+        self.sent_of(|body| match body {
+            ClientBody::Fetch { id, hash } => Some((id.clone(), *hash)),
+            _ => None,
+        })
+    }
+
+    /// Returns the waiter of each cancellation that was just sent.
+    pub(crate) fn cancels(&mut self) -> Vec<RequestId> {
+        let waiter = |sent: Sent| match sent.body {
+            ClientBody::Cancel { waiter } => Some(waiter),
+            _ => None,
+        };
+        self.sent().into_iter().filter_map(waiter).collect()
     }
 
     /// Returns the read that was just sent to all replicas.
     pub(crate) fn read_request(&mut self) -> (RequestId, ReadRequest) {
-        let mut reads = self.sent_of(|body| match body {
-            ClientBody::Read(read) => Some(read.clone()),
-            _ => None,
-        });
+        let mut reads = self.reads();
         assert_eq!(reads.len(), self.keys.replicas.len(), "a read goes to all");
         let (_, request, read) = reads.remove(0);
         (request, read)
@@ -221,10 +248,7 @@ impl Harness {
 
     /// Returns the take request that was just sent to all replicas, and the message that each of them got.
     pub(crate) fn take_request(&mut self) -> (RequestId, TakeRequest, Vec<TakeMessage>) {
-        let takes = self.sent_of(|body| match body {
-            ClientBody::Take(take) => Some(take.clone()),
-            _ => None,
-        });
+        let takes = self.takes();
         assert_eq!(takes.len(), self.keys.replicas.len(), "a take goes to all");
         let (request, payload) = (takes[0].1, payload_of(&takes[0].2.take));
         let takes = takes.into_iter().map(|(_, _, take)| take);
@@ -331,12 +355,11 @@ impl Harness {
             .other_client
             .take(1, old.id.clone(), old.hash, Some(replacement));
         let hash = take_hash_of(&self.keys.configuration, &take);
-        let said = statement(&old.id, 0, hash);
-        let certificate = self.keys.certificate(kind, &said, voters);
+        let decision = self.keys.decision(&take, kind, 0, voters);
         Entry {
             id: old.id.next(),
             hash: ContentHash(hash.0),
-            content: Content::Replacement(Box::new(Decision { certificate, take })),
+            content: Content::Replacement(Box::new(decision)),
             tuple,
         }
     }

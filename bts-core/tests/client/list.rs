@@ -12,9 +12,9 @@ use bts_core::rank::position;
 use crate::harness::{Harness, any, rank, receivers, space, tuple};
 use crate::reports::{by_hash, contested, in_full, removed};
 
-fn list(harness: &mut Harness) -> Vec<(u16, RequestId)> {
+fn list(harness: &mut Harness, after: Option<Digest>) -> Vec<(u16, RequestId)> {
     harness.invoke(Op::List {
-        after: None,
+        after,
         space: space(),
         template: any(),
     });
@@ -52,7 +52,7 @@ fn acknowledge_write_backs(harness: &mut Harness) {
 /// Creates a client of four replicas that has begun a listing. Returns its request to each replica too.
 fn listing() -> (Harness, Vec<(u16, RequestId)>) {
     let mut harness = Harness::of_four();
-    let asked = list(&mut harness);
+    let asked = list(&mut harness, None);
     (harness, asked)
 }
 
@@ -83,7 +83,7 @@ fn page_of(entries: &[(Digest, Candidate)], next: Option<Digest>) -> ReplyBody {
 fn list_part_ends_at_a_point_that_a_correct_replica_has_reached() {
     let mut harness = Harness::of_four();
     let all = in_order::<3>(&mut harness);
-    for (replica, request) in &list(&mut harness)[..3] {
+    for (replica, request) in &list(&mut harness, None)[..3] {
         let last = usize::from(*replica);
         let page = page_of(&all[..=last], Some(all[last].0));
         harness.reply(*replica, *request, page);
@@ -105,12 +105,7 @@ fn list_part_ends_at_a_point_that_a_correct_replica_has_reached() {
 fn list_entry_of_an_earlier_part_is_ignored() {
     let mut harness = Harness::of_four();
     let all = in_order::<2>(&mut harness);
-    harness.invoke(Op::List {
-        space: space(),
-        template: any(),
-        after: Some(all[0].0),
-    });
-    for (replica, request, _) in pages(&mut harness).into_iter().skip(1) {
+    for (replica, request) in list(&mut harness, Some(all[0].0)).into_iter().skip(1) {
         let first = usize::from(replica != 3);
         harness.reply(replica, request, page_of(&all[first..], None));
     }
@@ -139,12 +134,7 @@ fn list_r47_part_has_the_ranks_in_its_range() {
     let [earlier, first, second, third] =
         [(0, 5), (2, 6), (0, 7), (1, 8)].map(|(seq, place)| harness.ranked(seq, place));
     let plain = harness.entry(3);
-    harness.invoke(Op::List {
-        space: space(),
-        template: any(),
-        after: Some(position(&earlier.id, rank(5))),
-    });
-    for (replica, request, _) in pages(&mut harness) {
+    for (replica, request) in list(&mut harness, Some(position(&earlier.id, rank(5)))) {
         let mut listed = [&first, &second, &third, &plain].map(in_full).to_vec();
         listed[1].status.contents.push(earlier.hash);
         if replica == 3 {
@@ -164,11 +154,9 @@ fn list_r47_part_has_the_ranks_in_its_range() {
 #[test]
 fn list_contested_entry_is_decided_before_the_listing_ends() {
     for is_taken in [false, true] {
-        let mut harness = Harness::of_four();
+        let (mut harness, asked) = listing();
         let entry = harness.entry(1);
-        for (replica, request) in list(&mut harness) {
-            harness.reply(replica, request, page(vec![contested(&entry)], None));
-        }
+        last_pages(&mut harness, &asked, vec![contested(&entry)]);
         harness.assert_pending();
         let asked = harness.write_backs();
         assert_eq!(asked.len(), 4);
@@ -205,7 +193,7 @@ fn list_page_that_leads_backwards_is_refused() {
 #[test]
 fn list_ends_although_one_replica_always_has_another_page() {
     let mut harness = Harness::of_four();
-    let mut asked = list(&mut harness);
+    let mut asked = list(&mut harness, None);
     for (replica, request) in asked.drain(..3) {
         harness.reply(replica, request, page(Vec::new(), None));
     }
@@ -334,7 +322,7 @@ fn list_invalid_signature_hides_no_entry() {
 #[test]
 fn list_ends_although_a_faulty_replica_withholds_a_content() {
     let mut harness = Harness::new(7, 2);
-    let asked = list(&mut harness);
+    let asked = list(&mut harness, None);
     let entry = harness.entry(1);
     let forged = harness.forged(&entry);
     harness.reply(5, asked[5].1, page(vec![in_full(&forged)], None));
@@ -361,7 +349,7 @@ fn list_ends_although_a_faulty_replica_withholds_a_content() {
 fn list_does_not_wait_for_a_swap_beyond_the_quota() {
     let mut harness = Harness::of_four();
     let entry = harness.swap_beyond_quota();
-    let asked = list(&mut harness);
+    let asked = list(&mut harness, None);
     last_pages(&mut harness, &asked[..2], vec![in_full(&entry)]);
     harness.reply(3, asked[3].1, page(Vec::new(), None));
     harness.pass_ms(25);

@@ -3,7 +3,7 @@
 
 use bts_core::client::TakeCallback;
 use bts_core::ids::RequestId;
-use bts_core::message::{ClientBody, ReadMode, ReadRequest, ReplyBody};
+use bts_core::message::{ClientBody, ReadMode, ReplyBody};
 
 use crate::harness::{Entry, Harness, tuple};
 use crate::reports::{contested, empty, forbidden, found, found_entry, in_full, removed};
@@ -25,7 +25,7 @@ fn take_r43c_first_take_does_not_prefetch() {
     harness.take(false, None);
     let entry = harness.entry(1);
     harness.answer_read(0..4, &entry);
-    assert!(reads(&mut harness).is_empty(), "no prefetch");
+    assert!(harness.reads().is_empty(), "no prefetch");
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn take_r43c_removed_candidate_does_not_prove_absence() {
     let (request, _, _) = harness.take_request();
     harness.replies(0..4, request, &removed(&next));
     harness.assert_pending();
-    let (request, read) = reads(&mut harness).pop().expect("a new read");
+    let (_, request, read) = harness.reads().pop().expect("a new read");
     assert_eq!(read.mode, ReadMode::Inp);
     harness.replies(0..3, request, &empty(1));
     harness.assert_pending();
@@ -131,7 +131,7 @@ fn take_r43c_no_prefetch_without_further_matches() {
     harness.take(false, None);
     harness.answer_read(0..4, &harness.entry(7));
     let (request, _, _) = harness.take_request();
-    assert!(reads(&mut harness).is_empty());
+    assert!(harness.reads().is_empty());
     harness.replies(0..4, request, &ReplyBody::Voted);
 }
 
@@ -233,14 +233,9 @@ fn take_twice(harness: &mut Harness) -> Entry {
 
 /// Takes an entry. Returns the other one that the replicas named.
 fn first_take(harness: &mut Harness) -> Entry {
-    harness.take(false, None);
-    let (request, _) = harness.read_request();
-    let (one, two) = (harness.entry(1), harness.entry(2));
-    let both = || found(vec![in_full(&one), in_full(&two)]);
-    harness.replies(0..4, request, &both());
-    let (request, take, _) = harness.take_request();
+    let (request, _, other) = harness.take_one_of_two(0..4);
     win(harness, request);
-    if take.id == one.id { two } else { one }
+    other
 }
 
 /// Begins to take the second entry. Returns the request numbers of the take request and of the prefetch.
@@ -263,15 +258,4 @@ fn win(harness: &mut Harness, request: RequestId) {
     harness.replies(0..4, request, &ReplyBody::Voted);
     harness.outcome();
     harness.sent();
-}
-
-fn reads(harness: &mut Harness) -> Vec<(RequestId, ReadRequest)> {
-    let read = |body: &ClientBody| match body {
-        ClientBody::Read(read) => Some(read.clone()),
-        _ => None,
-    };
-    let sent = harness.sent_of(read);
-    sent.into_iter()
-        .map(|(_, request, read)| (request, read))
-        .collect()
 }

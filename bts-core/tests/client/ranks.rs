@@ -1,6 +1,6 @@
 //! Tests of the order in which a client takes ranked versions.
 
-use bts_core::message::{ClientBody, ReplyBody};
+use bts_core::message::ReplyBody;
 
 use crate::harness::{Entry, Harness};
 use crate::reports::{by_hash, content_of, found, in_full, removed};
@@ -12,18 +12,13 @@ fn two(harness: &Harness) -> [Entry; 2] {
 
 #[test]
 fn ranks_r47_content_that_arrives_first_does_not_overtake() {
-    let mut harness = Harness::of_four();
+    let (mut harness, read) = Harness::searching();
     let entries = two(&harness);
-    harness.take(false, None);
-    let (read, _) = harness.read_request();
     harness.replies(0..3, read, &found(entries.iter().map(by_hash).collect()));
-    let fetches = harness.sent_of(|body| match body {
-        ClientBody::Fetch { id, .. } => Some(id.clone()),
-        _ => None,
-    });
+    let fetches = harness.fetches();
     for entry in entries.iter().rev() {
         assert!(harness.takes().is_empty());
-        let (to, request, _) = fetches.iter().find(|it| it.2 == entry.id).expect("asked");
+        let (to, request, _) = fetches.iter().find(|it| it.2.0 == entry.id).expect("asked");
         harness.reply(*to, *request, content_of(entry));
     }
     assert_eq!(harness.take_request().1.id, entries[0].id);
@@ -33,11 +28,9 @@ fn ranks_r47_content_that_arrives_first_does_not_overtake() {
 #[test]
 fn ranks_r47_one_replica_cannot_change_the_order() {
     for is_late in [false, true] {
-        let mut harness = Harness::of_four();
+        let (mut harness, read) = Harness::searching();
         let entries = two(&harness);
         let both = found(entries.iter().map(in_full).collect());
-        harness.take(false, None);
-        let (read, _) = harness.read_request();
         harness.reply(0, read, found(vec![in_full(&entries[1])]));
         harness.replies(1..3, read, &both);
         assert!(harness.takes().is_empty());

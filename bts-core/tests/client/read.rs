@@ -1,20 +1,13 @@
 //! Tests of `rdp` that returns an entry (R-4.2, R-4.2a).
 
 use bts_core::content::Content;
-use bts_core::ids::{ContentHash, ReplicaId, RequestId, Seq, Session, SpaceName, VersionId};
+use bts_core::ids::{ReplicaId, Seq, Session, SpaceName, VersionId};
 use bts_core::limits::CONTENTS_PER_STATUS_MAX;
-use bts_core::message::{ClientBody, Disclosed};
+use bts_core::message::Disclosed;
 use bts_core::tuple::Tuple;
 
 use crate::harness::{Entry, Harness, tuple};
 use crate::reports::{by_hash, content_of, contested, empty, found, found_entry, in_full};
-
-fn fetches(harness: &mut Harness) -> Vec<(u16, RequestId, (VersionId, ContentHash))> {
-    harness.sent_of(|body| match body {
-        ClientBody::Fetch { id, hash } => Some((id.clone(), *hash)),
-        _ => None,
-    })
-}
 
 /// Returns another tuple with the signature of this entry.
 fn altered(harness: &Harness, entry: &Entry) -> Content {
@@ -75,11 +68,11 @@ fn read_d5_content_with_another_hash_is_refused() {
     harness.assert_pending();
     assert_eq!(harness.events.len(), 1);
     assert_eq!(harness.events[0].0, ReplicaId(3));
-    let asked = fetches(&mut harness);
+    let asked = harness.fetches();
     assert_eq!(asked.len(), 1, "first one replica that reports it");
     let one = asked[0].0;
     harness.pass_ms(25);
-    let asked = fetches(&mut harness);
+    let asked = harness.fetches();
     assert_eq!(asked.len(), 2, "then the others");
     let wanted = (entry.id.clone(), entry.hash);
     for (to, _, key) in &asked {
@@ -104,11 +97,11 @@ fn read_content_is_requested_from_later_reporters() {
     harness.reply(1, request, empty(1));
     harness.reply(2, request, empty(1));
     harness.pass_ms(100);
-    let asked = fetches(&mut harness);
+    let asked = harness.fetches();
     assert!(!asked.is_empty() && asked.iter().all(|(to, _, _)| *to == 0));
     harness.reply(1, request, found(vec![by_hash(&entry)]));
     harness.pass_ms(200);
-    let asked = fetches(&mut harness);
+    let asked = harness.fetches();
     let later = asked.into_iter().find(|(to, _, _)| *to == 1);
     assert!(later.is_some(), "s1 is not asked");
 }

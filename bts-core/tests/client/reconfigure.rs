@@ -111,10 +111,7 @@ fn enter(harness: &mut Harness, number: u64) {
 /// the replicas would call the entry removed, and the take request lost, whatever has happened to them.
 #[test]
 fn reconfigure_r98_old_requests_end_with_an_unknown_outcome() {
-    let mut harness = Harness::of_four();
-    harness.take(false, None);
-    let entry = harness.entry(1);
-    harness.answer_read(0..3, &entry);
+    let (mut harness, ..) = Harness::taking();
     harness.out(tuple(1));
     enter(&mut harness, 1);
     harness.assert_pending();

@@ -23,9 +23,12 @@ fn sessions_r64_last_watermark_needs_q_acknowledgements() {
 #[test]
 fn sessions_a5_last_watermark_covers_only_known_outcomes() {
     let (mut harness, _, request) = Harness::taking();
+    assert_eq!(harness.settled_below(), TakeNumber(0));
     harness.invoke(Op::Settle);
     assert_eq!(harness.settled_below(), TakeNumber(0));
     harness.replies(0..4, request, &ReplyBody::Voted);
+    harness.rdp();
+    assert_eq!(harness.settled_below(), TakeNumber(1), "E4: each request");
     harness.invoke(Op::Settle);
     assert_eq!(harness.settled_below(), TakeNumber(1));
 }

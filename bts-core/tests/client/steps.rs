@@ -10,13 +10,21 @@ use bts_core::template::Template;
 use bts_core::tuple::Tuple;
 
 use crate::harness::{Entry, Harness, any, space, tuple};
-use crate::reports::{found_entry, quota_full};
+use crate::reports::{found, found_entry, in_full, quota_full};
 
 impl Harness {
     /// Creates a client of four replicas that has begun an `rdp`. Returns the number of its request too.
     pub(crate) fn reading() -> (Self, RequestId) {
         let mut harness = Self::of_four();
         harness.rdp();
+        let (request, _) = harness.read_request();
+        (harness, request)
+    }
+
+    /// Like `reading`, for an `inp`.
+    pub(crate) fn searching() -> (Self, RequestId) {
+        let mut harness = Self::of_four();
+        harness.take(false, None);
         let (request, _) = harness.read_request();
         (harness, request)
     }
@@ -55,6 +63,19 @@ impl Harness {
         assert_eq!(take.id, entry.id);
         assert!(self.client.has_sent_take());
         (handle, entry, request)
+    }
+
+    /// Begins an `inp`, to which these replicas report two entries. Returns the take request, its entry, and the other entry.
+    pub(crate) fn take_one_of_two(&mut self, from: Range<u16>) -> (RequestId, Entry, Entry) {
+        self.take(false, None);
+        let (request, _) = self.read_request();
+        let (one, other) = (self.entry(1), self.entry(2));
+        self.replies(from, request, &found(vec![in_full(&one), in_full(&other)]));
+        let (request, take, _) = self.take_request();
+        match take.id == one.id {
+            true => (request, one, other),
+            false => (request, other, one),
+        }
     }
 
     /// Lets these replicas answer the read that was just sent with this entry. Returns the request of the read.

@@ -6,9 +6,8 @@ use bts_core::limits::FIELDS_MAX;
 use bts_core::message::{ClientBody, ReadMode, ReplyBody};
 use bts_core::tuple::Tuple;
 
-use crate::absent::{confirm_empty, round_2};
 use crate::harness::{Harness, any, tuple};
-use crate::reports::{by_hash, content_of, empty, found, found_entry};
+use crate::reports::{by_hash, content_of, found, found_entry};
 use crate::steps::{swap_for, take};
 
 /// A worker that swaps one tuple again and again begins with its take request. The replacement of its last swap is the next entry.
@@ -103,19 +102,6 @@ fn take_declined_takes_nothing() {
     assert!(matches!(harness.outcome(), Outcome::Declined(found) if found.id == entry.id));
     let takes = harness.takes();
     assert!(takes.is_empty(), "nothing is taken");
-}
-
-#[test]
-fn swap_begins_again_if_the_declined_tuple_is_removed() {
-    let mut harness = Harness::of_four();
-    let entry = harness.entry(1);
-    let (search, request) = harness.declining(&entry);
-    harness.replies(0..3, request, &empty(1));
-    let asked = round_2(&mut harness);
-    confirm_empty(&mut harness, &asked);
-    harness.assert_pending();
-    let (again, read) = harness.read_request();
-    assert_eq!((again, read.mode), (search, ReadMode::Inp));
 }
 
 /// A tuple that no replica would accept is refused before anything is signed.

@@ -1,39 +1,14 @@
 //! Tests of `inp` and `in` (R-4.3b). The client tries one entry after the other, until it has taken one.
 
 use bts_core::client::Outcome;
-use bts_core::content::{Content, TakeRequest};
-use bts_core::ids::{RequestId, TakeNumber};
+use bts_core::content::TakeRequest;
+use bts_core::ids::TakeNumber;
 use bts_core::message::{ClientBody, Refused, ReplyBody};
 
-use crate::harness::{Entry, Harness, payload_of};
+use crate::harness::{Harness, payload_of};
 use crate::reports::{
-    by_hash, empty, forbidden, found, found_entry, in_full, not_held, removed, reserved,
+    by_hash, empty, forbidden, found, found_entry, in_full, not_held, quota_full, removed, reserved,
 };
-
-/// Begins an `inp` that sends its take request for one of two candidates. Returns the other one as well.
-fn sent_take_of_one_of_two(harness: &mut Harness) -> (RequestId, Entry, Entry) {
-    harness.take(false, None);
-    let (request, _) = harness.read_request();
-    let (one, other) = (harness.entry(1), harness.entry(2));
-    let both = found(vec![in_full(&one), in_full(&other)]);
-    harness.replies(0..3, request, &both);
-    let (request, take, _) = harness.take_request();
-    match take.id == one.id {
-        true => (request, one, other),
-        false => (request, other, one),
-    }
-}
-
-/// Returns the take requests that were sent since the last call, with their contents.
-fn takes(harness: &mut Harness) -> Vec<(u16, TakeRequest, Option<Content>)> {
-    let sent = harness.sent_of(|body| match body {
-        ClientBody::Take(take) => Some((payload_of(&take.take), take.content.clone())),
-        _ => None,
-    });
-    sent.into_iter()
-        .map(|(to, _, (take, content))| (to, take, content))
-        .collect()
-}
 
 #[test]
 fn take_is_won_with_a_fast_quorum_and_not_with_one_vote_less() {
@@ -61,7 +36,7 @@ fn take_a5_is_won_if_f_plus_1_replicas_say_so() {
 #[test]
 fn take_is_lost_if_f_plus_1_replicas_say_so() {
     let mut harness = Harness::of_four();
-    let (request, lost, next) = sent_take_of_one_of_two(&mut harness);
+    let (request, lost, next) = harness.take_one_of_two(0..3);
     harness.replies([3, 3], request, &removed(&lost));
     harness.reply(0, request, removed(&next));
     assert!(harness.sent().is_empty());
@@ -89,16 +64,16 @@ fn take_a9_content_is_sent_to_replicas_that_lost_it() {
     let (mut harness, entry, request) = Harness::taking();
     for replica in 0..3 {
         harness.reply(replica, request, not_held(&entry));
-        let sent = takes(&mut harness);
+        let sent = harness.takes();
         assert_eq!(sent.len(), 1);
         assert_eq!(sent[0].0, replica);
-        assert_eq!(sent[0].2, Some(entry.content.clone()));
+        assert_eq!(sent[0].2.content, Some(entry.content.clone()));
     }
     harness.reply(0, request, not_held(&entry));
-    assert!(takes(&mut harness).is_empty(), "it is sent only once");
+    assert!(harness.takes().is_empty(), "it is sent only once");
     let other = harness.entry(2);
     harness.reply(1, request, not_held(&other));
-    assert!(takes(&mut harness).is_empty(), "another entry");
+    assert!(harness.takes().is_empty(), "another entry");
     harness.replies(0..4, request, &ReplyBody::Voted);
     harness.assert_taken(&entry);
 }
@@ -110,18 +85,18 @@ fn take_is_repeated_while_replicas_do_not_answer() {
     let (mut harness, entry, request) = Harness::taking();
     harness.reply(0, request, ReplyBody::Voted);
     harness.pass_ms(199);
-    assert!(takes(&mut harness).is_empty());
+    assert!(harness.takes().is_empty());
     harness.pass_ms(1_000);
-    let mut to: Vec<_> = takes(&mut harness).iter().map(|(to, ..)| *to).collect();
+    let mut to: Vec<_> = harness.takes().iter().map(|(to, ..)| *to).collect();
     to.sort_unstable();
     to.dedup();
     assert_eq!(to, [0, 1, 2, 3]);
     harness.pass_ms(3_600_000);
     harness.assert_pending();
-    let again = takes(&mut harness);
+    let again = harness.takes();
     assert!(again.len() > 40);
     let is_same = |take: &TakeRequest| (take.number, &take.id) == (TakeNumber(0), &entry.id);
-    assert!(again.iter().all(|(_, take, _)| is_same(take)));
+    assert!(again.iter().all(|sent| is_same(&payload_of(&sent.2.take))));
 }
 
 /// When `q` replicas have voted, the last vote is late or missing. The client soon repeats its take request, and then less and
@@ -131,14 +106,14 @@ fn take_is_repeated_soon_after_q_votes() {
     let (mut harness, _, request) = Harness::taking();
     harness.replies(0..3, request, &ReplyBody::Voted);
     harness.pass_ms(9);
-    assert!(takes(&mut harness).is_empty());
+    assert!(harness.takes().is_empty());
     harness.pass_ms(1);
-    assert_eq!(takes(&mut harness).len(), 3, "to those that have voted");
+    assert_eq!(harness.takes().len(), 3, "to those that have voted");
     for _ in 0..600 {
         harness.replies(0..3, request, &ReplyBody::Voted);
         harness.pass_ms(100);
     }
-    let again = takes(&mut harness).len();
+    let again = harness.takes().len();
     assert!((20..100).contains(&again), "{again} in a minute");
 }
 
@@ -147,11 +122,7 @@ fn take_is_repeated_soon_after_q_votes() {
 fn take_e6_ends_if_f_plus_1_replicas_forbid_it() {
     let (mut harness, _, request) = Harness::taking();
     harness.replies([3, 3], request, &forbidden());
-    harness.reply(
-        2,
-        request,
-        ReplyBody::Refused(Refused::Limit("busy".into())),
-    );
+    harness.reply(2, request, quota_full());
     harness.assert_pending();
     harness.reply(1, request, forbidden());
     assert!(matches!(
@@ -164,7 +135,7 @@ fn take_e6_ends_if_f_plus_1_replicas_forbid_it() {
 #[test]
 fn take_e6_forbidden_entry_is_skipped() {
     let mut harness = Harness::of_four();
-    let (request, _, next) = sent_take_of_one_of_two(&mut harness);
+    let (request, _, next) = harness.take_one_of_two(0..3);
     harness.replies(0..2, request, &forbidden());
     assert_eq!(harness.take_request().1.id, next.id);
 }
@@ -172,9 +143,7 @@ fn take_e6_forbidden_entry_is_skipped() {
 /// If fewer than `q` replicas report an entry, the client writes it back before it takes it.
 #[test]
 fn take_entry_of_fewer_than_q_is_written_back_first() {
-    let mut harness = Harness::of_four();
-    harness.take(false, None);
-    let (request, _) = harness.read_request();
+    let (mut harness, request) = Harness::searching();
     let entry = harness.entry(1);
     harness.reply(3, request, found_entry(&entry));
     harness.reply(2, request, found(vec![by_hash(&entry)]));
@@ -206,25 +175,13 @@ fn take_b6_reserved_entries_are_tried_last() {
 /// The only candidate is reserved for another client. The client waits for a while, and then takes it.
 #[test]
 fn take_b6_only_candidate_is_taken_after_its_reservation() {
-    let mut harness = Harness::of_four();
-    harness.take(false, None);
-    let (request, _) = harness.read_request();
+    let (mut harness, request) = Harness::searching();
     let reserved_entry = reserved(&harness.entry(1));
     harness.replies(0..4, request, &found(vec![reserved_entry]));
     harness.pass_ms(100);
-    assert_eq!(takes(&mut harness).len(), 0);
+    assert_eq!(harness.takes().len(), 0);
     harness.pass_ms(200);
-    assert_eq!(takes(&mut harness).len(), 4);
-}
-
-/// Every request tells below which number all take requests of the session are settled.
-#[test]
-fn take_e4_requests_contain_the_settled_watermark() {
-    let (mut harness, _, request) = Harness::taking();
-    assert_eq!(harness.settled_below(), TakeNumber(0));
-    harness.replies(0..4, request, &ReplyBody::Voted);
-    harness.rdp();
-    assert_eq!(harness.settled_below(), TakeNumber(1));
+    assert_eq!(harness.takes().len(), 4);
 }
 
 /// A take frees disk space, so it must not wait for the client's own swap of the same entry, which exceeds the quota.
@@ -243,10 +200,8 @@ fn take_does_not_wait_for_a_swap_beyond_the_quota() {
 /// Replica 3 is faulty. It sends the entry with an invalid signature before the others send it. Replica 2 still gets the entry.
 #[test]
 fn take_sends_a_valid_content_although_one_was_forged() {
-    let mut harness = Harness::of_four();
+    let (mut harness, search) = Harness::searching();
     let entry = harness.entry(1);
-    harness.take(false, None);
-    let (search, _) = harness.read_request();
     harness.reply(3, search, found_entry(&harness.forged(&entry)));
     harness.replies(0..2, search, &found_entry(&entry));
     let (_, _, takes) = harness.take_request();

@@ -2,10 +2,10 @@
 
 use bts_core::client::{Input, Outcome};
 use bts_core::ids::{ReplicaId, RequestId};
-use bts_core::message::{Candidate, ClientBody, ReadMode, Refused, ReplyBody};
+use bts_core::message::{Candidate, ReadMode, ReplyBody};
 
 use crate::harness::{Harness, any, is_read};
-use crate::reports::{by_hash, contested, found, in_full, removed};
+use crate::reports::{by_hash, contested, found, in_full, quota_full, removed};
 use crate::steps::read;
 
 /// Begins a blocked `rd` that finds nothing.
@@ -19,11 +19,6 @@ fn blocked_rd(harness: &mut Harness) -> RequestId {
 
 fn push(harness: &mut Harness, from: u16, request: RequestId, candidate: Candidate) {
     harness.reply(from, request, ReplyBody::NewMatch(Box::new(candidate)));
-}
-
-fn cancels(harness: &mut Harness, waiter: RequestId) -> usize {
-    let cancel = ClientBody::Cancel { waiter };
-    harness.sent_where(|body| *body == cancel).len()
 }
 
 #[test]
@@ -45,7 +40,7 @@ fn wait_r44_ends_after_pushes_of_q_replicas() {
     harness.assert_pending();
     push(&mut harness, 2, request, by_hash(&entry));
     harness.assert_found(&entry);
-    assert_eq!(cancels(&mut harness, request), 4, "the read is cancelled");
+    assert_eq!(harness.cancels(), [request; 4], "the read is cancelled");
 }
 
 /// A notification does not count if its replica has given a vote for a take request of the entry.
@@ -110,8 +105,7 @@ fn wait_request_refused_by_a_limit_is_repeated() {
     let mut harness = Harness::of_four();
     harness.invoke(read(any(), true));
     let (request, _) = harness.read_request();
-    let limit = Refused::Limit("waiters".to_owned());
-    harness.replies(0..4, request, &ReplyBody::Refused(limit));
+    harness.replies(0..4, request, &quota_full());
     harness.assert_pending();
     harness.pass_ms(600);
     assert_eq!(harness.sent().len(), 4);
@@ -134,7 +128,7 @@ fn wait_r44_pushes_to_an_in_start_its_take() {
     assert!(sent[0].content.is_none());
     harness.replies(0..4, take, &ReplyBody::Voted);
     harness.assert_taken(&entry);
-    assert_eq!(cancels(&mut harness, request), 4);
+    assert_eq!(harness.cancels(), [request; 4]);
 }
 
 /// If all entries that the replicas named are removed, the client asks again. The replicas may hold more matches than they named.

@@ -211,9 +211,7 @@ fn watch_r86_continues_on_a_new_connection_until_it_is_cancelled() {
 
     fixture.harness.input(Input::Cancel(fixture.handle));
     assert_eq!(fixture.harness.outcome(), Outcome::Cancelled);
-    let (sent, waiter) = (fixture.harness.sent().into_iter(), fixture.request);
-    let cancels = sent.filter(|sent| sent.body == ClientBody::Cancel { waiter });
-    assert_eq!(cancels.count(), 4);
+    assert_eq!(fixture.harness.cancels(), [fixture.request; 4]);
     assert_eq!(fixture.report(1, &[written(1)]), []);
     fixture.harness.pass_ms(10_000);
     assert_eq!(fixture.asked(), []);

@@ -46,10 +46,8 @@ fn writeback_r42b_entry_reported_by_fewer_than_q() {
 /// writes back the entry that a correct replica reports.
 #[test]
 fn writeback_of_invented_entries_does_not_delay_others() {
-    let mut harness = Harness::of_four();
+    let (mut harness, request) = Harness::reading();
     let (taken, entry) = ([1, 2, 3].map(|seq| harness.entry(seq)), harness.entry(4));
-    harness.rdp();
-    let (request, _) = harness.read_request();
     harness.reply(3, request, found(taken.iter().map(in_full).collect()));
     harness.reply(0, request, found_entry(&entry));
     harness.reply(1, request, empty(1));
@@ -111,17 +109,22 @@ fn writeback_reaches_replicas_that_lost_the_entry() {
     harness.assert_found(&entry);
 }
 
-/// The client ignores an entry with an invalid signature if fewer than `q` replicas report it, and blames the sender.
+/// The client ignores an entry with an invalid signature if fewer than `q` replicas report it, and blames the sender. The same
+/// holds for a replacement whose proof is `q` first votes, which do not decide.
 #[test]
 fn writeback_forged_entry_is_not_relayed() {
-    let mut harness = Harness::of_four();
-    let entry = harness.forged(&harness.entry(1));
-    reported_by_one(&mut harness, &entry);
-    assert!(harness.write_backs().is_empty());
-    assert_eq!(harness.events.len(), 1);
-    assert_eq!(harness.events[0].0, ReplicaId(3));
-    harness.pass_ms(100);
-    assert_eq!(harness.events.len(), 1, "the entry is checked only once");
+    let signer = Harness::of_four();
+    let entry = signer.entry(1);
+    let unproven = signer.replacement_proven_by(&entry, tuple(2).into(), VoteKind::First, 0..3);
+    for forged in [signer.forged(&entry), unproven] {
+        let mut harness = Harness::of_four();
+        reported_by_one(&mut harness, &forged);
+        assert!(harness.write_backs().is_empty());
+        assert_eq!(harness.events.len(), 1);
+        assert_eq!(harness.events[0].0, ReplicaId(3));
+        harness.pass_ms(100);
+        assert_eq!(harness.events.len(), 1, "the entry is checked only once");
+    }
 }
 
 /// One replica may lie. Replicas that still report the entry are told to ask their peers.
@@ -183,10 +186,8 @@ fn writeback_a7_replacement_travels_with_its_decision() {
 /// because the hash does not cover the proof.
 #[test]
 fn writeback_only_the_sender_of_an_invalid_proof_is_blamed() {
-    let mut harness = Harness::of_four();
+    let (mut harness, request) = Harness::reading();
     let (replacement, invalid) = replacement_and_invalid_copy(&harness);
-    harness.rdp();
-    let (request, _) = harness.read_request();
     harness.reply(3, request, found_entry(&invalid));
     harness.reply(0, request, found(vec![by_hash(&replacement)]));
     harness.reply(1, request, empty(1));
@@ -194,8 +195,7 @@ fn writeback_only_the_sender_of_an_invalid_proof_is_blamed() {
     assert_eq!(harness.events.len(), 1, "{:?}", harness.events);
     assert_eq!(harness.events[0].0, ReplicaId(3));
     for _ in 0..3 {
-        let asked = harness.sent_where(|body| matches!(body, ClientBody::Fetch { .. }));
-        for (to, request) in asked {
+        for (to, request, _) in harness.fetches() {
             let held = if to == 3 { &invalid } else { &replacement };
             harness.reply(to, request, content_of(held));
         }
@@ -218,15 +218,4 @@ fn writeback_replacement_is_returned_after_an_invalid_proof() {
     assert_eq!(harness.events.len(), 1, "{:?}", harness.events);
     harness.replies(0..3, request, &found_entry(&replacement));
     harness.assert_found(&replacement);
-}
-
-/// `q` first votes do not decide, so they do not prove a replacement.
-#[test]
-fn writeback_replacement_with_a_forged_proof_is_not_relayed() {
-    let mut harness = Harness::of_four();
-    let old = harness.entry(1);
-    let replacement = harness.replacement_proven_by(&old, tuple(2).into(), VoteKind::First, 0..3);
-    reported_by_one(&mut harness, &replacement);
-    assert!(harness.write_backs().is_empty());
-    assert_eq!(harness.events.len(), 1);
 }
