@@ -3,13 +3,13 @@
 use bts_core::codec;
 use bts_core::consensus::certificate::{CertificateKind, QuorumCertificate, VoteKind};
 use bts_core::content::{DecidedTake, Decision};
-use bts_core::crypto::sign::Kind;
 use bts_core::ids::{ReplicaId, VersionId};
 use bts_core::invalid::InvalidMessage;
 use bts_test_signing::{Keys, statement};
 
 use crate::support::{
-    WRITER, bit_flips, entry_id, id_in, signed, some_hash, take_payload, verified_take,
+    WRITER, assert_flips_are_refused, entry_id, id_in, some_hash, swap_by, take_payload,
+    verify_take,
 };
 use crate::votes::{altered, statements};
 
@@ -134,10 +134,8 @@ fn prepared_certificate_e1_for_another_instance_or_of_commit_votes_is_refused() 
 #[test]
 fn decision_with_another_take_is_refused() {
     let cluster = Keys::of_four();
-    let client = cluster.client(40);
-    let take = take_payload(&client, &entry_id());
-    let bytes = signed(&client, Kind::Take, &take);
-    let hash = cluster.verifier.take(bytes.clone()).unwrap().hash();
+    let take = swap_by(&cluster, 40, &entry_id());
+    let (bytes, hash) = (take.signed().clone(), take.hash());
     let decide = |id: &VersionId, hash, take| {
         let stmt = statement(id, 1, hash);
         let certificate = cluster.certificate(VoteKind::Commit, &stmt, 1..4);
@@ -152,7 +150,7 @@ fn decision_with_another_take_is_refused() {
     assert_eq!(decide(&entry_id(), some_hash(1), bytes.clone()), mismatch);
     let mut forged = bytes;
     forged.signature.of_root[0] ^= 1;
-    let bad = Err(InvalidMessage::BadSignature(client.public()));
+    let bad = Err(InvalidMessage::BadSignature(take.signer()));
     assert_eq!(decide(&entry_id(), hash, forged), bad);
 }
 
@@ -162,9 +160,9 @@ fn decision_a3_takes_with_different_replacements_are_different_values() {
     let cluster = Keys::of_four();
     let client = cluster.client(40);
     let mut take = take_payload(&client, &entry_id());
-    let one = verified_take(&cluster, &client, &take);
+    let one = verify_take(&cluster, &client, &take).unwrap();
     take.replacement = None;
-    let two = verified_take(&cluster, &client, &take);
+    let two = verify_take(&cluster, &client, &take).unwrap();
     assert_ne!(one.hash(), two.hash());
     let stmt = statement(&entry_id(), 0, one.hash());
     let certificate = cluster.certificate(VoteKind::First, &stmt, 0..4);
@@ -179,8 +177,7 @@ fn decision_a3_takes_with_different_replacements_are_different_values() {
 #[test]
 fn decision_from_a_prepared_certificate_is_refused() {
     let cluster = Keys::of_four();
-    let client = cluster.client(40);
-    let take = verified_take(&cluster, &client, &take_payload(&client, &entry_id()));
+    let take = swap_by(&cluster, 40, &entry_id());
     let stmt = statement(&entry_id(), 0, take.hash());
     for (voters, fits) in [(3, Err(InvalidMessage::NotADecision)), (4, Ok(()))] {
         let certificate = cluster.certificate(VoteKind::First, &stmt, 0..voters);
@@ -192,22 +189,8 @@ fn decision_from_a_prepared_certificate_is_refused() {
 #[test]
 fn decision_every_flipped_bit_is_refused() {
     let cluster = Keys::of_four();
-    let client = cluster.client(40);
-    let take = signed(&client, Kind::Take, &take_payload(&client, &entry_id()));
-    let hash = cluster.verifier.take(take.clone()).unwrap().hash();
-    let stmt = statement(&entry_id(), 1, hash);
-    let decision = Decision {
-        certificate: cluster.certificate(VoteKind::Commit, &stmt, 0..3),
-        take,
-    };
-    let bytes = codec::encode(&decision);
-    assert!(cluster.verifier.decision(decision).is_ok());
-    let mut decoded = 0;
-    for (bit, flipped) in bit_flips(&bytes) {
-        if let Ok(decision) = codec::decode_client::<Decision>(&flipped) {
-            decoded += 1;
-            assert!(cluster.verifier.decision(decision).is_err(), "bit {bit}");
-        }
-    }
+    let take = swap_by(&cluster, 40, &entry_id());
+    let decision = cluster.decision(take.signed(), VoteKind::Commit, 1, 0..3);
+    let decoded = assert_flips_are_refused(&decision, |it| cluster.verifier.decision(it).is_ok());
     assert!(decoded > 3000, "most flips reach the verifier: {decoded}");
 }

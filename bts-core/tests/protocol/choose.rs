@@ -10,7 +10,7 @@ use bts_test_signing::Keys;
 use proptest::prelude::*;
 
 use crate::reference::permitted;
-use crate::signed_statements::{Pick, ReportedVotes, Statements};
+use crate::signed_statements::{Pick, ReportedVotes, Statements, reported};
 use crate::support::{check_property, some_hash};
 
 /// Returns the values that `bts-core` permits after these promises for `ballot`, by replicas 0, 1 and so on.
@@ -58,11 +58,7 @@ fn everything() -> Vec<ReportedVotes> {
     for first in [None, Some(0), Some(1)] {
         for prepared in &certificates {
             for take in [0, 1] {
-                all.push(ReportedVotes {
-                    first,
-                    prepared: *prepared,
-                    takes: vec![take],
-                });
+                all.push(reported(first, *prepared, &[take]));
             }
         }
     }
@@ -105,12 +101,9 @@ fn choose_r52_on_random_promises() {
     let prepared = prop::option::weighted(0.3, (0..3_u32, 0..3_u8));
     let first = prop::option::weighted(0.7, 0..3_u8);
     let takes = prop::sample::select(vec![vec![0], vec![1], vec![0, 2], vec![2, 1], vec![1, 0]]);
-    let reported = (first, prepared, takes).prop_map(|(first, prepared, takes)| ReportedVotes {
-        first,
-        prepared,
-        takes,
-    });
-    let strategy = (0..all.len(), prop::collection::vec(reported, 8));
+    let promise = (first, prepared, takes)
+        .prop_map(|(first, prepared, takes)| reported(first, prepared, &takes));
+    let strategy = (0..all.len(), prop::collection::vec(promise, 8));
     let test = |(index, drawn): (usize, Vec<ReportedVotes>)| {
         let signed = &all[index];
         let quorum = signed.cluster.configuration.size().all_but_f();
@@ -132,10 +125,7 @@ fn choose_r52_on_random_promises() {
 fn choose_needs_exactly_p_promises_of_one_ballot() {
     let signed = Statements::new(Keys::of_four(), &[true]);
     let size = signed.cluster.configuration.size();
-    let reported = ReportedVotes {
-        takes: vec![0],
-        ..ReportedVotes::default()
-    };
+    let reported = reported(None, None, &[0]);
     let promise = |replica, ballot| signed.promise(replica, ballot, &reported).unwrap();
     let three = [promise(0, 1), promise(1, 1), promise(2, 1)];
     assert!(choose(size, &three).is_ok());
@@ -155,11 +145,7 @@ fn choose_needs_exactly_p_promises_of_one_ballot() {
 #[test]
 fn choose_a4_policy_restricts_only_the_free_choice() {
     let signed = Statements::new(Keys::of_four(), &[true, false]);
-    let reported = |first, prepared| ReportedVotes {
-        first,
-        prepared,
-        takes: vec![0, 1],
-    };
+    let reported = |first, prepared| reported(first, prepared, &[0, 1]);
     let prepared = [
         reported(None, Some((0, 1))),
         reported(None, None),
@@ -185,34 +171,25 @@ fn choose_a4_policy_restricts_only_the_free_choice() {
 #[test]
 fn promise_needs_an_allowed_take() {
     let signed = Statements::new(Keys::of_four(), &[true, false]);
-    let reported = |first, takes| ReportedVotes {
-        first,
-        prepared: None,
-        takes,
-    };
     let none = Err(PromiseFault::NoAllowedValue);
-    let check = |reported: ReportedVotes| signed.promise(0, 1, &reported).map(drop);
-    assert_eq!(check(reported(None, vec![])), none);
-    assert_eq!(check(reported(None, vec![1])), none);
-    assert_eq!(check(reported(Some(1), vec![])), none);
-    assert_eq!(check(reported(Some(1), vec![0])), Ok(()));
-    assert_eq!(check(reported(Some(0), vec![])), Ok(()));
+    let check = |first, takes: &[Pick]| {
+        signed
+            .promise(0, 1, &reported(first, None, takes))
+            .map(drop)
+    };
+    assert_eq!(check(None, &[]), none);
+    assert_eq!(check(None, &[1]), none);
+    assert_eq!(check(Some(1), &[]), none);
+    assert_eq!(check(Some(1), &[0]), Ok(()));
+    assert_eq!(check(Some(0), &[]), Ok(()));
 }
 
 /// (D3) If no take request can have been decided, any allowed take request may be chosen.
 #[test]
 fn choose_d3_free_choice_is_among_allowed_takes() {
     let signed = Statements::new(Keys::of_four(), &[true, true, false]);
-    let size = signed.cluster.configuration.size();
-    let reported = [vec![0, 2], vec![1, 2], vec![2, 0]].map(|takes| ReportedVotes {
-        takes,
-        ..ReportedVotes::default()
-    });
-    let promises: Vec<_> = (0..)
-        .zip(&reported)
-        .map(|(replica, reported)| signed.promise(replica, 1, reported).unwrap())
-        .collect();
-    let Choice::Free(takes) = choose(size, &promises).unwrap() else {
+    let promises = [[0, 2], [1, 2], [2, 0]].map(|takes| reported(None, None, &takes));
+    let Choice::Free(takes) = signed.choose(1, &promises) else {
         panic!("the choice is not free");
     };
     let hashes: BTreeSet<_> = takes.iter().map(|take| take.hash()).collect();
@@ -224,18 +201,14 @@ fn choose_d3_free_choice_is_among_allowed_takes() {
 #[test]
 fn choose_d3_proposal_contains_the_takes_that_acceptors_need() {
     let signed = Statements::new(Keys::of_four(), &[true, true, false, false]);
-    let promise = |replica, first, takes| {
-        let reported = ReportedVotes {
-            first,
-            prepared: None,
-            takes,
-        };
+    let promise = |replica, first, takes: &[Pick]| {
+        let reported = reported(first, None, takes);
         signed.promise(replica, 1, &reported).unwrap()
     };
     let promises = [
-        promise(0, Some(2), vec![0]),
-        promise(1, None, vec![1, 3]),
-        promise(2, None, vec![1]),
+        promise(0, Some(2), &[0]),
+        promise(1, None, &[1, 3]),
+        promise(2, None, &[1]),
     ];
     let behind: BTreeSet<_> = values_behind(&promises).into_keys().collect();
     assert_eq!(behind, [0, 1, 2].map(|take| signed.hash(take)).into());

@@ -2,34 +2,27 @@
 
 use bts_core::codec;
 use bts_core::consensus::certificate::VoteKind;
-use bts_core::content::{Attributes, Content, Decision, EntryPayload, NewTuple, TakeRequest};
-use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
+use bts_core::content::{Attributes, Content, EntryPayload, NewTuple, TakeRequest};
+use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::ids::{Seq, Session, SpaceName, VersionId};
 use bts_core::invalid::{InvalidMessage, Malformed};
 use bts_core::limits::{ACCESS_KEYS_MAX, FIELDS_MAX, TUPLE_BYTES_MAX};
-use bts_core::tuple::{Tuple, TupleError};
-use bts_test_signing::{Keys, statement};
+use bts_core::tuple::{Field, Tuple, TupleError};
+use bts_test_signing::Keys;
 
-use crate::support::{bit_flips, edited, entry_payload, id_in, keys_of, signed, take_payload};
-
-fn refusal(cluster: &Keys, writer: &Signer, entry: &EntryPayload) -> Option<InvalidMessage> {
-    let signed = signed(writer, Kind::Entry, entry);
-    cluster.verifier.entry(signed).err()
-}
-
-fn take_refusal(cluster: &Keys, client: &Signer, take: &TakeRequest) -> Option<InvalidMessage> {
-    let signed = signed(client, Kind::Take, take);
-    cluster.verifier.take(signed).err()
-}
+use crate::support::{
+    WRITER, assert_flips_are_refused, edited, entry_id, entry_payload, id_in, keys_of, refusal,
+    signed, swap_by, take_payload, verify_entry, verify_take,
+};
 
 #[test]
 fn entry_of_another_writer_is_refused() {
     let cluster = Keys::of_four();
     let (writer, thief) = (cluster.client(40), cluster.client(41));
     let entry = entry_payload(&writer, 1);
-    assert_eq!(refusal(&cluster, &writer, &entry), None);
+    assert_eq!(verify_entry(&cluster, &writer, &entry).err(), None);
     let foreign = Some(InvalidMessage::Malformed(Malformed::ForeignSigner));
-    assert_eq!(refusal(&cluster, &thief, &entry), foreign);
+    assert_eq!(verify_entry(&cluster, &thief, &entry).err(), foreign);
     let mut claimed = signed(&thief, Kind::Entry, &entry);
     claimed.signer = writer.public();
     let bad = InvalidMessage::BadSignature(writer.public());
@@ -73,30 +66,31 @@ fn entry_c7_is_bound_to_the_cluster_and_not_to_its_configuration() {
 }
 
 #[test]
-fn entry_ill_formed_is_refused() {
+fn entry_of_a_later_version_is_refused() {
     let cluster = Keys::of_four();
     let writer = cluster.client(40);
-    let good = entry_payload(&writer, 1);
-    let check = |entry: EntryPayload, why| {
-        assert_eq!(
-            refusal(&cluster, &writer, &entry),
-            Some(InvalidMessage::Malformed(why))
-        );
-    };
-    let with_tuple = |tuple| edited(&good, |entry| entry.tuple = tuple);
-    let later = good.id.at(3);
-    check(
-        edited(&good, |entry| entry.id = later),
-        Malformed::NotTheFirstVersion(3),
-    );
-    let bytes = vec![0; TUPLE_BYTES_MAX - 5];
-    let tuple = Tuple(vec![bytes.clone().into()]);
-    assert_eq!(refusal(&cluster, &writer, &with_tuple(tuple)), None);
-    let tuple = Tuple(vec![bytes.into(), 1u64.into()]);
-    let why = TupleError::TooLong {
-        bytes: TUPLE_BYTES_MAX + 2,
-    };
-    check(with_tuple(tuple), Malformed::BadTuple(why.to_string()));
+    let later = edited(&entry_payload(&writer, 1), |it| it.id = it.id.at(3));
+    let refusal = verify_entry(&cluster, &writer, &later).err();
+    assert_eq!(refusal, Some(Malformed::NotTheFirstVersion(3).into()));
+}
+
+#[test]
+fn take_of_another_client_is_refused() {
+    let cluster = Keys::of_four();
+    let take = swap_by(&cluster, 40, &entry_id());
+    let refusal = verify_take(&cluster, &cluster.client(41), &take).err();
+    assert_eq!(refusal, Some(Malformed::ForeignSigner.into()));
+}
+
+#[test]
+fn entry_and_take_ill_formed_are_refused() {
+    let bytes = |less| Field::from(vec![0; TUPLE_BYTES_MAX - less]);
+    assert_eq!(refusal(Tuple(vec![bytes(5)]).into()), None);
+    for (fields, excess) in [(vec![bytes(4)], 1), (vec![bytes(5), 1u64.into()], 2)] {
+        let bytes = TUPLE_BYTES_MAX + excess;
+        let why = Malformed::BadTuple(TupleError::TooLong { bytes }.to_string());
+        assert_eq!(refusal(Tuple(fields).into()), Some(why.into()));
+    }
     for is_read_list in [true, false] {
         let with = |count| {
             let mut lists = Attributes::default();
@@ -105,83 +99,25 @@ fn entry_ill_formed_is_refused() {
             } else {
                 &mut lists.take
             };
-            *list = Some(vec![writer.public(); count]);
-            edited(&good, |entry| entry.attributes = Some(lists))
+            *list = Some(vec![WRITER; count]);
+            let (tuple, attributes) = (Tuple(vec![true.into()]), Some(lists));
+            refusal(NewTuple { tuple, attributes })
         };
-        assert_eq!(refusal(&cluster, &writer, &with(ACCESS_KEYS_MAX)), None);
-        check(with(ACCESS_KEYS_MAX + 1), Malformed::AccessTooLong);
+        assert_eq!(with(ACCESS_KEYS_MAX), None);
+        assert_eq!(
+            with(ACCESS_KEYS_MAX + 1),
+            Some(Malformed::AccessTooLong.into())
+        );
     }
 }
 
 /// Lists over the limit are refused while they are decoded, before memory is allocated for them.
 #[test]
 fn entry_and_take_lists_are_bounded_while_decoding() {
-    let cluster = Keys::of_four();
-    let writer = cluster.client(40);
-    let fields = |count| EntryPayload {
-        tuple: Tuple(vec![true.into(); count]),
-        ..entry_payload(&writer, 1)
-    };
-    assert_eq!(refusal(&cluster, &writer, &fields(FIELDS_MAX)), None);
-    let undecodable = |refused| matches!(refused, Some(InvalidMessage::Undecodable(_)));
-    let refused = refusal(&cluster, &writer, &fields(FIELDS_MAX + 1));
-    assert!(undecodable(refused));
-    let swap = |count| TakeRequest {
-        replacement: Some(NewTuple::from(Tuple(vec![true.into(); count]))),
-        ..take_payload(&writer, &id_in("a", writer.public(), 1))
-    };
-    assert_eq!(take_refusal(&cluster, &writer, &swap(FIELDS_MAX)), None);
-    let refused = take_refusal(&cluster, &writer, &swap(FIELDS_MAX + 1));
-    assert!(undecodable(refused));
-}
-
-#[test]
-fn take_ill_formed_is_refused() {
-    let cluster = Keys::of_four();
-    let client = cluster.client(40);
-    let good = take_payload(&client, &id_in("a", client.public(), 1));
-    assert_eq!(take_refusal(&cluster, &client, &good), None);
-    let foreign = Some(InvalidMessage::Malformed(Malformed::ForeignSigner));
-    assert_eq!(take_refusal(&cluster, &cluster.client(41), &good), foreign);
-    let check = |take: TakeRequest, why| {
-        assert_eq!(
-            take_refusal(&cluster, &client, &take),
-            Some(InvalidMessage::Malformed(why))
-        );
-    };
-    let swap = |length, attributes| {
-        let tuple = Tuple(vec![vec![0; length].into()]);
-        TakeRequest {
-            replacement: Some(NewTuple { tuple, attributes }),
-            ..good.clone()
-        }
-    };
-    let longest = swap(TUPLE_BYTES_MAX - 5, None);
-    assert_eq!(take_refusal(&cluster, &client, &longest), None);
-    let why = TupleError::TooLong {
-        bytes: TUPLE_BYTES_MAX + 1,
-    };
-    check(
-        swap(TUPLE_BYTES_MAX - 4, None),
-        Malformed::BadTuple(why.to_string()),
-    );
-    let attributes = |count| {
-        let read = Some(vec![client.public(); count]);
-        Some(Attributes {
-            read,
-            take: None,
-            expiry: None,
-            is_anonymous: false,
-            patch: None,
-            rank: None,
-        })
-    };
-    let most = swap(1, attributes(ACCESS_KEYS_MAX));
-    assert_eq!(take_refusal(&cluster, &client, &most), None);
-    check(
-        swap(1, attributes(ACCESS_KEYS_MAX + 1)),
-        Malformed::AccessTooLong,
-    );
+    let with_fields = |count| refusal(Tuple(vec![true.into(); count]).into());
+    assert_eq!(with_fields(FIELDS_MAX), None);
+    let refused = with_fields(FIELDS_MAX + 1);
+    assert!(matches!(refused, Some(InvalidMessage::Undecodable(_))));
 }
 
 /// a tuple that a swap put in place can be swapped again, so a take request may name any version.
@@ -192,7 +128,7 @@ fn take_of_any_version_is_well_formed() {
     let written = id_in("a", client.public(), 1);
     for version in [1, 1 << 40, u64::MAX] {
         let take = take_payload(&client, &written.at(version));
-        assert_eq!(take_refusal(&cluster, &client, &take), None);
+        assert_eq!(verify_take(&cluster, &client, &take).err(), None);
     }
 }
 
@@ -210,9 +146,8 @@ fn content_for_another_id_is_refused() {
     assert_eq!(check(&content, &next), wrong);
 
     let take = signed(&client, Kind::Take, &take_payload(&client, &entry.id));
-    let hash = cluster.verifier.take(take.clone()).unwrap().hash();
-    let certificate = cluster.certificate(VoteKind::Commit, &statement(&entry.id, 1, hash), 0..3);
-    let replacement = Content::Replacement(Box::new(Decision { certificate, take }));
+    let decision = cluster.decision(&take, VoteKind::Commit, 1, 0..3);
+    let replacement = Content::Replacement(Box::new(decision));
     assert_eq!(check(&replacement, &next).unwrap().id, next);
     assert_eq!(check(&replacement, &entry.id), wrong);
     assert_eq!(check(&replacement, &next.next()), wrong);
@@ -221,9 +156,8 @@ fn content_for_another_id_is_refused() {
         ..take_payload(&client, &entry.id)
     };
     let take = signed(&client, Kind::Take, &take);
-    let hash = cluster.verifier.take(take.clone()).unwrap().hash();
-    let certificate = cluster.certificate(VoteKind::Commit, &statement(&entry.id, 1, hash), 0..3);
-    let taken = Content::Replacement(Box::new(Decision { certificate, take }));
+    let decision = cluster.decision(&take, VoteKind::Commit, 1, 0..3);
+    let taken = Content::Replacement(Box::new(decision));
     assert_eq!(check(&taken, &next), wrong, "a take has no replacement");
 }
 
@@ -240,22 +174,15 @@ fn entry_and_take_every_flipped_bit_is_refused() {
         (Kind::Take, take, &signatures[1]),
     ] {
         let signature = signature.clone();
-        let bytes = codec::encode(&SignedBytes {
+        let signed = SignedBytes {
             payload,
             signer,
             signature,
-        });
-        let accepted = |bytes: &[u8]| {
-            let signed = codec::decode_client::<SignedBytes>(bytes).ok()?;
-            match kind {
-                Kind::Entry => cluster.verifier.entry(signed).map(drop).ok(),
-                _ => cluster.verifier.take(signed).map(drop).ok(),
-            }
         };
-        assert!(accepted(&bytes).is_some());
-        for (bit, flipped) in bit_flips(&bytes) {
-            assert_eq!(accepted(&flipped), None, "{kind:?}, bit {bit}");
-        }
+        assert_flips_are_refused(&signed, |signed| match kind {
+            Kind::Entry => cluster.verifier.entry(signed).is_ok(),
+            _ => cluster.verifier.take(signed).is_ok(),
+        });
     }
 }
 

@@ -6,11 +6,9 @@ use std::convert::identity;
 use std::fmt::Write as _;
 
 use bts_core::codec::{self, DecodeError};
-use bts_core::consensus::certificate::QuorumCertificate;
 use bts_core::consensus::choose::order;
 use bts_core::hash::Digest;
-use bts_core::message::{ClientBody, ClientRequest, Hello, HelloReply, PeerMessage, Reply};
-use bts_core::reconfiguration;
+use bts_core::message::ClientBody;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -49,7 +47,8 @@ fn compare<'a>(lines: impl IntoIterator<Item = (&'a str, Vec<u8>)>) {
     );
 }
 
-fn round_trip<T>(messages: &[(&'static str, T)])
+/// Compares messages with their lines, and returns their names.
+fn round_trip<T>(messages: &[Named<T>]) -> Vec<&'static str>
 where
     T: Serialize + DeserializeOwned + PartialEq + std::fmt::Debug,
 {
@@ -66,36 +65,34 @@ where
             "{name}"
         );
     }
+    messages.iter().map(|(name, _)| *name).collect()
 }
 
+/// Every sample has its line, and every line belongs to a message that is checked.
 #[test]
-fn wire_hello_golden_vectors() {
+fn wire_messages_golden_vectors() {
     let samples = Samples::new();
-    round_trip::<Hello>(&samples.hellos());
-    round_trip::<HelloReply>(&samples.hello_replies());
-}
-
-#[test]
-fn wire_requests_golden_vectors() {
-    round_trip::<ClientRequest>(&Samples::new().requests());
-}
-
-#[test]
-fn wire_replies_golden_vectors() {
-    round_trip::<Reply>(&Samples::new().replies());
-}
-
-#[test]
-fn wire_peer_messages_golden_vectors() {
-    round_trip::<PeerMessage>(&Samples::new().peer_messages());
-}
-
-#[test]
-fn wire_change_golden_vectors() {
-    let samples = Samples::new();
-    round_trip::<reconfiguration::ChangeRequest>(&samples.change_requests());
-    round_trip::<reconfiguration::ChangeReply>(&samples.change_replies());
-    round_trip::<QuorumCertificate>(&[("certificate.inherited", samples.inherited())]);
+    let names = [
+        round_trip(&samples.hellos()),
+        round_trip(&samples.hello_replies()),
+        round_trip(&samples.requests()),
+        round_trip(&samples.replies()),
+        round_trip(&samples.peer_messages()),
+        round_trip(&samples.change_requests()),
+        round_trip(&samples.change_replies()),
+        round_trip(&[("certificate.inherited", samples.inherited())]),
+    ]
+    .concat();
+    for line in GOLDEN
+        .lines()
+        .filter(|line| !line.starts_with('#') && !line.is_empty())
+    {
+        let name = line.split(' ').next().expect("a line has a first word");
+        let is_hash = ["payload.", "leaf.", "hash."]
+            .iter()
+            .any(|kind| name.starts_with(kind));
+        assert!(is_hash || names.contains(&name), "{name}");
+    }
 }
 
 /// Checks the bytes that are signed, and the hashes that all implementations must compute alike.
@@ -103,8 +100,8 @@ fn wire_change_golden_vectors() {
 fn wire_hashes_golden_vectors() {
     let samples = Samples::new();
     let digest = |digest: Digest| digest.0.to_vec();
-    let (entry, take) = (samples.entry(), samples.take());
-    let cluster = samples.cluster();
+    let (entry, take) = (&samples.entry, &samples.take);
+    let cluster = &samples.cluster;
     let order = order(&entry.id, &take.client, take.hash());
     let policy = cluster.configuration.policy().hash();
     let configuration = cluster.configuration.signing_context().configuration;
@@ -164,30 +161,6 @@ fn assert_all_tags<S, T: Serialize + DeserializeOwned>(samples: Vec<Named<S>>, p
         );
     };
     assert!(error.contains("variant index"), "tag {next}: {error}");
-}
-
-/// Every line of the file belongs to a message that is checked.
-#[test]
-fn wire_golden_vectors_are_all_used() {
-    let samples = Samples::new();
-    let mut names: Vec<&str> = samples.hellos().iter().map(|sample| sample.0).collect();
-    names.extend(samples.hello_replies().iter().map(|sample| sample.0));
-    names.extend(samples.requests().iter().map(|sample| sample.0));
-    names.extend(samples.change_requests().iter().map(|sample| sample.0));
-    names.extend(samples.change_replies().iter().map(|sample| sample.0));
-    names.push("certificate.inherited");
-    names.extend(samples.replies().iter().map(|sample| sample.0));
-    names.extend(samples.peer_messages().iter().map(|sample| sample.0));
-    for line in GOLDEN
-        .lines()
-        .filter(|line| !line.starts_with('#') && !line.is_empty())
-    {
-        let name = line.split(' ').next().expect("a line has a first word");
-        let is_hash = ["payload.", "leaf.", "hash."]
-            .iter()
-            .any(|kind| name.starts_with(kind));
-        assert!(is_hash || names.contains(&name), "{name}");
-    }
 }
 
 #[test]

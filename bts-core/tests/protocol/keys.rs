@@ -16,7 +16,7 @@ use bts_core::{codec, key};
 use bts_test_signing::Keys;
 
 use crate::samples::{Named, Samples};
-use crate::support::{entry_payload, id_in, signed, take_payload};
+use crate::support::{entry_payload, id_in, signed, take_payload, verify_entry, verify_take};
 
 const EXPIRING: Attributes = Attributes {
     is_anonymous: false,
@@ -42,7 +42,7 @@ impl Samples {
     /// Returns the first write of a key, with a value that expires.
     pub(crate) fn key_take(&self) -> Verified<TakeRequest> {
         write(
-            self.cluster(),
+            &self.cluster,
             &key::id(&jobs(), "k", 0),
             value(Some(EXPIRING)),
         )
@@ -51,7 +51,7 @@ impl Samples {
 
     /// Returns the take request that deletes this value.
     pub(crate) fn expiry_take(&self) -> Verified<TakeRequest> {
-        self.cluster().verifier.expiry_take(&self.key_content())
+        self.cluster.verifier.expiry_take(&self.key_content())
     }
 
     pub(crate) fn key_requests(&self) -> Vec<Named<ClientBody>> {
@@ -95,7 +95,7 @@ impl Samples {
     }
 
     fn key_content(&self) -> HeldContent {
-        let (take, verifier) = (self.key_take(), &self.cluster().verifier);
+        let (take, verifier) = (self.key_take(), &self.cluster.verifier);
         let content = Content::Replacement(Box::new(self.decision_of(&take)));
         verifier.content(content, &take.id.next()).unwrap()
     }
@@ -122,7 +122,7 @@ fn write(
         replacement,
         ..take_payload(&client, id)
     };
-    cluster.verifier.take(signed(&client, Kind::Take, &take))
+    verify_take(cluster, &client, &take)
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn key_r81_only_a_swap_with_its_name_writes_a_key() {
         id: id_in("jobs#keys", writer.public(), 0),
         ..entry_payload(&writer, 0)
     };
-    let entry = cluster.verifier.entry(signed(&writer, Kind::Entry, &out));
+    let entry = verify_entry(&cluster, &writer, &out);
     assert_eq!(entry.err(), Some(Malformed::TupleAmongKeys.into()));
 }
 
@@ -206,7 +206,7 @@ fn log_r82_values_are_permanent() {
 #[test]
 fn expiry_r85_take_has_exactly_one_form() {
     let samples = Samples::new();
-    let (cluster, expiry) = (samples.cluster(), samples.expiry_take());
+    let (cluster, expiry) = (&samples.cluster, samples.expiry_take());
     assert!(cluster.verifier.take(expiry.signed().clone()).is_ok());
     let edits: [fn(&mut TakeRequest); 4] = [
         |take| take.session = Session(1),

@@ -262,7 +262,7 @@ impl Change {
 #[test]
 fn verifier_refuses_altered_messages() {
     let samples = Samples::new();
-    let verifier = &samples.cluster().verifier;
+    let verifier = &samples.cluster.verifier;
     let mut genuine = Accepted::about(samples.id());
     let parts = parts();
     for part in &parts {
@@ -290,8 +290,8 @@ fn verifier_refuses_altered_messages() {
 fn parts() -> Vec<Vec<u8>> {
     let samples = Samples::new();
     let mut parts = vec![
-        codec::encode(samples.entry().signed()),
-        codec::encode(samples.take().signed()),
+        codec::encode(samples.entry.signed()),
+        codec::encode(samples.take.signed()),
         codec::encode(&samples.promise()),
         codec::encode(&samples.first_vote()),
     ];

@@ -1,9 +1,8 @@
 //! The form of patches, and the replacements that they give.
 
 use bts_core::content::{Attributes, EntryPayload, HeldContent, NewTuple, TakeRequest};
-use bts_core::crypto::sign::{Kind, SignedBytes};
+use bts_core::crypto::sign::SignedBytes;
 use bts_core::expiry::{Expiry, Patch};
-use bts_core::ids::VersionId;
 use bts_core::invalid::{InvalidMessage, Malformed};
 use bts_core::limits::{FIELDS_MAX, PATCH_BYTES_MAX, TUPLE_BYTES_MAX};
 use bts_core::rank::Rank;
@@ -12,7 +11,7 @@ use bts_core::verified::Verified;
 use bts_core::{codec, key};
 use bts_test_signing::Keys;
 
-use crate::support::{WRITER, edited, entry_id, id_in, signed, take_payload};
+use crate::support::{WRITER, edited, entry_id, out, refusal, swap_refusal};
 
 fn after(ttl_ms: u64) -> Option<Expiry> {
     Some(Expiry {
@@ -44,31 +43,6 @@ fn with_patch(fields: Vec<(u8, Field)>) -> NewTuple {
 
 fn usual() -> NewTuple {
     with_patch(vec![(0, "waiting".into()), (2, 1.into())])
-}
-
-fn out(cluster: &Keys, new: NewTuple) -> Result<Verified<EntryPayload>, InvalidMessage> {
-    let writer = cluster.client(40);
-    let entry = EntryPayload {
-        id: id_in("jobs", writer.public(), 1),
-        tuple: new.tuple,
-        attributes: new.attributes,
-    };
-    cluster.verifier.entry(signed(&writer, Kind::Entry, &entry))
-}
-
-fn swap_refusal(cluster: &Keys, id: &VersionId, new: NewTuple) -> Option<InvalidMessage> {
-    let client = cluster.client(41);
-    let take = edited(&take_payload(&client, id), |it| it.replacement = Some(new));
-    let take = signed(&client, Kind::Take, &take);
-    cluster.verifier.take(take).err()
-}
-
-/// Returns why replicas refuse a tuple. They give the same reason for an `out` and for a swap.
-fn refusal(new: NewTuple) -> Option<InvalidMessage> {
-    let cluster = Keys::of_four();
-    let refusal = out(&cluster, new.clone()).err();
-    assert_eq!(swap_refusal(&cluster, &entry_id(), new), refusal);
-    refusal
 }
 
 /// Returns an entry with a patch, and its expiry request.

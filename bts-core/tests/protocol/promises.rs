@@ -10,9 +10,7 @@ use bts_core::invalid::{InvalidMessage, Malformed};
 use bts_core::verified::Verified;
 use bts_test_signing::{Keys, statement};
 
-use crate::support::{
-    WRITER, edited, entry_id, id_in, keys_of, some_hash, take_payload, verified_take,
-};
+use crate::support::{WRITER, edited, entry_id, id_in, keys_of, some_hash, swap_by};
 
 /// A cluster, a take request of the instance that all promises here are about, and some take requests of other instances.
 struct Fixture {
@@ -24,8 +22,7 @@ struct Fixture {
 impl Fixture {
     fn new() -> Self {
         let cluster = Keys::of_four();
-        let client = cluster.client(40);
-        let take = |id: &VersionId| verified_take(&cluster, &client, &take_payload(&client, id));
+        let take = |id: &VersionId| swap_by(&cluster, 40, id);
         let others = [id_in("other", WRITER, 1), id_in("jobs", WRITER, 2)];
         let foreign_takes: Vec<_> = others.iter().map(&take).collect();
         Self {

@@ -9,7 +9,7 @@ use bts_core::crypto::sign::{Kind, PROTOCOL_VERSION, SignedBytes};
 use bts_core::hash::Digest;
 use bts_core::ids::{
     AbsenceCheckId, Ballot, ClientId, ContentHash, Incarnation, Lsn, ReplicaId, RequestId, Session,
-    SpaceName, TakeHash, TakeNumber, VersionId,
+    SpaceName, TakeNumber, VersionId,
 };
 use bts_core::message::{
     Candidate, ClientBody, ClientRequest, CountPage, CountRequest, Disclosed, FetchReply,
@@ -22,12 +22,12 @@ use bts_core::tuple::{FieldType, Tuple};
 use bts_core::verified::Verified;
 use bts_test_signing::{Keys, statement};
 
-use crate::support::{entry_payload, signed, take_payload, verified_take};
+use crate::support::{entry_payload, swap_by, verify_entry};
 
 pub(crate) struct Samples {
-    cluster: Keys,
-    entry: Verified<EntryPayload>,
-    take: Verified<TakeRequest>,
+    pub(crate) cluster: Keys,
+    pub(crate) entry: Verified<EntryPayload>,
+    pub(crate) take: Verified<TakeRequest>,
 }
 
 pub(crate) type Named<T> = (&'static str, T);
@@ -47,19 +47,11 @@ impl Samples {
             vec![0_u8, 255].into(),
         ]);
         entry.attributes = Some(Attributes {
-            read: None,
             take: Some(vec![client.public()]),
-            expiry: None,
-            is_anonymous: false,
-            patch: None,
-            rank: None,
+            ..Attributes::default()
         });
-        let entry = cluster
-            .verifier
-            .entry(signed(&writer, Kind::Entry, &entry))
-            .unwrap();
-        let take = take_payload(&client, &entry.id);
-        let take = verified_take(&cluster, &client, &take);
+        let entry = verify_entry(&cluster, &writer, &entry).unwrap();
+        let take = swap_by(&cluster, 41, &entry.id);
         Self {
             cluster,
             entry,
@@ -67,21 +59,9 @@ impl Samples {
         }
     }
 
-    pub(crate) fn cluster(&self) -> &Keys {
-        &self.cluster
-    }
-
-    pub(crate) fn entry(&self) -> &Verified<EntryPayload> {
-        &self.entry
-    }
-
-    pub(crate) fn take(&self) -> &Verified<TakeRequest> {
-        &self.take
-    }
-
     /// Returns a first vote whose signature covers a batch of two, so that it has a Merkle path.
     pub(crate) fn first_vote(&self) -> SignedVote {
-        let mut vote = self.vote(VoteKind::First, 0);
+        let mut vote = self.cluster.vote(0, VoteKind::First, &self.statement(0));
         let batch = [(Kind::Commit, [].as_slice()), (Kind::First, &vote.payload)];
         vote.signature = self.cluster.replicas[0].sign_batch(&batch).remove(1);
         vote
@@ -95,7 +75,7 @@ impl Samples {
             prepared: Some(self.prepared()),
             takes: vec![self.take.hash()],
         };
-        signed(&self.cluster.replicas[1], Kind::Promise, &promise)
+        self.cluster.promise(1, &promise)
     }
 
     /// Returns the id of the entry that all samples are about.
@@ -108,25 +88,20 @@ impl Samples {
         self.id().next()
     }
 
-    fn statement(&self, ballot: u32, hash: TakeHash) -> Statement {
-        statement(&self.id(), ballot, hash)
-    }
-
-    fn vote(&self, kind: VoteKind, ballot: u32) -> SignedVote {
-        let stmt = self.statement(ballot, self.take.hash());
-        self.cluster.vote(0, kind, &stmt)
+    fn statement(&self, ballot: u32) -> Statement {
+        statement(&self.id(), ballot, self.take.hash())
     }
 
     /// Returns two votes under one signature.
     pub(crate) fn votes(&self) -> VoteBatch {
-        let stmt = |ballot| self.statement(ballot, self.take.hash());
+        let stmt = |ballot| self.statement(ballot);
         let votes = vec![(VoteKind::First, stmt(0)), (VoteKind::Prepare, stmt(2))];
         let (batch, _) = VoteBatch::sign(&self.cluster.replicas[0], ReplicaId(0), votes);
         batch
     }
 
     fn prepared(&self) -> QuorumCertificate {
-        let stmt = self.statement(0, self.take.hash());
+        let stmt = self.statement(0);
         self.cluster.certificate(VoteKind::First, &stmt, 0..3)
     }
 
@@ -135,11 +110,8 @@ impl Samples {
     }
 
     pub(crate) fn decision_of(&self, take: &Verified<TakeRequest>) -> Decision {
-        let stmt = statement(&take.id, 0, take.hash());
-        Decision {
-            certificate: self.cluster.certificate(VoteKind::First, &stmt, 0..4),
-            take: take.signed().clone(),
-        }
+        self.cluster
+            .decision(take.signed(), VoteKind::First, 0, 0..4)
     }
 
     fn hash(&self) -> ContentHash {
@@ -166,14 +138,6 @@ impl Samples {
             Pattern::Any,
         ];
         Template(patterns)
-    }
-
-    fn fetch_keys(&self) -> [FetchTarget; 3] {
-        [
-            FetchTarget::Content(self.next_id(), ContentHash(self.take.leaf())),
-            FetchTarget::Take(self.id(), self.take.hash()),
-            FetchTarget::Decision(self.id()),
-        ]
     }
 
     pub(crate) fn hellos(&self) -> Vec<Named<Hello>> {
@@ -441,7 +405,8 @@ impl Samples {
             items: vec![(70_003, id(), self.take.hash())],
             durable: Lsn(70_010),
         };
-        let [content, take_key, _] = self.fetch_keys();
+        let content = FetchTarget::Content(self.next_id(), ContentHash(self.take.leaf()));
+        let take_key = FetchTarget::Take(id(), self.take.hash());
         let collected = PeerMessage::Collected {
             id: id(),
             until: u64::MAX,

@@ -16,8 +16,8 @@ use crate::samples::{Named, Samples};
 impl Samples {
     pub(crate) fn change_requests(&self) -> Vec<Named<ChangeRequest>> {
         let (file, offset) = (Digest([4; 32]), 1 << 20);
-        let current = self.cluster().configuration.id();
-        let wish = self.cluster().replicas[0].sign(Kind::Renewal, Vec::new());
+        let current = self.cluster.configuration.id();
+        let wish = self.cluster.replicas[0].sign(Kind::Renewal, Vec::new());
         vec![
             (
                 "change.renew",
@@ -35,7 +35,7 @@ impl Samples {
 
     pub(crate) fn change_replies(&self) -> Vec<Named<ChangeReply>> {
         let state = FileId::of(&[9]);
-        let snapshot = sign_snapshot(&self.cluster().replicas[0], state);
+        let snapshot = sign_snapshot(&self.cluster.replicas[0], state);
         let status = StoppedStatus {
             cause: self.approved(),
             snapshot: snapshot.clone(),
@@ -86,16 +86,16 @@ impl Samples {
     }
 
     fn approved(&self) -> Cause {
-        let ending = &self.cluster().configuration;
+        let ending = &self.cluster.configuration;
         let replica = ReplicaInfo {
             name: "paris".into(),
             address: "paris.example:7400".into(),
-            key: self.cluster().key(0),
+            key: self.cluster.key(0),
         };
         let mut change =
             ConfigurationChange::new(ending, vec![replica], 0, ending.policy().clone());
-        change.drops.push(Selection::Client(self.cluster().key(1)));
-        Cause::Change(change.approve(&self.cluster().client(100)))
+        change.drops.push(Selection::Client(self.cluster.key(1)));
+        Cause::Change(change.approve(&self.cluster.client(100)))
     }
 
     pub(crate) fn inherited(&self) -> QuorumCertificate {

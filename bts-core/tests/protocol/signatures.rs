@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use bts_core::codec;
 use bts_core::configuration::{Configuration, Policy};
-use bts_core::consensus::certificate::{SignedVote, Statement, VoteKind};
+use bts_core::consensus::certificate::{SignedVote, Statement, VoteBatch, VoteKind};
 use bts_core::crypto::sign::{BatchSignature, Kind, PROTOCOL_VERSION};
 use bts_core::ids::{ClusterId, PublicKey, ReplicaId};
 use bts_core::invalid::InvalidMessage;
 use bts_core::verified::Verifier;
+use bts_test_signing::forge::votes_of;
 use bts_test_signing::{Keys, public, statement};
 use ed25519_dalek::{Signature, SigningKey, Verifier as _, VerifyingKey};
 use sha2::{Digest as _, Sha512};
@@ -158,22 +159,10 @@ fn signature_a12_is_checked_even_if_the_root_is_known() {
 #[test]
 fn signature_of_a_batch_is_checked_once() {
     let cluster = Keys::of_four();
-    let payloads: Vec<_> = (0..10)
-        .map(|number| codec::encode(&statement(&sample_statement().id, 0, some_hash(number))))
-        .collect();
-    let messages: Vec<_> = payloads
-        .iter()
-        .map(|bytes| (Kind::First, bytes.as_slice()))
-        .collect();
-    let signatures = cluster.replicas[1].sign_batch(&messages);
-    for (payload, signature) in payloads.into_iter().zip(signatures) {
-        let (kind, replica) = (VoteKind::First, ReplicaId(1));
-        let vote = SignedVote {
-            kind,
-            payload,
-            replica,
-            signature,
-        };
+    let stmt = |number| statement(&entry_id(), 0, some_hash(number));
+    let votes = (0..10).map(|number| (VoteKind::First, stmt(number)));
+    let (batch, _) = VoteBatch::sign(&cluster.replicas[1], ReplicaId(1), votes.collect());
+    for vote in votes_of(&cluster.configuration, ReplicaId(1), &batch) {
         assert!(cluster.verifier.vote(vote.clone()).is_ok());
         assert!(cluster.verifier.vote(vote).is_ok());
     }

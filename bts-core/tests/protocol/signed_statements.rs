@@ -12,13 +12,13 @@ use bts_core::ids::{Ballot, TakeHash, VersionId};
 use bts_core::verified::Verified;
 use bts_test_signing::{Keys, statement};
 
-use crate::support::{entry_id, take_payload, verified_take};
+use crate::support::{entry_id, swap_by};
 
 /// The number of a take request.
 pub(crate) type Pick = u8;
 
 /// The contents of a promise, with numbers for take requests.
-#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ReportedVotes {
     /// The take request of its first vote.
     pub(crate) first: Option<u8>,
@@ -26,6 +26,20 @@ pub(crate) struct ReportedVotes {
     pub(crate) prepared: Option<(u32, Pick)>,
     /// Further take requests it names.
     pub(crate) takes: Vec<u8>,
+}
+
+/// Returns the contents of a promise.
+pub(crate) fn reported(
+    first: Option<Pick>,
+    prepared: Option<(u32, Pick)>,
+    takes: &[Pick],
+) -> ReportedVotes {
+    let takes = takes.to_vec();
+    ReportedVotes {
+        first,
+        prepared,
+        takes,
+    }
 }
 
 pub(crate) struct Statements {
@@ -41,10 +55,7 @@ impl Statements {
     /// Creates one take request of the entry for each flag. The flag says whether the policy allows the take request.
     pub(crate) fn new(cluster: Keys, allowed: &[bool]) -> Self {
         let id = entry_id();
-        let take = |seed| {
-            let client = cluster.client(seed);
-            verified_take(&cluster, &client, &take_payload(&client, &id))
-        };
+        let take = |seed| swap_by(&cluster, seed, &id);
         let takes = (100..).take(allowed.len()).map(take).collect();
         Self {
             cluster,
@@ -157,12 +168,7 @@ impl Statements {
             .signed_promise(bytes)
             .expect("signed and well-formed");
         let known = |hash: &TakeHash| self.takes.iter().find(|take| take.hash() == *hash).cloned();
-        let allows = |take: &Verified<TakeRequest>| {
-            let same = |number: &u8| self.take(*number) == take;
-            (0..self.takes.len() as u8)
-                .find(same)
-                .is_some_and(|number| self.is_allowed(number))
-        };
+        let allows = |take: &Verified<TakeRequest>| self.is_allowed(self.pick(take.hash()));
         TakePromise::new(verifier, promise, known, allows)
     }
 }

@@ -8,11 +8,14 @@ use bts_core::hash::Digest;
 use bts_core::ids::{
     ClusterId, ContentHash, PublicKey, Seq, Session, SpaceName, TakeHash, TakeNumber, VersionId,
 };
+use bts_core::invalid::InvalidMessage;
 use bts_core::tuple::Tuple;
 use bts_core::verified::Verified;
 use bts_test_signing::Keys;
 use proptest::strategy::Strategy;
 use proptest::test_runner::{Config, RngSeed, TestCaseResult, TestRunner};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 /// The client that wrote [`entry_id`].
 pub(crate) const WRITER: PublicKey = PublicKey([7; 32]);
@@ -59,27 +62,80 @@ pub(crate) fn take_payload(client: &Signer, id: &VersionId) -> TakeRequest {
     }
 }
 
-pub(crate) fn signed(signer: &Signer, kind: Kind, payload: &impl serde::Serialize) -> SignedBytes {
+pub(crate) fn signed(signer: &Signer, kind: Kind, payload: &impl Serialize) -> SignedBytes {
     signer.sign(kind, codec::encode(payload))
 }
 
+/// Signs and verifies an entry.
+pub(crate) fn verify_entry(
+    cluster: &Keys,
+    writer: &Signer,
+    entry: &EntryPayload,
+) -> Result<Verified<EntryPayload>, InvalidMessage> {
+    cluster.verifier.entry(signed(writer, Kind::Entry, entry))
+}
+
 /// Signs and verifies a take request.
-pub(crate) fn verified_take(
+pub(crate) fn verify_take(
     cluster: &Keys,
     client: &Signer,
     take: &TakeRequest,
-) -> Verified<TakeRequest> {
-    let take = signed(client, Kind::Take, take);
-    cluster.verifier.take(take).unwrap()
+) -> Result<Verified<TakeRequest>, InvalidMessage> {
+    cluster.verifier.take(signed(client, Kind::Take, take))
 }
 
-/// Returns copies of these bytes, each with another bit flipped, and the number of that bit.
-pub(crate) fn bit_flips(bytes: &[u8]) -> impl Iterator<Item = (usize, Vec<u8>)> {
-    (0..8 * bytes.len()).map(|bit| {
-        let mut flipped = bytes.to_vec();
-        flipped[bit / 8] ^= 1 << (bit % 8);
-        (bit, flipped)
-    })
+/// Returns the swap of an entry by the client with this seed.
+pub(crate) fn swap_by(cluster: &Keys, seed: u8, id: &VersionId) -> Verified<TakeRequest> {
+    let client = cluster.client(seed);
+    verify_take(cluster, &client, &take_payload(&client, id)).unwrap()
+}
+
+/// Signs and verifies an entry with this tuple.
+pub(crate) fn out(cluster: &Keys, new: NewTuple) -> Result<Verified<EntryPayload>, InvalidMessage> {
+    let writer = cluster.client(40);
+    let entry = EntryPayload {
+        id: id_in("jobs", writer.public(), 1),
+        tuple: new.tuple,
+        attributes: new.attributes,
+    };
+    verify_entry(cluster, &writer, &entry)
+}
+
+/// Returns why replicas refuse a swap that writes this tuple.
+pub(crate) fn swap_refusal(
+    cluster: &Keys,
+    id: &VersionId,
+    new: NewTuple,
+) -> Option<InvalidMessage> {
+    let client = cluster.client(41);
+    let take = edited(&take_payload(&client, id), |it| it.replacement = Some(new));
+    verify_take(cluster, &client, &take).err()
+}
+
+/// Returns why replicas refuse a tuple. They give the same reason for an `out` and for a swap.
+pub(crate) fn refusal(new: NewTuple) -> Option<InvalidMessage> {
+    let cluster = Keys::of_four();
+    let refusal = out(&cluster, new.clone()).err();
+    assert_eq!(swap_refusal(&cluster, &entry_id(), new), refusal);
+    refusal
+}
+
+/// Asserts that a message is valid, and that it is not with any bit flipped. Returns how many of these copies can be decoded.
+pub(crate) fn assert_flips_are_refused<T: Serialize + DeserializeOwned>(
+    message: &T,
+    is_valid: impl Fn(T) -> bool,
+) -> usize {
+    let bytes = codec::encode(message);
+    assert!(is_valid(codec::decode_client(&bytes).unwrap()));
+    let mut decoded = 0;
+    for bit in 0..8 * bytes.len() {
+        let flipped = edited(&bytes, |bytes| bytes[bit / 8] ^= 1 << (bit % 8));
+        if let Ok(message) = codec::decode_client(&flipped) {
+            decoded += 1;
+            assert!(!is_valid(message), "bit {bit}");
+        }
+    }
+    decoded
 }
 
 /// Returns a copy of a value, after `edit` has changed it.

@@ -10,7 +10,9 @@ use bts_core::invalid::{InvalidMessage, Malformed};
 use bts_core::limits::MERKLE_PATH_MAX;
 use bts_test_signing::{Keys, statement};
 
-use crate::support::{WRITER, bit_flips, edited, entry_id, id_in, keys_of, some_hash};
+use crate::support::{
+    WRITER, assert_flips_are_refused, edited, entry_id, id_in, keys_of, some_hash,
+};
 
 /// Returns statements for every kind of vote.
 pub(crate) fn statements() -> Vec<(VoteKind, Statement)> {
@@ -186,14 +188,6 @@ fn vote_every_flipped_bit_is_refused() {
         replica: ReplicaId(3),
         signature: cluster.replicas[3].sign_batch(&batch).remove(0),
     };
-    let bytes = codec::encode(&vote);
-    assert!(cluster.verifier.vote(vote).is_ok());
-    let mut decoded = 0;
-    for (bit, flipped) in bit_flips(&bytes) {
-        if let Ok(vote) = codec::decode_client::<SignedVote>(&flipped) {
-            decoded += 1;
-            assert!(cluster.verifier.vote(vote).is_err(), "bit {bit}");
-        }
-    }
+    let decoded = assert_flips_are_refused(&vote, |it| cluster.verifier.vote(it).is_ok());
     assert!(decoded > 1000, "most flips reach the verifier: {decoded}");
 }
