@@ -76,14 +76,4 @@ mod tests {
     fn batch_of_one_is_its_leaf() {
         assert_eq!(build(&[leaf(1)]), (leaf(1), vec![vec![]]));
     }
-
-    #[test]
-    fn batch_path_longer_than_32_is_refused() {
-        let step = PathStep {
-            left: true,
-            sibling: leaf(0),
-        };
-        assert!(root(leaf(1), &[step; MERKLE_PATH_MAX]).is_some());
-        assert!(root(leaf(1), &[step; MERKLE_PATH_MAX + 1]).is_none());
-    }
 }

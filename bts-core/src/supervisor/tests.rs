@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use proptest::prelude::*;
 
 use super::*;
-use crate::crypto::sign::{BatchSignature, SignedBytes};
-use crate::ids::{Incarnation, PublicKey};
+use crate::crypto::sign::SignedBytes;
+use crate::ids::Incarnation;
 
 /// The driver stops only when no job is due.
 #[test]
@@ -301,14 +301,5 @@ fn positions(peers: &Peers) -> BTreeMap<ReplicaId, Lsn> {
 }
 
 fn record() -> Record {
-    let signature = BatchSignature {
-        of_root: [0; 64],
-        path: Vec::new(),
-    };
-    let entry = SignedBytes {
-        payload: Vec::new(),
-        signer: PublicKey([0; 32]),
-        signature,
-    };
-    Record::Entry(entry, None)
+    Record::Entry(SignedBytes::unsigned(Vec::new()), None)
 }

@@ -248,11 +248,9 @@ impl DeferredForVersion {
 
 #[cfg(test)]
 mod tests {
-    use ed25519_dalek::SigningKey;
-
     use super::*;
-    use crate::crypto::sign::{Kind, Signer, SigningContext};
-    use crate::ids::{ClusterId, PublicKey, Seq, Session, SpaceName};
+    use crate::crypto::sign::SignedBytes;
+    use crate::ids::{PublicKey, Seq, Session, SpaceName};
 
     fn id(seq: u64) -> VersionId {
         let space = SpaceName::new("s").expect("legal");
@@ -285,14 +283,9 @@ mod tests {
 
     #[test]
     fn deferred_keeps_no_more_bytes_than_one_long_message() {
-        let context = SigningContext {
-            cluster: ClusterId([0; 32]),
-            configuration: Digest([0; 32]),
-        };
-        let signer = Signer::new(SigningKey::from_bytes(&[1; 32]), context);
         let long = |seq| {
             let payload = vec![0; PEER_FRAME_BYTES_MAX / 2];
-            let reply = crate::message::FetchReply::Take(signer.sign(Kind::Take, payload));
+            let reply = crate::message::FetchReply::Take(SignedBytes::unsigned(payload));
             (
                 id(seq),
                 Deferred::Peer(ReplicaId(1), PeerMessage::FetchReply(reply)),
