@@ -2,7 +2,6 @@
 //! operation loses at most one tuple if its client crashes.
 
 use std::collections::BTreeMap;
-use std::fmt;
 
 use super::attempt::{Attempt, AttemptOutcome};
 use super::read::{Reading, Verdict};
@@ -19,6 +18,7 @@ use crate::message::{Candidate, FoundVersion, ReadMode, Refused, Reply};
 use crate::template::Template;
 
 /// An `inp`, `in` or swap.
+#[derive(Debug)]
 pub(super) struct Take {
     reading: Reading,
     with: TakeCallback,
@@ -41,15 +41,6 @@ enum Stage {
     Taking(Box<Attempt>, Box<FoundVersion>),
     /// The callback declined the tuple. Before the operation returns the tuple, an `rdp` checks that it is present.
     Declining(Box<Reading>),
-}
-
-impl fmt::Debug for Take {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Take")
-            .field("swap", &self.is_swap())
-            .field("stage", &self.stage)
-            .finish_non_exhaustive()
-    }
 }
 
 impl Take {
