@@ -3,7 +3,9 @@
 
 use std::collections::HashMap;
 
-use super::search::{BuildFx, digest};
+use rustc_hash::FxBuildHasher;
+
+use super::search::digest;
 
 /// A state machine that can be created again, to repeat its inputs.
 pub(super) trait Machine {
@@ -26,7 +28,7 @@ pub(super) struct Automaton<M: Machine, E> {
     /// For each state, the next state after each input, or [`UNTRIED`].
     arrows: Vec<Vec<u32>>,
     /// The outputs for an input in a state, if there are any.
-    effects: HashMap<(u32, u16), Vec<E>, BuildFx>,
+    effects: HashMap<(u32, u16), Vec<E>, FxBuildHasher>,
 }
 
 const UNTRIED: u32 = u32::MAX;

@@ -2,26 +2,26 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
-use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash, Hasher};
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher, Hash};
+
+use indexmap::IndexMap;
+use indexmap::map::Entry;
+use rustc_hash::FxBuildHasher;
 
 /// Describes what is wrong in a state.
 pub type Violation = &'static str;
 
 /// A small system, whose states the search visits.
 pub(super) trait Model {
-    type State;
+    type State: Hash;
     type Step;
 
     /// Returns the states in which the system may begin.
     fn starts(&mut self) -> Vec<Self::State>;
 
-    /// Returns a number that identifies a state: the packed state, or its [`digest`].
-    fn key(&mut self, state: &Self::State) -> u128;
-
-    /// Returns the state with this key. If keys are digests, returns `None`, and the search then stores the whole states that it
-    /// has yet to visit.
-    fn unpack(&self, _key: u128) -> Option<Self::State> {
-        None
+    /// Returns a number that identifies a state: its [`digest`], unless the model can pack it, which is faster.
+    fn key(&mut self, state: &Self::State) -> u128 {
+        digest(state)
     }
 
     /// Returns what may happen in a state.
@@ -101,7 +101,7 @@ impl fmt::Display for Verdict {
 pub(super) fn search(model: impl Model, states_max: usize) -> Verdict {
     let mut search = Search {
         model,
-        seen: VisitedStates::new(),
+        seen: IndexMap::default(),
         waiting: VecDeque::new(),
     };
     for start in search.model.starts() {
@@ -129,23 +129,24 @@ pub(super) fn search(model: impl Model, states_max: usize) -> Verdict {
 
 struct Search<M: Model> {
     model: M,
-    seen: VisitedStates,
-    /// The states to be visited, if the model cannot unpack them.
+    /// The keys of all states found so far, in order, each with the index of its predecessor. A first state has its own index.
+    seen: IndexMap<u128, usize, FxBuildHasher>,
+    /// The states to be visited.
     waiting: VecDeque<M::State>,
 }
 
 impl<M: Model> Search<M> {
     fn add(&mut self, state: M::State, parent: usize) {
         let key = self.model.key(&state);
-        if self.seen.insert(key, parent) && self.model.unpack(key).is_none() {
+        if let Entry::Vacant(new) = self.seen.entry(key) {
+            new.insert(parent);
             self.waiting.push_back(state);
         }
     }
 
     /// Checks a state and adds those that follow. Returns a violation, and the steps that lead to it.
     fn visit(&mut self, at: usize, transitions: &mut usize) -> Option<(Violation, Vec<String>)> {
-        let packed = self.model.unpack(self.seen.keys[at]);
-        let state = packed.or_else(|| self.waiting.pop_front());
+        let state = self.waiting.pop_front();
         let state = state.expect("every state waits until it is visited");
         if let Err(violation) = self.model.check(&state) {
             return Some((violation, self.trace(at, None)));
@@ -163,10 +164,10 @@ impl<M: Model> Search<M> {
         None
     }
 
-    /// Describes the steps to a state, and another step if that led to a violation. Packed states may not tell which replica is
-    /// which. So the steps are taken again, with unpacked states.
+    /// Describes the steps to a state, and another step if that led to a violation. Only the keys of visited states are
+    /// stored, so the steps are taken again.
     fn trace(&mut self, at: usize, step: Option<Violation>) -> Vec<String> {
-        let path = self.seen.path(at);
+        let path = self.path(at);
         let mut starts = self.model.starts().into_iter();
         let start = starts.find(|start| self.model.key(start) == path[0]);
         let mut state = start.expect("the path begins with a first state");
@@ -185,73 +186,14 @@ impl<M: Model> Search<M> {
         lines.extend(self.model.show(&state));
         lines
     }
-}
 
-/// The keys of all states found so far, in order, each with its predecessor. A hash table finds them again.
-struct VisitedStates {
-    keys: Vec<u128>,
-    /// For each state, the index of its predecessor. For a first state, its own index.
-    parents: Vec<u32>,
-    /// A hash table with open addressing. It contains indexes into `keys` plus one, or 0.
-    table: Vec<u32>,
-}
-
-impl VisitedStates {
-    fn new() -> Self {
-        Self {
-            keys: Vec::new(),
-            parents: Vec::new(),
-            table: vec![0; 1 << 16],
-        }
-    }
-
-    fn len(&self) -> usize {
-        self.keys.len()
-    }
-
-    /// Adds a state unless it was seen before.
-    fn insert(&mut self, key: u128, parent: usize) -> bool {
-        if self.keys.len() * 4 > self.table.len() * 3 {
-            self.grow();
-        }
-        let place = self.place(key);
-        if self.table[place] != 0 {
-            return false;
-        }
-        self.keys.push(key);
-        self.parents.push(parent as u32);
-        self.table[place] = u32::try_from(self.keys.len()).expect("below 4 billion states");
-        true
-    }
-
-    /// Returns the path from a first state to this one.
-    fn path(&self, mut at: usize) -> Vec<u128> {
-        let mut path = vec![self.keys[at]];
-        while self.parents[at] as usize != at {
-            at = self.parents[at] as usize;
-            path.push(self.keys[at]);
-        }
+    /// Returns the keys of the states from a first one to this one.
+    fn path(&self, at: usize) -> Vec<u128> {
+        let parent = |at: &usize| Some(self.seen[*at]).filter(|parent| parent != at);
+        let path = std::iter::successors(Some(at), parent);
+        let mut path: Vec<_> = path.map(|at| self.seen.keys()[at]).collect();
         path.reverse();
         path
-    }
-
-    fn place(&self, key: u128) -> usize {
-        let mut hasher = Fx::default();
-        key.hash(&mut hasher);
-        let mask = self.table.len() - 1;
-        let mut place = (hasher.finish() as usize) & mask;
-        while self.table[place] != 0 && self.keys[self.table[place] as usize - 1] != key {
-            place = (place + 1) & mask;
-        }
-        place
-    }
-
-    fn grow(&mut self) {
-        self.table = vec![0; self.table.len() * 2];
-        for index in 0..self.keys.len() {
-            let place = self.place(self.keys[index]);
-            self.table[place] = index as u32 + 1;
-        }
     }
 }
 
@@ -259,25 +201,4 @@ impl VisitedStates {
 pub(super) fn digest(value: &impl Hash) -> u128 {
     let sip = BuildHasherDefault::<DefaultHasher>::default();
     u128::from(sip.hash_one(value)) << 64 | u128::from(sip.hash_one((1, value)))
-}
-
-/// A fast hash function, without protection against chosen collisions.
-#[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Fx(u64);
-
-pub(super) type BuildFx = BuildHasherDefault<Fx>;
-
-impl Hasher for Fx {
-    fn write(&mut self, bytes: &[u8]) {
-        for chunk in bytes.chunks(8) {
-            let mut word = [0; 8];
-            word[..chunk.len()].copy_from_slice(chunk);
-            let word = u64::from_le_bytes(word);
-            self.0 = (self.0.rotate_left(5) ^ word).wrapping_mul(0x9e37_79b9_7f4a_7c15);
-        }
-    }
-
-    fn finish(&self) -> u64 {
-        self.0 ^ self.0 >> 32
-    }
 }

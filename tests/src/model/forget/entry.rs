@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::is_recent;
-use crate::model::search::{Model, Verdict, Violation, digest, require, search};
+use crate::model::search::{Model, Verdict, Violation, require, search};
 
 /// Older messages all behave alike.
 const AGE_MAX: u8 = 3;
@@ -210,10 +210,6 @@ impl Model for Rules {
 
     fn starts(&mut self) -> Vec<State> {
         vec![State::default()]
-    }
-
-    fn key(&mut self, state: &State) -> u128 {
-        digest(state)
     }
 
     fn steps(&mut self, state: &State) -> Vec<Step> {

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use super::is_recent;
-use crate::model::search::{Model, Verdict, Violation, digest, require, search};
+use crate::model::search::{Model, Verdict, Violation, require, search};
 
 const GENERATIONS: u8 = 6;
 const WRITES_MAX: u8 = 5;
@@ -97,10 +97,6 @@ impl Model for Rules {
 
     fn starts(&mut self) -> Vec<State> {
         vec![State::default()]
-    }
-
-    fn key(&mut self, state: &State) -> u128 {
-        digest(state)
     }
 
     fn steps(&mut self, state: &State) -> Vec<Step> {

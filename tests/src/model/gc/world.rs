@@ -20,7 +20,7 @@ pub(super) struct Environment {
 }
 
 /// A state of the model.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct State {
     pub(super) replicas: [u32; CORRECT],
     /// The messages that correct replicas could have sent, by bit.
@@ -43,22 +43,6 @@ impl State {
         numbers.fold(packed, |packed, number| {
             packed << MACHINE_BITS | u128::from(*number)
         })
-    }
-
-    fn unpack(packed: u128) -> Self {
-        let mask = (1 << MACHINE_BITS) - 1;
-        let number = |place: u32| (packed >> (MACHINE_BITS * place)) as u32 & mask;
-        let rest = packed >> (MACHINE_BITS * CORRECT as u32);
-        let environment = (rest >> 32) as u32;
-        Self {
-            replicas: [number(2), number(1), number(0)],
-            network: rest as u32,
-            environment: Environment {
-                knows: environment >> 1 & 1 == 1,
-                taken: environment & 1 == 1,
-                restarts: (environment >> 2) as u8,
-            },
-        }
     }
 }
 
@@ -134,10 +118,6 @@ impl Model for World {
 
     fn key(&mut self, state: &State) -> u128 {
         state.pack()
-    }
-
-    fn unpack(&self, key: u128) -> Option<State> {
-        Some(State::unpack(key))
     }
 
     fn steps(&mut self, state: &State) -> Vec<Step> {

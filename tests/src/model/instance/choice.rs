@@ -5,11 +5,11 @@ use std::collections::HashMap;
 use std::rc::Rc;
 
 use bts_core::consensus::choose::choose;
+use rustc_hash::FxBuildHasher;
 
 use super::messages::Messages;
 use super::steps::ReportedVotes;
 use super::{Bounds, Picks};
-use crate::model::search::BuildFx;
 
 /// The number of a promise, or 0 for none.
 pub(super) type Code = u8;
@@ -19,8 +19,8 @@ pub(super) struct Choices {
     bounds: Bounds,
     messages: Rc<Messages>,
     promises: usize,
-    by_set: HashMap<(u8, Vec<Code>), Picks, BuildFx>,
-    by_all: HashMap<(u8, u64, u64), Picks, BuildFx>,
+    by_set: HashMap<(u8, Vec<Code>), Picks, FxBuildHasher>,
+    by_all: HashMap<(u8, u64, u64), Picks, FxBuildHasher>,
 }
 
 impl Choices {

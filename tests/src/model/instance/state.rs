@@ -1,10 +1,10 @@
 //! The states of correct replicas and of the whole model, and how they are packed into numbers.
 
-use std::collections::HashMap;
+use indexmap::IndexSet;
+use rustc_hash::FxBuildHasher;
 
 use super::choice::Code;
 use super::{BALLOTS_MAX, Bounds, CORRECT_MAX, Picks};
-use crate::model::search::BuildFx;
 
 /// The votes and promises of a replica that may still matter.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -30,7 +30,7 @@ pub(super) struct ReplicaState {
 }
 
 /// The certificates for which enough votes exist.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(super) struct FormedCertificates {
     /// The index of the decided take request plus one, or 0.
     pub(super) decided: u8,
@@ -41,7 +41,7 @@ pub(super) struct FormedCertificates {
 }
 
 /// A state of the model.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct State {
     pub(super) correct: usize,
     pub(super) locals: [ReplicaState; CORRECT_MAX],
@@ -64,8 +64,7 @@ pub(super) struct Packing {
     ballots: usize,
     pick_bits: u32,
     id_bits: u32,
-    locals: Vec<ReplicaState>,
-    numbers: HashMap<ReplicaState, u32, BuildFx>,
+    locals: IndexSet<ReplicaState, FxBuildHasher>,
 }
 
 impl Packing {
@@ -79,8 +78,7 @@ impl Packing {
             ballots,
             pick_bits,
             id_bits,
-            locals: Vec::new(),
-            numbers: HashMap::default(),
+            locals: IndexSet::default(),
         }
     }
 
@@ -106,39 +104,12 @@ impl Packing {
         packed << self.ballots | u128::from(made.closed)
     }
 
-    pub(super) fn unpack(&self, mut packed: u128) -> State {
-        let mut take = |bits: u32| {
-            let low = packed & ((1 << bits) - 1);
-            packed >>= bits;
-            low
-        };
-        let mut state = State {
-            correct: self.correct,
-            locals: Default::default(),
-            made: FormedCertificates::default(),
-        };
-        state.made.closed = take(self.ballots as u32) as u8;
-        state.made.decided = take(self.pick_bits) as u8;
-        for prepared in state.made.certificates[..self.ballots].iter_mut().rev() {
-            *prepared = take(self.pick_bits) as u8;
-        }
-        for local in state.locals_mut().iter_mut().rev() {
-            *local = self.locals[take(self.id_bits) as usize];
-        }
-        state
-    }
-
     fn number(&mut self, local: &ReplicaState) -> u32 {
-        if let Some(number) = self.numbers.get(local) {
-            return *number;
-        }
-        let number = self.locals.len() as u32;
+        let number = self.locals.insert_full(*local).0 as u32;
         assert!(
             self.id_bits == u32::BITS || number < 1 << self.id_bits,
             "more local states than fit into a packed state"
         );
-        self.locals.push(*local);
-        self.numbers.insert(*local, number);
         number
     }
 }

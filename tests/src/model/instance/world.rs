@@ -65,10 +65,6 @@ impl Model for World {
         self.packing.pack(state)
     }
 
-    fn unpack(&self, key: u128) -> Option<State> {
-        Some(self.packing.unpack(key))
-    }
-
     /// Finds the steps of all correct replicas. Of several replicas in the same state, only the first one acts.
     fn steps(&mut self, state: &State) -> Vec<(usize, Step)> {
         let mut permitted = [None; BALLOTS_MAX];

@@ -17,7 +17,7 @@ use std::rc::Rc;
 use bts_core::message::{ClientBody, ClientRequest, PeerMessage};
 
 use super::automaton::Automaton;
-use super::search::{Model, Verdict, Violation, digest, require, search};
+use super::search::{Model, Verdict, Violation, require, search};
 use messages::{
     CORRECT, FromClient, FromReplica, InitialProgress, Messages, RealClient, RealReplica, ToClient,
     ToReplica,
@@ -155,10 +155,6 @@ impl Model for Swap {
 
     fn starts(&mut self) -> Vec<State> {
         vec![State::default()]
-    }
-
-    fn key(&mut self, state: &State) -> u128 {
-        digest(state)
     }
 
     fn steps(&mut self, state: &State) -> Vec<Step> {

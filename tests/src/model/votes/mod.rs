@@ -21,7 +21,7 @@ use bts_core::replica::Input;
 use bts_core::time::Span;
 
 use super::automaton::Automaton;
-use super::search::{Model, Verdict, Violation, digest, require, search};
+use super::search::{Model, Verdict, Violation, require, search};
 use machine::{Answer, CORRECT, Event, ReplicaOutput, SignedMessages, Voter, is_of_votes};
 pub use reader::BrokenKeyRule;
 use reader::STALE;
@@ -191,10 +191,6 @@ impl Model for Votes {
             sent: Sent::default(),
             outcome: Outcome::default(),
         }]
-    }
-
-    fn key(&mut self, state: &State) -> u128 {
-        digest(state)
     }
 
     fn steps(&mut self, state: &State) -> Vec<(usize, Event)> {

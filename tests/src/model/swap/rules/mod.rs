@@ -200,10 +200,6 @@ impl Model for Rules {
         state.pack(self.correct())
     }
 
-    fn unpack(&self, key: u128) -> Option<State> {
-        Some(State::unpack(key))
-    }
-
     fn steps(&mut self, state: &State) -> Vec<Step> {
         if state.phase == 4 {
             return Vec::new();

@@ -5,7 +5,7 @@ use std::fmt;
 use super::CORRECT_MAX;
 
 /// The take request for which a replica has given its first vote.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Vote {
     #[default]
     None,
@@ -15,7 +15,7 @@ pub(super) enum Vote {
 }
 
 /// A correct replica, and what it has told the reader since the read began.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) struct Replica {
     pub(super) has_x: bool,
     pub(super) has_z: bool,
@@ -47,21 +47,6 @@ impl Replica {
             .iter()
             .fold(0, |packed, bit| packed << 1 | u128::from(*bit));
         packed << 2 | self.vote as u128
-    }
-
-    pub(super) fn unpack(packed: u128) -> Self {
-        let bit = |place: u32| packed >> place & 1 == 1;
-        Self {
-            has_x: bit(9),
-            has_z: bit(8),
-            has_commit_vote: bit(7),
-            has_applied: bit(6),
-            has_named: bit(5),
-            is_empty: bit(4),
-            is_asked: bit(3),
-            has_confirmed: bit(2),
-            vote: [Vote::None, Vote::Swap, Vote::Other, Vote::None][(packed & 3) as usize],
-        }
     }
 
     pub(super) fn reset_read(&mut self) {
@@ -96,7 +81,7 @@ impl fmt::Display for Replica {
 pub(super) const REPLICA_BITS: u32 = 10;
 
 /// A state of the model.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct State {
     pub(super) replicas: [Replica; CORRECT_MAX],
     /// Odd while a read is under way: 1 in the first, 3 in the second, 4 after both.
@@ -118,19 +103,5 @@ impl State {
         replicas.fold(flags, |packed, replica| {
             packed << REPLICA_BITS | replica.pack()
         })
-    }
-
-    pub(super) fn unpack(mut packed: u128) -> Self {
-        let mut replicas = [Replica::default(); CORRECT_MAX];
-        for replica in replicas.iter_mut().rev() {
-            *replica = Replica::unpack(packed & ((1 << REPLICA_BITS) - 1));
-            packed >>= REPLICA_BITS;
-        }
-        Self {
-            replicas,
-            phase: (packed >> 2) as u8,
-            must_see: packed >> 1 & 1 == 1,
-            is_wrong: packed & 1 == 1,
-        }
     }
 }
