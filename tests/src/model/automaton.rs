@@ -47,10 +47,6 @@ impl<M: Machine, E: Clone> Automaton<M, E> {
         }
     }
 
-    pub(super) fn len(&self) -> usize {
-        self.paths.len()
-    }
-
     /// Returns a machine in this state.
     pub(super) fn machine(&self, state: u32) -> M {
         self.drive(&self.paths[state as usize]).0

@@ -173,10 +173,6 @@ impl Model for World {
             ("collected", self.collected),
             ("dropped", self.dropped),
             ("finished", self.finished.len()),
-            (
-                "replica states",
-                self.replicas.iter().map(Automaton::len).sum(),
-            ),
         ])
     }
 }

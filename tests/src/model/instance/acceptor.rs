@@ -62,11 +62,6 @@ impl Table {
         &self.rows[usize::from(number)]
     }
 
-    /// Returns the number of distinct steps that were tried.
-    pub(super) fn asked(&self) -> usize {
-        self.steps.len()
-    }
-
     /// Returns the number of distinct restarts that were tried.
     pub(super) fn restarted(&self) -> usize {
         self.restarted.len()

@@ -30,11 +30,6 @@ impl Readers {
         }
     }
 
-    /// Returns the number of distinct reads that were executed.
-    pub(super) fn asked(&self) -> usize {
-        self.returned.len()
-    }
-
     /// Returns whether a client returns the entry if `correct` correct replicas and all faulty ones name it.
     pub(super) fn is_misled(&mut self, correct: usize) -> bool {
         let (bounds, messages) = (&self.bounds, &self.messages);

@@ -137,16 +137,13 @@ impl Model for World {
         }
     }
 
-    /// Besides the situations, returns the numbers of distinct calls of bts-core: acceptor steps, sets of promises, reads and
-    /// restarts.
+    /// Besides the situations, returns the numbers of distinct calls of bts-core: sets of promises, and restarts.
     fn met(&self) -> BTreeMap<&'static str, usize> {
         BTreeMap::from([
             ("fast", self.fast),
             ("slow", self.slow),
             ("readable", self.readable),
-            ("acceptor steps", self.table.asked()),
             ("sets of promises", self.choices.asked()),
-            ("reads", self.readers.asked()),
             ("restarts", self.table.restarted()),
         ])
     }

@@ -112,8 +112,6 @@ struct Swap {
     told: Vec<ClientRequest>,
     /// Number of states in which both reads have ended.
     ended: usize,
-    /// Number of those in which the first read, or the second one, has found something.
-    found: [usize; 2],
 }
 
 /// Visits every state within the bounds, or stops at the first violation.
@@ -130,7 +128,6 @@ pub fn run(bounds: &SwapBounds) -> Verdict {
         bounds: *bounds,
         told: Vec::new(),
         ended: 0,
-        found: [0; 2],
         messages,
     };
     search(model, bounds.states_max)
@@ -201,11 +198,7 @@ impl Model for Swap {
     }
 
     fn check(&mut self, state: &State) -> Result<(), Violation> {
-        if let [one, two] = state.done[..] {
-            self.ended += 1;
-            self.found[0] += usize::from(one);
-            self.found[1] += usize::from(two);
-        }
+        self.ended += usize::from(state.done.len() == self.bounds.reads.len());
         require(!state.is_wrong, "a swap is seen undone")
     }
 
@@ -223,16 +216,7 @@ impl Model for Swap {
     }
 
     fn met(&self) -> BTreeMap<&'static str, usize> {
-        BTreeMap::from([
-            ("both reads ended", self.ended),
-            ("first read found", self.found[0]),
-            ("second read found", self.found[1]),
-            (
-                "replica states",
-                self.replicas.iter().map(Automaton::len).sum(),
-            ),
-            ("client states", self.client.len()),
-        ])
+        BTreeMap::from([("both reads ended", self.ended)])
     }
 }
 

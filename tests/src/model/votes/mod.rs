@@ -270,11 +270,6 @@ impl Model for Votes {
             ("reads", self.reads),
             ("delayed replies", self.delayed),
             ("finished", self.finished.len()),
-            ("messages", self.messages.len()),
-            (
-                "replica states",
-                self.replicas.iter().map(Automaton::len).sum(),
-            ),
         ])
     }
 }
