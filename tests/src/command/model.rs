@@ -18,30 +18,8 @@ use clap::{Parser, ValueEnum};
 /// Checks every reachable state of one consensus instance.
 #[derive(Debug, Parser)]
 pub(crate) struct Arguments {
-    /// Number of replicas.
-    #[arg(long, default_value_t = 4)]
-    replicas: usize,
-    /// Number of faulty replicas.
-    #[arg(long, default_value_t = 1)]
-    faults: usize,
-    /// Number of take requests for the version.
-    #[arg(long, default_value_t = 2)]
-    takes: u8,
-    /// Decide the successor of a configuration instead of a take request.
-    #[arg(long)]
-    successors: bool,
-    /// The highest ballot.
-    #[arg(long, default_value_t = 2)]
-    ballots: u8,
-    /// Number of contents that the creator signs for the entry.
-    #[arg(long, default_value_t = 1)]
-    contents: u8,
-    /// Let replicas restart after power failures, at any time and any number of times (once with --gc).
-    #[arg(long)]
-    restarts: bool,
-    /// Do not merge states that differ only in votes and promises that can no longer matter.
-    #[arg(long)]
-    unreduced: bool,
+    #[command(flatten)]
+    bounds: Bounds,
     /// Use another model: replicas decide from their votes, without a client.
     #[arg(long)]
     votes: bool,
@@ -60,21 +38,18 @@ pub(crate) struct Arguments {
     /// Break one rule at a time, and print the steps that lead to a violation.
     #[arg(long, requires = "breakable")]
     broken: bool,
-    /// Give up after this many states (ignored with --merge).
-    #[arg(long, default_value_t = 200_000_000)]
-    states: usize,
 }
 
 pub(crate) fn run(arguments: Arguments) -> ExitCode {
-    let (replicas, faults) = (arguments.replicas, arguments.faults);
+    let (replicas, faults) = (arguments.bounds.replicas, arguments.bounds.faults);
     let is_as_wanted = match arguments.broken {
         true if arguments.swap => broken_swaps(&arguments),
-        false if arguments.swap => swaps(arguments.states),
+        false if arguments.swap => swaps(arguments.bounds.states_max),
         _ if arguments.gc => gc(&arguments),
         _ if arguments.keys => keys(&arguments),
         _ if arguments.merge => !finds(&MergeBounds { replicas, faults }, merge::run),
-        _ if arguments.votes => voting(arguments.states),
-        _ => !finds(&bounds(&arguments), instance::run),
+        _ if arguments.votes => voting(arguments.bounds.states_max),
+        _ => !finds(&arguments.bounds, instance::run),
     };
     exit_code(is_as_wanted)
 }
@@ -92,20 +67,6 @@ fn finds<B: Debug>(bounds: &B, run: impl Fn(&B) -> Verdict) -> bool {
     let seconds = began.elapsed().as_secs_f64();
     println!("{bounds:?}: {verdict} ({seconds:.1} s)");
     verdict.violation.is_some()
-}
-
-fn bounds(arguments: &Arguments) -> Bounds {
-    Bounds {
-        replicas: arguments.replicas,
-        faults: arguments.faults,
-        takes: arguments.takes,
-        successors: arguments.successors,
-        ballots: arguments.ballots,
-        contents: arguments.contents,
-        restarts: arguments.restarts,
-        reduced: !arguments.unreduced,
-        states_max: arguments.states,
-    }
 }
 
 /// Checks reads during a swap: three ways to decide the swap, all pairs of reads, and a faulty replica that shows nothing or
@@ -135,11 +96,11 @@ fn broken_swaps(arguments: &Arguments) -> bool {
     for broken in [None].into_iter().chain(broken_rules.map(Some)) {
         let is_wrong = ReadTemplate::PAIRS.into_iter().any(|reads| {
             let bounds = RuleBounds {
-                replicas: arguments.replicas,
-                faults: arguments.faults,
+                replicas: arguments.bounds.replicas,
+                faults: arguments.bounds.faults,
                 reads,
                 broken,
-                states_max: arguments.states,
+                states_max: arguments.bounds.states_max,
             };
             finds(&bounds, rules::run)
         });
@@ -188,7 +149,7 @@ fn keys(arguments: &Arguments) -> bool {
         deceived: 2,
         connected: false,
         finish_every: 200,
-        states_max: arguments.states,
+        states_max: arguments.bounds.states_max,
         ..VoteBounds::default()
     };
     if arguments.broken {
@@ -234,8 +195,8 @@ fn gc(arguments: &Arguments) -> bool {
     let mut is_as_wanted = true;
     for bounds in bounds {
         let bounds = GcBounds {
-            states_max: bounds.states_max.min(arguments.states),
-            restarts: u8::from(arguments.restarts),
+            states_max: bounds.states_max.min(arguments.bounds.states_max),
+            restarts: u8::from(arguments.bounds.restarts),
             ..bounds
         };
         is_as_wanted &= finds(&bounds, gc::run) == bounds.broken.is_some();

@@ -2,6 +2,9 @@
 
 use std::time::{Duration, Instant};
 
+use clap::Args;
+use serde::{Deserialize, Serialize};
+
 use super::{Findings, Mutant};
 use crate::directed;
 use crate::model::gc::{self, GcBounds, Replacement};
@@ -12,16 +15,25 @@ use crate::sim::params::RunParams;
 use crate::sim::run::Run;
 use crate::sim::seeds::catch_panic;
 
-#[derive(Clone, Copy, Debug)]
+/// How long the checks search for a violation.
+#[derive(Clone, Copy, Debug, Args, Serialize, Deserialize)]
 pub struct SearchBudget {
+    /// The first seed.
+    #[arg(long, default_value_t = 1)]
     pub from: u64,
-    /// Maximum number of seeds to try if another check has failed.
+    /// Maximum number of seeds to simulate if a directed test or a model has already caught the mutant. With 0, the first
+    /// check that catches it is the last.
+    #[arg(long, default_value_t = 300)]
     pub least_seeds: u64,
-    /// Maximum number of seeds to try if no other check has failed.
+    /// Maximum number of seeds to simulate if no other check has caught the mutant.
+    #[arg(long, default_value_t = 20_000)]
     pub most_seeds: u64,
     /// Maximum number of states to visit in each model.
+    #[arg(long, default_value_t = 100_000)]
     pub states: usize,
-    pub time: Duration,
+    /// Time limit for each mutant, in seconds.
+    #[arg(long, default_value_t = 240)]
+    pub seconds: u64,
 }
 
 /// Runs the checks against this mutant, or without a mutant.
@@ -120,7 +132,7 @@ fn seeds(findings: &mut Findings, budget: SearchBudget, began: Instant, mutant: 
         false => budget.most_seeds,
     };
     for seed in budget.from..budget.from + count {
-        if began.elapsed() > budget.time {
+        if began.elapsed() > Duration::from_secs(budget.seconds) {
             return;
         }
         findings.tried += 1;

@@ -5,14 +5,14 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Output, Stdio};
 use std::sync::Mutex;
-use std::sync::mpsc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 use std::{env, fs};
 
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::{Findings, Mutant, all, mutated_core};
+use super::{Findings, Mutant, SearchBudget, all, mutated_core};
 
 /// The parts of the workspace that the copy needs.
 const COPIED: [&str; 9] = [
@@ -78,58 +78,30 @@ impl Mutated {
         &self,
         wanted: &[Mutant],
         jobs: usize,
-        arguments: &[String],
-        time: Duration,
-        mut on_result: impl FnMut(&Mutant, &Findings),
+        budget: SearchBudget,
+        on_result: impl Fn(&Mutant, &Findings) + Sync,
     ) -> Vec<(Mutant, Findings)> {
-        let queue = Mutex::new(wanted.iter());
-        let (sender, receiver) = mpsc::channel();
-        let mut all = Vec::new();
-        thread::scope(|scope| {
-            for _ in 0..jobs.max(1) {
-                let (sender, queue) = (sender.clone(), &queue);
-                scope.spawn(move || {
-                    while let Some(next) = next_of(queue) {
-                        let findings = self.run_checks(Some(next), arguments, time);
-                        if sender.send((next.clone(), findings)).is_err() {
-                            return;
-                        }
-                    }
-                });
+        let (next, all) = (AtomicUsize::new(0), Mutex::new(Vec::new()));
+        let work = || {
+            while let Some(mutant) = wanted.get(next.fetch_add(1, Ordering::Relaxed)) {
+                let findings = self.test(Some(mutant), budget);
+                on_result(mutant, &findings);
+                all.lock()
+                    .expect("not poisoned")
+                    .push((mutant.clone(), findings));
             }
-            drop(sender);
-            for (mutant, findings) in receiver {
-                on_result(&mutant, &findings);
-                all.push((mutant, findings));
-            }
-        });
+        };
+        thread::scope(|scope| (0..jobs.max(1)).for_each(|_| _ = scope.spawn(work)));
+        let mut all = all.into_inner().expect("not poisoned");
         all.sort_by_key(|(mutant, _)| self.number(mutant));
         all
     }
 
-    /// Runs the checks without any mutant. None of them should fail.
-    pub fn test_original(&self, arguments: &[String], time: Duration) -> Findings {
-        let few = ["--most-seeds=200".to_owned()];
-        let rest = arguments
-            .iter()
-            .filter(|argument| !argument.starts_with("--most-seeds"));
-        let arguments: Vec<_> = rest.cloned().chain(few).collect();
-        self.run_checks(None, &arguments, time)
-    }
-
-    fn number(&self, mutant: &Mutant) -> Option<usize> {
-        self.mutants.iter().position(|known| known == mutant)
-    }
-
-    fn run_checks(
-        &self,
-        mutant: Option<&Mutant>,
-        arguments: &[String],
-        time: Duration,
-    ) -> Findings {
-        let began = Instant::now();
+    /// Runs the checks against a mutant, or without any.
+    pub fn test(&self, mutant: Option<&Mutant>, budget: SearchBudget) -> Findings {
+        let (began, time) = (Instant::now(), Duration::from_secs(budget.seconds));
         let [mut command, mut core_tests] = [&self.program, &self.core_tests].map(Command::new);
-        command.args(["mutants", "--run-checks"]).args(arguments);
+        command.args(["mutants", "--run-checks", &json!(budget).to_string()]);
         if let Some(mutant) = mutant
             && let Some(number) = self.number(mutant)
         {
@@ -137,10 +109,12 @@ impl Mutated {
             core_tests.env("BTS_MUTANT", number.to_string());
             command.args(["--only", &mutant.name]);
         }
-        command.args(["--seconds", &time.as_secs().to_string()]);
         let mut findings = Findings::default();
         match run(command, time + GRACE) {
-            Ok((status, text)) if status.success() => text.lines().for_each(|it| findings.note(it)),
+            Ok((status, text)) if status.success() => {
+                findings =
+                    serde_json::from_str(&text).expect("the checks print only their findings");
+            }
             // A run that hangs or dies counts as a failed check.
             Ok((status, _)) => findings.seeds = Some((0, format!("dies: {status}"))),
             Err(failure) => findings.seeds = Some((0, failure)),
@@ -150,6 +124,10 @@ impl Mutated {
         }
         findings.took = began.elapsed();
         findings
+    }
+
+    fn number(&self, mutant: &Mutant) -> Option<usize> {
+        self.mutants.iter().position(|known| known == mutant)
     }
 }
 
@@ -253,10 +231,6 @@ fn cargo(target: &Path, what: &str) -> Result<String, Failure> {
         true => Ok(String::from_utf8_lossy(&stdout).into_owned()),
         false => Err(format!("the changed code cannot be built: {status}")),
     }
-}
-
-fn next_of<'a>(queue: &Mutex<std::slice::Iter<'a, Mutant>>) -> Option<&'a Mutant> {
-    queue.lock().expect("not poisoned").next()
 }
 
 /// Runs a child process, and kills it after the time limit.

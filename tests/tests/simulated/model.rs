@@ -116,7 +116,7 @@ fn model_holds_for_successors() {
 #[test]
 fn model_omitted_details_do_not_matter() {
     let unreduced = Bounds {
-        reduced: false,
+        unreduced: true,
         ..small()
     };
     holds(&unreduced);

@@ -20,6 +20,8 @@ mod steps;
 mod successors;
 mod world;
 
+use clap::Parser;
+
 use super::search::{Verdict, search};
 
 /// The index of a take request.
@@ -34,41 +36,40 @@ const BALLOTS_MAX: usize = 4;
 const CORRECT_MAX: usize = 6;
 
 /// The size of the model, and options of the search.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Parser)]
 pub struct Bounds {
     /// Number of replicas, `n`.
+    #[arg(long, default_value_t = 4)]
     pub replicas: usize,
     /// Number of faulty replicas, `f`.
+    #[arg(long, default_value_t = 1)]
     pub faults: usize,
     /// Number of take requests of the entry.
+    #[arg(long, default_value_t = 2)]
     pub takes: u8,
     /// Whether the values are successors instead of take requests. There are no first votes and no readers then.
+    #[arg(long)]
     pub successors: bool,
     /// The highest ballot.
+    #[arg(long, default_value_t = 2)]
     pub ballots: u8,
     /// Number of contents that were signed for the one id. Take request `i` names content `i % contents` (A2).
+    #[arg(long, default_value_t = 1)]
     pub contents: u8,
-    /// Whether correct replicas restart, at any time and any number of times.
+    /// Whether correct replicas restart, at any time and any number of times (once with --gc).
+    #[arg(long)]
     pub restarts: bool,
-    /// Whether states leave out what can no longer matter.
-    pub reduced: bool,
-    /// The search stops after this many states.
+    /// Whether states keep the votes and promises that can no longer matter.
+    #[arg(long)]
+    pub unreduced: bool,
+    /// The search stops after this many states (ignored with --merge).
+    #[arg(long = "states", default_value_t = 200_000_000)]
     pub states_max: usize,
 }
 
 impl Default for Bounds {
     fn default() -> Self {
-        Self {
-            replicas: 4,
-            faults: 1,
-            takes: 2,
-            successors: false,
-            ballots: 2,
-            contents: 1,
-            restarts: false,
-            reduced: true,
-            states_max: 200_000_000,
-        }
+        Self::parse_from(["model"])
     }
 }
 

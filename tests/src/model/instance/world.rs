@@ -93,7 +93,7 @@ impl Model for World {
         let mut after = *state;
         self.step(&mut after.locals[*who], *step)?;
         self.make(&mut after)?;
-        if self.bounds.reduced {
+        if !self.bounds.unreduced {
             self.reduce(&mut after);
         }
         self.show_entry(&mut after)?;
