@@ -6,14 +6,6 @@ use super::history::Operation;
 /// A history with its name.
 pub type NamedHistory = (String, Vec<Operation>);
 
-/// Why a text is not a file of histories.
-#[derive(Debug)]
-pub struct BadLine {
-    /// The number of the line, from 1.
-    pub number: usize,
-    pub why: String,
-}
-
 /// Returns a history as text, after a line with its name.
 pub fn write(name: &str, history: &[Operation]) -> String {
     let line = |it| serde_json::to_string(it).expect("an operation contains no map") + "\n";
@@ -21,10 +13,10 @@ pub fn write(name: &str, history: &[Operation]) -> String {
 }
 
 /// Parses the histories in a text.
-pub fn read(text: &str) -> Result<Vec<NamedHistory>, BadLine> {
+pub fn read(text: &str) -> Result<Vec<NamedHistory>, String> {
     let mut histories: Vec<NamedHistory> = Vec::new();
     for (number, text) in (1..).zip(text.lines()).filter(|(_, text)| !text.is_empty()) {
-        let bad = |why: String| BadLine { number, why };
+        let bad = |why: String| format!("line {number}: {why}");
         if let Some(name) = text.strip_prefix("# ") {
             histories.push((name.into(), Vec::new()));
             continue;
@@ -53,7 +45,7 @@ mod tests {
             text += &write(&format!("seed {seed}"), &history);
             histories.push((format!("seed {seed}"), history));
         }
-        let back = read(&text).unwrap_or_else(|bad| panic!("line {}: {}", bad.number, bad.why));
+        let back = read(&text).expect("they were just written");
         assert_eq!(back, histories);
         for part in [
             "\"None\"",
@@ -70,6 +62,6 @@ mod tests {
     #[test]
     fn lines_that_are_wrong_are_named() {
         let bad = read("# x\n\n{}\n").expect_err("an empty line");
-        assert_eq!(bad.number, 3);
+        assert!(bad.starts_with("line 3: "), "{bad}");
     }
 }

@@ -21,10 +21,7 @@ pub(crate) fn run(arguments: Arguments) -> ExitCode {
     let (mut histories, mut violations, mut undecided) = (0, 0, 0);
     for file in arguments.files {
         let text = fs::read_to_string(&file).map_err(|error| error.to_string());
-        let read = text.and_then(|text| {
-            lines::read(&text).map_err(|bad| format!("line {}: {}", bad.number, bad.why))
-        });
-        let named = match read {
+        let named = match text.and_then(|text| lines::read(&text)) {
             Ok(named) => named,
             Err(why) => {
                 eprintln!("{}: {why}", file.display());

@@ -33,7 +33,7 @@ enum Command {
 fn main() -> std::io::Result<ExitCode> {
     let program = std::env::current_exe()?;
     Ok(match Command::parse() {
-        Command::Sim(it) => sim::run(it)?,
+        Command::Sim(it) => sim::run(it),
         Command::Model(it) => model::run(it),
         Command::Mutants(it) => mutants::run(it),
         Command::Run(it) => block_on(it.run(&program)),

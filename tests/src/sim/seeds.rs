@@ -3,13 +3,12 @@
 use std::cell::RefCell;
 use std::ops::Range;
 use std::panic::{self, AssertUnwindSafe};
-use std::sync::Once;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, Once};
 use std::thread;
 
 use super::coverage::Coverage;
 use super::run::{Report, Run};
-use crate::check::lines;
 
 /// A batch of at least this many runs must reach every required coverage mark.
 const COVERAGE_RUNS: u64 = 2_000;
@@ -47,16 +46,6 @@ impl Batch {
             true => self.coverage.missing(),
             false => Vec::new(),
         }
-    }
-
-    pub fn merge(&mut self, other: &Self) {
-        self.runs += other.runs;
-        self.violations += other.violations;
-        self.undecided += other.undecided;
-        self.coverage.add(&other.coverage);
-        self.steps += other.steps;
-        self.virtual_us += other.virtual_us;
-        self.operations += other.operations;
     }
 
     /// Returns whether no run failed, and all required marks were reached.
@@ -98,12 +87,6 @@ impl Ended {
     pub fn failed(&self) -> bool {
         let report = self.report.as_ref();
         report.map_or(true, |report| !report.violations.is_empty())
-    }
-
-    /// Returns the text of a history file.
-    pub fn history(&self) -> String {
-        let history = self.report.as_ref().map(|report| &report.history[..]);
-        lines::write(&format!("seed {}", self.seed), history.unwrap_or_default())
     }
 }
 
@@ -157,31 +140,21 @@ pub fn catch_panic<T>(act: impl FnOnce() -> T) -> Result<T, String> {
 /// failure.
 pub fn run(seeds: Range<u64>, jobs: usize, first: bool, tell: impl Fn(&Ended) + Sync) -> Batch {
     let next = AtomicU64::new(seeds.start);
-    let failed = AtomicBool::new(false);
+    let all = Mutex::new(Batch::default());
+    let batch = || all.lock().expect("not poisoned");
     let work = || {
-        let mut batch = Batch::default();
-        while !(first && failed.load(Ordering::Relaxed)) {
+        while !(first && batch().violations > 0) {
             let seed = next.fetch_add(1, Ordering::Relaxed);
             if seed >= seeds.end {
                 break;
             }
             let ended = Ended::of(seed);
-            batch.add(&ended);
-            if ended.failed() {
-                failed.store(true, Ordering::Relaxed);
-            }
+            batch().add(&ended);
             tell(&ended);
         }
-        batch
     };
-    let mut all = Batch::default();
-    thread::scope(|scope| {
-        let workers: Vec<_> = (0..jobs.max(1)).map(|_| scope.spawn(work)).collect();
-        for worker in workers {
-            all.merge(&worker.join().expect("a panic of a run is caught"));
-        }
-    });
-    all
+    thread::scope(|scope| (0..jobs.max(1)).for_each(|_| _ = scope.spawn(work)));
+    all.into_inner().expect("not poisoned")
 }
 
 #[cfg(test)]
