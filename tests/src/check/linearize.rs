@@ -9,7 +9,8 @@
 use std::collections::{BTreeMap, HashSet};
 use std::fmt;
 
-use super::bits::Bits;
+use fixedbitset::FixedBitSet;
+
 use super::history::Operation;
 use super::spec::{AllowedSteps, Contents, Step};
 
@@ -158,21 +159,20 @@ struct Search<'a> {
     contents: &'a Contents,
     candidates: Vec<Candidate<'a>>,
     /// Entries that some operation in this part found absent.
-    found_absent: Bits,
-    visited: HashSet<Box<[u64]>>,
+    found_absent: FixedBitSet,
+    visited: HashSet<Box<[usize]>>,
     states_max: usize,
     order: Vec<usize>,
     longest: Vec<usize>,
-    longest_state: Bits,
-    longest_done: Bits,
+    longest_state: FixedBitSet,
+    longest_done: FixedBitSet,
 }
 
 impl<'a> Search<'a> {
     fn new(contents: &'a Contents, candidates: Vec<Candidate<'a>>) -> Self {
         let steps = candidates.iter().flat_map(|c| &c.steps);
-        let seen_absent = steps.flat_map(|step| step.absent.members());
-        let found_absent = Bits::of(contents.len(), seen_absent);
-        let done = Bits::new(candidates.len());
+        let found_absent = steps.flat_map(|step| step.absent.ones()).collect();
+        let done = FixedBitSet::with_capacity(candidates.len());
         let words = (candidates.len().div_ceil(64)) + contents.len().div_ceil(64);
         let state_bytes = STATE_BYTES + 8 * words;
         Self {
@@ -183,14 +183,14 @@ impl<'a> Search<'a> {
             states_max: VISITED_BYTES_MAX / state_bytes,
             order: Vec::new(),
             longest: Vec::new(),
-            longest_state: Bits::new(contents.len()),
+            longest_state: FixedBitSet::with_capacity(contents.len()),
             longest_done: done,
         }
     }
 
     fn run(mut self) -> Verdict {
-        let done = Bits::new(self.candidates.len());
-        let state = Bits::new(self.contents.len());
+        let done = FixedBitSet::with_capacity(self.candidates.len());
+        let state = FixedBitSet::with_capacity(self.contents.len());
         match self.extend(done, state) {
             Some(true) => Verdict::Linearizable,
             Some(false) => Verdict::Violation(self.explain()),
@@ -199,11 +199,11 @@ impl<'a> Search<'a> {
     }
 
     /// Returns whether the remaining operations have a valid order, or `None` if the search gave up.
-    fn extend(&mut self, mut done: Bits, mut state: Bits) -> Option<bool> {
+    fn extend(&mut self, mut done: FixedBitSet, mut state: FixedBitSet) -> Option<bool> {
         let depth = self.order.len();
         while let Some((next, step)) = self.safe_step(&done, &state) {
             state = self.candidates[next].steps[step].apply(&state);
-            done.add(next);
+            done.insert(next);
             self.order.push(next);
         }
         self.note(&done, &state);
@@ -214,11 +214,12 @@ impl<'a> Search<'a> {
         found
     }
 
-    fn branch(&mut self, done: &Bits, state: &Bits) -> Option<bool> {
+    fn branch(&mut self, done: &FixedBitSet, state: &FixedBitSet) -> Option<bool> {
         if self.is_complete(done) {
             return Some(true);
         }
-        if !self.visited.insert(done.joined(state)) {
+        let words = [done.as_slice(), state.as_slice()].concat();
+        if !self.visited.insert(words.into()) {
             return Some(false);
         }
         if self.visited.len() > self.states_max {
@@ -232,7 +233,7 @@ impl<'a> Search<'a> {
                 }
                 let after = step.apply(state);
                 let mut with = done.clone();
-                with.add(next);
+                with.insert(next);
                 self.order.push(next);
                 if self.extend(with, after)? {
                     return Some(true);
@@ -245,9 +246,9 @@ impl<'a> Search<'a> {
 
     /// Returns a step that the search can take without branching, because the step disables no other. Such a step changes nothing,
     /// or only adds entries that no operation found absent.
-    fn safe_step(&self, done: &Bits, state: &Bits) -> Option<(usize, usize)> {
+    fn safe_step(&self, done: &FixedBitSet, state: &FixedBitSet) -> Option<(usize, usize)> {
         let is_safe = |step: &Step| {
-            let adds_safely = step.removed.is_empty() && !step.new.intersects(&self.found_absent);
+            let adds_safely = step.removed.is_clear() && step.new.is_disjoint(&self.found_absent);
             step.is_enabled(state) && (step.is_pure() || adds_safely)
         };
         self.next(done).into_iter().find_map(|next| {
@@ -259,22 +260,22 @@ impl<'a> Search<'a> {
     }
 
     /// Returns the operations that may come next, because no other remaining one precedes them.
-    fn next(&self, done: &Bits) -> Vec<usize> {
-        let open = (0..self.candidates.len()).filter(|next| !done.has(*next));
+    fn next(&self, done: &FixedBitSet) -> Vec<usize> {
+        let open = (0..self.candidates.len()).filter(|next| !done.contains(*next));
         let horizon = open.clone().map(|next| self.candidates[next].end()).min();
         let horizon = horizon.unwrap_or(u64::MAX);
         open.filter(|next| self.candidates[*next].operation.started <= horizon)
             .collect()
     }
 
-    fn is_complete(&self, done: &Bits) -> bool {
+    fn is_complete(&self, done: &FixedBitSet) -> bool {
         let all = self.candidates.iter().enumerate();
         all.filter(|(_, candidate)| candidate.required)
-            .all(|(i, _)| done.has(i))
+            .all(|(i, _)| done.contains(i))
     }
 
     /// Remembers the longest order so far, for the explanation.
-    fn note(&mut self, done: &Bits, state: &Bits) {
+    fn note(&mut self, done: &FixedBitSet, state: &FixedBitSet) {
         if self.order.len() > self.longest.len() {
             self.longest = self.order.clone();
             self.longest_state = state.clone();
@@ -286,7 +287,7 @@ impl<'a> Search<'a> {
         let show = |i: &usize| self.candidates[*i].operation.to_string();
         let next = self.next(&self.longest_done);
         let required = next.iter().filter(|i| self.candidates[**i].required);
-        let present = self.longest_state.members();
+        let present = self.longest_state.ones();
         Explanation {
             order: self.longest.iter().map(show).collect(),
             state: present

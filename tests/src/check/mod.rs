@@ -8,7 +8,6 @@ pub mod linearize;
 pub mod lines;
 pub mod spec;
 
-mod bits;
 #[cfg(test)]
 mod tests;
 

@@ -8,40 +8,43 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bts_core::ids::VersionId;
 use bts_core::tuple::Tuple;
+use fixedbitset::FixedBitSet;
 
-use super::bits::Bits;
 use super::history::{Answer, Call, Effect, Operation, TupleVersion};
 
 /// One possible effect of an operation. The numbers are those of [`Contents`].
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Step {
-    pub(super) present: Bits,
-    pub(super) absent: Bits,
-    pub(super) removed: Bits,
-    pub(super) new: Bits,
+    pub(super) present: FixedBitSet,
+    pub(super) absent: FixedBitSet,
+    pub(super) removed: FixedBitSet,
+    pub(super) new: FixedBitSet,
 }
 
 impl Step {
     /// Returns whether the step is possible in this state.
-    pub(super) fn is_enabled(&self, state: &Bits) -> bool {
-        state.contains_all(&self.present) && !state.intersects(&self.absent)
+    pub(super) fn is_enabled(&self, state: &FixedBitSet) -> bool {
+        self.present.is_subset(state) && self.absent.is_disjoint(state)
     }
 
     /// Returns whether the step changes nothing.
     pub(super) fn is_pure(&self) -> bool {
-        self.removed.is_empty() && self.new.is_empty()
+        self.removed.is_clear() && self.new.is_clear()
     }
 
     /// Returns the state after the step.
-    pub(super) fn apply(&self, state: &Bits) -> Bits {
-        state.change(&self.removed, &self.new)
+    pub(super) fn apply(&self, state: &FixedBitSet) -> FixedBitSet {
+        let mut after = state.clone();
+        after.difference_with(&self.removed);
+        after.union_with(&self.new);
+        after
     }
 
     /// Returns all entries that the step depends on or changes.
     pub(super) fn touched(&self) -> impl Iterator<Item = usize> + '_ {
         [&self.present, &self.absent, &self.removed, &self.new]
             .into_iter()
-            .flat_map(Bits::members)
+            .flat_map(FixedBitSet::ones)
     }
 }
 
@@ -171,30 +174,23 @@ impl Contents {
         self.numbers[&(content.id.clone(), content.tuple.clone())]
     }
 
-    fn nothing(&self) -> Bits {
-        Bits::new(self.len())
-    }
-
-    fn only(&self, content: &TupleVersion) -> Bits {
-        Bits::of(self.len(), [self.number(content)])
+    fn only(&self, content: &TupleVersion) -> FixedBitSet {
+        FixedBitSet::from_iter([self.number(content)])
     }
 
     fn write(&self, content: &TupleVersion) -> Step {
         let taken_mark = self.taken_marks.get(&content.id).copied();
         Step {
-            present: self.nothing(),
-            absent: Bits::of(self.len(), taken_mark),
-            removed: self.nothing(),
+            absent: FixedBitSet::from_iter(taken_mark),
             new: self.only(content),
+            ..Step::default()
         }
     }
 
     fn read(&self, content: &TupleVersion) -> Step {
         Step {
             present: self.only(content),
-            absent: self.nothing(),
-            removed: self.nothing(),
-            new: self.nothing(),
+            ..Step::default()
         }
     }
 
@@ -206,10 +202,8 @@ impl Contents {
 
     fn absent(&self, numbers: impl IntoIterator<Item = usize>) -> Step {
         Step {
-            present: self.nothing(),
-            absent: Bits::of(self.len(), numbers),
-            removed: self.nothing(),
-            new: self.nothing(),
+            absent: FixedBitSet::from_iter(numbers),
+            ..Step::default()
         }
     }
 
@@ -220,9 +214,9 @@ impl Contents {
         let puts = puts.iter().map(|replacement| self.number(replacement));
         Step {
             present: self.only(taken),
-            absent: self.nothing(),
-            removed: Bits::of(self.len(), of_id),
-            new: Bits::of(self.len(), puts.chain(taken_mark)),
+            removed: FixedBitSet::from_iter(of_id),
+            new: FixedBitSet::from_iter(puts.chain(taken_mark)),
+            ..Step::default()
         }
     }
 
