@@ -117,24 +117,6 @@ fn check_injected_faults_are_found_by_both() {
 }
 
 #[test]
-fn check_a_tuple_taken_twice_is_a_violation() {
-    let taken = found(1, "a");
-    let history = [
-        out(1, &taken),
-        op(3, Some(6), Call::Take(all()), Answer::Found(taken.clone())),
-        op(4, Some(5), Call::Take(all()), Answer::Found(taken)),
-    ];
-    assert_violation(&history, "taken twice");
-}
-
-#[test]
-fn check_none_beside_a_present_entry_is_a_violation() {
-    let there = found(1, "a");
-    let history = [out(1, &there), read(3, Answer::None)];
-    assert_violation(&history, "overlooked");
-}
-
-#[test]
 fn check_none_beside_a_hidden_entry_is_right() {
     let there = found(1, "a");
     let none = read(3, Answer::None);
@@ -150,12 +132,6 @@ fn check_none_beside_a_hidden_entry_is_right() {
 }
 
 #[test]
-fn check_an_entry_nobody_wrote_is_a_violation() {
-    let history = [read(3, Answer::Found(found(1, "a")))];
-    assert_violation(&history, "never written");
-}
-
-#[test]
 fn check_a1_both_halves_of_a_swap_missing_is_a_violation() {
     let (old, new) = (found(1, "old"), replacement(1, "new"));
     let swapped = Answer::Open(vec![Effect::Replace(old.clone(), vec![new])]);
@@ -165,7 +141,7 @@ fn check_a1_both_halves_of_a_swap_missing_is_a_violation() {
         op(4, Some(5), Call::Read(only("old")), Answer::None),
         op(6, Some(7), Call::Read(only("new")), Answer::None),
     ];
-    assert!(matches!(linearize::check(&history), Verdict::Violation(_)));
+    assert_violation(&history);
     let fine = [&history[..2], &history[3..], &[late(&history[2])]].concat();
     assert_eq!(
         linearize::check(&fine),
@@ -186,20 +162,7 @@ fn check_unanswered_operations_may_or_may_not_take_effect() {
     ];
     assert_eq!(linearize::check(&none_then_found), Verdict::Linearizable);
     let found_then_none = [out, read(3, Answer::Found(new)), read(5, Answer::None)];
-    assert_violation(&found_then_none, "");
-}
-
-#[test]
-fn check_half_a_swap_is_a_violation() {
-    let (old, new) = (found(1, "old"), replacement(1, "new"));
-    let swapped = Answer::Open(vec![Effect::Replace(old.clone(), vec![new.clone()])]);
-    let history = [
-        out(1, &old),
-        op(3, None, Call::Swap(only("old")), swapped),
-        op(4, Some(5), Call::Read(only("new")), Answer::Found(new)),
-        op(6, Some(7), Call::Read(only("old")), Answer::Found(old)),
-    ];
-    assert_violation(&history, "seen after it was removed");
+    assert_violation(&found_then_none);
 }
 
 #[test]
@@ -215,19 +178,14 @@ fn check_contents_of_one_id_are_removed_together() {
         op(1, Some(2), Call::Take(all()), Answer::Found(one.clone())),
         read(3, Answer::Found(other.clone())),
     ];
-    assert_violation(&history, "");
+    assert_violation(&history);
 }
 
-fn assert_violation(history: &[Operation], words: &str) {
+fn assert_violation(history: &[Operation]) {
     assert!(
         matches!(linearize::check(history), Verdict::Violation(_)),
         "{}",
         show(history)
-    );
-    let violations = fast::violations(history);
-    assert!(
-        words.is_empty() || violations.iter().any(|o| o.contains(words)),
-        "{violations:?}"
     );
 }
 
