@@ -3,7 +3,7 @@
 
 use bts_core::codec;
 use bts_core::configuration::{Configuration, Genesis};
-use bts_core::consensus::certificate::{QuorumCertificate, SignedVote, Statement, VoteKind};
+use bts_core::consensus::certificate::{SignedVote, Statement, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::hash::FileId;
 use bts_core::ids::{Ballot, ReplicaId};
@@ -16,6 +16,7 @@ use bts_test_signing::{public, signer};
 use ed25519_dalek::SigningKey;
 
 use super::false_snapshots::StoppedWals;
+use super::forge::certificate;
 use super::{Adversaries, FaultKind};
 use crate::kit::constants::shared;
 use crate::kit::machine::ReplicaMachine;
@@ -169,15 +170,11 @@ impl ChangeLiar {
             hash: successor.hash(),
         };
         let vote = self.vote(ended, VoteKind::Commit, &statement);
-        let certificate = QuorumCertificate {
-            kind: VoteKind::Commit,
-            payload: codec::encode(&statement),
-            votes: ended
-                .replicas()
-                .map(|id| (id, vote.signature.clone()))
-                .collect(),
-            inherited: None,
+        let of = |replica| SignedVote {
+            replica,
+            ..vote.clone()
         };
+        let certificate = certificate(&Vec::from_iter(ended.replicas().map(of)))?;
         Some(Transition {
             ended: ended.genesis(),
             successor,

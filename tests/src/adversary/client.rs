@@ -147,7 +147,7 @@ impl MaliciousClient {
 
     /// Sends each replica a different take request for one version.
     fn split_takes(&mut self) -> Sent {
-        let Some((id, hash, content)) = self.some_entry() else {
+        let Some((id, hash, content)) = self.adversaries.some_content(&mut self.rng) else {
             return self.read();
         };
         let replicas: Vec<_> = self.connected.iter().copied().collect();
@@ -163,7 +163,7 @@ impl MaliciousClient {
 
     /// Sends a take request to some replicas only, and abandons it.
     fn take_from_some(&mut self) -> Sent {
-        let Some((id, hash, content)) = self.some_entry() else {
+        let Some((id, hash, content)) = self.adversaries.some_content(&mut self.rng) else {
             return self.read();
         };
         let take = self.take(&id, hash);
@@ -289,7 +289,10 @@ impl MaliciousClient {
     }
 
     fn nonsense(&mut self) -> Sent {
-        let known = self.some_entry().filter(|_| self.rng.chance(500));
+        let known = self
+            .adversaries
+            .some_content(&mut self.rng)
+            .filter(|_| self.rng.chance(500));
         let (id, hash) = match known {
             Some((id, hash, _)) => (id, hash),
             None => (self.new_id(), ContentHash(Digest(self.rng.bytes()))),
@@ -315,14 +318,6 @@ impl MaliciousClient {
         let is_swap = self.rng.chance(600);
         let replacement = is_swap.then(|| NewTuple::from(self.tuple()));
         self.forge.take(self.counter, id.clone(), hash, replacement)
-    }
-
-    fn some_entry(&mut self) -> Option<(VersionId, ContentHash, Content)> {
-        let knowledge = self.adversaries.knowledge();
-        let ids: Vec<_> = knowledge.contents.iter().collect();
-        let (id, contents) = self.rng.pick(&ids)?;
-        let (hash, content) = self.rng.pick(contents)?;
-        Some(((*id).clone(), *hash, content.clone()))
     }
 
     fn new_id(&mut self) -> VersionId {

@@ -71,12 +71,7 @@ pub(super) fn decide_alone(context: &mut LiarContext, input: &Input) -> Vec<Outg
     let own = context.forge.vote(VoteKind::First, &statement);
     let count = configuration.size().fast_quorum();
     let decision = Decision {
-        certificate: QuorumCertificate {
-            kind: own.kind,
-            payload: own.payload,
-            votes: vec![(own.replica, own.signature); count],
-            inherited: None,
-        },
+        certificate: forge::certificate(&vec![own; count]).expect("a quorum has votes"),
         take: take.take.clone(),
     };
     let mut sent = context.to_peers(&PeerMessage::Decide(decision));

@@ -107,12 +107,9 @@ fn edit_reply(misbehavior: &Misbehavior, context: &mut LiarContext, mut reply: R
 
 /// Returns any known version as a candidate, even if it was removed.
 pub(super) fn invent(context: &mut LiarContext) -> Option<Candidate> {
-    let knowledge = context.adversaries.knowledge();
-    let contents: Vec<_> = knowledge.contents.iter().collect();
-    let (id, held) = context.rng.pick(&contents)?;
-    let (hash, content) = context.rng.pick(held)?;
-    let full = context.rng.chance(700).then(|| content.clone());
-    Some(uncontested((*id).clone(), *hash, full))
+    let (id, hash, content) = context.adversaries.some_content(&mut context.rng)?;
+    let full = context.rng.chance(700).then_some(content);
+    Some(uncontested(id, hash, full))
 }
 
 fn falsify(context: &mut LiarContext, id: &VersionId, status: &mut VersionStatus) {
@@ -141,29 +138,29 @@ fn falsify_counts(context: &mut LiarContext, page: &mut CountPage) {
 fn garble_peer(context: &mut LiarContext, mut message: PeerMessage) -> PeerMessage {
     match &mut message {
         PeerMessage::Votes(batch) => match batch.votes.first_mut() {
-            Some((_, payload)) if context.rng.chance(500) => flip(context, payload),
-            _ => flip(context, &mut batch.signature),
+            Some((_, payload)) if context.rng.chance(500) => context.rng.flip(payload),
+            _ => context.rng.flip(&mut batch.signature),
         },
         PeerMessage::Decide(decision) => {
             if let Some((_, signature)) = decision.certificate.votes.first_mut() {
-                flip(context, &mut signature.of_root);
+                context.rng.flip(&mut signature.of_root);
             }
         }
         PeerMessage::Applied { items, .. } => {
             for (_, _, TakeHash(digest)) in items {
-                flip(context, &mut digest.0);
+                context.rng.flip(&mut digest.0);
             }
         }
-        PeerMessage::Promise { promise, .. } => flip(context, &mut promise.payload),
+        PeerMessage::Promise { promise, .. } => context.rng.flip(&mut promise.payload),
         PeerMessage::Propose(proposal) => {
             if let Some(promise) = proposal.promises.first_mut() {
-                flip(context, &mut promise.payload);
+                context.rng.flip(&mut promise.payload);
             }
         }
-        PeerMessage::RangeDigest(question) => flip(context, &mut question.digest.0),
+        PeerMessage::RangeDigest(question) => context.rng.flip(&mut question.digest.0),
         PeerMessage::RangeContents(answer) => {
             for (_, ContentHash(digest)) in answer.items.iter_mut().flatten() {
-                flip(context, &mut digest.0);
+                context.rng.flip(&mut digest.0);
             }
         }
         PeerMessage::Fetch(_)
@@ -188,13 +185,6 @@ fn garble_candidate(context: &mut LiarContext, candidate: &mut Candidate) {
                 signed.payload = codec::encode(&entry);
             }
         }
-        _ => flip(context, &mut candidate.hash.0.0),
-    }
-}
-
-fn flip(context: &mut LiarContext, bytes: &mut [u8]) {
-    let at = context.rng.index(bytes.len());
-    if let Some(byte) = bytes.get_mut(at) {
-        *byte ^= 1 << context.rng.below(8);
+        _ => context.rng.flip(&mut candidate.hash.0.0),
     }
 }

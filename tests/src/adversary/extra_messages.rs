@@ -18,7 +18,7 @@ use super::liar_context::{LiarContext, answer};
 use super::misbehavior::Misbehavior;
 use super::random_messages::RandomMessages;
 use super::votes::{agree_with_client, agree_with_peer, show_late, vote_for_unknown};
-use crate::kit::messages::uncontested;
+use crate::kit::messages::{empty_since, found, uncontested};
 use crate::kit::node::Message;
 
 /// How often a flood repeats a message.
@@ -153,26 +153,11 @@ fn find_something(
     request: &ClientRequest,
 ) -> Vec<Outgoing> {
     let body = match &request.body {
-        ClientBody::Read(_) => invent(context).map(|invented| ReplyBody::Found {
-            candidates: vec![invented],
-            check: None,
-        }),
+        ClientBody::Read(_) => invent(context).map(|invented| found(vec![invented])),
         body => empty_since(body, Since::MaybeMatched),
     };
     let body = body.into_iter();
     body.map(|body| answer(to, request, body)).collect()
-}
-
-/// Answers round 2 of an absence check (R-4.2c). Returns `None` for other requests.
-fn empty_since(asked: &ClientBody, since: Since) -> Option<ReplyBody> {
-    let ClientBody::StillEmpty { check, nonce } = asked else {
-        return None;
-    };
-    Some(ReplyBody::EmptySince {
-        nonce: *nonce,
-        check: *check,
-        since,
-    })
 }
 
 /// Sends a forged decision, or votes of another replica as its own.
@@ -215,10 +200,7 @@ fn forge_to_client(
         let (id, hash) = (statement.id.next(), ContentHash(statement.hash.0));
         let content = Content::Replacement(Box::new(decision));
         match &request.body {
-            ClientBody::Read(_) => Some(ReplyBody::Found {
-                candidates: vec![uncontested(id, hash, Some(content))],
-                check: None,
-            }),
+            ClientBody::Read(_) => Some(found(vec![uncontested(id, hash, Some(content))])),
             ClientBody::Fetch { id, .. } => Some(ReplyBody::FetchReply {
                 id: id.clone(),
                 content: Disclosed(content),

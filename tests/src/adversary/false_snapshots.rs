@@ -9,12 +9,12 @@ use bts_core::hash::FileId;
 use bts_core::ids::{Session, TakeNumber, VersionId};
 use bts_core::reconfiguration::write_snapshot;
 use bts_core::replica::Record;
-use bts_core::tombstones::CreatorSession;
 use bts_test_signing::archives::MemoryFiles;
 use ed25519_dalek::SigningKey;
 
 use super::forge::ClientForge;
 use crate::kit::constants::trusted;
+use crate::kit::messages::tombstones;
 use crate::kit::rng::Rng;
 use crate::kit::tuples::tuple;
 
@@ -130,6 +130,7 @@ impl StoppedWals {
             Lie::Removed(per_mille) => {
                 let ids = self.all().filter_map(entry_of);
                 let ids: Vec<_> = ids.filter(|_| rng.chance(per_mille)).collect();
+                let tombstone = |id: &VersionId| tombstones(id, vec![(id.seq().0, id.seq().0)]);
                 records.extend(ids.iter().map(tombstone));
             }
             Lie::Settled => {
@@ -203,16 +204,6 @@ fn entry_of(record: &Record) -> Option<VersionId> {
     }
 }
 
-/// Returns a tombstone record for an entry.
-fn tombstone(id: &VersionId) -> Record {
-    let session = CreatorSession {
-        space: id.space().clone(),
-        creator: *id.origin(),
-        session: id.session(),
-    };
-    Record::Collected(session, vec![(id.seq().0, id.seq().0)])
-}
-
 /// Changes one bit in a signed record.
 fn forge(record: &mut Record, rng: &mut Rng) {
     let bytes = match record {
@@ -228,8 +219,5 @@ fn forge(record: &mut Record, rng: &mut Rng) {
             return;
         }
     };
-    let at = rng.index(bytes.len().max(1));
-    if let Some(byte) = bytes.get_mut(at) {
-        *byte ^= 1 << rng.below(8);
-    }
+    rng.flip(bytes);
 }

@@ -130,6 +130,15 @@ impl Adversaries {
         forge::certificate(&votes)
     }
 
+    /// Returns a random known content.
+    pub fn some_content(&self, rng: &mut Rng) -> Option<(VersionId, ContentHash, Content)> {
+        let knowledge = self.knowledge();
+        let ids: Vec<_> = knowledge.contents.iter().collect();
+        let (id, contents) = rng.pick(&ids)?;
+        let (hash, content) = rng.pick(contents)?;
+        Some(((*id).clone(), *hash, content.clone()))
+    }
+
     /// Returns a random known take request. If `id` is given, the take request is for this version.
     pub fn some_take(
         &self,

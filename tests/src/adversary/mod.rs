@@ -27,7 +27,7 @@ pub(crate) mod random_messages;
 pub mod scripted_replica;
 pub mod stale_client;
 pub mod twins;
-mod votes;
+pub(crate) mod votes;
 
 pub use bts_test_signing::forge;
 pub use fault_kind::FaultKind;

@@ -156,7 +156,7 @@ pub(super) fn show_late(context: &mut LiarContext) -> Option<Outgoing> {
 }
 
 /// Returns the votes of a batch that can be decoded.
-fn votes_in(batch: &VoteBatch) -> Votes {
+pub(crate) fn votes_in(batch: &VoteBatch) -> Votes {
     let votes = batch.votes.iter();
     let votes = votes.filter_map(|(kind, payload)| {
         let statement = codec::decode_payload::<Statement>(payload).ok()?;

@@ -8,7 +8,7 @@ use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::content::{Content, EntryPayload, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{AbsenceCheckId, ContentHash, ReplicaId, VersionId};
+use bts_core::ids::{ContentHash, ReplicaId, VersionId};
 use bts_core::message::{ClientBody, PeerMessage, Reply, ReplyBody, Since};
 use bts_core::replica::{Outgoing, Outputs};
 use bts_core::template::Template;
@@ -17,7 +17,8 @@ use bts_core::tuple::Tuple;
 
 use crate::adversary::forge::{ReplicaForge, content_hash, take_hash_of};
 use crate::adversary::scripted_replica::{Received, ScriptedReplica};
-use crate::kit::messages::uncontested;
+use crate::adversary::votes::votes_in;
+use crate::kit::messages::{empty_since, found, uncontested};
 use crate::sim::cluster::Cluster;
 use crate::sim::setup::Setup;
 
@@ -80,11 +81,7 @@ impl Colluder {
                 }
             }
             Received::Peer(from, PeerMessage::Votes(votes)) => {
-                let votes = votes.votes.iter().filter_map(|(kind, payload)| {
-                    let statement = codec::decode_payload(payload).ok()?;
-                    Some((*kind, statement))
-                });
-                let votes = PeerMessage::Votes(self.forge.votes(votes.collect()));
+                let votes = PeerMessage::Votes(self.forge.votes(votes_in(votes)));
                 out.send.push(Outgoing::Peer(*from, votes));
             }
             Received::Peer(..) => {}
@@ -111,11 +108,7 @@ impl Colluder {
                 ReplyBody::Ack
             }
             ClientBody::Read(read) => self.found(&read.template),
-            ClientBody::StillEmpty { check, nonce } => ReplyBody::EmptySince {
-                nonce: *nonce,
-                check: *check,
-                since: Since::Nothing,
-            },
+            ClientBody::StillEmpty { .. } => empty_since(asked, Since::Nothing)?,
             ClientBody::Take(request) => {
                 self.learn_replacement(&request.take)?;
                 ReplyBody::Voted
@@ -148,13 +141,9 @@ impl Colluder {
             .iter()
             .filter(|(_, _, tuple)| template.matches(tuple));
         let named = matching.map(|(id, hash, _)| uncontested(id.clone(), *hash, None));
-        let candidates: Vec<_> = match self.is_empty.load(Ordering::Relaxed) {
-            true => Vec::new(),
-            false => named.take(1).collect(),
-        };
-        ReplyBody::Found {
-            check: candidates.is_empty().then_some(AbsenceCheckId(1)),
-            candidates,
+        match self.is_empty.load(Ordering::Relaxed) {
+            true => found(Vec::new()),
+            false => found(named.take(1).collect()),
         }
     }
 }

@@ -13,7 +13,7 @@ use super::colluder::{self, COLLUDER};
 use super::steps::run_attack;
 use crate::adversary::misbehavior::Misbehavior::{Agree, FalseAck, NeverMatch};
 use crate::adversary::{Adversaries, FaultKind};
-use crate::kit::messages::uncontested;
+use crate::kit::messages::{found, uncontested};
 use crate::kit::node::{Envelope, Message, Node, replica};
 use crate::kit::rng::Rng;
 use crate::sim::Interception;
@@ -272,12 +272,9 @@ fn read_after_recovered_take() {
         s.c.cut(Node::Client(reader), replica(0));
         s.c.start(reader, read(template("prize *"), false));
         s.advance_ms(10);
-        let found = ReplyBody::Found {
-            candidates: vec![uncontested(item.id, item.content, None)],
-            check: None,
-        };
+        let named = found(vec![uncontested(item.id, item.content, None)]);
         let is_read = |asked: &ClientBody| matches!(asked, ClientBody::Read(_));
-        s.reply(reader, is_read, found);
+        s.reply(reader, is_read, named);
         s.advance_ms(100);
         s.c.heal();
         Some(())

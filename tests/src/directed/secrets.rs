@@ -29,11 +29,7 @@ fn secret_swap(c: &Cluster, alice: usize) -> Op {
         tuple: tuple(SECRET),
         attributes: Some(Attributes {
             read: Some(vec![public(&c.world.setup.client_key(alice))]),
-            take: None,
-            expiry: None,
-            is_anonymous: false,
-            patch: None,
-            rank: None,
+            ..Attributes::default()
         }),
     };
     Op::Take {

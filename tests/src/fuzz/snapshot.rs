@@ -14,12 +14,12 @@ use bts_core::reconfiguration::{
 };
 use bts_core::replica::{Outputs, Record, Replica};
 use bts_core::time::Time;
-use bts_core::tombstones::CreatorSession;
 use bts_core::verified::Verifier;
 use bts_test_signing::archives::{MemoryFiles, Merged};
 
 use super::faulty::{Faulty, HAS_KEYS};
 use crate::adversary::random_messages::RandomMessages;
+use crate::kit::messages::tombstones;
 use crate::kit::node::{Message, Node, replica};
 use crate::kit::rng::Rng;
 use crate::sim::cluster::{Cluster, take, template, tuple};
@@ -220,23 +220,16 @@ fn invented(random: &mut RandomMessages<'_>) -> Option<Record> {
         3 => Record::PrepareVote(id.clone(), random.ballot(), random.take_hash(id)?),
         4 => Record::CommitVote(random.certificate(id)?, random.take(id)?.1),
         5 => Record::Decided(random.decision(id)?),
-        6 => tombstones(random, id),
+        6 => {
+            // The counters are close to those in use, or to the maximum.
+            let ranges = (0..random.rng.below(4)).map(|_| (random.number(16), random.number(16)));
+            tombstones(id, ranges.collect())
+        }
         _ => {
             let (key, session) = (random.client()?.public(), Session(random.number(4)));
             Record::Settled(ClientId { key, session }, TakeNumber(random.number(5)))
         }
     })
-}
-
-/// Returns a record of tombstone ranges. The counters are close to those in use, or to the maximum.
-fn tombstones(random: &mut RandomMessages<'_>, id: &VersionId) -> Record {
-    let session = CreatorSession {
-        space: id.space().clone(),
-        creator: *id.origin(),
-        session: id.session(),
-    };
-    let ranges = (0..random.rng.below(4)).map(|_| (random.number(16), random.number(16)));
-    Record::Collected(session, ranges.collect())
 }
 
 /// Returns the version that this record votes on, if it is a first vote or a prepare vote.

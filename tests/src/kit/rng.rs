@@ -106,6 +106,13 @@ impl Rng {
         std::array::from_fn(|i| (words[i / 8] >> (i % 8 * 8)) as u8)
     }
 
+    /// Changes one bit.
+    pub fn flip(&mut self, bytes: &mut [u8]) {
+        if let Some(byte) = bytes.get_mut(self.index(bytes.len())) {
+            *byte ^= 1 << self.below(8);
+        }
+    }
+
     pub fn shuffle<T>(&mut self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
             items.swap(last, self.index(last + 1));

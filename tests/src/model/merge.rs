@@ -12,13 +12,13 @@ use bts_core::ids::{Ballot, ContentHash, ReplicaId, Session, VersionId};
 use bts_core::quorum::ClusterSize;
 use bts_core::reconfiguration::{MergeError, Snapshot};
 use bts_core::replica::Record;
-use bts_core::tombstones::CreatorSession;
 use bts_test_signing::archives::{MemoryFiles, Merged};
 use bts_test_signing::forge::take_hash_of;
 use bts_test_signing::{CLUSTER, Keys, key, public, statement};
 
 use super::search::{Verdict, Violation, require};
 use crate::kit::constants::shared;
+use crate::kit::messages::tombstones;
 use crate::sim::cluster::tuple;
 
 /// The seeds of a client that may use the cluster, and of one that may not.
@@ -325,14 +325,7 @@ impl Messages {
                 certificate: certificate(VoteKind::Commit, take, 2),
                 take: self.take(take).clone(),
             })],
-            Log::Collected => {
-                let session = CreatorSession {
-                    space: shared(),
-                    creator: *self.id.origin(),
-                    session: self.id.session(),
-                };
-                vec![Record::Collected(session, vec![(1, 1)])]
-            }
+            Log::Collected => vec![tombstones(&self.id, vec![(1, 1)])],
         }
     }
 

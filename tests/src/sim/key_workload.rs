@@ -181,12 +181,9 @@ impl KeyPlan {
     /// value without attributes.
     fn content(&mut self, me: PublicKey) -> NewTuple {
         let held = Attributes {
-            read: None,
             take: Some(vec![me]),
             expiry: Some(keys::draw_expiry(&mut self.rng)),
-            is_anonymous: false,
-            patch: None,
-            rank: None,
+            ..Attributes::default()
         };
         let value = Some(self.rng.below(1 << 40).into());
         let (value, attributes) = match (self.name, self.rng.below(12)) {

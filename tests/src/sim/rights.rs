@@ -39,10 +39,7 @@ impl AccessLists {
         Some(Attributes {
             read: list(),
             take: list(),
-            expiry: None,
-            is_anonymous: false,
-            patch: None,
-            rank: None,
+            ..Attributes::default()
         })
     }
 
@@ -50,11 +47,7 @@ impl AccessLists {
     pub(super) fn hide(&self) -> Attributes {
         Attributes {
             read: Some(self.final_clients.clone()),
-            take: None,
-            expiry: None,
-            is_anonymous: false,
-            patch: None,
-            rank: None,
+            ..Attributes::default()
         }
     }
 

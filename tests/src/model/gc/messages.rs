@@ -15,11 +15,10 @@ use bts_core::message::{
 };
 use bts_core::replica::{Input, Options, Record};
 use bts_core::time::Span;
-use bts_core::tombstones::CreatorSession;
 
 use crate::adversary::forge::{self, write_back};
-use crate::kit::messages::client_request;
 use crate::kit::messages::take_message;
+use crate::kit::messages::{client_request, tombstones};
 use crate::model::cluster::{Cluster, session_of, tuple};
 
 /// Number of correct replicas. The one after them is faulty.
@@ -260,13 +259,7 @@ impl Messages {
 
     /// Returns the tombstone record for x and its replacement.
     pub(super) fn tombstone(&self) -> Record {
-        let writer = session_of(&self.cluster.writer);
-        let session = CreatorSession {
-            space: self.cluster.space.clone(),
-            creator: writer.key,
-            session: writer.session,
-        };
-        Record::Collected(session, vec![(NUMBER, NUMBER)])
+        tombstones(self.id(Entry::X), vec![(NUMBER, NUMBER)])
     }
 
     /// Returns the request of a reader that looks for an entry.

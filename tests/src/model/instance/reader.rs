@@ -7,11 +7,12 @@ use std::rc::Rc;
 use bts_core::client::{Handle, Input, Op, Outcome, Outputs};
 use bts_core::content::Content;
 use bts_core::ids::ReplicaId;
-use bts_core::message::{Candidate, Disclosed, Reply, ReplyBody, VersionStatus};
+use bts_core::message::{Candidate, Disclosed, Reply, VersionStatus};
 use bts_core::time::Span;
 
 use super::Bounds;
 use super::messages::Messages;
+use crate::kit::messages::found;
 use crate::model::cluster::{BEGIN, tuple};
 
 /// Whether clients return the entry, by the number of correct replicas that name it.
@@ -52,10 +53,7 @@ fn reads(messages: &Messages, content: u8, uncontested: usize) -> bool {
     let (_, read) = out.send.first().cloned().expect("a read is sent");
     let mut now = BEGIN + Span::from_millis(1);
     for replica in 0..messages.size().replicas() {
-        let body = ReplyBody::Found {
-            candidates: vec![candidate(messages, content, replica >= uncontested)],
-            check: None,
-        };
+        let body = found(vec![candidate(messages, content, replica >= uncontested)]);
         let reply = Reply {
             request: read.request,
             body,

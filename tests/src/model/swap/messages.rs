@@ -7,7 +7,7 @@ use bts_core::client::{self, Client, Handle, Op, Outcome};
 use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::content::{Content, Decision, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{AbsenceCheckId, ClientId, ContentHash, Lsn, ReplicaId, SpaceName, VersionId};
+use bts_core::ids::{ClientId, ContentHash, Lsn, ReplicaId, SpaceName, VersionId};
 use bts_core::message::{
     Candidate, ClientBody, ClientRequest, PeerMessage, Reply, ReplyBody, Since,
 };
@@ -16,7 +16,7 @@ use bts_core::time::Span;
 use bts_core::verified::VerifiedRoots;
 
 use crate::adversary::forge;
-use crate::kit::messages::client_request;
+use crate::kit::messages::{client_request, empty_since, found};
 use crate::kit::messages::{take_message, uncontested};
 use crate::model::automaton::Machine;
 use crate::model::cluster::{BEGIN, Cluster, READER, handle, session_of, tuple};
@@ -145,7 +145,6 @@ impl Messages {
         finds: bool,
         is_decided: bool,
     ) -> Option<Reply> {
-        let check = AbsenceCheckId(1);
         let body = match &request.body {
             ClientBody::Read(read) => {
                 let wanted = match read.template == tuple(Read::X as u8).into() {
@@ -153,20 +152,11 @@ impl Messages {
                     false => Read::Y,
                 };
                 let finds = finds && (wanted == Read::X || is_decided);
-                let candidates: Vec<_> =
-                    finds.then(|| self.candidate(wanted)).into_iter().collect();
-                ReplyBody::Found {
-                    check: candidates.is_empty().then_some(check),
-                    candidates,
-                }
+                found(finds.then(|| self.candidate(wanted)).into_iter().collect())
             }
-            ClientBody::StillEmpty { check, nonce } => ReplyBody::EmptySince {
-                nonce: *nonce,
-                check: *check,
-                since: Since::Nothing,
-            },
+
             ClientBody::WriteBack { .. } => ReplyBody::Ack,
-            _ => return None,
+            other => empty_since(other, Since::Nothing)?,
         };
         Some(Reply {
             request: request.request,
