@@ -12,8 +12,8 @@ use bts_core::crypto::batch;
 use bts_core::crypto::sign::{BatchSignature, Kind, SignedBytes, Signer, SigningContext};
 use bts_core::generation::Generation;
 use bts_core::ids::{
-    ClusterId, ContentHash, PublicKey, ReplicaId, Seq, Session, SpaceName, TakeHash, TakeNumber,
-    VersionId,
+    ClientId, ClusterId, ContentHash, PublicKey, ReplicaId, Seq, Session, SpaceName, TakeHash,
+    TakeNumber, VersionId,
 };
 use bts_core::message::ClientBody;
 use bts_core::tuple::Tuple;
@@ -118,6 +118,13 @@ impl ClientForge {
 
     pub fn session(&self) -> Session {
         self.session
+    }
+
+    pub fn identity(&self) -> ClientId {
+        ClientId {
+            key: self.public(),
+            session: self.session,
+        }
     }
 
     /// Returns the same key with another session.

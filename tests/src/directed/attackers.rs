@@ -5,7 +5,7 @@ use bts_core::consensus::certificate::QuorumCertificate;
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Content, NewTuple};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Ballot, ClientId, ContentHash, VersionId};
+use bts_core::ids::{Ballot, ContentHash, VersionId};
 use bts_core::message::{ClientBody, PeerMessage};
 use bts_core::time::{Span, Time};
 
@@ -43,12 +43,10 @@ impl MaliciousClient {
     /// Connects `N` malicious clients to all replicas.
     pub fn join<const N: usize>(c: &mut Cluster) -> [Self; N] {
         let clients = std::array::from_fn(|number| {
-            let forge = c.client_forge(number);
-            let identity = ClientId {
-                key: forge.public(),
-                session: forge.session(),
-            };
-            let node = c.world.add_client_machine(Box::new(Mute), identity, false);
+            let forge = c.world.setup.client_forge(&c.world.configuration, number);
+            let node = c
+                .world
+                .add_client_machine(Box::new(Mute), forge.identity(), false);
             c.world.connect_client(node, 1);
             Self {
                 node,

@@ -236,7 +236,7 @@ fn removal_nobody_tells_of() {
 fn fetch_reply_with_a_forged_entry() {
     let mut c = Cluster::new(4, 1, &[3]);
     let reader = c.client();
-    let stranger = c.client_forge(0);
+    let stranger = c.world.setup.client_forge(&c.world.configuration, 0);
     let id = stranger.id(&space(), 1);
     let mut entry = stranger.entry(id.clone(), tuple("prize 1"));
     let hash = content_hash(&c.world.configuration, &entry);

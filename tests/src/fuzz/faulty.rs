@@ -2,17 +2,16 @@
 
 use bts_core::client::Op;
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{ClientId, ReplicaId, RequestId, Session, TakeNumber};
+use bts_core::ids::{ClientId, ReplicaId, RequestId, TakeNumber};
 use bts_core::message::{ClientRequest, PeerMessage, Reply};
 
 use crate::adversary::Adversaries;
-use crate::adversary::forge::{ClientForge, ReplicaForge};
+use crate::adversary::forge::ReplicaForge;
 use crate::adversary::random_messages::RandomMessages;
-use crate::kit::constants::MALICIOUS;
 use crate::kit::node::Message;
 use crate::kit::rng::Rng;
 use crate::sim::cluster::{out, read, swap, take};
-use crate::sim::setup::{Setup, client_id};
+use crate::sim::setup::Setup;
 
 /// The `expect` message for the generator, which returns a value whenever it has the keys of a replica and of a client.
 pub(super) const HAS_KEYS: &str = "a replica and a client can sign";
@@ -39,12 +38,11 @@ impl Faulty {
         let configuration = setup.configuration();
         let replica =
             |n: &u16| ReplicaForge::new(&configuration, ReplicaId(*n), setup.replica_key(*n));
-        let key = |n: usize| setup.client_key(MALICIOUS + n);
-        let client = |n| ClientForge::new(&configuration, key(n), Session(1));
+        let client = |n| setup.client_forge(&configuration, n);
         let adversaries = Adversaries::new(configuration.clone());
         adversaries.knowledge().replicas = replicas.iter().map(replica).collect();
         adversaries.knowledge().clients = (0..2).map(client).collect();
-        let names = (0..2).map(|n| client_id(&key(n), Session(1))).collect();
+        let names = (0..2).map(|n| client(n).identity()).collect();
         Self { adversaries, names }
     }
 

@@ -1,7 +1,7 @@
 //! The cluster that all models share: its keys, an entry, and the means to run replicas and clients of bts-core.
 
 use bts_core::client::{self, Client};
-use bts_core::ids::{ClientId, ReplicaId, Session, SpaceName, VersionId};
+use bts_core::ids::{ReplicaId, Session, SpaceName, VersionId};
 use bts_core::replica::{Input, Options, Outputs, Replica};
 use bts_core::time::{Span, Time};
 use bts_core::tuple::Tuple;
@@ -74,14 +74,6 @@ impl Cluster {
 /// Returns the tuple that consists of this number.
 pub(super) fn tuple(number: u8) -> Tuple {
     Tuple(vec![u64::from(number).into()])
-}
-
-/// Returns the key and the session of a client.
-pub(super) fn session_of(client: &ClientForge) -> ClientId {
-    ClientId {
-        key: client.public(),
-        session: client.session(),
-    }
 }
 
 /// Lets a replica handle an input. All its records are durable at once.

@@ -40,10 +40,9 @@ use bts_core::tuple::{Field, FieldType, Tuple};
 
 use super::setup::Setup;
 use super::world::World;
-use crate::adversary::forge::{ClientForge, ReplicaForge};
+use crate::adversary::forge::ReplicaForge;
 use crate::adversary::scripted_replica::{Inbox, Received, ScriptedReplica};
 use crate::check;
-use crate::kit::constants::MALICIOUS;
 use crate::kit::machine::ReplicaMachine;
 use crate::kit::node::{Envelope, Node, replica};
 
@@ -128,12 +127,6 @@ impl Cluster {
     pub fn forge(&self, number: u16) -> ReplicaForge {
         let key = self.world.setup.replica_key(number);
         ReplicaForge::new(&self.world.configuration, ReplicaId(number), key)
-    }
-
-    /// Returns a forge that signs as a malicious client. No correct client has its client key.
-    pub fn client_forge(&self, number: usize) -> ClientForge {
-        let key = self.world.setup.client_key(MALICIOUS + number);
-        ClientForge::new(&self.world.configuration, key, Session(1))
     }
 
     /// Returns what a scripted replica has received since the last call.

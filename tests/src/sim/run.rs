@@ -19,16 +19,14 @@ use super::fault_parameters::ReplicaFault;
 use super::faults::{plan_faults, plan_losses};
 use super::network::NetworkConditions;
 use super::params::RunParams;
-use super::setup::client_id;
 use super::workload::Workload;
 use super::world::World;
 use crate::adversary::Adversaries;
 use crate::adversary::client::MaliciousClient;
 use crate::adversary::costly::CostlyClient;
-use crate::adversary::forge::ClientForge;
 use crate::check;
 use crate::check::history::Operation;
-use crate::kit::constants::{FINAL_CLIENTS, MALICIOUS, restricted, shared, trusted};
+use crate::kit::constants::{FINAL_CLIENTS, restricted, shared, trusted};
 use crate::kit::node::{Node, replica};
 use crate::kit::rng::Rng;
 use crate::kit::tuples;
@@ -453,9 +451,8 @@ fn build_world(params: &RunParams, rng: &mut Rng) -> World {
     // The costly client has the key number `malicious_clients`, so the client that attacks keys gets the next one.
     let against_keys = (params.has_keys && rng.chance(500)).then_some(params.malicious_clients + 1);
     for number in (0..params.malicious_clients).chain(against_keys) {
-        let key = world.setup.client_key(MALICIOUS + number);
-        let identity = client_id(&key, Session(1));
-        let forge = ClientForge::new(&world.configuration, key, Session(1));
+        let forge = world.setup.client_forge(&world.configuration, number);
+        let identity = forge.identity();
         let budget = rng.between(5, 60);
         let mut machine = MaliciousClient::new(forge, adversaries.clone(), budget, rng.fork())
             .with_ranks(params.workload.has_ranks);
@@ -471,9 +468,10 @@ fn build_world(params: &RunParams, rng: &mut Rng) -> World {
 }
 
 fn add_costly(params: &RunParams, world: &mut World) {
-    let key = world.setup.client_key(MALICIOUS + params.malicious_clients);
-    let identity = client_id(&key, Session(1));
-    let forge = ClientForge::new(&world.configuration, key, Session(1));
+    let forge = world
+        .setup
+        .client_forge(&world.configuration, params.malicious_clients);
+    let identity = forge.identity();
     let rng = Rng::new(!params.setup.seed ^ params.costly);
     let machine = CostlyClient::new(forge, params.workload.fields, params.costly, rng);
     world.add_client_machine(Box::new(machine), identity, false);

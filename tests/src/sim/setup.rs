@@ -7,10 +7,12 @@ use bts_core::ids::{ClientId, ClusterId, Incarnation, ReplicaId, Session};
 use bts_core::time::Span;
 use bts_core::verified::VerifiedRoots;
 use bts_core::{client, replica};
+use bts_test_signing::forge::ClientForge;
 pub use bts_test_signing::public;
 use ed25519_dalek::SigningKey;
 
 use super::network::NetworkConditions;
+use crate::kit::constants::MALICIOUS;
 use crate::kit::keys::WALL_CLOCK_MAX_MS;
 use crate::kit::rng::Rng;
 
@@ -89,6 +91,11 @@ impl Setup {
 
     pub fn operator_key(&self, number: u16) -> SigningKey {
         key(self.seed, 3 << 32 | u64::from(number))
+    }
+
+    /// Returns a forge that signs as a malicious client. No correct client has its client key.
+    pub fn client_forge(&self, first: &Configuration, number: usize) -> ClientForge {
+        ClientForge::new(first, self.client_key(MALICIOUS + number), Session(1))
     }
 
     /// Returns the options of the replica with this key number.

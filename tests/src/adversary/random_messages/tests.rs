@@ -4,9 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt::Debug;
 use std::sync::Arc;
 
-use bts_core::configuration::{Configuration, Policy};
-use bts_core::ids::{ClusterId, PublicKey, ReplicaId, Session};
-use ed25519_dalek::SigningKey;
+use bts_core::ids::{ReplicaId, Session};
+use bts_test_signing::{Keys, key};
 use serde::de::DeserializeOwned;
 
 use super::super::forge::{ClientForge, ReplicaForge};
@@ -60,11 +59,7 @@ fn assert_every_variant<T: Debug + DeserializeOwned>(
 
 /// Returns adversaries that have the private keys of one replica and one client.
 fn adversaries() -> Adversaries {
-    let key = |number| SigningKey::from_bytes(&[number; 32]);
-    let keys = (0..4).map(|number| PublicKey(key(number).verifying_key().to_bytes()));
-    let configuration =
-        Configuration::new(ClusterId([9; 32]), 1, keys.collect(), 1, Policy::default());
-    let configuration = Arc::new(configuration.expect("a valid cluster"));
+    let configuration = Keys::of_four().configuration;
     let adversaries = Adversaries::new(Arc::clone(&configuration));
     adversaries.knowledge().replicas =
         vec![ReplicaForge::new(&configuration, ReplicaId(0), key(0))];

@@ -19,7 +19,7 @@ use bts_core::time::Span;
 use crate::adversary::forge::{self, write_back};
 use crate::kit::messages::take_message;
 use crate::kit::messages::{client_request, tombstones};
-use crate::model::cluster::{Cluster, session_of, tuple};
+use crate::model::cluster::{Cluster, tuple};
 
 /// Number of correct replicas. The one after them is faulty.
 pub(super) const CORRECT: usize = 3;
@@ -221,7 +221,7 @@ impl Messages {
         let stranger = cluster.client(103);
         Self {
             rival: stranger.take(7, id, hash, None),
-            stranger: session_of(&stranger),
+            stranger: stranger.identity(),
             x,
             won: [of_x, of_y],
             cluster,
@@ -366,7 +366,7 @@ fn won(
         id: id.clone(),
         hash: said.hash,
         votes: (0..=u16::from(LIAR)).map(vote).collect(),
-        winner: session_of(&client),
+        winner: client.identity(),
         decision: Decision {
             certificate: cluster
                 .keys

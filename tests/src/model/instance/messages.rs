@@ -17,7 +17,7 @@ use bts_test_signing::{Keys, statement};
 use super::steps::ReportedVotes;
 use super::successors::Successors;
 use super::{Bounds, Pick};
-use crate::model::cluster::{Cluster, session_of, tuple};
+use crate::model::cluster::{Cluster, tuple};
 
 /// How many votes make a certificate valid, according to the verifier.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +85,7 @@ impl Messages {
 
     /// Returns the client of a take request.
     pub(super) fn taker(&self, pick: Pick) -> ClientId {
-        session_of(&self.cluster.client(110 + pick))
+        self.cluster.client(110 + pick).identity()
     }
 
     /// Returns the proposer of a ballot.

@@ -19,7 +19,7 @@ use crate::adversary::forge;
 use crate::kit::messages::{client_request, empty_since, found};
 use crate::kit::messages::{take_message, uncontested};
 use crate::model::automaton::Machine;
-use crate::model::cluster::{BEGIN, Cluster, READER, handle, session_of, tuple};
+use crate::model::cluster::{BEGIN, Cluster, READER, handle, tuple};
 
 /// Number of correct replicas. The one after them is faulty.
 pub(super) const CORRECT: usize = 3;
@@ -79,8 +79,8 @@ impl Messages {
             y: (id.next(), ContentHash(statement.hash.0)),
             rival: swapper.take(2, id.clone(), hash, None),
             x: (id, hash, entry),
-            swapper: session_of(&swapper),
-            reader: session_of(&cluster.client(READER)),
+            swapper: swapper.identity(),
+            reader: cluster.client(READER).identity(),
             prepared: certificate(VoteKind::First),
             decision: Decision {
                 certificate: certificate(VoteKind::Commit),

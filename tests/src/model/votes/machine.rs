@@ -17,7 +17,7 @@ use crate::adversary::forge;
 use crate::kit::messages::client_request;
 use crate::kit::messages::take_message;
 use crate::model::automaton::{Machine, strip};
-use crate::model::cluster::{BEGIN, Cluster, handle, session_of, tuple};
+use crate::model::cluster::{BEGIN, Cluster, handle, tuple};
 
 /// Number of correct replicas. The one after them is faulty.
 pub(super) const CORRECT: usize = 3;
@@ -94,7 +94,7 @@ impl SignedMessages {
                 false => (cluster.client(110 + number as u8), hash, None),
             };
             let take = client.take(1, cluster.id.clone(), hash, replacement);
-            (take, session_of(&client))
+            (take, client.identity())
         };
         let takes: Vec<_> = (0..takes).map(take).collect();
         let lies = takes.iter().map(|(take, _)| {
@@ -196,7 +196,7 @@ impl Voter {
             number,
             now: BEGIN,
         };
-        let writer = session_of(&signed.cluster.writer);
+        let writer = signed.cluster.writer.identity();
         for client in signed
             .takes
             .iter()
@@ -312,7 +312,7 @@ impl Machine for Voter {
             Event::Message(from, message) => self.feed(Input::Peer(*from, (**message).clone())),
             Event::Get => {
                 let cluster = &self.signed.cluster;
-                let (reader, id) = (session_of(&cluster.writer), cluster.id.clone());
+                let (reader, id) = (cluster.writer.identity(), cluster.id.clone());
                 self.feed(Input::Client(
                     reader,
                     client_request(1, ClientBody::Get { id }),

@@ -115,10 +115,7 @@ pub(crate) struct Client {
 
 impl Client {
     pub(crate) fn id(&self) -> ClientId {
-        ClientId {
-            key: self.forge.public(),
-            session: self.forge.session(),
-        }
+        self.forge.identity()
     }
 
     pub(crate) fn connect(&self, cluster: &mut Cluster) {
