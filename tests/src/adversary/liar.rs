@@ -2,7 +2,7 @@
 //! receives and sends, and add other messages.
 
 use bts_core::ids::ReplicaId;
-use bts_core::replica::{Input, Options, Outgoing, Outputs, Replica};
+use bts_core::replica::{Input, Options, Outputs, Replica};
 use bts_core::time::{Span, Time};
 use bts_replica::StateMachine;
 
@@ -12,44 +12,14 @@ use super::forge::ReplicaForge;
 use super::knowledge::Adversaries;
 use super::liar_context::LiarContext;
 use super::misbehavior::{self, Misbehavior};
-use crate::kit::machine::ReplicaMachine;
+use crate::kit::machine::{ReplicaMachine, handle};
 use crate::kit::node::Message;
 use crate::kit::rng::Rng;
 
-/// The correct replica inside a faulty one. It has no disk: all records count as synced at once.
-#[derive(Debug)]
-pub struct Core(Replica);
-
-impl Core {
-    pub fn new(options: Options) -> Self {
-        Self(Replica::new(options))
-    }
-
-    /// Handles an input. Returns the messages that the core sends.
-    pub fn drive(&mut self, now: Time, input: Input) -> Vec<Outgoing> {
-        let mut sent = Vec::new();
-        let mut next = Some(input);
-        while let Some(input) = next.take() {
-            let mut out = Outputs::default();
-            self.0.handle(now, input, &mut out);
-            sent.append(&mut out.send);
-            next = out.records.last().map(|(lsn, _)| Input::Synced(*lsn));
-        }
-        sent
-    }
-
-    pub fn deadline(&self) -> Option<(Time, &'static str)> {
-        self.0.deadline()
-    }
-
-    pub fn stream_next(&self, peer: ReplicaId) -> u64 {
-        self.0.stream_next(peer)
-    }
-}
-
 #[derive(Debug)]
 pub struct Liar {
-    core: Core,
+    /// It has no disk: all records count as synced at once.
+    core: Replica,
     context: LiarContext,
     /// The misbehaviors, each with its probability in 1000.
     misbehaviors: Vec<(Misbehavior, u64)>,
@@ -99,7 +69,7 @@ impl Liar {
                 adversaries,
                 rng,
             },
-            core: Core::new(options),
+            core: Replica::new(options),
             misbehaviors,
             rate_limit: RateLimit::default(),
         }
@@ -126,7 +96,9 @@ impl StateMachine for Liar {
         if ignore {
             return;
         }
-        for outgoing in self.core.drive(now, input) {
+        let mut of_core = Outputs::default();
+        handle(&mut self.core, now, input, &mut of_core);
+        for outgoing in of_core.send {
             let mut edited = Some(outgoing);
             for (misbehavior, per_mille) in &self.misbehaviors {
                 if self.context.rng.chance(*per_mille) {

@@ -4,27 +4,17 @@
 use std::fmt;
 use std::sync::{Arc, Mutex};
 
-use bts_core::ids::{ClientId, ReplicaId};
-use bts_core::message::{ClientRequest, PeerMessage};
+use bts_core::ids::ReplicaId;
 use bts_core::replica::{Input, Outputs};
 use bts_core::time::Time;
 use bts_replica::StateMachine;
 
 use crate::kit::machine::ReplicaMachine;
 
-/// A message that a scripted replica received.
-#[derive(Clone, Debug)]
-pub enum Received {
-    /// From a client.
-    Client(ClientId, ClientRequest),
-    /// From a replica.
-    Peer(ReplicaId, PeerMessage),
-}
-
 /// All messages that a scripted replica received, shared with the test.
-pub type Inbox = Arc<Mutex<Vec<Received>>>;
+pub type Inbox = Arc<Mutex<Vec<Input>>>;
 
-type Answer = Box<dyn FnMut(&Received, &mut Outputs) + Send>;
+type Answer = Box<dyn FnMut(&Input, &mut Outputs) + Send>;
 
 pub struct ScriptedReplica {
     inbox: Inbox,
@@ -44,9 +34,7 @@ impl ScriptedReplica {
     }
 
     /// Creates a scripted replica that answers with this function, and its inbox.
-    pub fn answering(
-        answer: impl FnMut(&Received, &mut Outputs) + Send + 'static,
-    ) -> (Self, Inbox) {
+    pub fn answering(answer: impl FnMut(&Input, &mut Outputs) + Send + 'static) -> (Self, Inbox) {
         let inbox = Inbox::default();
         let replica = Self {
             inbox: Arc::clone(&inbox),
@@ -60,13 +48,10 @@ impl ReplicaMachine for ScriptedReplica {}
 
 impl StateMachine for ScriptedReplica {
     fn handle(&mut self, _now: Time, input: Input, out: &mut Outputs) {
-        let heard = match input {
-            Input::Client(from, request) => Received::Client(from, request),
-            Input::Peer(from, message) => Received::Peer(from, message),
-            _ => return,
-        };
-        (self.answer)(&heard, out);
-        self.inbox.lock().expect("not poisoned").push(heard);
+        if let Input::Client(..) | Input::Peer(..) = input {
+            (self.answer)(&input, out);
+            self.inbox.lock().expect("not poisoned").push(input);
+        }
     }
 
     fn deadline(&self) -> Option<(Time, &'static str)> {

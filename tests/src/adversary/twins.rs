@@ -2,19 +2,18 @@
 //! the nodes. Each of their messages is plausible, but together they equivocate.
 
 use bts_core::ids::{ClientId, ReplicaId};
-use bts_core::replica::{Input, Options, Outgoing, Outputs};
+use bts_core::replica::{Input, Options, Outgoing, Outputs, Replica};
 use bts_core::time::Time;
 use bts_replica::StateMachine;
 
 use super::forge::ReplicaForge;
 use super::knowledge::Adversaries;
-use super::liar::Core;
-use crate::kit::machine::ReplicaMachine;
+use crate::kit::machine::{ReplicaMachine, handle};
 use crate::kit::rng::Rng;
 
 #[derive(Debug)]
 pub struct Twins {
-    twins: [Core; 2],
+    twins: [Replica; 2],
     adversaries: Adversaries,
     /// The salt of the hash that determines which nodes see which twin.
     salt: u64,
@@ -34,7 +33,7 @@ impl Twins {
         let forge = ReplicaForge::new(&options.configuration, options.id, options.key.clone());
         adversaries.knowledge().replicas.push(forge);
         Self {
-            twins: [Core::new(options.clone()), Core::new(options)],
+            twins: [Replica::new(options.clone()), Replica::new(options)],
             adversaries,
             salt: rng.number(),
             both_per_mille,
@@ -74,7 +73,9 @@ impl StateMachine for Twins {
         self.adversaries.learn_input(&input);
         let receivers = self.receivers(&input);
         for twin in (0..2).filter(|twin| receivers[*twin]) {
-            for outgoing in self.twins[twin].drive(now, input.clone()) {
+            let mut of_twin = Outputs::default();
+            handle(&mut self.twins[twin], now, input.clone(), &mut of_twin);
+            for outgoing in of_twin.send {
                 let seen_by = match &outgoing {
                     Outgoing::Client(client, _) => self.twin_for_client(client),
                     Outgoing::Peer(replica, _) => self.twin_for_replica(*replica),
@@ -87,7 +88,7 @@ impl StateMachine for Twins {
     }
 
     fn deadline(&self) -> Option<(Time, &'static str)> {
-        let deadlines = self.twins.iter().filter_map(Core::deadline);
+        let deadlines = self.twins.iter().filter_map(Replica::deadline);
         deadlines.min_by_key(|(at, _)| *at)
     }
 

@@ -10,13 +10,13 @@ use bts_core::content::{Content, EntryPayload, TakeRequest};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{ContentHash, ReplicaId, VersionId};
 use bts_core::message::{ClientBody, PeerMessage, Reply, ReplyBody, Since};
-use bts_core::replica::{Outgoing, Outputs};
+use bts_core::replica::{Input, Outgoing, Outputs};
 use bts_core::template::Template;
 use bts_core::time::Span;
 use bts_core::tuple::Tuple;
 
 use crate::adversary::forge::{ReplicaForge, content_hash, take_hash_of};
-use crate::adversary::scripted_replica::{Received, ScriptedReplica};
+use crate::adversary::scripted_replica::ScriptedReplica;
 use crate::adversary::votes::votes_in;
 use crate::kit::messages::{empty_since, found, uncontested};
 use crate::sim::cluster::Cluster;
@@ -57,7 +57,7 @@ fn with_switches(is_empty: Arc<AtomicBool>, reports_removed: Arc<AtomicBool>) ->
         reports_removed,
         known: Vec::new(),
     };
-    let answer = move |heard: &Received, out: &mut Outputs| colluder.answer(heard, out);
+    let answer = move |heard: &Input, out: &mut Outputs| colluder.answer(heard, out);
     let (replica, _) = ScriptedReplica::answering(answer);
     Cluster::with(setup, vec![(COLLUDER, Box::new(replica))])
 }
@@ -71,20 +71,20 @@ struct Colluder {
 }
 
 impl Colluder {
-    fn answer(&mut self, heard: &Received, out: &mut Outputs) {
+    fn answer(&mut self, heard: &Input, out: &mut Outputs) {
         match heard {
-            Received::Client(from, request) => {
+            Input::Client(from, request) => {
                 if let Some(body) = self.body(&request.body) {
                     let request = request.request;
                     let reply = Reply { request, body };
                     out.send.push(Outgoing::Client(*from, reply));
                 }
             }
-            Received::Peer(from, PeerMessage::Votes(votes)) => {
+            Input::Peer(from, PeerMessage::Votes(votes)) => {
                 let votes = PeerMessage::Votes(self.forge.votes(votes_in(votes)));
                 out.send.push(Outgoing::Peer(*from, votes));
             }
-            Received::Peer(..) => {}
+            _ => {}
         }
     }
 

@@ -7,13 +7,13 @@ use bts_core::client::Outcome;
 use bts_core::content::Content;
 use bts_core::ids::ReplicaId;
 use bts_core::message::{FetchReply, PeerMessage, RangeContents};
+use bts_core::replica::Input;
 use bts_core::time::Span;
 
 use super::Schedule;
 use super::attackers::send_as_faulty;
 use super::colluder;
 use crate::adversary::forge::content_hash;
-use crate::adversary::scripted_replica::Received;
 use crate::kit::node::{Node, replica};
 use crate::sim::cluster::{Cluster, read, space, swap, take, template, tuple};
 use crate::sim::setup::Setup;
@@ -244,7 +244,7 @@ fn fetch_reply_with_a_forged_entry() {
     for _ in 0..40 {
         c.run_ms(250);
         for heard in c.heard(3) {
-            let Received::Peer(to, PeerMessage::RangeDigest(asked)) = heard else {
+            let Input::Peer(to, PeerMessage::RangeDigest(asked)) = heard else {
                 continue;
             };
             let items = vec![(id.clone(), hash)];

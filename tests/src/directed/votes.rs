@@ -8,12 +8,12 @@ use bts_core::consensus::certificate::VoteKind;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::Lsn;
 use bts_core::message::{ClientBody, PeerMessage, ReplyBody};
+use bts_core::replica::Input;
 
 use super::Schedule;
 use super::attackers::{FAULTY, send_as_faulty};
 use super::steps::run_attack;
 use crate::adversary::forge::first_statement;
-use crate::adversary::scripted_replica::Received;
 use crate::kit::node::{Node, replica};
 use crate::sim::cluster::{Cluster, read, take, template, tuple};
 
@@ -29,11 +29,11 @@ pub(super) const ALL: &[Schedule] = schedules![
 fn take_heard(c: &mut Cluster) -> SignedBytes {
     let heard = c.heard(FAULTY).into_iter().rev();
     let mut takes = heard.filter_map(|heard| match heard {
-        Received::Client(_, request) => match request.body {
+        Input::Client(_, request) => match request.body {
             ClientBody::Take(request) => Some(request.take),
             _ => None,
         },
-        Received::Peer(..) => None,
+        _ => None,
     });
     takes
         .next()

@@ -10,7 +10,6 @@ use bts_core::time::Time;
 
 use super::faulty::Faulty;
 use crate::adversary::Adversaries;
-use crate::adversary::scripted_replica::Received;
 use crate::check;
 use crate::kit::machine::ClientMachine;
 use crate::kit::node::{Envelope, Message, Node, replica};
@@ -163,22 +162,15 @@ impl FuzzedCluster {
     /// Tells the malicious processes what the malicious replica has received.
     fn listen(&mut self) {
         for heard in self.cluster.heard(FAULTY) {
-            match heard {
-                Received::Client(client, request) => {
-                    self.faulty
-                        .adversaries
-                        .learn(&Message::Request(request.clone()));
-                    self.asked.push((client, request));
-                }
-                Received::Peer(from, message) => self.faulty.adversaries.learn_from(from, &message),
+            self.faulty.adversaries.learn_input(&heard);
+            if let bts_core::replica::Input::Client(client, request) = heard {
+                self.asked.push((client, request));
             }
         }
     }
 
     fn assert_no_violation(&mut self) {
-        self.cluster.world.collect_violations();
-        let violations = self.cluster.world.violations();
-        assert!(violations.is_empty(), "{}", violations.join("\n"));
+        self.cluster.assert_no_violation();
         let events = self.cluster.world.steps();
         assert!(events < EVENTS_MAX, "too many events: {events}");
     }

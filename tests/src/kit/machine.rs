@@ -6,7 +6,7 @@ use std::fmt::Debug;
 
 use bts_core::client::{self, Client};
 use bts_core::ids::{ClientId, ContentHash, ReplicaId, VersionId};
-use bts_core::replica::Replica;
+use bts_core::replica::{Input, Outputs, Replica};
 use bts_core::time::Time;
 use bts_replica::StateMachine;
 
@@ -69,5 +69,22 @@ pub fn track_connections(connected: &mut BTreeSet<ReplicaId>, input: &client::In
         client::Input::Disconnected(replica) => _ = connected.remove(replica),
         client::Input::Reconfigured(_) => connected.clear(),
         _ => {}
+    }
+}
+
+/// Lets a replica handle an input. All its records are durable at once.
+pub fn handle(replica: &mut Replica, now: Time, input: Input, out: &mut Outputs) {
+    replica.handle(now, input, out);
+    sync(replica, now, out);
+}
+
+/// Tells a replica that its records are durable, until this causes no further records.
+pub fn sync(replica: &mut Replica, now: Time, out: &mut Outputs) {
+    let mut synced = None;
+    while let Some(last) = out.records.last().map(|(last, _)| *last)
+        && synced != Some(last)
+    {
+        replica.handle(now, Input::Synced(last), out);
+        synced = Some(last);
     }
 }

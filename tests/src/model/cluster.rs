@@ -1,8 +1,8 @@
-//! The cluster that all models share: its keys, an entry, and the means to run replicas and clients of bts-core.
+//! The cluster that all models share: its keys, an entry, and the means to create replicas and clients of bts-core.
 
 use bts_core::client::{self, Client};
 use bts_core::ids::{ReplicaId, Session, SpaceName, VersionId};
-use bts_core::replica::{Input, Options, Outputs, Replica};
+use bts_core::replica::Options;
 use bts_core::time::{Span, Time};
 use bts_core::tuple::Tuple;
 use bts_core::verified::VerifiedRoots;
@@ -74,21 +74,4 @@ impl Cluster {
 /// Returns the tuple that consists of this number.
 pub(super) fn tuple(number: u8) -> Tuple {
     Tuple(vec![u64::from(number).into()])
-}
-
-/// Lets a replica handle an input. All its records are durable at once.
-pub(super) fn handle(replica: &mut Replica, now: Time, input: Input, out: &mut Outputs) {
-    replica.handle(now, input, out);
-    sync(replica, now, out);
-}
-
-/// Tells a replica that its records are durable, until this causes no further records.
-pub(super) fn sync(replica: &mut Replica, now: Time, out: &mut Outputs) {
-    let mut synced = None;
-    while let Some(last) = out.records.last().map(|(last, _)| *last)
-        && synced != Some(last)
-    {
-        replica.handle(now, Input::Synced(last), out);
-        synced = Some(last);
-    }
 }

@@ -35,13 +35,14 @@ use bts_core::content::NewTuple;
 use bts_core::hash::Digest;
 use bts_core::ids::{ReplicaId, Session, SpaceName, VersionId};
 use bts_core::message::FoundVersion;
+use bts_core::replica::Input;
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{Field, FieldType, Tuple};
 
 use super::setup::Setup;
 use super::world::World;
 use crate::adversary::forge::ReplicaForge;
-use crate::adversary::scripted_replica::{Inbox, Received, ScriptedReplica};
+use crate::adversary::scripted_replica::{Inbox, ScriptedReplica};
 use crate::check;
 use crate::kit::machine::ReplicaMachine;
 use crate::kit::node::{Envelope, Node, replica};
@@ -130,7 +131,7 @@ impl Cluster {
     }
 
     /// Returns what a scripted replica has received since the last call.
-    pub fn heard(&mut self, number: u16) -> Vec<Received> {
+    pub fn heard(&mut self, number: u16) -> Vec<Input> {
         let inbox = self.inboxes.iter().find(|(id, _)| id.0 == number);
         let (_, inbox) = inbox.expect("a scripted replica of this cluster");
         std::mem::take(&mut *inbox.lock().expect("not poisoned"))
@@ -272,7 +273,7 @@ impl Cluster {
         client
     }
 
-    fn assert_no_violation(&mut self) {
+    pub fn assert_no_violation(&mut self) {
         self.world.collect_violations();
         let violations = self.world.violations();
         assert!(violations.is_empty(), "{}", violations.join("\n"));

@@ -23,22 +23,12 @@ struct Intercept {
 
 /// The treatment of the messages that a filter picks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+pub(super) enum Verdict {
     Hold,
     Drop,
 }
 
 impl Intercepts {
-    /// Delays the messages that the filter picks.
-    pub(super) fn hold(&mut self, filter: Filter) -> Interception {
-        self.add(Verdict::Hold, filter)
-    }
-
-    /// Drops the messages that the filter picks.
-    pub(super) fn lose(&mut self, filter: Filter) -> Interception {
-        self.add(Verdict::Drop, filter)
-    }
-
     /// Returns the message, unless a filter picks it.
     pub(super) fn pass(&mut self, envelope: Envelope) -> Option<Envelope> {
         let picks = |i: &&mut Intercept| i.filter.as_ref().is_some_and(|filter| filter(&envelope));
@@ -63,7 +53,7 @@ impl Intercepts {
         std::mem::take(&mut intercept.held)
     }
 
-    fn add(&mut self, verdict: Verdict, filter: Filter) -> Interception {
+    pub(super) fn add(&mut self, verdict: Verdict, filter: Filter) -> Interception {
         self.0.push(Intercept {
             filter: Some(filter),
             verdict,

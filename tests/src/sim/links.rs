@@ -3,7 +3,7 @@
 use bts_core::{client, replica};
 
 use super::events::{Event, Notice};
-use super::intercepts::Interception;
+use super::intercepts::{Interception, Verdict};
 use super::network::{Delivery, Link};
 use super::world::World;
 use crate::kit::node::{Envelope, Node};
@@ -75,12 +75,12 @@ impl World {
 
     /// Delays messages that the filter picks, until [`World::release`].
     pub fn hold(&mut self, filter: impl Fn(&Envelope) -> bool + Send + 'static) -> Interception {
-        self.intercepts.hold(Box::new(filter))
+        self.intercepts.add(Verdict::Hold, Box::new(filter))
     }
 
     /// Drops messages that the filter picks.
     pub fn lose(&mut self, filter: impl Fn(&Envelope) -> bool + Send + 'static) -> Interception {
-        self.intercepts.lose(Box::new(filter))
+        self.intercepts.add(Verdict::Drop, Box::new(filter))
     }
 
     /// Returns the delayed messages so far.

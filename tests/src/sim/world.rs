@@ -340,13 +340,9 @@ impl World {
             Event::Arrival(delivery) => Some(delivery.envelope.from),
             _ => None,
         };
-        let is_malicious = |node| match node {
-            Node::Client(number) => !self.clients[number].correct,
-            Node::Replica(id) => self.replicas.get(&id).is_some_and(|it| !it.correct),
-        };
-        self.correct_steps += u64::from(
-            event.node().is_some_and(|it| !is_malicious(it)) && !sender.is_some_and(is_malicious),
-        );
+        let is_correct = |node| self.is_correct(node);
+        self.correct_steps +=
+            u64::from(event.node().is_some_and(is_correct) && sender.is_none_or(is_correct));
         match event {
             Event::Arrival(delivery) => self.on_arrival(delivery),
             Event::Connect(link) => self.on_connect(link),

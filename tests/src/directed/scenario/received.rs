@@ -6,10 +6,10 @@ use bts_core::consensus::promise::PromisePayload;
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::ReplicaId;
 use bts_core::message::{ClientBody, FetchReply, FetchTarget, PeerMessage, Reply, ReplyBody};
+use bts_core::replica::Input;
 
 use super::Scenario;
 use crate::adversary::forge::votes_of;
-use crate::adversary::scripted_replica::Received;
 use crate::directed::attackers::{FAULTY, Item, send_as_faulty};
 use crate::kit::node::{Envelope, Message, Node, replica};
 use crate::sim::setup::public;
@@ -88,11 +88,12 @@ impl Scenario {
     pub(super) fn listen(&mut self) {
         for heard in self.c.heard(FAULTY) {
             let (from, message) = match heard {
-                Received::Peer(from, message) => (from, message),
-                Received::Client(from, request) => {
+                Input::Peer(from, message) => (from, message),
+                Input::Client(from, request) => {
                     self.asked.push((from, request));
                     continue;
                 }
+                _ => continue,
             };
             if let PeerMessage::Fetch(FetchTarget::Take(_, hash)) = &message {
                 let take = self.takes.iter().find(|take| self.hash(take) == *hash);

@@ -8,8 +8,9 @@ use bts_core::replica::{Input, Outgoing, Outputs, Record, Replica};
 use bts_core::time::{Span, Time};
 
 use super::messages::{Action, Entry, Messages};
+use crate::kit::machine::{handle, sync};
 use crate::model::automaton::{Machine, strip};
-use crate::model::cluster::{BEGIN, handle, sync};
+use crate::model::cluster::BEGIN;
 use crate::sim::seeds::catch_panic;
 
 /// Long enough for a replica to garbage-collect decisions.

@@ -20,9 +20,10 @@ use bts_core::time::Span;
 use super::messages::Messages;
 use super::steps::{Action, Answers, ReportedVotes};
 use super::{BALLOTS_MAX, Bounds, Pick};
+use crate::kit::machine::handle;
 use crate::kit::messages::client_request;
 use crate::kit::messages::take_message;
-use crate::model::cluster::{BEGIN, handle, tuple};
+use crate::model::cluster::{BEGIN, tuple};
 
 pub(super) struct Restarts {
     takes: u8,

@@ -16,10 +16,11 @@ use bts_core::time::Span;
 use bts_core::verified::VerifiedRoots;
 
 use crate::adversary::forge;
+use crate::kit::machine::handle;
 use crate::kit::messages::{client_request, empty_since, found};
 use crate::kit::messages::{take_message, uncontested};
 use crate::model::automaton::Machine;
-use crate::model::cluster::{BEGIN, Cluster, READER, handle, tuple};
+use crate::model::cluster::{BEGIN, Cluster, READER, tuple};
 
 /// Number of correct replicas. The one after them is faulty.
 pub(super) const CORRECT: usize = 3;

@@ -14,10 +14,11 @@ use bts_core::time::{Span, Time};
 use bts_core::{codec, key};
 
 use crate::adversary::forge;
+use crate::kit::machine::handle;
 use crate::kit::messages::client_request;
 use crate::kit::messages::take_message;
 use crate::model::automaton::{Machine, strip};
-use crate::model::cluster::{BEGIN, Cluster, handle, tuple};
+use crate::model::cluster::{BEGIN, Cluster, tuple};
 
 /// Number of correct replicas. The one after them is faulty.
 pub(super) const CORRECT: usize = 3;
