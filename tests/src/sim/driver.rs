@@ -4,15 +4,12 @@ use std::sync::Arc;
 
 use bts_core::counters;
 use bts_core::ids::{ClientId, Lsn, ReplicaId};
-use bts_core::message::{ClientBody, ReplyBody};
-use bts_core::peer_wals::WalVerdict;
 use bts_core::replica::{Outgoing, Record};
 use bts_core::supervisor::{Action, Supervisor};
 use bts_core::time::Time;
 use bts_core::{client, replica};
 
-use super::world::{ReplicaNode, World};
-use crate::kit::messages::client_request;
+use super::world::World;
 use crate::kit::node::{Envelope, Message, Node};
 
 impl World {
@@ -173,22 +170,11 @@ impl World {
         self.arm(Node::Client(number));
     }
 
-    /// Reads the counters of correct replicas, and counts the coverage marks that no message shows. No event may follow, because
-    /// this function drops the other outputs of the replicas.
+    /// Reads the counters of correct replicas, and counts the coverage marks that no message shows.
     pub(super) fn note_counters(&mut self) {
-        let now_us = self.now_us();
-        let Some(asker) = self.clients.first().map(|node| node.identity) else {
-            return;
-        };
-        let takes_part = |node: &ReplicaNode| node.wal_verdict() == WalVerdict::Accepted;
-        let nodes = self.replicas.values_mut();
-        for node in nodes.filter(|node| node.correct && node.alive && takes_part(node)) {
-            let inspect = client_request(0, ClientBody::Inspect);
-            let input = replica::Input::Client(asker, inspect);
-            let mut out = replica::Outputs::default();
-            node.machine
-                .handle(node.timing.local(now_us), input, &mut out);
-            if out.send.iter().any(has_deferred) {
+        for node in self.replicas.values().filter(|node| node.correct) {
+            let mut counters = node.machine.summary().counters.into_iter();
+            if counters.any(|(name, _)| name == counters::READ_DEFERRED) {
                 self.observer.coverage.mark("read deferred");
             }
         }
@@ -201,16 +187,4 @@ impl World {
             .position(|node| node.identity == identity)?;
         Some(Node::Client(at))
     }
-}
-
-/// Returns whether this is the report of a replica that deferred a read until an instance ended.
-fn has_deferred(outgoing: &Outgoing) -> bool {
-    let Outgoing::Client(_, reply) = outgoing else {
-        return false;
-    };
-    let ReplyBody::Report(report) = &reply.body else {
-        return false;
-    };
-    let mut counters = report.counters.iter();
-    counters.any(|(name, _)| name == counters::READ_DEFERRED)
 }

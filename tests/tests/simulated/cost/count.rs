@@ -10,13 +10,12 @@ use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::content::TakeRequest;
 use bts_core::ids::{ClientId, ContentHash, ReplicaId, Session, VersionId};
-use bts_core::message::{ClientBody, ClientRequest, PeerMessage, Reply, ReplyBody};
+use bts_core::message::{ClientBody, ClientRequest, PeerMessage, Reply};
 use bts_core::replica::{self, Outgoing, Replica};
 use bts_core::time::{Span, Time};
 use bts_core::verified::{VerifiedRoots, Verifier};
 use bts_test_signing::Keys;
 use bts_test_signing::forge::take_hash_of;
-use bts_tests::kit::messages::client_request;
 use bts_tests::kit::rng::Rng;
 use bts_tests::sim::setup::client_id;
 
@@ -382,8 +381,10 @@ impl Counted {
 
     /// Returns all counts so far.
     fn count(&mut self) -> Counts {
-        let checked = (0..self.replicas.len())
-            .map(|index| self.checked_by(index))
+        let checked = self
+            .replicas
+            .iter()
+            .map(|replica| replica.summary().signatures_checked)
             .sum();
         let by_clients = (0..self.clients.len())
             .map(|client| self.checked_by_client(client))
@@ -394,25 +395,6 @@ impl Counted {
             checked_by_replicas: checked,
             ..self.counts
         }
-    }
-
-    /// Returns how many signatures a replica has checked, according to its status report.
-    fn checked_by(&mut self, index: usize) -> u64 {
-        let inspect = client_request(u64::MAX, ClientBody::Inspect);
-        let mut out = replica::Outputs::default();
-        let input = replica::Input::Client(self.clients[0].0, inspect);
-        self.replicas[index].handle(self.now, input, &mut out);
-        let report = out.send.iter().find_map(|outgoing| match outgoing {
-            Outgoing::Client(
-                _,
-                Reply {
-                    body: ReplyBody::Report(report),
-                    ..
-                },
-            ) => Some(report),
-            _ => None,
-        });
-        report.expect("it answers at once").signatures_checked
     }
 
     /// Returns how many signatures a client has checked since the last call.
