@@ -2,14 +2,13 @@
 
 use bts_core::client::{Op, Outcome};
 use bts_core::content::{Attributes, NewTuple};
-use bts_core::expiry::Expiry;
 use bts_core::ids::{ReplicaId, VersionId};
 use bts_core::key;
 
 use super::Schedule;
 use crate::kit::constants::RESTART_US;
 use crate::kit::node::{Envelope, Node, replica};
-use crate::sim::cluster::{Cluster, read, space, template, tuple};
+use crate::sim::cluster::{Cluster, compare_and_swap, expiring, out, read, space, template, tuple};
 
 pub(super) const ALL: &[Schedule] = schedules![
     r82_index_too_early,
@@ -147,36 +146,14 @@ fn write(id: VersionId) -> Op {
         tuple: key::tuple("a", Some(true.into())),
         attributes: Some(Attributes::PERMANENT),
     };
-    Op::CompareAndSwap {
-        id,
-        hash: key::UNWRITTEN,
-        replacement: Some(new),
-    }
+    compare_and_swap(id, key::UNWRITTEN, new)
 }
 
 /// Returns a cluster in which s3 is mute, and a client. The client has written a tuple, whose TTL is nearly over.
 fn expiring_tuple() -> (Cluster, usize) {
     let mut c = Cluster::new(4, 1, &[3]);
     let client = c.client();
-    let expiry = Some(Expiry {
-        parent: None,
-        ttl_ms: TTL_MS,
-        written_at_ms: 0,
-    });
-    let new = NewTuple {
-        tuple: tuple("lease"),
-        attributes: Some(Attributes {
-            expiry,
-            ..Attributes::default()
-        }),
-    };
-    c.start(
-        client,
-        Op::Out {
-            space: space(),
-            new,
-        },
-    );
+    c.start(client, out(expiring(tuple("lease"), TTL_MS, 0)));
     c.run_ms(TTL_MS - 200);
     (c, client)
 }

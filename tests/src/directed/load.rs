@@ -6,7 +6,7 @@ use bts_core::key;
 
 use super::Schedule;
 use crate::kit::node::{Node, replica};
-use crate::sim::cluster::{Cluster, space};
+use crate::sim::cluster::{Cluster, compare_and_swap, create, space};
 use crate::sim::setup::Setup;
 
 pub(super) const ALL: &[Schedule] = schedules![
@@ -23,22 +23,12 @@ fn with_window_of_one() -> Cluster {
     Cluster::of(setup, &[])
 }
 
-/// Begins the first write of a key.
-fn create(c: &mut Cluster, client: usize, name: &str) -> Handle {
-    let op = Op::CompareAndSwap {
-        id: key::id(&space(), name, 0),
-        hash: key::UNWRITTEN,
-        replacement: Some(key::tuple(name, None).into()),
-    };
-    c.start(client, op)
-}
-
 /// The second request gets no vote until the first is decided, and then needs no repetition.
 fn r74_takes_wait_for_the_window() {
     let mut c = with_window_of_one();
     let client = c.client();
     let votes = c.world.hold(|it| it.is("votes"));
-    let [first, second] = ["a", "b"].map(|name| create(&mut c, client, name));
+    let [first, second] = ["a", "b"].map(|name| c.start(client, create(name)));
     c.run_ms(10);
     assert!(!c.is_open(first) && c.is_open(second));
     c.world.release(votes);
@@ -55,7 +45,7 @@ fn r74_different_windows_do_not_block_each_other() {
         let is_upper = it.to == replica(2) || it.to == replica(3);
         it.is("take") && (it.from == Node::Client(a)) == is_upper
     });
-    let writes = [create(&mut c, a, "a"), create(&mut c, b, "b")];
+    let writes = [c.start(a, create("a")), c.start(b, create("b"))];
     c.run_ms(2);
     c.world.release(late);
     c.run_ms(20);
@@ -68,7 +58,7 @@ fn r74_backlog_causes_no_recovery() {
     let client = c.client();
     let votes = c.world.hold(|it| it.is("votes"));
     for number in 0..12 {
-        create(&mut c, client, &format!("key {number}"));
+        c.start(client, create(&format!("key {number}")));
         c.run_ms(3);
     }
     let promises = c.record(|it| it.is("promise").then_some(()));
@@ -82,11 +72,7 @@ fn r74_backlog_causes_no_recovery() {
 /// releases it at the end. Returns the operations of the waiters.
 fn line_up(c: &mut Cluster, holder: usize, waiters: &[usize]) -> Vec<Handle> {
     let (id, held) = (key::id(&space(), "lock", 0), Some(true.into()));
-    let op = Op::CompareAndSwap {
-        id: id.clone(),
-        hash: key::UNWRITTEN,
-        replacement: Some(key::tuple("lock", held).into()),
-    };
+    let op = compare_and_swap(id.clone(), key::UNWRITTEN, key::tuple("lock", held));
     let write = c.start(holder, op);
     let Outcome::Replaced(hash) = c.finish(write) else {
         panic!("nobody competes");
@@ -103,11 +89,7 @@ fn line_up(c: &mut Cluster, holder: usize, waiters: &[usize]) -> Vec<Handle> {
     };
     let turns = waiters.iter().map(wait).collect();
     c.run_ms(10);
-    let release = Op::CompareAndSwap {
-        id: id.next(),
-        hash,
-        replacement: Some(key::tuple("lock", None).into()),
-    };
+    let release = compare_and_swap(id.next(), hash, key::tuple("lock", None));
     c.start(holder, release);
     turns
 }
@@ -145,11 +127,7 @@ fn r811_frozen_waiter_leaves_the_line() {
     let Outcome::Current(offered) = c.finish(turns[1]) else {
         panic!("the offer moves on");
     };
-    let write = Op::CompareAndSwap {
-        id: offered.id,
-        hash: offered.hash,
-        replacement: Some(key::tuple("lock", None).into()),
-    };
+    let write = compare_and_swap(offered.id, offered.hash, key::tuple("lock", None));
     c.start(next, write);
     c.run_ms(20);
     assert!(!c.is_open(turns[2]));

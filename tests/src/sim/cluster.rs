@@ -32,8 +32,10 @@ use std::sync::{Arc, Mutex};
 
 use bts_core::client::{Handle, Op, Outcome, TakeCallback};
 use bts_core::content::NewTuple;
+use bts_core::expiry::Expiry;
 use bts_core::hash::Digest;
-use bts_core::ids::{ReplicaId, Session, SpaceName, VersionId};
+use bts_core::ids::{ContentHash, ReplicaId, Session, SpaceName, VersionId};
+use bts_core::key;
 use bts_core::message::FoundVersion;
 use bts_core::replica::Input;
 use bts_core::template::{Pattern, Template};
@@ -301,10 +303,10 @@ pub fn template(words: &str) -> Template {
     words.split_whitespace().map(pattern).collect()
 }
 
-pub fn out(tuple: Tuple) -> Op {
+pub fn out(new: impl Into<NewTuple>) -> Op {
     Op::Out {
         space: space(),
-        new: tuple.into(),
+        new: new.into(),
     }
 }
 
@@ -336,6 +338,36 @@ pub fn swap(template: Template, wait: bool, replacement: Tuple) -> Op {
         wait,
         with: TakeCallback::Swap(Box::new(move |_| Some(replacement.clone()))),
     }
+}
+
+/// Returns a write that replaces this version of a key.
+pub fn compare_and_swap(id: VersionId, hash: ContentHash, new: impl Into<NewTuple>) -> Op {
+    let replacement = Some(new.into());
+    Op::CompareAndSwap {
+        id,
+        hash,
+        replacement,
+    }
+}
+
+/// Returns the first write of a key, which gives it no value.
+pub fn create(name: &str) -> Op {
+    compare_and_swap(
+        key::id(&space(), name, 0),
+        key::UNWRITTEN,
+        key::tuple(name, None),
+    )
+}
+
+/// Returns a tuple with a TTL.
+pub fn expiring(tuple: Tuple, ttl_ms: u64, written_at_ms: u64) -> NewTuple {
+    let mut new = NewTuple::from(tuple);
+    new.attributes.get_or_insert_default().expiry = Some(Expiry {
+        ttl_ms,
+        written_at_ms,
+        parent: None,
+    });
+    new
 }
 
 /// Returns the request for one part of a listing.

@@ -205,11 +205,10 @@ fn may_begin(world: &World, client: usize) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use bts_core::expiry::Expiry;
     use bts_core::ids::ReplicaId;
 
     use super::*;
-    use crate::sim::cluster::{Cluster, space, tuple};
+    use crate::sim::cluster::{Cluster, expiring, out, tuple};
     use crate::sim::params::RunParams;
 
     /// The only replica loses an entry in a crash, the client gives up, and the check begins before the restart.
@@ -217,15 +216,7 @@ mod tests {
     fn keys_content_that_a_crash_has_lost_need_not_expire() {
         let mut cluster = Cluster::new(1, 0, &[]);
         let client = cluster.client();
-        let expiry = Expiry {
-            ttl_ms: 100,
-            written_at_ms: 0,
-            parent: None,
-        };
-        let mut new = NewTuple::from(tuple("job"));
-        new.attributes.get_or_insert_default().expiry = Some(expiry);
-        let space = space();
-        let out = cluster.start(client, Op::Out { space, new });
+        let out = cluster.start(client, out(expiring(tuple("job"), 100, 0)));
         cluster.run_until("it is stored", |world| !world.contents.stored.is_empty());
         let mut world = cluster.world;
         world.cut_power(ReplicaId(0));

@@ -2,17 +2,21 @@
 
 use std::sync::{Arc, Mutex};
 
-use bts_core::client::{Handle, KeyVersion, Op, Outcome};
+use bts_core::client::{KeyVersion, Op, Outcome};
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::content::{Attributes, NewTuple};
-use bts_core::expiry::Expiry;
-use bts_core::ids::{ContentHash, ReplicaId, VersionId};
+use bts_core::ids::ReplicaId;
 use bts_core::key;
 use bts_core::message::PeerMessage;
 use bts_core::time::Span;
 use bts_tests::kit::node::{Message, Node, replica};
-use bts_tests::sim::cluster::{Cluster, space, swap, template, tuple};
+use bts_tests::sim::cluster::{
+    Cluster, compare_and_swap, create, expiring, out, space, swap, template, tuple,
+};
 use bts_tests::sim::setup::Setup;
+
+/// A time of writing that the clocks of the replicas have not reached.
+const FUTURE_MS: u64 = u64::MAX / 4000;
 
 /// Returns the setup of a cluster with the timeouts of the server and of the client library.
 fn setup(replicas: u16, faults: usize) -> Setup {
@@ -92,29 +96,6 @@ fn overload_of_one_replica_does_not_slow_down_the_others() {
     assert!(2 * with_slow >= healthy);
 }
 
-fn expiring(mut new: NewTuple, ttl_ms: u64) -> NewTuple {
-    new.attributes.get_or_insert_default().expiry = Some(Expiry {
-        ttl_ms,
-        written_at_ms: u64::MAX / 4000,
-        parent: None,
-    });
-    new
-}
-
-fn write_key(
-    c: &mut Cluster,
-    client: usize,
-    old: (VersionId, ContentHash),
-    new: NewTuple,
-) -> Handle {
-    let op = Op::CompareAndSwap {
-        id: old.0,
-        hash: old.1,
-        replacement: Some(new),
-    };
-    c.start(client, op)
-}
-
 fn get(c: &mut Cluster, client: usize, name: &str) -> KeyVersion {
     let id = key::id(&space(), name, 0);
     let handle = c.start(client, Op::Get { id });
@@ -127,8 +108,8 @@ fn get(c: &mut Cluster, client: usize, name: &str) -> KeyVersion {
 /// Reads and writes a key. Returns how long that took, in milliseconds.
 fn set(c: &mut Cluster, client: usize, name: &str, ttl_ms: u64) -> u64 {
     let (began_us, old) = (c.world.now_us(), get(c, client, name));
-    let new = expiring(key::tuple(name, Some(true.into())).into(), ttl_ms);
-    let handle = write_key(c, client, (old.id, old.hash), new);
+    let new = expiring(key::tuple(name, Some(true.into())), ttl_ms, FUTURE_MS);
+    let handle = c.start(client, compare_and_swap(old.id, old.hash, new));
     assert!(matches!(c.finish(handle), Outcome::Replaced(_)));
     (c.world.now_us() - began_us) / 1000
 }
@@ -140,14 +121,8 @@ fn overload_by_expiries_delays_neither_requests_nor_the_end_of_a_lease() {
     let mut c = Cluster::of(setup(4, 1), &[]);
     let [author, other] = c.clients();
     for number in 0..TUPLES {
-        let new = expiring(tuple(&format!("t {number}")).into(), 3_000);
-        c.start(
-            author,
-            Op::Out {
-                space: space(),
-                new,
-            },
-        );
+        let new = expiring(tuple(&format!("t {number}")), 3_000, FUTURE_MS);
+        c.start(author, out(new));
     }
     c.run_ms(2_500);
     limit_cpus(&mut c, [1000, 1000, 30, 30]);
@@ -187,8 +162,7 @@ fn overload_by_contested_takes_ends() {
         let began_us = c.world.now_us();
         for name in keys {
             for client in [a, b] {
-                let old = (key::id(&space(), &name, 0), key::UNWRITTEN);
-                write_key(&mut c, client, old, key::tuple(&name, None).into());
+                c.start(client, create(&name));
             }
         }
         c.run_ms(2);
@@ -222,10 +196,10 @@ fn overload_is_not_caused_by_lost_votes() {
         c.world.network.conditions.lose_per_mille = lose_per_mille;
         let began_us = c.world.now_us();
         for index in 0..100 {
-            let old = (key::log_id(&space(), "log", index), key::UNWRITTEN);
+            let id = key::log_id(&space(), "log", index);
             let mut new = NewTuple::from(key::tuple("log", Some(index.into())));
             new.attributes = Some(Attributes::PERMANENT);
-            let handle = write_key(&mut c, client, old, new);
+            let handle = c.start(client, compare_and_swap(id, key::UNWRITTEN, new));
             assert!(matches!(c.finish(handle), Outcome::Replaced(_)));
         }
         (c.world.now_us() - began_us) / 1000
