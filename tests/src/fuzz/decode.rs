@@ -12,7 +12,7 @@ use bts_core::message::{Hello, HelloReply};
 use bts_core::replica::Record;
 use bts_core::template::Template;
 use bts_core::tuple::Tuple;
-use bts_link::FrameDecoder;
+use bts_link::{FrameDecoder, FrameError};
 
 use crate::kit::node::Message;
 use crate::kit::rng::Rng;
@@ -24,37 +24,30 @@ pub fn frames(bytes: &[u8]) {
     let limit = 1 << rng.index(25);
     let cut = 1 + rng.index(64);
     let stream = &rng.rest()[..];
-    let mut whole = FrameDecoder::new(limit);
-    let mut rest = stream;
-    let mut frames = Vec::new();
-    let end = loop {
-        match whole.decode(&mut rest) {
-            Ok(Some(frame)) => frames.push(frame.to_vec()),
-            Ok(None) => break whole.finish(),
-            Err(error) => break Err(error),
-        }
-    };
+    let (frames, end) = decode_frames(limit, [stream]);
     assert!(frames.iter().all(|f| (1..=limit).contains(&f.len())));
     let taken: usize = frames.iter().map(|frame| 4 + frame.len()).sum();
     assert!(taken <= stream.len());
 
-    let mut decoder = FrameDecoder::new(limit);
-    let mut again = Vec::new();
-    let mut error = None;
-    'pieces: for mut piece in stream.chunks(cut) {
+    assert_eq!((frames, end), decode_frames(limit, stream.chunks(cut)));
+}
+
+/// Returns the frames in the pieces of a stream, and how the stream ends.
+fn decode_frames<'a>(
+    limit: usize,
+    pieces: impl IntoIterator<Item = &'a [u8]>,
+) -> (Vec<Vec<u8>>, Result<(), FrameError>) {
+    let (mut decoder, mut frames) = (FrameDecoder::new(limit), Vec::new());
+    for mut piece in pieces {
         loop {
             match decoder.decode(&mut piece) {
-                Ok(Some(frame)) => again.push(frame.to_vec()),
+                Ok(Some(frame)) => frames.push(frame.to_vec()),
                 Ok(None) => break,
-                Err(found) => {
-                    error = Some(found);
-                    break 'pieces;
-                }
+                Err(error) => return (frames, Err(error)),
             }
         }
     }
-    let again_end = error.map_or_else(|| decoder.finish(), Err);
-    assert_eq!((frames, end), (again, again_end));
+    (frames, decoder.finish())
 }
 
 /// Decodes a request of a client.

@@ -10,6 +10,8 @@ use bts_core::hash::Digest;
 use bts_core::ids::{ClusterId, Incarnation, Lsn, ReplicaId, Session};
 use bts_core::message::{Hello, HelloReply, HelloRole, Reply, ReplyBody};
 use bts_core::replica::Record;
+use quinn::rustls::pki_types::CertificateDer;
+use quinn::rustls::pki_types::pem::PemObject;
 
 use super::faulty::message_from;
 use super::{files, reconfigurer};
@@ -298,7 +300,11 @@ fn deployment() -> Seeds {
     let policy = [cluster.as_slice(), POLICY.as_bytes()].concat();
     let all_settings = [settings(0, "replica-0.toml"), REPLICA_SETTINGS.into()].concat();
     let client_settings = [settings(1, "alice.toml"), CLIENT_SETTINGS.into()].concat();
-    let der = |name: &str| der_of(&String::from_utf8_lossy(&read(name)));
+    let der = |name: &str| {
+        CertificateDer::from_pem_slice(&read(name))
+            .expect("a certificate")
+            .to_vec()
+    };
     [
         ("cluster_file", "plain", cluster),
         ("cluster_file", "policy", policy),
@@ -341,25 +347,3 @@ const CLIENT_SETTINGS: &str = "
 default_deadline_ms = 30000
 connect_deadline_ms = 10000
 ";
-
-/// Decodes the base64 text between the lines of a PEM file.
-fn der_of(pem: &str) -> Vec<u8> {
-    let digit = |byte: u8| match byte {
-        b'A'..=b'Z' => Some(byte - b'A'),
-        b'a'..=b'z' => Some(byte - b'a' + 26),
-        b'0'..=b'9' => Some(byte - b'0' + 52),
-        b'+' => Some(62),
-        b'/' => Some(63),
-        _ => None,
-    };
-    let lines = pem.lines().filter(|line| !line.starts_with('-'));
-    let digits: Vec<u8> = lines.flat_map(str::bytes).filter_map(digit).collect();
-    let bytes = digits.chunks(4).flat_map(|four| {
-        let bits = four
-            .iter()
-            .fold(0, |bits, digit| bits << 6 | u32::from(*digit));
-        let bytes = (bits << (6 * (4 - four.len()))).to_be_bytes();
-        bytes[1..four.len()].to_vec()
-    });
-    bytes.collect()
-}

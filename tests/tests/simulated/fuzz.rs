@@ -200,10 +200,18 @@ proptest! {
 
 /// Returns a decoder of the target that accepts these bytes as one value.
 fn decoder(target: &str, bytes: &[u8]) -> Option<fn(&[u8]) -> bool> {
+    decoders(target)
+        .iter()
+        .copied()
+        .find(|decodes| decodes(bytes))
+}
+
+/// Returns the decoders of a target that receives messages.
+fn decoders(target: &str) -> &'static [fn(&[u8]) -> bool] {
     fn is<T>(decoded: Result<T, DecodeError>) -> bool {
         decoded.is_ok()
     }
-    let decoders: &[fn(&[u8]) -> bool] = match target {
+    match target {
         "request" => &[|bytes| is(codec::decode_client::<ClientRequest>(bytes))],
         "reply" => &[|bytes| is(codec::decode_client::<Reply>(bytes))],
         "peer" => &[|bytes| is(codec::decode_peer::<PeerMessage>(bytes))],
@@ -220,27 +228,13 @@ fn decoder(target: &str, bytes: &[u8]) -> Option<fn(&[u8]) -> bool> {
             |bytes| is(codec::decode_peer::<reconfiguration::ChangeReply>(bytes)),
         ],
         _ => &[],
-    };
-    decoders.iter().copied().find(|decodes| decodes(bytes))
+    }
 }
 
 /// Decodes the bytes with the decoders of a target, and asserts that this needs little memory.
 fn assert_little_memory(target: &str, bytes: &[u8]) {
     let inner = bytes.get(1..).unwrap_or_default();
     let used = allocation_counter::measure(|| match target {
-        "request" => drop(codec::decode_client::<ClientRequest>(bytes)),
-        "reply" => drop(codec::decode_client::<Reply>(bytes)),
-        "peer" => drop(codec::decode_peer::<PeerMessage>(bytes)),
-        "hello" => {
-            drop(codec::decode_client::<Hello>(bytes));
-            drop(codec::decode_client::<HelloReply>(bytes));
-        }
-        "reconfigurer" => {
-            drop(codec::decode_client::<reconfiguration::ChangeRequest>(
-                bytes,
-            ));
-            drop(codec::decode_peer::<reconfiguration::ChangeReply>(bytes));
-        }
         "snapshot" => drop(codec::decode_peer::<Record>(bytes)),
         "payload" => {
             drop(codec::decode_payload::<EntryPayload>(inner));
@@ -248,7 +242,9 @@ fn assert_little_memory(target: &str, bytes: &[u8]) {
             drop(codec::decode_payload::<PromisePayload>(inner));
             drop(codec::decode_payload::<Tuple>(inner));
         }
-        _ => {}
+        _ => decoders(target)
+            .iter()
+            .for_each(|decodes| _ = decodes(bytes)),
     });
     let limit = ALLOCATED_AT_ONCE_MAX + GROWTH_MAX * bytes.len() as u64;
     assert!(
