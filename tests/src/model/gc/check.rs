@@ -88,7 +88,7 @@ impl World {
             logged >= CORRECT - 1,
             "a decision is collected that too few have logged",
         )?;
-        let with_replacement = self.with_replacement() && entry == Entry::X;
+        let with_replacement = self.bounds.with_replacement() && entry == Entry::X;
         let holds_replacement =
             answering(FetchAnswer::Collected).any(|observed| observed.live[Entry::Y as usize]);
         require(
@@ -127,7 +127,7 @@ impl World {
             empty.count() >= CORRECT - 1
         };
         require(
-            !self.with_replacement()
+            !self.bounds.with_replacement()
                 || state.environment.taken
                 || !Entry::ALL.into_iter().all(is_none),
             "readers find neither the entry nor what was put in its place",
@@ -192,7 +192,7 @@ impl World {
     /// Checks that the correct replicas hold the same entries. None may hold x. All must hold y if there is a replacement, unless
     /// a replica knows that y was taken.
     fn check_alike(&self, live: [[bool; 2]; CORRECT], y_removed: bool) -> Result<(), Violation> {
-        let wanted = [false, self.with_replacement() && !y_removed];
+        let wanted = [false, self.bounds.with_replacement() && !y_removed];
         require(live == [wanted; CORRECT], "correct replicas never converge")
     }
 

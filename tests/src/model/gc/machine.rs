@@ -7,7 +7,8 @@ use bts_core::message::{FetchTarget, PeerMessage, ReplyBody};
 use bts_core::replica::{Input, Outgoing, Outputs, Record, Replica};
 use bts_core::time::{Span, Time};
 
-use super::messages::{Action, Entry, Messages};
+use super::messages::{Action, CORRECT, Entry, Messages};
+use super::{BrokenGcRule, GcBounds};
 use crate::kit::machine::{handle, sync};
 use crate::model::automaton::{Machine, strip};
 use crate::model::cluster::BEGIN;
@@ -86,11 +87,7 @@ pub(super) struct RealReplica {
     last: Lsn,
     pub(super) said: LoggedRecords,
     stopped: bool,
-    /// Whether it breaks a rule, and does not store its tombstones.
-    loses_tombstones: bool,
-    with_replacement: bool,
-    /// Whether it may restart, so that its log matters.
-    with_log: bool,
+    bounds: GcBounds,
     sent: Vec<(ReplicaId, PeerMessage)>,
     told: Vec<ReplyBody>,
 }
@@ -127,28 +124,21 @@ const HIDDEN: &[&str] = &[
 ];
 
 /// Returns the names of all fields that do not matter in a search with these options.
-fn hidden(with_replacement: bool, with_log: bool) -> Vec<&'static str> {
+fn hidden(bounds: &GcBounds) -> Vec<&'static str> {
     let mut hidden = HIDDEN.to_vec();
     // If there is only one decision, the position in the streams of peers follows from the other fields.
-    if !with_replacement {
+    if !bounds.with_replacement() {
         hidden.push("received");
     }
     // Only after a restart does it matter which numbers records have, and whether it is stored that a take request is settled.
-    if !with_log {
+    if bounds.restarts_max() == 0 {
         hidden.extend(["Lsn", "settled", "changed"]);
     }
     hidden
 }
 
 impl RealReplica {
-    pub(super) fn new(
-        messages: Rc<Messages>,
-        number: u8,
-        has_x: bool,
-        with_replacement: bool,
-        with_log: bool,
-        loses: bool,
-    ) -> Self {
+    pub(super) fn new(messages: Rc<Messages>, number: u8, bounds: GcBounds) -> Self {
         let replica = Replica::new(messages.options(number));
         let mut new = Self {
             replica,
@@ -159,15 +149,13 @@ impl RealReplica {
             last: Lsn(0),
             said: LoggedRecords::default(),
             stopped: false,
-            loses_tombstones: loses,
-            with_replacement,
-            with_log,
+            bounds,
             sent: Vec::new(),
             told: Vec::new(),
             messages,
         };
         new.welcome();
-        if has_x {
+        if bounds.late_holds || usize::from(number) + 1 < CORRECT {
             new.feed(new.messages.written());
         }
         new
@@ -250,7 +238,7 @@ impl RealReplica {
         if pruned {
             self.prune();
         }
-        if self.loses_tombstones {
+        if self.bounds.broken == Some(BrokenGcRule::RangeNotStored) {
             let is_range = |record: &Record| matches!(record, Record::Collected(..));
             self.log.retain(|(_, record)| !is_range(record));
         }
@@ -398,10 +386,10 @@ impl Machine for RealReplica {
         if self.stopped {
             return format!("{said:?}");
         }
-        let hidden = hidden(self.with_replacement, self.with_log);
+        let hidden = hidden(&self.bounds);
         let replica = strip(&format!("{:?}", self.replica), &hidden);
         let mut print = format!("{said:?} {replica}");
-        if self.with_log {
+        if self.bounds.restarts_max() > 0 {
             let lsns: Vec<_> = self.log.iter().map(|(lsn, _)| *lsn).collect();
             print.push_str(&format!("{lsns:?} {:?}", self.obsolete));
         }
@@ -418,12 +406,12 @@ mod tests {
     #[test]
     fn hidden_fields_exist() {
         let messages = Rc::new(Messages::new(false));
-        let mut replica = RealReplica::new(messages, 0, true, false, false, false);
+        let mut replica = RealReplica::new(messages, 0, GcBounds::default());
         let mut texts = Vec::new();
         for act in [Action::TakenAgain, Action::Told(1, Batch::X)] {
             replica.take(&act);
             texts.push(format!("{:?}", replica.replica));
         }
-        assert_eq!(unused(&hidden(false, false), &texts), [""; 0]);
+        assert_eq!(unused(&hidden(&replica.bounds), &texts), [""; 0]);
     }
 }

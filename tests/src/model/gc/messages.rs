@@ -16,6 +16,7 @@ use bts_core::message::{
 use bts_core::replica::{Input, Options, Record};
 use bts_core::time::Span;
 
+use super::{BrokenGcRule, GcBounds};
 use crate::adversary::forge::{self, write_back};
 use crate::kit::messages::take_message;
 use crate::kit::messages::{client_request, tombstones};
@@ -92,12 +93,8 @@ pub(super) enum Action {
 
 impl Action {
     /// Returns the events of a search with these options.
-    pub(super) fn all(
-        with_replacement: bool,
-        invented: bool,
-        restarts: bool,
-        collects: bool,
-    ) -> Vec<Self> {
+    pub(super) fn all(bounds: &GcBounds) -> Vec<Self> {
+        let (with_replacement, invented) = (bounds.with_replacement(), bounds.invented);
         let entries = &Entry::ALL[..1 + usize::from(with_replacement)];
         let mut all = vec![Self::WrittenBack, Self::TakenAgain, Self::Time];
         for entry in entries.iter().copied() {
@@ -111,6 +108,7 @@ impl Action {
         let named = &Entry::ALL[..1 + usize::from(with_replacement || invented)];
         let collected = |by| named.iter().map(move |entry| Self::Collected(by, *entry));
         all.extend((0..=LIAR).flat_map(collected));
+        let collects = bounds.broken.is_some_and(BrokenGcRule::collects);
         all.extend(collects.then_some(Self::Collects));
         if with_replacement {
             all.extend((0..=LIAR).map(Self::CollectedX));
@@ -123,7 +121,7 @@ impl Action {
             batches.iter().map(move |batch| Self::Told(by, *batch))
         };
         all.extend((0..=LIAR).flat_map(told));
-        if restarts {
+        if bounds.restarts_max() > 0 {
             all.extend([true, false].map(|pruned| Self::Restarted { pruned }));
         }
         all

@@ -114,6 +114,16 @@ impl GcBounds {
             ..Self::default()
         }
     }
+
+    fn with_replacement(&self) -> bool {
+        self.in_place != Replacement::Nothing
+    }
+
+    /// Returns how often replicas may restart. Tombstones that are not stored matter only after a restart.
+    fn restarts_max(&self) -> u8 {
+        let loses_tombstones = self.broken == Some(BrokenGcRule::RangeNotStored);
+        self.restarts.max(u8::from(loses_tombstones))
+    }
 }
 
 /// A rule that the model breaks on purpose. The model cannot change the code of bts-core. Instead it changes what replicas

@@ -179,28 +179,13 @@ impl Model for World {
 
 impl World {
     pub(super) fn new(bounds: &GcBounds) -> Self {
-        let with_replacement = bounds.in_place != Replacement::Nothing;
-        let collects = bounds.broken.is_some_and(BrokenGcRule::collects);
-        let loses = bounds.broken == Some(BrokenGcRule::RangeNotStored);
-        let restarts = bounds.restarts > 0 || loses;
-        let acts = Action::all(with_replacement, bounds.invented, restarts, collects);
+        let acts = Action::all(bounds);
         let places = acts.iter().filter_map(|act| act.place());
         let places = places.fold(0, |all, place| all | 1 << place);
-        let messages = Rc::new(Messages::new(with_replacement));
+        let messages = Rc::new(Messages::new(bounds.with_replacement()));
         let replica = |number: usize| {
-            let messages = Rc::clone(&messages);
-            let has_x = bounds.late_holds || number + 1 < CORRECT;
-            let make = move || {
-                let messages = Rc::clone(&messages);
-                RealReplica::new(
-                    messages,
-                    number as u8,
-                    has_x,
-                    with_replacement,
-                    restarts,
-                    loses,
-                )
-            };
+            let (messages, bounds) = (Rc::clone(&messages), *bounds);
+            let make = move || RealReplica::new(Rc::clone(&messages), number as u8, bounds);
             let mut replica = Automaton::new(make);
             for (number, act) in acts.iter().enumerate() {
                 assert_eq!(usize::from(replica.number(*act)), number, "distinct acts");
@@ -244,14 +229,10 @@ impl World {
         next
     }
 
-    pub(super) fn with_replacement(&self) -> bool {
-        self.bounds.in_place != Replacement::Nothing
-    }
-
     pub(super) fn entries(&self) -> impl Iterator<Item = Entry> + use<> {
         Entry::ALL
             .into_iter()
-            .take(1 + usize::from(self.with_replacement()))
+            .take(1 + usize::from(self.bounds.with_replacement()))
     }
 
     pub(super) fn number(&self, act: Action) -> usize {
@@ -284,7 +265,7 @@ impl World {
             Action::TakenAgain => own.removed(Entry::X),
             // Only correct replicas send decisions, because the faulty one cannot forge them.
             Action::DecisionFrom(..) => false,
-            Action::Restarted { .. } => state.environment.restarts < self.restarts(),
+            Action::Restarted { .. } => state.environment.restarts < self.bounds.restarts_max(),
             Action::Collects => self.may_collect(state, observed, to),
             // The faulty replica has made its announcements in the first state.
             Action::Told(..) => false,
@@ -294,11 +275,6 @@ impl World {
             | Action::WrittenBack
             | Action::Time => true,
         }
-    }
-
-    fn restarts(&self) -> u8 {
-        let loses = self.bounds.broken == Some(BrokenGcRule::RangeNotStored);
-        self.bounds.restarts.max(u8::from(loses))
     }
 
     /// Reimplements, except the condition that the broken rule leaves out.
@@ -349,7 +325,7 @@ impl World {
         let [before, after] = [state, next].map(|state| self.observed(state)[at]);
         // No record says that a swap was collected, so the replica may find its decision again.
         let [x, y] = after.fetch_answer;
-        let is_back = self.with_replacement()
+        let is_back = self.bounds.with_replacement()
             && x == FetchAnswer::Kept
             && before.fetch_answer == [FetchAnswer::Collected, y];
         let is_same = before.fetch_answer == after.fetch_answer || is_back;
