@@ -7,7 +7,6 @@
 //! If the search needs too much memory, it gives up with [`Verdict::Undecided`].
 
 use std::collections::{BTreeMap, HashSet};
-use std::fmt;
 
 use fixedbitset::FixedBitSet;
 
@@ -25,46 +24,15 @@ const STATE_BYTES: usize = 48;
 pub enum Verdict {
     /// An order explains all answers.
     Linearizable,
-    /// No order explains all answers.
-    Violation(Explanation),
+    /// No order explains all answers. The text says why.
+    Violation(String),
     /// The search gave up, because there are too many orders.
     Undecided,
 }
 
-/// Why a history is not linearizable: the longest order that was found, and the operations that cannot follow it.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Explanation {
-    /// The operations in this order.
-    pub order: Vec<String>,
-    /// The entries that are present after them.
-    pub state: Vec<String>,
-    /// The operations that may come next by their times, but whose answers do not fit this state.
-    pub blocked: Vec<String>,
-}
-
-impl fmt::Display for Explanation {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        writeln!(
-            f,
-            "no order explains these answers; the longest valid prefix:"
-        )?;
-        self.order
-            .iter()
-            .try_for_each(|line| writeln!(f, "  {line}"))?;
-        writeln!(f, "then present: {}", self.state.join(" "))?;
-        writeln!(f, "and none of these can come next:")?;
-        self.blocked
-            .iter()
-            .try_for_each(|line| writeln!(f, "  {line}"))
-    }
-}
-
 pub fn check(history: &[Operation]) -> Verdict {
     if let Some(mismatch) = history.iter().find(|operation| operation.is_mismatch()) {
-        return Verdict::Violation(Explanation {
-            blocked: vec![mismatch.to_string()],
-            ..Explanation::default()
-        });
+        return Verdict::Violation(format!("no order explains {mismatch}"));
     }
     let contents = Contents::of(history);
     let mut undecided = false;
@@ -283,18 +251,20 @@ impl<'a> Search<'a> {
         }
     }
 
-    fn explain(&self) -> Explanation {
-        let show = |i: &usize| self.candidates[*i].operation.to_string();
+    /// Describes the longest order that was found, the entries that are present after it, and the operations that may come next by
+    /// their times, but whose answers do not fit.
+    fn explain(&self) -> String {
+        let show = |i: &usize| format!("  {}\n", self.candidates[*i].operation);
+        let order: String = self.longest.iter().map(show).collect();
+        let present = self.longest_state.ones();
+        let present = present.filter_map(|number| self.contents.content(number));
+        let present: String = present.map(|it| format!(" {it}")).collect();
         let next = self.next(&self.longest_done);
         let required = next.iter().filter(|i| self.candidates[**i].required);
-        let present = self.longest_state.ones();
-        Explanation {
-            order: self.longest.iter().map(show).collect(),
-            state: present
-                .filter_map(|number| self.contents.content(number))
-                .map(ToString::to_string)
-                .collect(),
-            blocked: required.map(show).collect(),
-        }
+        let blocked: String = required.map(show).collect();
+        format!(
+            "no order explains these answers; the longest valid prefix:\n{order}\
+             then present:{present}\nand none of these can come next:\n{blocked}"
+        )
     }
 }

@@ -31,7 +31,7 @@ pub fn check_history(history: &[Operation]) -> CheckResult {
     match linearize::check(history) {
         Verdict::Linearizable => {}
         Verdict::Undecided => result.undecided = true,
-        Verdict::Violation(why) => result.violations.push(why.to_string()),
+        Verdict::Violation(why) => result.violations.push(why),
     }
     result
 }
