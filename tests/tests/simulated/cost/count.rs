@@ -18,6 +18,7 @@ use bts_test_signing::Keys;
 use bts_test_signing::forge::take_hash_of;
 use bts_tests::kit::rng::Rng;
 use bts_tests::sim::setup::client_id;
+use clap::ValueEnum;
 
 use crate::cost::signatures::{self, Shown};
 
@@ -26,61 +27,26 @@ const ROUND: Span = Span::from_micros(50);
 /// Time for the background work that follows operations.
 const SETTLE: Span = Span::from_millis(2000);
 
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Counts {
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub(crate) enum Count {
     /// Rounds until the operations had ended.
-    pub(crate) rounds: u64,
+    Rounds,
     /// Messages from clients to replicas.
-    pub(crate) requests: u64,
+    Requests,
     /// Messages from replicas to clients.
-    pub(crate) replies: u64,
+    Replies,
     /// Messages between replicas, without those of anti-entropy.
-    pub(crate) gossip: u64,
+    Gossip,
     /// Encoded bytes of all messages.
-    pub(crate) bytes: u64,
+    Bytes,
     /// Distinct signatures in all messages.
-    pub(crate) signed: u64,
-    pub(crate) checked_by_replicas: u64,
+    Signed,
+    CheckedByReplicas,
     /// Signatures of entries that clients checked.
-    pub(crate) checked_by_clients: u64,
-    pub(crate) records: u64,
+    CheckedByClients,
+    Records,
     /// Number of syncs of all replicas.
-    pub(crate) syncs: u64,
-}
-
-impl Counts {
-    pub(crate) const NAMES: [&str; 10] = [
-        "rounds",
-        "requests",
-        "replies",
-        "gossip",
-        "bytes",
-        "signed",
-        "checked by replicas",
-        "checked by clients",
-        "records",
-        "syncs",
-    ];
-
-    pub(crate) fn all(&self) -> [u64; 10] {
-        [
-            self.rounds,
-            self.requests,
-            self.replies,
-            self.gossip,
-            self.bytes,
-            self.signed,
-            self.checked_by_replicas,
-            self.checked_by_clients,
-            self.records,
-            self.syncs,
-        ]
-    }
-
-    fn since(&self, before: &Self) -> [u64; 10] {
-        let (now, before) = (self.all(), before.all());
-        std::array::from_fn(|index| now[index] - before[index])
-    }
+    Syncs,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -88,9 +54,9 @@ pub(crate) struct PerOp(pub(crate) [f64; 10]);
 
 impl fmt::Display for PerOp {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let counts = Counts::NAMES.iter().zip(self.0);
+        let counts = Count::value_variants().iter().zip(self.0);
         let counts: Vec<String> = counts
-            .map(|(name, count)| format!("{name} {count:.2}"))
+            .map(|(name, count)| format!("{name:?} {count:.2}"))
             .collect();
         f.write_str(&counts.join(", "))
     }
@@ -122,7 +88,8 @@ pub(crate) struct Counted {
     messages: Vec<Message>,
     done: BTreeMap<Handle, Outcome>,
     handles: u64,
-    counts: Counts,
+    /// The number of each [`Count`].
+    counts: [u64; 10],
     signatures: BTreeSet<[u8; 64]>,
     /// The signed entries that each client has received.
     shown: Vec<Vec<Shown>>,
@@ -163,7 +130,7 @@ impl Counted {
             messages: Vec::new(),
             done: BTreeMap::new(),
             handles: 0,
-            counts: Counts::default(),
+            counts: [0; 10],
             signatures: BTreeSet::new(),
             shown: vec![Vec::new(); clients],
             jitter: None,
@@ -214,8 +181,11 @@ impl Counted {
     }
 
     pub(crate) fn count_round(&mut self) {
-        self.counts.rounds += 1;
-        assert!(self.counts.rounds < 1_000_000, "it does not end");
+        self.counts[Count::Rounds as usize] += 1;
+        assert!(
+            self.counts[Count::Rounds as usize] < 1_000_000,
+            "it does not end"
+        );
         self.round();
     }
 
@@ -250,8 +220,10 @@ impl Counted {
         let before = self.count();
         work(self);
         self.pass(SETTLE);
-        let all = self.count().since(&before);
-        PerOp(all.map(|count| count as f64 / operations as f64))
+        let after = self.count();
+        PerOp(std::array::from_fn(|at| {
+            (after[at] - before[at]) as f64 / operations as f64
+        }))
     }
 
     fn round(&mut self) {
@@ -314,8 +286,8 @@ impl Counted {
         }
         while let Some((last, _)) = out.records.last() {
             let last = *last;
-            self.counts.records += out.records.len() as u64;
-            self.counts.syncs += 1;
+            self.counts[Count::Records as usize] += out.records.len() as u64;
+            self.counts[Count::Syncs as usize] += 1;
             out.records.clear();
             replica.handle(self.now, replica::Input::Synced(last), &mut out);
         }
@@ -353,12 +325,12 @@ impl Counted {
                     let hash = take_hash_of(&self.configuration, &message.take);
                     self.takes.insert((*client, take.id), ContentHash(hash.0));
                 }
-                counts.requests += 1;
+                counts[Count::Requests as usize] += 1;
                 signatures::collect(request, signatures);
                 codec::encode(request)
             }
             Message::Reply(_, _, reply) => {
-                counts.replies += 1;
+                counts[Count::Replies as usize] += 1;
                 signatures::collect(reply, signatures);
                 codec::encode(reply)
             }
@@ -371,16 +343,16 @@ impl Counted {
                 if let PeerMessage::Propose(proposal) = message {
                     self.recovered.insert(proposal.id.clone());
                 }
-                counts.gossip += 1;
+                counts[Count::Gossip as usize] += 1;
                 signatures::collect(message, signatures);
                 codec::encode(message)
             }
         };
-        counts.bytes += bytes.len() as u64;
+        counts[Count::Bytes as usize] += bytes.len() as u64;
     }
 
     /// Returns all counts so far.
-    fn count(&mut self) -> Counts {
+    fn count(&mut self) -> [u64; 10] {
         let checked = self
             .replicas
             .iter()
@@ -389,12 +361,10 @@ impl Counted {
         let by_clients = (0..self.clients.len())
             .map(|client| self.checked_by_client(client))
             .sum::<u64>();
-        self.counts.checked_by_clients += by_clients;
-        Counts {
-            signed: self.signatures.len() as u64,
-            checked_by_replicas: checked,
-            ..self.counts
-        }
+        self.counts[Count::CheckedByClients as usize] += by_clients;
+        self.counts[Count::Signed as usize] = self.signatures.len() as u64;
+        self.counts[Count::CheckedByReplicas as usize] = checked;
+        self.counts
     }
 
     /// Returns how many signatures a client has checked since the last call.

@@ -11,8 +11,9 @@ use bts_core::content::NewTuple;
 use bts_core::ids::SpaceName;
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{Field, FieldType, Tuple};
+use clap::ValueEnum;
 
-use count::{Counted, Counts};
+use count::{Count, Counted};
 
 /// Number of operations of each kind. It is large enough that rare background work does not matter.
 const OPERATIONS: u64 = 64;
@@ -94,12 +95,12 @@ fn cluster() -> Counted {
 }
 
 /// Counts what `work` costs per operation. Fails if a count is above its bound, or more than 20% below a bound of 1 or more. The
-/// bounds are in the order of [`Counts::NAMES`].
+/// bounds are in the order of [`Count`].
 fn check(what: &str, mut cluster: Counted, bounds: [f64; 10], work: impl FnOnce(&mut Counted)) {
     let found = cluster.per_op(OPERATIONS, work);
     println!("{what}: {found}");
-    for ((name, found), bound) in Counts::NAMES.iter().zip(found.0).zip(bounds) {
-        let found_it = format!("{what}: {found:.2} {name} per operation");
+    for ((name, found), bound) in Count::value_variants().iter().zip(found.0).zip(bounds) {
+        let found_it = format!("{what}: {found:.2} {name:?} per operation");
         assert!(found <= bound, "{found_it}, at most {bound}");
         assert!(
             found >= 0.8 * bound || bound < 1.0,
