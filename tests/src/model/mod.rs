@@ -5,7 +5,7 @@
 //! * [`swap`]: reads during a swap; [`swap::rules`] checks a reimplementation of the rules
 //! * [`gc`]: garbage collection
 //! * [`merge`]: the merge of snapshots when the configuration changes
-//! * [`forget`]: proposed rules, by which a change forgets removed entries and deleted keys
+//! * [`forget`]: the rules by which a change forgets removed entries and deleted keys
 //!
 //! Each module has bounds and a function `run`. Most implement the trait `search::Model`: the first states, the steps between
 //! states, and what must hold in each state. If a model runs whole replicas or clients, a state contains only their numbers in

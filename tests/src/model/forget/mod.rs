@@ -1,5 +1,5 @@
-//! The rules for forgetting that docs/generations.md proposes. bts-core does not implement them yet, so these models run none of
-//! its code. They take agreement for granted, which [`instance`](super::instance) checks.
+//! The rules for forgetting of docs/generations.md. These models run no code of bts-core.
+//! They take agreement for granted, which [`instance`](super::instance) checks.
 //!
 //! * [`entry`]: an entry is written, taken and forgotten
 //! * [`key`]: a key is written, deleted and forgotten
