@@ -2,8 +2,8 @@
 //!
 //! Every replica and every client has an Ed25519 certificate (package `bts-certs`). Either the authority of the deployment has
 //! issued the certificate, or the cluster file lists its public key. This key identifies its holder in the protocol: the private
-//! key authenticates TLS connections, and signs protocol messages ([`LocalIdentity`]). [`Listener`] and [`Dialer`] open QUIC
-//! connections on which both sides have proved their keys. A [`Link`] carries frames over such a connection. In this package, the
+//! key authenticates TLS connections, and signs protocol messages ([`LocalIdentity`]). [`Listener`] and [`ReplicaDialer`] open
+//! QUIC connections on which both sides have proved their keys. A [`Link`] carries frames over such a connection. In this package, the
 //! *peer* is the other side of a link: a replica or a client.
 //!
 //! A certificate gives no rights. Before a caller uses a [`Link`], it must compare the [`Identity`] of the peer with the
@@ -13,7 +13,7 @@
 //!
 //! ```
 //! use bts_certs::{Authority, Subject, Validity};
-//! use bts_link::{Dialer, LinkLimits, Listener};
+//! use bts_link::{LinkLimits, Listener, ReplicaDialer};
 //!
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
@@ -22,9 +22,9 @@
 //! let client = authority.issue_identity(&Subject::client("w1")?, Validity::days(1))?;
 //!
 //! let mut listener = Listener::bind("127.0.0.1:0".parse()?, &replica, LinkLimits::default())?;
-//! let dialer = Dialer::bind("127.0.0.1:0".parse()?, &client, LinkLimits::default())?;
+//! let dialer = ReplicaDialer::bind(&client, LinkLimits::default())?;
 //! let (dialed, accepted) = tokio::join!(
-//!     dialer.connect(listener.local_addr()?, "replica-0"),
+//!     dialer.connect_at(listener.local_addr()?, "replica-0"),
 //!     listener.accept(),
 //! );
 //! let (dialed, mut accepted) = (dialed?, accepted.ok_or("the listener was closed")?);
@@ -50,14 +50,13 @@ mod outbox;
 mod pinned;
 mod policy_file;
 mod poller;
-mod replica_dialer;
 mod reset;
 mod tls;
 pub mod toml_file;
 pub mod traces;
 mod traffic;
 
-pub use dial::{Authenticated, Dialer};
+pub use dial::{Authenticated, ReplicaDialer};
 pub use frame::{FrameDecoder, FrameError};
 pub use identity::{
     CertificateError, Identity, Role, ed25519_key, from_hex, hex, is_usable_name, replica_name,
@@ -68,6 +67,5 @@ pub use listen::Listener;
 pub use local::{LoadError, LocalIdentity};
 pub use outbox::{FrameWriter, SendError};
 pub use poller::{PollError, Poller};
-pub use replica_dialer::ReplicaDialer;
 pub use tls::{TlsError, client_config, server_config};
 pub use traffic::Traffic;

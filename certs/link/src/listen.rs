@@ -5,20 +5,19 @@
 //! their greeting. The listener counts and logs failed handshakes, but not the attempts that got no slot. The caller decides how
 //! many links a peer may have, and closes excess links with a reason.
 
-use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use quinn::{Connection, Endpoint, Incoming, RecvStream, SendStream, TokioRuntime};
-use socket2::{Domain, Socket, Type};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, timeout_at};
 
 use crate::dial::{
-    Authenticated, CONNECT_TIMEOUT, GREETING, end_of, peer_identity, read_greeting, shutdown,
+    Authenticated, CONNECT_TIMEOUT, GREETING, bind_socket, end_of, peer_identity, read_greeting,
+    shutdown,
 };
 use crate::handshake_limiter::{Admission, HandshakeLimiter, HandshakeSlot};
 use crate::link::{Link, LinkLimits};
@@ -108,19 +107,6 @@ impl Drop for Listener {
         self.accepting.abort();
         self.endpoint.set_server_config(None);
     }
-}
-
-fn bind_socket(address: SocketAddr) -> io::Result<UdpSocket> {
-    if address.ip() != Ipv6Addr::UNSPECIFIED {
-        return UdpSocket::bind(address);
-    }
-    let Ok(socket) = Socket::new(Domain::IPV6, Type::DGRAM, None) else {
-        return UdpSocket::bind((Ipv4Addr::UNSPECIFIED, address.port()));
-    };
-    // The default differs between systems.
-    socket.set_only_v6(false)?;
-    socket.bind(&address.into())?;
-    Ok(socket.into())
 }
 
 /// The task that turns connection attempts into links.

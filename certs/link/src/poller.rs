@@ -13,11 +13,11 @@ use bts_core::reconfiguration::{ChangeReply, ChangeRequest};
 use tokio::time::timeout;
 
 use crate::cluster::ReplicaInfo;
+use crate::dial::ReplicaDialer;
 use crate::link::{Link, LinkLimits};
 use crate::link_error::LinkError;
 use crate::local::LocalIdentity;
 use crate::outbox::SendError;
-use crate::replica_dialer::ReplicaDialer;
 
 /// How long a replica may take to reply. During a change, the replica may be busy merging snapshots.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);

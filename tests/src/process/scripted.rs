@@ -2,7 +2,6 @@
 //! not.
 
 use std::collections::BTreeMap;
-use std::net::SocketAddr;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bts_core::codec;
@@ -14,7 +13,7 @@ use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
 use bts_core::message::{ClientBody, Hello, HelloReply, HelloRole, Reply, ReplyBody};
 use bts_core::tuple::Tuple;
 use bts_link::cluster::Cluster;
-use bts_link::{Closer, Dialer, FrameReader, FrameWriter, LinkLimits, LocalIdentity};
+use bts_link::{Closer, FrameReader, FrameWriter, LinkLimits, LocalIdentity, ReplicaDialer};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -37,7 +36,7 @@ pub struct ScriptedClient {
     local: LocalIdentity,
     cluster: Cluster,
     forge: ClientForge,
-    links: BTreeMap<ReplicaId, (Dialer, FrameWriter, Closer)>,
+    links: BTreeMap<ReplicaId, (ReplicaDialer, FrameWriter, Closer)>,
     sender: mpsc::Sender<Received>,
     received: mpsc::Receiver<Received>,
     requests: u64,
@@ -81,11 +80,10 @@ impl ScriptedClient {
             ..LinkLimits::default()
         };
         let said = |error: bts_link::LinkError| error.to_string();
-        let any = SocketAddr::from(([0, 0, 0, 0], 0));
-        let dialer = Dialer::bind(any, &self.local, limits).map_err(said)?;
+        let dialer = ReplicaDialer::bind(&self.local, limits).map_err(said)?;
         let address = info.address.parse().map_err(|_| "no address")?;
         let link = dialer
-            .connect(address, &info.name)
+            .connect_at(address, &info.name)
             .await
             .map_err(said)?
             .link;

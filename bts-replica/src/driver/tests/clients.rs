@@ -7,7 +7,7 @@ use bts_core::ids::{
     ClientId, PublicKey, RequestId, Seq, Session, SpaceName, TakeNumber, VersionId,
 };
 use bts_core::message::{ClientBody, ClientRequest};
-use bts_link::{Authenticated, Dialer, LinkLimits, Listener};
+use bts_link::{Authenticated, LinkLimits, Listener, ReplicaDialer};
 
 use super::{StoreFault, driver, empty_entry};
 use crate::inbox::Sender;
@@ -83,9 +83,10 @@ async fn driver_r73_shares_its_time_among_client_keys() {
 async fn connect(shared: &Shared) -> (Connection, Authenticated, impl Sized + use<>) {
     let (address, identity) = (shared.settings.listen, &shared.settings.identity);
     let mut listener = Listener::bind(address, identity, LinkLimits::default()).expect("a port");
-    let dialer = Dialer::bind(address, identity, LinkLimits::default()).expect("a port");
+    let dialer = ReplicaDialer::bind(identity, LinkLimits::default()).expect("a port");
     let address = listener.local_addr().expect("an address");
-    let (dialed, accepted) = tokio::join!(dialer.connect(address, "replica-0"), listener.accept());
+    let (dialed, accepted) =
+        tokio::join!(dialer.connect_at(address, "replica-0"), listener.accept());
     let (reader, writer, closer) = accepted.expect("a link").link.split();
     let connection = Connection {
         id: shared.connection_id(),

@@ -19,7 +19,7 @@ use bts_core::message::{
 use bts_core::replica::{Event, Input, Options, Outgoing, Outputs, Principal};
 use bts_core::time::Time;
 use bts_link::cluster::Cluster;
-use bts_link::{Authenticated, Dialer, Link, LinkError, LinkLimits, LocalIdentity};
+use bts_link::{Authenticated, Link, LinkError, LinkLimits, LocalIdentity, ReplicaDialer};
 use bts_replica::{RunError, Settings, Start, StateMachine};
 use tempfile::TempDir;
 use tokio::sync::watch;
@@ -144,14 +144,13 @@ impl Fixture {
         local: &LocalIdentity,
         index: u16,
     ) -> Result<Authenticated, LinkError> {
-        let any = "127.0.0.1:0".parse().expect("an address");
         let limits = LinkLimits {
             frame_bytes_max: PEER_FRAME_BYTES_MAX,
             queue_bytes_max: 2 * PEER_FRAME_BYTES_MAX,
         };
-        let dialer = Dialer::bind(any, local, limits)?;
+        let dialer = ReplicaDialer::bind(local, limits)?;
         dialer
-            .connect(self.address(index), &format!("replica-{index}"))
+            .connect_at(self.address(index), &format!("replica-{index}"))
             .await
     }
 

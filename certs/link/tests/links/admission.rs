@@ -16,7 +16,7 @@ async fn admission_both_sides_learn_role_name_and_key() {
     let dialer = dialer(&client);
     for server_name in ["replica-0", "127.0.0.1"] {
         let (dialed, accepted) =
-            tokio::join!(dialer.connect(address, server_name), listener.accept());
+            tokio::join!(dialer.connect_at(address, server_name), listener.accept());
         let dialed = dialed.expect("the replica is reached").identity;
         let accepted = accepted.expect("the client is accepted").identity;
         assert_eq!(&dialed, replica.identity());
@@ -108,7 +108,7 @@ async fn admission_wrong_server_name_is_refused_by_the_dialer() {
     let authority = authority();
     let (_listener, address) = listen(&replica(&authority));
     let error = dialer(&client(&authority))
-        .connect(address, "replica-1")
+        .connect_at(address, "replica-1")
         .await
         .err();
     assert_refused_peer(error, "replica-1");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bts_certs::Authority;
-use bts_link::{Authenticated, Dialer, LinkError, LinkLimits, Listener, LocalIdentity};
+use bts_link::{Authenticated, LinkError, LinkLimits, Listener, LocalIdentity, ReplicaDialer};
 use rustls::RootCertStore;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
@@ -26,15 +26,15 @@ pub(crate) fn listen(local: &LocalIdentity) -> (Listener, SocketAddr) {
     (listener, address)
 }
 
-pub(crate) fn dialer(local: &LocalIdentity) -> Dialer {
-    Dialer::bind(loopback(), local, LIMITS).expect("the dialer is bound")
+pub(crate) fn dialer(local: &LocalIdentity) -> ReplicaDialer {
+    ReplicaDialer::bind(local, LIMITS).expect("the dialer is bound")
 }
 
 pub(crate) async fn dial(
     local: &LocalIdentity,
     address: SocketAddr,
 ) -> Result<Authenticated, LinkError> {
-    dialer(local).connect(address, "replica-0").await
+    dialer(local).connect_at(address, "replica-0").await
 }
 
 /// Returns both ends of a link, the dialer's first, and the listener.
