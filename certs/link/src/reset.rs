@@ -6,9 +6,9 @@
 //! random.
 
 use std::sync::Arc;
-use std::time::Duration;
 
-use quinn::{ConnectionId, ConnectionIdGenerator, EndpointConfig};
+use quinn::EndpointConfig;
+use quinn_proto::RandomConnectionIdGenerator;
 use ring::hmac;
 
 use crate::local::LocalIdentity;
@@ -25,24 +25,8 @@ pub(crate) fn endpoint_config(local: &LocalIdentity) -> EndpointConfig {
     let derived = hmac::sign(&secret, PURPOSE);
     let key = hmac::Key::new(hmac::HMAC_SHA256, derived.as_ref());
     let mut config = EndpointConfig::new(Arc::new(key));
-    config.cid_generator(|| Box::new(Ids));
+    // The default ids of quinn contain a mark of their process, and a restarted process would ignore packets with another mark
+    // instead of resetting the connection.
+    config.cid_generator(|| Box::new(RandomConnectionIdGenerator::new(ID_BYTES)));
     config
-}
-
-/// Generates random connection ids. The default ids of quinn contain a mark of their process, and a restarted process would
-/// ignore packets with another mark instead of resetting the connection.
-struct Ids;
-
-impl ConnectionIdGenerator for Ids {
-    fn generate_cid(&mut self) -> ConnectionId {
-        ConnectionId::new(&rand::random::<[u8; ID_BYTES]>())
-    }
-
-    fn cid_len(&self) -> usize {
-        ID_BYTES
-    }
-
-    fn cid_lifetime(&self) -> Option<Duration> {
-        None
-    }
 }
