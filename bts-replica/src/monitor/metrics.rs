@@ -1,7 +1,7 @@
 //! The metrics of a replica. Label values are constants, the cluster id, or names of replicas, so clients cannot add any.
 
 use std::fmt::Result;
-use std::time::SystemTime;
+use std::time::UNIX_EPOCH;
 
 use bts_core::counters;
 use bts_core::ids::PublicKey;
@@ -34,16 +34,6 @@ struct Metrics<'a>(DescriptorEncoder<'a>);
 
 impl Metrics<'_> {
     fn process(&mut self, monitor: &Monitor) -> Result {
-        let since_epoch = |time: SystemTime| {
-            let since = time.duration_since(SystemTime::UNIX_EPOCH);
-            since.unwrap_or_default().as_secs()
-        };
-        let help = "Start of the process, in Unix time";
-        self.gauge(
-            "process_start_time_seconds",
-            help,
-            since_epoch(monitor.started),
-        )?;
         if let Some(bytes) = resident::measure() {
             self.gauge("process_resident_memory_bytes", "Resident memory", bytes)?;
         }
@@ -54,7 +44,11 @@ impl Metrics<'_> {
             self.one("process_cpu_seconds", "CPU time of all threads", &seconds)?;
         }
         let help = "When the certificate of this replica expires, in Unix time";
-        let expiry = since_epoch(monitor.host.borrow().identity.identity().not_after);
+        let expiry = monitor.host.borrow().identity.identity().not_after;
+        let expiry = expiry
+            .duration_since(UNIX_EPOCH)
+            .unwrap_or_default()
+            .as_secs();
         self.gauge("bts_certificate_expiry_timestamp_seconds", help, expiry)?;
         let help = "Time to write and sync a batch of the write-ahead log";
         self.one(
@@ -89,22 +83,10 @@ impl Metrics<'_> {
         let configuration = status.cluster.configuration();
         let (number, size) = (configuration.number(), configuration.size());
         self.gauge("bts_configuration", "Number of the configuration", number)?;
-        for (name, help, value) in [
-            (
-                "bts_replicas",
-                "Replicas in the cluster (n)",
-                size.replicas(),
-            ),
-            (
-                "bts_tolerated_faults",
-                "Replicas that may be faulty (f)",
-                size.faults(),
-            ),
-            ("bts_quorum", "Replicas in a quorum (q)", size.quorum()),
-        ] {
-            self.gauge(name, help, value as u64)?;
-        }
-        Ok(())
+        let help = "Replicas that may be faulty (f)";
+        self.gauge("bts_tolerated_faults", help, size.faults() as u64)?;
+        let help = "Replicas in a quorum (q)";
+        self.gauge("bts_quorum", help, size.quorum() as u64)
     }
 
     fn peers(&mut self, status: &Status, sample: &Sample) -> Result {
@@ -171,11 +153,6 @@ impl Metrics<'_> {
                 "bts_recovery_ballots",
                 "Ballots after a conflict or timeout",
                 of(counters::BALLOT_ENTERED),
-            ),
-            (
-                "bts_signature_checks",
-                "Verified signatures",
-                report.signatures_checked,
             ),
         ] {
             self.one(name, help, &ConstCounter::new(count))?;

@@ -10,7 +10,7 @@ mod status;
 mod warnings;
 
 use std::sync::Arc;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bts_core::limits::REPORTED_PROBLEMS_MAX;
 use bts_core::message::Problem;
@@ -35,7 +35,6 @@ pub(crate) struct Monitor {
     pub(crate) tracer: Option<Tracer>,
     pub(crate) host: watch::Sender<Host>,
     identity: Identity,
-    started: SystemTime,
     status: watch::Sender<Arc<Status>>,
     wal_sync_seconds: Histogram,
 }
@@ -48,7 +47,6 @@ impl Monitor {
             tracer: Tracer::from_env(Side::Replica, &identity.name),
             host: watch::Sender::new(Host::new(settings)),
             identity,
-            started: SystemTime::now(),
             status: watch::Sender::new(Arc::new(status)),
             // From 0.125 ms to 4 s.
             wal_sync_seconds: Histogram::new(exponential_buckets(0.000_125, 2.0, 16)),

@@ -28,7 +28,6 @@ use crate::toml_file::{FileError, TomlFile, bytes_of_hex, key_of, quoted};
 /// A cluster, as its file describes it.
 #[derive(Clone, Debug)]
 pub struct Cluster {
-    id: ClusterId,
     replicas: Vec<ReplicaInfo>,
     configuration: Arc<Configuration>,
 }
@@ -57,7 +56,7 @@ impl Cluster {
     pub fn has_derived_id(&self) -> bool {
         let keys: Vec<_> = self.replicas.iter().map(|replica| replica.key).collect();
         let configuration = &self.configuration;
-        self.id == derive_id(&keys, configuration.size().faults(), configuration.policy())
+        self.id() == derive_id(&keys, configuration.size().faults(), configuration.policy())
     }
 
     /// Returns a change whose next configuration equals this one, as the starting point for an operator's edits.
@@ -76,7 +75,6 @@ impl Cluster {
     /// Returns the configuration after a transition that the caller has verified.
     pub fn after_verified(&self, transition: &Transition) -> Result<Self, ConfigurationError> {
         Ok(Self {
-            id: self.id,
             replicas: transition
                 .change()
                 .map_or(&self.replicas, |it| &it.replicas)
@@ -95,7 +93,7 @@ impl Cluster {
         );
         let faults = own.size().faults();
         let text = render(
-            Some(&saved.id),
+            Some(&saved.id()),
             Some(start),
             faults,
             &self.replicas,
@@ -126,7 +124,6 @@ impl Cluster {
         let configuration = Configuration::with_genesis(id, number, keys, faults, policy, genesis)
             .map_err(|error| wrong_size(error.to_string()))?;
         Ok(Self {
-            id,
             replicas,
             configuration: Arc::new(configuration),
         })
@@ -141,11 +138,11 @@ impl Cluster {
             .genesis()
             .map(|genesis| (number, genesis));
         let policy = self.configuration.policy();
-        render(Some(&self.id), genesis, faults, &self.replicas, policy)
+        render(Some(&self.id()), genesis, faults, &self.replicas, policy)
     }
 
     pub fn id(&self) -> ClusterId {
-        self.id
+        self.configuration.signing_context().cluster
     }
 
     /// Returns the parts of the cluster file that the protocol needs.

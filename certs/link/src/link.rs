@@ -5,7 +5,6 @@
 //! written together. The caller decides whether a peer may have a link, and interprets the frames.
 
 use std::fmt;
-use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -209,23 +208,12 @@ impl Closer {
         self.connection.close_reason().map(|error| self.why(error))
     }
 
-    pub fn remote_address(&self) -> SocketAddr {
-        self.connection.remote_address()
-    }
-
-    /// Returns the estimated round-trip time.
-    pub fn rtt(&self) -> Duration {
-        self.connection.rtt()
-    }
-
     /// Returns the traffic so far, in both directions.
     pub fn traffic(&self) -> Traffic {
         let stats = self.connection.stats();
         Traffic {
             sent_bytes: stats.udp_tx.bytes,
-            sent_datagrams: stats.udp_tx.datagrams,
             received_bytes: stats.udp_rx.bytes,
-            received_datagrams: stats.udp_rx.datagrams,
         }
     }
 
@@ -245,7 +233,7 @@ impl fmt::Debug for FrameReader {
 impl fmt::Debug for Closer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Closer")
-            .field("remote_address", &self.remote_address())
+            .field("remote_address", &self.connection.remote_address())
             .finish_non_exhaustive()
     }
 }

@@ -8,9 +8,7 @@ use std::ops::Add;
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct Traffic {
     pub sent_bytes: u64,
-    pub sent_datagrams: u64,
     pub received_bytes: u64,
-    pub received_datagrams: u64,
 }
 
 impl Add for Traffic {
@@ -19,9 +17,7 @@ impl Add for Traffic {
     fn add(self, other: Self) -> Self {
         Self {
             sent_bytes: self.sent_bytes + other.sent_bytes,
-            sent_datagrams: self.sent_datagrams + other.sent_datagrams,
             received_bytes: self.received_bytes + other.received_bytes,
-            received_datagrams: self.received_datagrams + other.received_datagrams,
         }
     }
 }

@@ -42,10 +42,8 @@ async fn link_traffic_is_counted_in_both_directions() {
     assert_eq!(next(&mut dialed.link).await, Some(vec![7; 900]));
     let received = dialed.link.closer.traffic();
     assert!(received.received_bytes > here.received_bytes + 900);
-    assert!(received.received_datagrams > here.received_datagrams);
     let sent = accepted.link.closer.traffic();
     assert!(sent.sent_bytes > there.sent_bytes + 900);
-    assert!(sent.sent_datagrams > there.sent_datagrams);
 }
 
 #[tokio::test]
