@@ -1,11 +1,8 @@
 //! `bts-replica check`: verifies a store offline, and counts its records.
 
-use std::fmt;
 use std::path::Path;
 
-use bts_core::ids::{ClientId, PublicKey, RequestId, Session, TakeNumber};
-use bts_core::message::{ClientBody, ClientRequest, Reply, ReplyBody, StatusReport};
-use bts_core::replica::{Input, Options, Outgoing, Outputs, Record, Replica};
+use bts_core::replica::{Outputs, Record, Replica};
 use bts_core::time::Time;
 
 use crate::reconfiguration::{DataDir, History};
@@ -13,23 +10,9 @@ use crate::settings::Settings;
 use crate::state_machine::options;
 use crate::store::{DiskStore, StateAtOpen, Store, StoreError, Totals};
 
-/// The contents of an intact store, as a check found them.
-#[derive(Debug)]
-pub struct StoreSummary {
-    identity: String,
-    incarnation: String,
-    was_closed: bool,
-    is_accepted: bool,
-    peers: usize,
-    totals: Totals,
-    kinds: [(&'static str, u64); NAMES.len()],
-    /// The status report of the replica after a replay.
-    report: Option<Box<StatusReport>>,
-}
-
-/// Verifies the store in a data directory, without changing its write-ahead log. If `settings` is given, also replays the log as at
-/// startup, except during a change of the configuration or on standby. The replica must not be running.
-pub fn check(dir: &Path, settings: Option<&Settings>) -> Result<StoreSummary, StoreError> {
+/// Verifies the store in a data directory without changing its write-ahead log, and describes its contents. If `settings` is given,
+/// also replays the log as at startup, except during a change of the configuration or on standby. The replica must not be running.
+pub(crate) fn check(dir: &Path, settings: Option<&Settings>) -> Result<String, StoreError> {
     let data_dir = DataDir(dir.to_owned());
     let stored = data_dir.stored()?;
     let restore = |settings: &Settings| History::restore(settings.clone(), &data_dir, &stored);
@@ -41,13 +24,8 @@ pub fn check(dir: &Path, settings: Option<&Settings>) -> Result<StoreSummary, St
     });
     let dir = &data_dir.store(stored.newest_store);
     let (mut store, found) = DiskStore::inspect(dir)?;
-    let ours = settings.and_then(Settings::store_identity);
-    if let Some(ours) = ours.filter(|ours| ours != store.identity()) {
-        return Err(StoreError::Foreign {
-            path: dir.to_owned(),
-            theirs: store.identity().to_string(),
-            ours: ours.to_string(),
-        });
+    if let Some(ours) = settings.and_then(Settings::store_identity) {
+        store.check_identity(&ours)?;
     }
     let options = settings.map(options);
     let mut kinds = [0; NAMES.len()];
@@ -59,26 +37,9 @@ pub fn check(dir: &Path, settings: Option<&Settings>) -> Result<StoreSummary, St
             None => log.for_each(drop),
         }
     })?;
-    let report = match made {
-        Some(Ok(replica)) => inspect(replica, options.as_ref()),
-        Some(Err(why)) => return Err(store.unreplayable(why)),
-        None => None,
-    };
+    let replica = made.transpose().map_err(|why| store.unreplayable(why))?;
     store.note_obsolete(&out.obsolete);
-    let mut named = NAMES.map(|name| (name, 0));
-    for ((_, count), found) in named.iter_mut().zip(kinds) {
-        *count = found;
-    }
-    Ok(StoreSummary {
-        identity: store.identity().to_string(),
-        incarnation: store.incarnation().to_string(),
-        was_closed: found == StateAtOpen::Clean,
-        is_accepted: store.is_accepted(),
-        peers: store.peers().len(),
-        totals: store.totals(),
-        kinds: named,
-        report,
-    })
+    Ok(describe(&store, &found, kinds, replica))
 }
 
 const NAMES: [&str; 9] = [
@@ -107,70 +68,39 @@ fn kind(record: &Record) -> usize {
     }
 }
 
-/// Returns the replica's report about itself.
-fn inspect(mut replica: Replica, options: Option<&Options>) -> Option<Box<StatusReport>> {
-    let key = options.map_or(PublicKey([0; 32]), |options| {
-        PublicKey(options.key.verifying_key().to_bytes())
-    });
-    let session = Session(0);
-    let client = ClientId { key, session };
-    let request = ClientRequest {
-        request: RequestId(0),
-        settled_below: TakeNumber(0),
-        body: ClientBody::Inspect,
+fn describe(
+    store: &DiskStore,
+    found: &StateAtOpen,
+    kinds: [u64; NAMES.len()],
+    replayed: Option<Replica>,
+) -> String {
+    let closed = match *found == StateAtOpen::Clean {
+        true => "closed cleanly",
+        false => "not closed cleanly: records that were not synced may be lost",
     };
-    let mut out = Outputs::default();
-    replica.handle(Time::ZERO, Input::ClientConnected(client), &mut out);
-    replica.handle(Time::ZERO, Input::Client(client, request), &mut out);
-    out.send.into_iter().find_map(|outgoing| match outgoing {
-        Outgoing::Client(
-            _,
-            Reply {
-                body: ReplyBody::Report(report),
-                ..
-            },
-        ) => Some(report),
-        Outgoing::Client(..) | Outgoing::Peer(..) => None,
-    })
-}
-
-impl fmt::Display for StoreSummary {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Totals {
-            files,
-            records,
-            live,
-            bytes,
-        } = self.totals;
-        writeln!(f, "the store of {}", self.identity)?;
-        let closed = match self.was_closed {
-            true => "closed cleanly",
-            false => "not closed cleanly: records that were not synced may be lost",
-        };
-        let used = match self.is_accepted {
-            true => "accepted by the peers",
-            false => "not yet accepted by the peers",
-        };
-        let Self {
-            incarnation, peers, ..
-        } = self;
-        writeln!(
-            f,
-            "incarnation {incarnation}, {used}, {closed}; {peers} peers known"
-        )?;
-        writeln!(f, "{records} records in {files} files, {bytes} bytes")?;
-        for (name, count) in self.kinds {
-            writeln!(f, "  {count:>10} {name}")?;
-        }
-        let Some(report) = &self.report else {
-            return write!(f, "intact; add --config to replay it as well");
-        };
-        let obsolete = 100 * (records - live) / records.max(1);
-        writeln!(
-            f,
-            "{} entries present, {} decisions kept, {obsolete} % of the records obsolete",
-            report.entries, report.kept_decisions
-        )?;
-        write!(f, "intact")
+    let used = match store.is_accepted() {
+        true => "accepted by the peers",
+        false => "not yet accepted by the peers",
+    };
+    let (incarnation, peers) = (store.incarnation(), store.peers().len());
+    let Totals {
+        files,
+        records,
+        live,
+        bytes,
+    } = store.totals();
+    let mut text = format!("the store of {}\n", store.identity());
+    text += &format!("incarnation {incarnation}, {used}, {closed}; {peers} peers known\n");
+    text += &format!("{records} records in {files} files, {bytes} bytes\n");
+    for (name, count) in NAMES.iter().zip(kinds) {
+        text += &format!("  {count:>10} {name}\n");
     }
+    let Some(report) = replayed.as_ref().map(Replica::summary) else {
+        return text + "intact; add --config to replay it as well";
+    };
+    let obsolete = 100 * (records - live) / records.max(1);
+    format!(
+        "{text}{} entries present, {} decisions kept, {obsolete} % of the records obsolete\nintact",
+        report.entries, report.kept_decisions
+    )
 }

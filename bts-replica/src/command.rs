@@ -92,7 +92,7 @@ fn check(dir: Option<&Path>, config: Option<&Path>) -> Result<ExitCode, Failed> 
         println!("{}", describe(settings));
     }
     if let Some(dir) = dir {
-        let checked = crate::check(dir, settings.as_ref()).map_err(|e| (1, e.into()))?;
+        let checked = crate::check::check(dir, settings.as_ref()).map_err(|e| (1, e.into()))?;
         println!("{checked}");
     }
     Ok(ExitCode::SUCCESS)

@@ -48,7 +48,6 @@ mod state_machine;
 mod store;
 mod writer;
 
-pub use check::{StoreSummary, check};
 pub use liar::Liar;
 pub use reconfiguration::create_data_dir;
 pub use restore::replica;

@@ -103,14 +103,8 @@ impl DiskStore {
             }
             None => (Self::create(&wal_dir, identity)?, true),
         };
-        if examined.state.identity != *identity {
-            return Err(StoreError::Foreign {
-                path: wal_dir.path,
-                theirs: examined.state.identity.to_string(),
-                ours: identity.to_string(),
-            });
-        }
         let mut store = Self::of_log(dir, wal_dir, &examined)?;
+        store.check_identity(identity)?;
         store.check_unchanged(closed.as_ref())?;
         if let Err(error) = store.ballast.create() {
             let path = store.dir.path().display();
@@ -198,6 +192,18 @@ impl DiskStore {
         log.rewrite_last_batch(examined.last, examined.last_begins, &self.state)?;
         self.log = Writing::Open(Box::new(log));
         Ok(())
+    }
+
+    /// Fails if the store belongs to another replica, cluster or configuration.
+    pub(crate) fn check_identity(&self, ours: &StoreIdentity) -> Result<(), StoreError> {
+        if self.identity() == ours {
+            return Ok(());
+        }
+        Err(StoreError::Foreign {
+            path: self.wal_dir.path.clone(),
+            theirs: self.identity().to_string(),
+            ours: ours.to_string(),
+        })
     }
 
     /// Fails if the log has changed since it was closed.
