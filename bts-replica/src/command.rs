@@ -9,6 +9,7 @@ use std::io::{IsTerminal, Read};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use bts_link::toml_file::TomlFile;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
@@ -83,7 +84,8 @@ pub fn main(name: &str, arguments: impl IntoIterator<Item = OsString>) -> ExitCo
 type Failed = (u8, Box<dyn std::error::Error>);
 
 fn settings_of(path: &Path, data_dir: Option<&Path>) -> Result<Settings, Failed> {
-    Settings::load_with(path, data_dir).map_err(|error| (2, error.into()))
+    let settings = TomlFile::read(path).and_then(|file| Settings::parse_with(&file, data_dir));
+    settings.map_err(|error| (2, error.into()))
 }
 
 fn check(dir: Option<&Path>, config: Option<&Path>) -> Result<ExitCode, Failed> {

@@ -53,6 +53,6 @@ pub use reconfiguration::create_data_dir;
 pub use restore::replica;
 pub use run::{run, serve};
 pub use run_error::RunError;
-pub use settings::{ConnectionLimits, Durability, IdentityError, Settings, StorageLimits};
+pub use settings::{ConnectionLimits, Durability, Settings, StorageLimits};
 pub use state_machine::{Start, StateMachine};
 pub use store::StoreError;

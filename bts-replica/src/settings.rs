@@ -4,7 +4,7 @@
 //! line.
 
 use std::net::SocketAddr;
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::path::{Path, PathBuf};
 
 use std::time::Duration;
@@ -15,7 +15,7 @@ use bts_core::limits::SESSIONS_PER_CLIENT_MAX;
 use bts_core::reconfiguration::Transition;
 use bts_core::replica::Limits;
 use bts_core::time::Span;
-use bts_link::cluster::{Cluster, ReplicaInfo};
+use bts_link::cluster::Cluster;
 use bts_link::toml_file::{FileError, TomlFile};
 use bts_link::{Identity, LocalIdentity, Role};
 use serde::Deserialize;
@@ -29,7 +29,7 @@ const MEMORY_FRACTION: u64 = 3;
 /// Minimum for `stored_bytes_per_client`: enough for the largest swap.
 pub(crate) const CLIENT_BYTES_MIN: u64 = 1 << 20;
 
-/// The settings of one replica, from a file or built in code.
+/// The settings of one replica.
 ///
 /// ```toml
 /// cluster = "cluster.toml"                  # paths are relative to this file
@@ -124,69 +124,10 @@ impl Default for ConnectionLimits {
     }
 }
 
-/// Why a certificate does not belong to a replica of the cluster.
-#[allow(missing_docs)]
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-pub enum IdentityError {
-    /// The certificate is for another role.
-    #[error("the certificate is that of {0}; a replica needs one from `bts-certs replica`")]
-    NotAReplica(String),
-    /// The public key is not in the cluster file.
-    #[error("the public key {0} of the certificate is not that of a replica in the cluster file")]
-    NotInCluster(String),
-    /// The public key is that of another replica.
-    #[error(
-        "the index is {index}, but the public key of the certificate is that of replica {actual}"
-    )]
-    WrongIndex { index: u16, actual: ReplicaId },
-    /// The certificate and the cluster file have different names, so peers could not connect.
-    #[error(
-        "the certificate is for {certificate}, but the cluster file names this replica {cluster}: peers could not connect"
-    )]
-    WrongName {
-        certificate: String,
-        cluster: String,
-    },
-}
-
 impl Settings {
-    /// Returns the default settings for the replica to which `identity` belongs. A replica that the cluster does not contain
-    /// waits until operators add it. With `Durability::Memory`, such a replica is an error.
-    pub fn new(
-        cluster: Cluster,
-        identity: LocalIdentity,
-        listen: SocketAddr,
-        durability: Durability,
-    ) -> Result<Self, IdentityError> {
-        match replica_id(&cluster, identity.identity()) {
-            Err(IdentityError::NotInCluster(_)) if durability != Durability::Memory => {}
-            checked => drop(checked?),
-        }
-        Ok(Self {
-            cluster,
-            identity,
-            listen,
-            http: None,
-            durability,
-            limits: Limits::default(),
-            storage: StorageLimits::default(),
-            connections: ConnectionLimits::default(),
-            ballot_timeout: Span::from_millis(200),
-            reservation: Span::from_millis(50),
-            // A renewal restarts the timers of TTLs, which may then run for `CLOCK_SKEW_MAX` (R-8.4).
-            generation: Duration::from_micros(CLOCK_SKEW_MAX.times(2).as_micros()),
-        })
-    }
-
     /// Reads the settings file, and the files that it names.
     pub fn load(path: &Path) -> Result<Self, FileError> {
-        Self::load_with(path, None)
-    }
-
-    /// Reads the settings file, and the files that it names. `data_dir` overrides the directory in the file.
-    pub fn load_with(path: &Path, data_dir: Option<&Path>) -> Result<Self, FileError> {
-        Self::parse_with(&TomlFile::read(path)?, data_dir)
+        Self::parse(&TomlFile::read(path)?)
     }
 
     /// Parses the text of a settings file, and reads the files that it names.
@@ -194,7 +135,8 @@ impl Settings {
         Self::parse_with(file, None)
     }
 
-    fn parse_with(file: &TomlFile, data_dir: Option<&Path>) -> Result<Self, FileError> {
+    /// Like [`Self::parse`], but `data_dir` overrides the directory in the file.
+    pub(crate) fn parse_with(file: &TomlFile, data_dir: Option<&Path>) -> Result<Self, FileError> {
         let content: SettingsFile = file.parse()?;
         let durability = content.durability(file, data_dir)?;
         let listen = address(file, &content.listen)?;
@@ -206,32 +148,24 @@ impl Settings {
             &cluster,
         )
         .map_err(|error| file.wrong(content.certificate.span(), error.to_string()))?;
-        let mut settings = Self::new(cluster, identity, listen, durability)
-            .map_err(|error| file.wrong(content.certificate.span(), error.to_string()))?;
-        // Changes of the cluster may move a replica to another index.
-        if let (Some(index), 0) = (&content.index, settings.cluster.configuration().number()) {
-            let checked = settings.check_index(*index.get_ref());
-            checked.map_err(|reason| file.wrong(index.span(), reason))?;
-        }
-        settings.http = content.http.map(|http| address(file, &http)).transpose()?;
+        content.check_identity(file, &cluster, identity.identity(), &durability)?;
+        let mut settings = Self {
+            cluster,
+            identity,
+            listen,
+            http: content.http.map(|http| address(file, &http)).transpose()?,
+            durability,
+            limits: Limits::default(),
+            storage: StorageLimits::default(),
+            connections: ConnectionLimits::default(),
+            ballot_timeout: Span::from_millis(200),
+            reservation: Span::from_millis(50),
+            // A renewal restarts the timers of TTLs, which may then run for `CLOCK_SKEW_MAX` (R-8.4).
+            generation: Duration::from_micros(CLOCK_SKEW_MAX.times(2).as_micros()),
+        };
         content.limits.apply(file, &mut settings)?;
         content.timing.apply(file, &mut settings)?;
         Ok(settings)
-    }
-
-    fn check_index(&self, index: u16) -> Result<(), String> {
-        let last = self.cluster.configuration().size().replicas() - 1;
-        let actual =
-            replica_id(&self.cluster, self.identity.identity()).map_err(|why| why.to_string())?;
-        if usize::from(index) > last {
-            return Err(format!(
-                "the index is {index}, but the cluster has the replicas s0 to s{last}"
-            ));
-        }
-        match actual == ReplicaId(index) {
-            true => Ok(()),
-            false => Err(IdentityError::WrongIndex { index, actual }.to_string()),
-        }
     }
 
     /// Returns the index of this replica, or `None` if the configuration does not contain it.
@@ -268,23 +202,6 @@ impl Settings {
             key: self.public_key(),
         })
     }
-}
-
-fn replica_id(cluster: &Cluster, identity: &Identity) -> Result<ReplicaId, IdentityError> {
-    if identity.role != Role::Replica {
-        return Err(IdentityError::NotAReplica(identity.to_string()));
-    }
-    let of_key = |(_, info): &(ReplicaId, &ReplicaInfo)| info.key == PublicKey(identity.key);
-    let Some((id, info)) = cluster.replicas().find(of_key) else {
-        return Err(IdentityError::NotInCluster(identity.key_hex()));
-    };
-    if info.name != identity.name {
-        return Err(IdentityError::WrongName {
-            certificate: identity.name.clone(),
-            cluster: info.name.clone(),
-        });
-    }
-    Ok(id)
 }
 
 #[derive(Deserialize)]
@@ -354,6 +271,53 @@ impl SettingsFile {
         }
     }
 
+    /// Checks the certificate and the index against the cluster file. A replica that the cluster does not contain waits until
+    /// operators add it. With `Durability::Memory`, such a replica is an error.
+    fn check_identity(
+        &self,
+        file: &TomlFile,
+        cluster: &Cluster,
+        identity: &Identity,
+        durability: &Durability,
+    ) -> Result<(), FileError> {
+        let wrong = |reason: String| Err(file.wrong(self.certificate.span(), reason));
+        if identity.role != Role::Replica {
+            return wrong(format!(
+                "the certificate is that of {identity}; a replica needs one from `bts-certs replica`"
+            ));
+        }
+        // Changes of the cluster may move a replica to another index.
+        let configuration = cluster.configuration();
+        let index = self.index.as_ref().filter(|_| configuration.number() == 0);
+        let Some((id, info)) = cluster.replicas().find(|(_, it)| it.key.0 == identity.key) else {
+            let reason = format!(
+                "the public key {} of the certificate is not that of a replica in the cluster file",
+                identity.key_hex()
+            );
+            return match (durability, index) {
+                (Durability::Memory, _) => wrong(reason),
+                (Durability::Sync(_), Some(index)) => Err(file.wrong(index.span(), reason)),
+                (Durability::Sync(_), None) => Ok(()),
+            };
+        };
+        if info.name != identity.name {
+            return wrong(format!(
+                "the certificate is for {}, but the cluster file names this replica {}: peers could not connect",
+                identity.name, info.name
+            ));
+        }
+        let Some(index) = index.filter(|it| ReplicaId(*it.get_ref()) != id) else {
+            return Ok(());
+        };
+        let last = configuration.size().replicas() - 1;
+        let fact = match usize::from(*index.get_ref()) > last {
+            true => format!("the cluster has the replicas s0 to s{last}"),
+            false => format!("the public key of the certificate is that of replica {id}"),
+        };
+        let reason = format!("the index is {}, but {fact}", index.get_ref());
+        Err(file.wrong(index.span(), reason))
+    }
+
     /// Returns the position in the file that an error about a missing setting points to.
     fn fallback_span(&self) -> Range<usize> {
         let index = self.index.as_ref();
@@ -372,22 +336,12 @@ pub(crate) fn address(file: &TomlFile, setting: &Spanned<String>) -> Result<Sock
 
 impl LimitsFile {
     fn apply(&self, file: &TomlFile, settings: &mut Settings) -> Result<(), FileError> {
-        let Settings {
-            limits,
-            connections,
-            storage,
-            ..
-        } = settings;
-        for (setting, min, target) in [
-            (&self.store_bytes, STORE_BYTES_MIN, &mut storage.store_bytes),
-            (
-                &self.stored_bytes_per_client,
-                CLIENT_BYTES_MIN,
-                &mut storage.stored_bytes_per_client,
-            ),
-        ] {
-            set_some(file, setting, min, 1 << 60, target)?;
-        }
+        let bytes = |setting, min| within(file, setting, min..=1 << 60);
+        settings.storage = StorageLimits {
+            store_bytes: bytes(&self.store_bytes, STORE_BYTES_MIN)?,
+            stored_bytes_per_client: bytes(&self.stored_bytes_per_client, CLIENT_BYTES_MIN)?,
+        };
+        let (limits, connections) = (&mut settings.limits, &mut settings.connections);
         for (setting, max, target) in [
             (
                 &self.waiting_bytes_per_client,
@@ -401,7 +355,9 @@ impl LimitsFile {
                 &mut connections.sessions_per_client,
             ),
         ] {
-            set(file, setting, 1, max, target)?;
+            if let Some(value) = within(file, setting, 1..=max as u64)? {
+                *target = usize::try_from(value).unwrap_or(max);
+            }
         }
         Ok(())
     }
@@ -409,59 +365,31 @@ impl LimitsFile {
 
 impl TimingFile {
     fn apply(&self, file: &TomlFile, settings: &mut Settings) -> Result<(), FileError> {
-        let (mut ballot_timeout_ms, mut reservation_ms, mut generation_ms) = (None, None, None);
-        set_some(
-            file,
-            &self.ballot_timeout_ms,
-            1,
-            60_000,
-            &mut ballot_timeout_ms,
-        )?;
-        set_some(file, &self.reservation_ms, 0, 60_000, &mut reservation_ms)?;
-        settings.ballot_timeout =
-            ballot_timeout_ms.map_or(settings.ballot_timeout, Span::from_millis);
-        settings.reservation = reservation_ms.map_or(settings.reservation, Span::from_millis);
-        set_some(
-            file,
-            &self.generation_ms,
-            100,
-            u32::MAX.into(),
-            &mut generation_ms,
-        )?;
-        settings.generation = generation_ms.map_or(settings.generation, Duration::from_millis);
+        if let Some(millis) = within(file, &self.ballot_timeout_ms, 1..=60_000)? {
+            settings.ballot_timeout = Span::from_millis(millis);
+        }
+        if let Some(millis) = within(file, &self.reservation_ms, 0..=60_000)? {
+            settings.reservation = Span::from_millis(millis);
+        }
+        if let Some(millis) = within(file, &self.generation_ms, 100..=u32::MAX.into())? {
+            settings.generation = Duration::from_millis(millis);
+        }
         Ok(())
     }
 }
 
-fn set(
+/// Returns the value of a setting, if it has one. Fails if the value is out of range.
+fn within(
     file: &TomlFile,
     setting: &Option<Spanned<u64>>,
-    min: usize,
-    max: usize,
-    target: &mut usize,
-) -> Result<(), FileError> {
-    let mut value = None;
-    set_some(file, setting, min as u64, max as u64, &mut value)?;
-    if let Some(value) = value {
-        *target = usize::try_from(value).unwrap_or(max);
-    }
-    Ok(())
-}
-
-fn set_some(
-    file: &TomlFile,
-    setting: &Option<Spanned<u64>>,
-    min: u64,
-    max: u64,
-    target: &mut Option<u64>,
-) -> Result<(), FileError> {
+    range: RangeInclusive<u64>,
+) -> Result<Option<u64>, FileError> {
     let Some(setting) = setting else {
-        return Ok(());
+        return Ok(None);
     };
-    let value = *setting.get_ref();
-    if (min..=max).contains(&value) {
-        *target = Some(value);
-        return Ok(());
+    let (value, min, max) = (*setting.get_ref(), range.start(), range.end());
+    if range.contains(&value) {
+        return Ok(Some(value));
     }
     let reason = format!("{value} is out of range: use {min} to {max}");
     Err(file.wrong(setting.span(), reason))

@@ -4,20 +4,16 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use bts_certs::{Authority, Subject, Validity};
-use bts_core::configuration::Policy;
+use bts_certs::deployment::settings_path;
 use bts_core::crypto::sign::{BatchSignature, SignedBytes};
-use bts_core::ids::{ClusterId, Incarnation, Lsn};
+use bts_core::ids::{Incarnation, Lsn};
 use bts_core::peer_wals::{KnownWal, Peers};
-use bts_core::quorum::ClusterSize;
 use bts_core::replica::{DiskState, Record};
 use bts_core::supervisor::WriteBatch;
-use bts_link::LocalIdentity;
-use bts_link::cluster::{Cluster, ReplicaInfo};
 
 use super::*;
 use crate::inbox::Sender;
-use crate::settings::{Durability, Settings};
+use crate::settings::Settings;
 use crate::store::{Records, Store};
 
 mod clients;
@@ -342,26 +338,13 @@ pub(crate) fn settings() -> Settings {
 
 /// Returns the settings of the first replica in a cluster of this size.
 fn settings_among(replicas: u32) -> Settings {
-    let authority = Authority::create(Validity::days(2)).expect("an authority");
-    let local = |number| {
-        let subject = Subject::replica(number, &["localhost"]).expect("a subject");
-        authority
-            .issue_identity(&subject, Validity::days(1))
-            .expect("a certificate")
-    };
-    let locals: Vec<_> = (0..replicas).map(local).collect();
-    let info = |(port, local): (u16, &LocalIdentity)| ReplicaInfo {
-        name: local.identity().name.clone(),
-        address: format!("localhost:{port}"),
-        key: PublicKey(local.identity().key),
-    };
-    let infos: Vec<_> = (1..).zip(&locals).map(info).collect();
-    let faults = ClusterSize::faults_max(infos.len());
-    let cluster = Cluster::new(ClusterId([1; 32]), faults, &infos, &Policy::default());
-    let listen = "127.0.0.1:0".parse().expect("an address");
-    let cluster = cluster.expect("a cluster");
-    let local = locals.into_iter().next().expect("at least one");
-    Settings::new(cluster, local, listen, Durability::Memory).expect("settings")
+    let plan = bts_cluster::in_memory(replicas, &[]).expect("free ports");
+    let dir = bts_cluster::create_files(&plan).expect("a deployment");
+    let settings = Settings::load(&settings_path(dir.path(), "replica-0"));
+    Settings {
+        listen: "127.0.0.1:0".parse().expect("an address"),
+        ..settings.expect("good settings")
+    }
 }
 
 fn empty_entry() -> SignedBytes {
