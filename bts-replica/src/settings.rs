@@ -21,7 +21,7 @@ use bts_link::{Identity, LocalIdentity, Role};
 use serde::Deserialize;
 use toml::Spanned;
 
-use crate::memory_limit::host_memory;
+use crate::memory::host_memory;
 use crate::store::{STORE_BYTES_MIN, StoreIdentity};
 
 /// The default for `store_bytes` is at most the host's memory divided by this, because all stored data is also in memory.

@@ -13,8 +13,8 @@ use tokio::time::Instant;
 use super::Driver;
 use super::spans::Spans;
 use crate::host::{Capacity, Host};
+use crate::memory::resident_memory;
 use crate::monitor::{Monitor, Phase, Sample};
-use crate::resident::ResidentMemory;
 use crate::state_machine::{Start, StateMachine};
 use crate::store::Usage;
 
@@ -37,7 +37,8 @@ pub(super) struct Observations {
     disk_low_since: Option<Instant>,
     /// Number of requests, by their name.
     requests: BTreeMap<&'static str, u64>,
-    memory: ResidentMemory,
+    /// Resident memory at the last sample. Any client can request a status report, so creating one must be cheap.
+    memory_bytes: Option<u64>,
     /// When the next sample is due.
     sample_at: Instant,
     /// The problems in the last sample.
@@ -58,7 +59,7 @@ impl Observations {
             write_began: None,
             disk_low_since: None,
             requests: ClientBody::NAMES.iter().map(|name| (*name, 0)).collect(),
-            memory: ResidentMemory::default(),
+            memory_bytes: None,
         }
     }
 
@@ -94,13 +95,13 @@ impl Observations {
     }
 
     /// Adds the counters of the server to a status report for a client.
-    fn add_to(&mut self, report: &mut StatusReport) {
+    fn add_to(&self, report: &mut StatusReport) {
         let all: u64 = self.requests.values().sum();
         let requests = all - self.requests[ClientBody::Inspect.name()];
         let own = [
             (counters::REQUESTS, Some(requests)),
             (counters::STORE_BYTES, Some(self.usage.bytes)),
-            (counters::MEMORY_BYTES, self.memory.bytes()),
+            (counters::MEMORY_BYTES, self.memory_bytes),
         ];
         let known = |(name, value): (&str, Option<u64>)| Some((name.to_owned(), value?));
         report.counters.extend(own.into_iter().filter_map(known));
@@ -125,6 +126,7 @@ where
                 tracing::warn!("{new}");
             }
             self.observed.problems = problems;
+            self.observed.memory_bytes = resident_memory();
             self.observed.sample_at = Instant::now() + SAMPLE_INTERVAL;
         }
         self.observed.sample_at

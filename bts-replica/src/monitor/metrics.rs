@@ -14,7 +14,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use super::Monitor;
 use super::status::{Phase, Sample, State, Status};
 use super::warnings::Warning;
-use crate::resident;
+use crate::memory::resident_memory;
 
 impl Collector for Monitor {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> Result {
@@ -34,7 +34,7 @@ struct Metrics<'a>(DescriptorEncoder<'a>);
 
 impl Metrics<'_> {
     fn process(&mut self, monitor: &Monitor) -> Result {
-        if let Some(bytes) = resident::measure() {
+        if let Some(bytes) = resident_memory() {
             self.gauge("process_resident_memory_bytes", "Resident memory", bytes)?;
         }
         #[cfg(target_os = "linux")]

@@ -1,16 +1,27 @@
-//! The memory that this process may use, known on Linux only.
+//! The memory that this process uses and may use, known on Linux only.
 
 use std::fs::read_to_string;
 use std::path::Path;
 
+/// Returns the resident memory of this process.
+pub(crate) fn resident_memory() -> Option<u64> {
+    bytes_in("/proc/self/status", "VmRSS:")
+}
+
 /// Returns the memory of the host, or the limit of a container or service if that is less.
 pub(crate) fn host_memory() -> Option<u64> {
-    let host = read_to_string("/proc/meminfo").ok()?;
-    // "MemTotal:       24589940 kB"
-    let kib: u64 = host.split_whitespace().nth(1)?.parse().ok()?;
+    let host = bytes_in("/proc/meminfo", "MemTotal:")?;
     let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
     let limit = group_limit(Path::new("/sys/fs/cgroup"), &groups);
-    Some((kib * 1024).min(limit.unwrap_or(u64::MAX)))
+    Some(host.min(limit.unwrap_or(u64::MAX)))
+}
+
+/// Reads a line such as "MemTotal:       24589940 kB".
+fn bytes_in(file: &str, label: &str) -> Option<u64> {
+    let text = read_to_string(file).ok()?;
+    let (_, rest) = text.split_once(label)?;
+    let kib: u64 = rest.split_whitespace().next()?.parse().ok()?;
+    Some(kib * 1024)
 }
 
 /// Returns the lowest limit of these control groups and their ancestors, in version 1 or 2. Each line of `groups` has the form
