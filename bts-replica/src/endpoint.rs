@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bts_core::codec;
-use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::PublicKey;
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
 use bts_core::message::{Hello, HelloReply, HelloRole};
@@ -18,14 +17,14 @@ use tokio::time::timeout;
 use crate::condition::condition;
 use crate::connection::{HELLO_BYTES_MAX, NoHello, read_hello, reply_and_close, serve};
 use crate::event_log::EventKind;
-use crate::handshake::{CHANGING, HelloError};
+use crate::handshake::{CHANGING, check_cluster};
 use crate::host::Host;
 use crate::monitor::Monitor;
 use crate::reconfiguration::{Handle, History, Throttle};
 use crate::run_error::RunError;
 use crate::session_registry::SessionRegistry;
 use crate::settings::Settings;
-use crate::shared::Shared;
+use crate::shared::{STOPPED, Shared};
 
 /// How long a Hello waits while no replica runs, for example during a change of the configuration. Then its sender is told to try
 /// again.
@@ -90,14 +89,6 @@ pub(crate) fn listen(settings: &Settings) -> Result<Listener, RunError> {
     let address = settings.listen;
     Listener::bind(address, &settings.identity, limits)
         .map_err(|source| RunError::Listen { address, source })
-}
-
-/// Waits until the replica stops, and returns the reason.
-pub(crate) async fn stopped(stop: &mut watch::Receiver<Option<String>>) -> String {
-    match stop.wait_for(Option::is_some).await {
-        Ok(reason) => reason.clone().unwrap_or_default(),
-        Err(_) => "this replica is shutting down".into(),
-    }
 }
 
 impl Endpoint {
@@ -174,10 +165,9 @@ impl Endpoint {
                 reply_and_close(peer.link, &reply, "your configuration has ended").await;
             }
             (None, Some(shared)) => {
-                let mut stop = shared.stop.subscribe();
                 tokio::select! {
                     () = serve(&shared, peer, hello, handshake) => {}
-                    reason = stopped(&mut stop) => closer.close(&reason),
+                    () = shared.stopped() => closer.close(STOPPED),
                 }
             }
             (None, None) => reply_and_close(peer.link, &HelloReply::Changing, CHANGING).await,
@@ -186,13 +176,8 @@ impl Endpoint {
 
     async fn serve_reconfiguration(&self, key: PublicKey, hello: &Hello, link: Link) {
         let cluster = self.state.borrow().history.settings.cluster.id();
-        if hello.version != PROTOCOL_VERSION {
-            return link
-                .closer
-                .close(&HelloError::Version(hello.version).to_string());
-        }
-        if hello.cluster != cluster {
-            return link.closer.close(&HelloError::Cluster.to_string());
+        if let Err(error) = check_cluster(hello, cluster) {
+            return link.closer.close(&error.to_string());
         }
         let Some(handle) = self.reconfiguration.clone() else {
             let why = "this replica stores nothing (durability = memory), so it cannot take part in a change";

@@ -5,7 +5,7 @@
 //! write-ahead log.
 
 use bts_core::crypto::sign::PROTOCOL_VERSION;
-use bts_core::ids::{ClientId, Incarnation, Lsn, PublicKey, ReplicaId};
+use bts_core::ids::{ClientId, ClusterId, Incarnation, Lsn, PublicKey, ReplicaId};
 use bts_core::message::{Hello, HelloReply, HelloRole};
 use bts_core::peer_wals::{ReportedWal, WalLoss};
 use bts_link::cluster::Cluster;
@@ -102,13 +102,7 @@ impl Handshake {
 
     /// Checks a Hello, and returns the role in which the other side is admitted.
     pub(crate) fn admit(&self, identity: &Identity, hello: &Hello) -> Result<Admitted, HelloError> {
-        let context = self.cluster.configuration().signing_context();
-        if hello.version != PROTOCOL_VERSION {
-            return Err(HelloError::Version(hello.version));
-        }
-        if hello.cluster != context.cluster {
-            return Err(HelloError::Cluster);
-        }
+        check_cluster(hello, self.cluster.id())?;
         if hello.configuration != self.cluster.configuration().id() {
             return Err(HelloError::Configuration);
         }
@@ -138,12 +132,10 @@ impl Handshake {
 
     /// Returns the Hello for a peer.
     pub(crate) fn hello(&self, positions: WalPositions) -> Hello {
-        let configuration = self.cluster.configuration();
-        let context = configuration.signing_context();
         Hello {
             version: PROTOCOL_VERSION,
-            cluster: context.cluster,
-            configuration: configuration.id(),
+            cluster: self.cluster.id(),
+            configuration: self.cluster.configuration().id(),
             role: HelloRole::Replica {
                 replica: self.id,
                 incarnation: self.incarnation,
@@ -229,4 +221,15 @@ impl Handshake {
         }
         Ok(key)
     }
+}
+
+/// Checks the parts of a Hello that must fit in every role.
+pub(crate) fn check_cluster(hello: &Hello, cluster: ClusterId) -> Result<(), HelloError> {
+    if hello.version != PROTOCOL_VERSION {
+        return Err(HelloError::Version(hello.version));
+    }
+    if hello.cluster != cluster {
+        return Err(HelloError::Cluster);
+    }
+    Ok(())
 }

@@ -15,12 +15,11 @@ use bts_link::{Authenticated, FrameReader, Link, LinkError, LinkLimits, ReplicaD
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::connection::{check_wal, send_hello, wal_positions};
-use crate::endpoint::stopped;
 use crate::event_log::EventKind;
 use crate::handshake::HelloError;
 use crate::inbox::{Lane, Sender};
 use crate::reconfiguration::Handle;
-use crate::shared::{Arrival, Connection, Shared};
+use crate::shared::{Arrival, Connection, STOPPED, Shared};
 
 /// Minimum and maximum backoff before dialing again.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
@@ -32,19 +31,18 @@ const STABLE_AFTER: Duration = Duration::from_secs(10);
 /// Timeout for the answer to a Hello.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Keeps a connection to one peer until the replica stops.
+/// Keeps a connection to one of the peers in [`Shared::is_up`] until the replica stops.
 pub(crate) async fn keep_connected(
     shared: Arc<Shared>,
     peer: ReplicaId,
     reconfiguration: Option<Handle>,
 ) {
-    let mut stop = shared.stop.subscribe();
     let Some(info) = shared.settings.cluster.replica(peer).cloned() else {
         return;
     };
     let lane = shared.inbox.lane(Sender::Replica(peer));
     let mut link = PeerLink {
-        shared,
+        shared: shared.clone(),
         peer,
         info,
         lane,
@@ -52,13 +50,13 @@ pub(crate) async fn keep_connected(
         dialer: None,
         is_connected: false,
     };
-    let reason = tokio::select! {
-        reason = stopped(&mut stop) => reason,
+    tokio::select! {
+        () = shared.stopped() => {}
         () = link.redial() => unreachable!("redialing never ends"),
-    };
+    }
     // Without a connection, waiting for the peer would only delay the end.
     if let (Some(dialer), true) = (link.dialer, link.is_connected) {
-        dialer.shutdown(&reason).await;
+        dialer.shutdown(STOPPED).await;
     }
 }
 
@@ -110,20 +108,16 @@ impl PeerLink {
         sleep(BACKOFF_MIN.mul_f64(rand::random())).await;
         tokio::select! {
             () = sleep(backoff.mul_f64(0.5 + 0.5 * rand::random::<f64>())) => {}
-            () = self.peer_is_up() => {}
+            () = self.shared.is_up[&self.peer].notified() => {}
         }
     }
 
     /// Dials the peer. Restarts the attempt if the peer comes up meanwhile, because QUIC retransmits lost packets at growing
     /// intervals.
     async fn dial_with_restart(&mut self) -> Result<(Link, u64), DialError> {
-        let shared = self.shared.clone();
-        let is_up = shared.is_up.get(&self.peer);
+        let (shared, peer) = (self.shared.clone(), self.peer);
         let came_up = async {
-            match is_up {
-                Some(is_up) => is_up.notified().await,
-                None => std::future::pending().await,
-            }
+            shared.is_up[&peer].notified().await;
             sleep(RESTART_DIAL_AFTER).await;
         };
         tokio::select! {
@@ -132,13 +126,6 @@ impl PeerLink {
             () = came_up => {}
         }
         self.dial().await
-    }
-
-    async fn peer_is_up(&self) {
-        match self.shared.is_up.get(&self.peer) {
-            Some(is_up) => is_up.notified().await,
-            None => std::future::pending().await,
-        }
     }
 
     async fn dial(&mut self) -> Result<(Link, u64), DialError> {

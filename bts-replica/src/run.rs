@@ -245,9 +245,7 @@ impl Process {
             }),
             Err(error) => Err(error),
         };
-        shared.stop.send_replace(Some(
-            "this replica is shutting down, or changing its configuration".into(),
-        ));
+        shared.stop.send_replace(true);
         Ok(closed?)
     }
 }

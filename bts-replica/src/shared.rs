@@ -70,8 +70,8 @@ pub(crate) struct Shared {
     pub(crate) settings: Settings,
     pub(crate) id: ReplicaId,
     pub(crate) started: Instant,
-    /// Holds the reason once the replica stops. All its connections then end.
-    pub(crate) stop: watch::Sender<Option<String>>,
+    /// Becomes true when the replica stops. All its connections then end.
+    pub(crate) stop: watch::Sender<bool>,
     pub(crate) handshake: Handshake,
     pub(crate) inbox: Inbox<Arrival>,
     pub(crate) event_log: EventLog,
@@ -85,6 +85,8 @@ pub(crate) struct Shared {
 
 /// The text with which a replica refuses clients if its peers have rejected its write-ahead log.
 pub(crate) const WAL_REJECTED: &str = "this replica has lost records, according to its peers: `bts admin change` gives it a new copy of the data";
+/// The text with which a replica closes its connections when it stops.
+pub(crate) const STOPPED: &str = "this replica is shutting down, or changing its configuration";
 
 impl Shared {
     pub(crate) fn new(settings: Settings, incarnation: Incarnation) -> Self {
@@ -96,7 +98,7 @@ impl Shared {
         Self {
             id,
             started: Instant::now(),
-            stop: watch::Sender::new(None),
+            stop: watch::Sender::new(false),
             handshake: Handshake::new(settings.cluster.clone(), id, incarnation),
             inbox: Inbox::new(),
             event_log: EventLog::new(),
@@ -127,6 +129,12 @@ impl Shared {
             Ok(WalVerdict::Rejected) => Err(WAL_REJECTED),
             Ok(WalVerdict::Pending) | Err(_) => Err("this replica is shutting down"),
         }
+    }
+
+    /// Waits until the replica stops.
+    pub(crate) async fn stopped(&self) {
+        // This cannot fail, because `self` has the sender.
+        let _ = self.stop.subscribe().wait_for(|it| *it).await;
     }
 
     /// Logs an event whose reason was also sent to the other side.
