@@ -87,8 +87,8 @@ fn describe(
         files,
         records,
         live,
-        bytes,
     } = store.totals();
+    let bytes = store.usage().bytes;
     let mut text = format!("the store of {}\n", store.identity());
     text += &format!("incarnation {incarnation}, {used}, {closed}; {peers} peers known\n");
     text += &format!("{records} records in {files} files, {bytes} bytes\n");

@@ -5,7 +5,7 @@
 //! batch loses nothing.
 
 use super::StoreError;
-use super::directory::{OpenFile, OpenMode};
+use super::directory::OpenFile;
 use super::format::{
     self, CompleteFile, FrameHash, Kind, SEGMENT_BYTES, SegmentId, State, split_record,
 };
@@ -114,12 +114,7 @@ impl Compaction {
         let (file, end) = (*file, *end);
         let mut reader = match self.reader.take() {
             Some(reader) => reader,
-            None => {
-                let blob = wal_dir.dir.open(&file.to_string(), OpenMode::Read);
-                let blob = blob.map_err(wal_dir.error(file, "open"))?;
-                let salt = self.salt;
-                FrameReader::new(blob, Binding { salt, file })
-            }
+            None => wal_dir.reader(file, self.salt)?,
         };
         let read = reader.read().map_err(wal_dir.error(file, "read"))?;
         let at = reader.at();

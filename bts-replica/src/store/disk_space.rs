@@ -94,9 +94,7 @@ impl DiskSpace {
         state: &State,
         has_ballast: bool,
     ) -> io::Result<DiskState> {
-        let on_disk = dir.free()?.saturating_add(state.bytes());
-        let total = self.limit.map_or(on_disk, |limit| limit.with(on_disk));
-        self.free = total.saturating_sub(state.bytes());
+        self.free = Self::measure(dir, state, self.limit)?.free;
         // The disk may have been full at the start.
         self.total = self.total.max(self.free.saturating_add(state.bytes()));
         let headroom = self.headroom();

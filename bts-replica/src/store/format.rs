@@ -3,11 +3,9 @@
 
 use std::fmt;
 
-use bts_core::codec;
 use bts_core::hash::Digest;
 use bts_core::ids::{ClusterId, Incarnation, Lsn, PublicKey, ReplicaId};
 use bts_core::peer_wals::Peers;
-use bts_core::replica::Record;
 use serde::{Deserialize, Serialize};
 
 /// The first bytes of each file. Increase the number when the layout of the log or the meaning of a record changes.
@@ -87,6 +85,18 @@ pub(super) struct State {
 }
 
 impl State {
+    /// Moves on to the state after a batch with this hash, which ends at `end` in the same file.
+    pub(super) fn add_batch(&mut self, hash: FrameHash, end: u64, changes: MetadataUpdate) {
+        (self.batches, self.hash, self.tail.end) = (self.batches + 1, hash, end);
+        (self.last, self.accepted) = (changes.last, changes.accepted);
+        if let Some(peers) = changes.peers {
+            self.peers = peers;
+        }
+        if let Some(complete_files) = changes.complete_files {
+            self.complete_files = complete_files;
+        }
+    }
+
     /// Returns the length of the log: the sum of its files, each up to the end of its last frame.
     pub(super) fn bytes(&self) -> u64 {
         let complete: u64 = self
@@ -176,8 +186,4 @@ pub(super) fn split_record(rest: &[u8]) -> Option<(u64, &[u8], &[u8])> {
 pub(super) fn split_body(body: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = body.split_first_chunk::<4>()?;
     rest.split_at_checked(usize::try_from(u32::from_le_bytes(*length)).ok()?)
-}
-
-pub(super) fn decode_record(bytes: &[u8]) -> Result<Record, codec::DecodeError> {
-    codec::decode_peer(bytes)
 }

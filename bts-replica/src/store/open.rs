@@ -9,7 +9,7 @@ use bts_core::peer_wals::Peers;
 
 use super::StoreError;
 use super::compact::set_records_length;
-use super::directory::{OpenFile, OpenMode};
+use super::directory::OpenMode;
 use super::format::{
     self, ANY_FORMAT, CompleteFile, FORMAT, FrameHash, Kind, MetadataUpdate, SegmentId, State,
     StoreIdentity, Tail,
@@ -121,7 +121,8 @@ pub(super) fn examine(wal_dir: &WalDir) -> Result<Option<Examined>, StoreError> 
         if !files.contains(&complete.file) {
             return Err(wal_dir.damaged(complete.file, "the file is missing"));
         }
-        let length = open(wal_dir, complete.file)?.length();
+        let opened = wal_dir.dir.open(&complete.file.to_string(), OpenMode::Read);
+        let length = opened.and_then(|blob| blob.length());
         if length.map_err(wal_dir.error(complete.file, "open"))? < complete.end {
             return Err(wal_dir.damaged(complete.file, "the file is truncated"));
         }
@@ -147,21 +148,12 @@ fn is_of_log(name: &str) -> bool {
     name.starts_with(RECYCLED_PREFIX) || SegmentId::of_name(name).is_some()
 }
 
-fn open(wal_dir: &WalDir, file: SegmentId) -> Result<Box<dyn OpenFile>, StoreError> {
-    let opened = wal_dir.dir.open(&file.to_string(), OpenMode::Read);
-    opened.map_err(wal_dir.error(file, "open"))
-}
-
 /// Returns the segment whose first batch has the highest number. Ignores files that do not begin with an intact batch.
 fn newest(wal_dir: &WalDir, files: &[SegmentId]) -> Result<Option<NewestFile>, StoreError> {
     let mut newest: Option<NewestFile> = None;
     let mut other_version = None;
     for file in files.iter().filter(|file| file.kind == Kind::Segment) {
-        let binding = Binding {
-            salt: Salt::default(),
-            file: *file,
-        };
-        let mut reader = FrameReader::new(open(wal_dir, *file)?, binding);
+        let mut reader = wal_dir.reader(*file, Salt::default())?;
         let read_error = wal_dir.error(file, "read");
         let Some(header) = reader.header().map_err(read_error.clone())? else {
             continue;
@@ -226,12 +218,8 @@ fn read_batches(
             return Err(wal_dir.damaged(file, what));
         }
         let changes = read_changes(wal_dir, &reader, &frame, &mut records)?;
-        (state.batches, state.hash) = (frame.number, frame.hash);
-        (state.last, state.accepted) = (changes.last, changes.accepted);
-        state.tail.end = frame.end;
-        state.complete_files = changes.complete_files.unwrap_or(state.complete_files);
-        state.peers = changes.peers.unwrap_or(state.peers);
         (next_file, last_begins) = (changes.next_file, frame.at);
+        state.add_batch(frame.hash, frame.end, changes);
     }
     check_no_later_batch(wal_dir, &mut reader, state.batches)?;
     let last = state.tail;
@@ -278,11 +266,7 @@ fn follow_rotation(
     if !files.contains(&next) {
         return Err(wal_dir.damaged(next, "the file is missing"));
     }
-    let binding = Binding {
-        salt: examined.salt,
-        file: next,
-    };
-    let mut reader = FrameReader::new(open(wal_dir, next)?, binding);
+    let mut reader = wal_dir.reader(next, examined.salt)?;
     check_no_later_batch(wal_dir, &mut reader, examined.state.batches)?;
     let end = FILE_HEADER_BYTES as u64;
     let tail = Tail { file: next, end };

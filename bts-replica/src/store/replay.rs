@@ -3,13 +3,13 @@
 
 use std::collections::VecDeque;
 
+use bts_core::codec;
 use bts_core::ids::Lsn;
 use bts_core::replica::Record;
 
 use super::StoreError;
-use super::directory::OpenMode;
 use super::format::{self, CompleteFile, FrameHash, Kind, SegmentId, State};
-use super::frame::{Binding, FILE_HEADER_BYTES, Frame, FrameReader, Salt, header};
+use super::frame::{FILE_HEADER_BYTES, Frame, FrameReader, Salt, header};
 use super::segments::WalDir;
 use super::wal_files::WalFiles;
 
@@ -119,11 +119,8 @@ impl<'a> Replay<'a> {
     }
 
     fn open(&self, source: Source) -> Result<Open, StoreError> {
-        let file = source.file;
-        let opened = self.wal_dir.dir.open(&file.to_string(), OpenMode::Read);
-        let blob = opened.map_err(self.wal_dir.error(file, "open"))?;
-        let salt = self.salt;
-        let mut reader = FrameReader::new(blob, Binding { salt, file });
+        let (file, salt) = (source.file, self.salt);
+        let mut reader = self.wal_dir.reader(file, salt)?;
         let is_fresh = source.complete.is_none() && source.end == FILE_HEADER_BYTES as u64;
         let found = reader.header().map_err(self.wal_dir.error(file, "read"))?;
         if !is_fresh && found != Some(header(&salt)) {
@@ -148,7 +145,6 @@ impl<'a> Replay<'a> {
             return wrong("its last batch is not the expected one");
         }
         let Some(complete) = source.complete else {
-            self.files.set_bytes(source.end);
             return Ok(());
         };
         if self.files.active() != Some((complete.first, complete.last, complete.records)) {
@@ -175,7 +171,7 @@ impl Open {
         let (lsn, bytes, after) =
             format::split_record(rest).ok_or_else(|| self.damaged(wal_dir, "is truncated"))?;
         let length = bytes.len();
-        let record = format::decode_record(bytes)
+        let record = codec::decode_peer(bytes)
             .map_err(|error| self.damaged(wal_dir, &format!("has an invalid record: {error}")))?;
         self.records.start = self.records.end - after.len();
         Ok(Some((lsn, length, record)))

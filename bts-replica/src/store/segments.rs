@@ -10,7 +10,7 @@ use std::sync::Arc;
 use super::StoreError;
 use super::directory::{Directory, OpenFile, OpenMode};
 use super::format::{Kind, SEGMENT_BYTES, SegmentId, State, Tail};
-use super::frame::{Binding, FILE_HEADER_BYTES, Salt, header};
+use super::frame::{Binding, FILE_HEADER_BYTES, FrameReader, Salt, header};
 use super::locked_dir::io_error;
 
 /// The page size of file systems and of the page cache. Each batch is padded to the end of a page, so that the system need not read
@@ -64,6 +64,13 @@ impl WalDir {
     pub(super) fn new(dir: Arc<dyn Directory>, path: &Path) -> Self {
         let path = path.to_owned();
         Self { dir, path }
+    }
+
+    /// Opens a file, to read its frames.
+    pub(super) fn reader(&self, file: SegmentId, salt: Salt) -> Result<FrameReader, StoreError> {
+        let opened = self.dir.open(&file.to_string(), OpenMode::Read);
+        let blob = opened.map_err(self.error(file, "open"))?;
+        Ok(FrameReader::new(blob, Binding { salt, file }))
     }
 
     /// Returns a function that converts an I/O error of a file.
@@ -163,11 +170,7 @@ impl Segments {
     }
 
     pub(super) fn binding(&self) -> Binding {
-        self.binding_of(self.active.file)
-    }
-
-    pub(super) fn binding_of(&self, file: SegmentId) -> Binding {
-        let salt = self.salt;
+        let (salt, file) = (self.salt, self.active.file);
         Binding { salt, file }
     }
 

@@ -27,7 +27,6 @@ pub(super) struct WalFiles {
     tracked: Vec<TrackedFile>,
     /// The records of the current segment.
     active: LiveRecords,
-    active_bytes: u64,
     /// The files that are being compacted. They are removed when the compaction ends.
     compacting: Vec<SegmentId>,
     /// Whether the complete files may have gained obsolete records since the last call of `choose`.
@@ -40,7 +39,6 @@ pub(crate) struct Totals {
     pub(crate) files: u64,
     pub(crate) records: u64,
     pub(crate) live: u64,
-    pub(crate) bytes: u64,
 }
 
 impl TrackedFile {
@@ -68,11 +66,6 @@ impl WalFiles {
         self.active.admits(lsn)
     }
 
-    /// Sets the length of the current segment.
-    pub(super) fn set_bytes(&mut self, bytes: u64) {
-        self.active_bytes = bytes;
-    }
-
     /// Returns the first record, the last record and the number of records in the current segment.
     pub(super) fn active(&self) -> Option<(Lsn, Lsn, u64)> {
         self.active.span().map(|(first, last)| {
@@ -85,7 +78,6 @@ impl WalFiles {
     pub(super) fn complete(&mut self, complete: Option<CompleteFile>) {
         let mut live = std::mem::take(&mut self.active);
         live.shrink();
-        self.active_bytes = 0;
         self.has_new_obsolete = true;
         if let Some(complete) = complete {
             self.tracked.push(TrackedFile { complete, live });
@@ -212,12 +204,10 @@ impl WalFiles {
             files: self.tracked.len() as u64 + 1,
             records: self.active.records(),
             live: self.active.live_count(),
-            bytes: self.active_bytes,
         };
         for tracked in &self.tracked {
             totals.records += tracked.complete.records;
             totals.live += tracked.live.live_count();
-            totals.bytes += tracked.complete.end;
         }
         totals
     }

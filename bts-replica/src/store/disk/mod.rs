@@ -324,9 +324,7 @@ impl DiskStore {
                 return Err(self.wal_dir.failed(&what));
             }
         }
-        obsolete
-            .iter()
-            .for_each(|record| self.files.mark_obsolete(record.0));
+        self.note_obsolete(obsolete);
         let last = records.last().map(|(lsn, _)| Lsn(*lsn));
         changes.last = last.unwrap_or(self.state.last);
         changes.accepted |= self.state.accepted;
@@ -377,16 +375,7 @@ impl DiskStore {
         let at = log.tail().end;
         let hash = frame::finish(buffer, FILE_HEADER_BYTES, &log.binding(), at, number);
         log.append(buffer, state)?;
-        (state.batches, state.hash) = (number.0, hash);
-        (state.last, state.accepted) = (changes.last, changes.accepted);
-        if let Some(peers) = changes.peers {
-            state.peers = peers;
-        }
-        if let Some(complete_files) = changes.complete_files {
-            state.complete_files = complete_files;
-        }
-        state.tail = log.tail();
-        self.files.set_bytes(state.tail.end);
+        state.add_batch(hash, log.tail().end, changes);
         Ok(())
     }
 

@@ -153,13 +153,13 @@ fn files_are_compacted_if_a_few_long_records_become_obsolete() {
         put(&mut store, batch([next + 1], 12_000));
         put(&mut store, batch(next + 2..=next + 10, 20));
     }
-    let before = store.totals().bytes;
+    let before = store.usage().bytes;
     put(&mut store, obsolete((0..40).map(|round| round * 100 + 1)));
     for round in 40..400 {
         put(&mut store, batch([round * 100 + 1], 700));
         put(&mut store, obsolete([round * 100 + 1]));
     }
-    let after = store.totals().bytes;
+    let after = store.usage().bytes;
     assert!(after < before / 4, "{before} bytes, then {after}");
 }
 
