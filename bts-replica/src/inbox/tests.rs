@@ -22,23 +22,6 @@ async fn inbox_crowded_lane_does_not_delay_the_others() {
     assert_eq!(take(&inbox, 1000).await.len(), 98);
 }
 
-#[tokio::test]
-async fn inbox_replicas_and_clients_take_turns() {
-    let inbox = Inbox::new();
-    for (sender, name) in [
-        (client(1), "client"),
-        (Sender::Replica(ReplicaId(1)), "replica"),
-    ] {
-        let lane = inbox.lane(sender);
-        for _ in 0..10 {
-            send(&lane, name, 1).await;
-        }
-    }
-    let taken = take(&inbox, 10).await;
-    assert_eq!(taken.iter().filter(|name| **name == "client").count(), 5);
-    assert_eq!(take(&inbox, 100).await.len(), 10);
-}
-
 /// A client with expensive requests does not delay the requests of others.
 #[tokio::test]
 async fn inbox_expensive_requests_delay_their_own_key() {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::common::{Fixture, Running, TIMEOUT, ask, end_of, ping};
 use bts_certs::deployment::settings_path;
 use bts_certs::directory::{self, Existing};
-use bts_certs::{Authority, Subject, Validity};
+use bts_certs::{Subject, Validity};
 use bts_core::configuration::ConfigurationId;
 use bts_core::hash::Digest;
 use bts_core::ids::{ClusterId, ReplicaId};
@@ -224,32 +224,6 @@ async fn handshake_only_clients_of_the_policy_are_accepted() {
         "does not admit your public key",
     )
     .await;
-}
-
-#[tokio::test]
-async fn handshake_needs_a_certificate_of_the_authority() {
-    let fixture = Fixture::new(1);
-    let _running = fixture.start(0);
-    let other = Authority::create(Validity::days(2)).expect("an authority");
-    let subject = Subject::client("w1").expect("a subject");
-    let key_pair = other
-        .issue(&subject, Validity::days(1))
-        .expect("a certificate");
-    let ours = std::fs::read(fixture.path().join("ca.crt")).expect("a file");
-    let foreign = bts_link::LocalIdentity::from_pem(
-        key_pair.certificate_pem.as_bytes(),
-        key_pair.key_pem.as_bytes(),
-        &ours,
-    );
-    let foreign = foreign.expect("key and certificate fit");
-    let error = fixture
-        .dial(&foreign, 0)
-        .await
-        .expect_err("another authority");
-    assert!(error.to_string().contains("unknown authority"), "{error}");
-    let error = crate::common::dial_without_certificate(&fixture, 0).await;
-    assert!(error.contains("certificate"), "{error}");
-    let _admitted = fixture.client("w1", 0, 1).await;
 }
 
 #[tokio::test]

@@ -195,8 +195,7 @@ async fn hostile_flood_does_not_starve_others() {
 async fn hostile_partial_frame_does_not_delay_others() {
     let fixture = Fixture::new(1);
     let running = fixture.start(0);
-    let hello = fixture.client_hello(1);
-    let (connection, mut send) = crate::common::raw_hello(&fixture, "w1", 0, &hello, &[]).await;
+    let (connection, mut send) = crate::common::raw_hello(&fixture, &[]).await;
     running.seen.wait("+client 1").await;
     // The frame is announced with 1000 bytes, but only ten follow.
     send.write_all(&[&1000_u32.to_le_bytes()[..], &[1; 10]].concat())
@@ -220,8 +219,7 @@ async fn hostile_check_allows_a_partial_frame_after_the_hello() {
     let length = u32::try_from(ping.len()).expect("a ping is short");
     let frame = [&length.to_le_bytes(), ping.as_slice()].concat();
     let (half, rest) = frame.split_at(frame.len() / 2);
-    let hello = fixture.client_hello(1);
-    let (connection, mut send) = crate::common::raw_hello(&fixture, "w1", 0, &hello, half).await;
+    let (connection, mut send) = crate::common::raw_hello(&fixture, half).await;
     running.seen.wait("+client 1").await;
     tokio::time::sleep(Duration::from_millis(50)).await;
     send.write_all(rest).await.expect("the stream is open");

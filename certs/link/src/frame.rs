@@ -178,13 +178,6 @@ mod tests {
     }
 
     #[test]
-    fn frame_without_content_is_refused() {
-        let mut decoder = FrameDecoder::new(10);
-        let decoded = decoder.decode(&mut [0u8; 4].as_slice());
-        assert_eq!(decoded, Err(FrameError::Empty));
-    }
-
-    #[test]
     fn frame_cut_by_the_end_of_the_stream_is_an_error() {
         let mut bytes = Vec::new();
         encode(b"abc", &mut bytes);

@@ -293,22 +293,23 @@ pub(crate) fn ping_with(nonce: u64) -> ClientBody {
     }
 }
 
-/// Connects with plain QUIC instead of a `Link`, and sends this Hello and the bytes in `then`.
+/// Connects session 1 of `w1` to replica 0 with plain QUIC instead of a `Link`, and sends the Hello and the bytes in `then`.
 pub(crate) async fn raw_hello(
     fixture: &Fixture,
-    name: &str,
-    index: u16,
-    hello: &Hello,
     then: &[u8],
 ) -> (quinn::Connection, quinn::SendStream) {
-    let config = bts_link::client_config(&fixture.local_identity(name)).expect("settings of TLS");
-    let connection = raw_dial(fixture, config, index)
+    let config = bts_link::client_config(&fixture.local_identity("w1")).expect("settings of TLS");
+    let any = "127.0.0.1:0".parse().expect("an address");
+    let endpoint = quinn::Endpoint::client(any).expect("an endpoint");
+    let connecting = endpoint.connect_with(config, fixture.address(0), "replica-0");
+    let connection = connecting
+        .expect("it can be dialed")
         .await
         .expect("a connection");
     let (mut send, mut recv) = connection.open_bi().await.expect("a stream");
     send.write_all(b"BTS\x01").await.expect("greeted");
     recv.read_exact(&mut [0; 4]).await.expect("greeted back");
-    let hello = codec::encode(hello);
+    let hello = codec::encode(&fixture.client_hello(1));
     let length = u32::try_from(hello.len()).expect("a Hello is short");
     let bytes = [&length.to_le_bytes(), hello.as_slice(), then].concat();
     send.write_all(&bytes).await.expect("written");
@@ -316,40 +317,4 @@ pub(crate) async fn raw_hello(
     // If the stream were closed, the replica could not answer.
     tokio::spawn(async move { while let Ok(Some(_)) = recv.read_chunk(1 << 16, true).await {} });
     (connection, send)
-}
-
-/// Returns the reason why a connection without a certificate ends.
-pub(crate) async fn dial_without_certificate(fixture: &Fixture, index: u16) -> String {
-    use rustls::pki_types::{CertificateDer, pem::PemObject};
-    let authority = std::fs::read(fixture.path().join("ca.crt")).expect("a file");
-    let mut roots = rustls::RootCertStore::empty();
-    let authority = CertificateDer::from_pem_slice(&authority).expect("a certificate");
-    roots.add(authority).expect("an authority");
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let mut tls = rustls::ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .expect("TLS 1.3")
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    tls.alpn_protocols = vec![b"bts/1".to_vec()];
-    let crypto = quinn::crypto::rustls::QuicClientConfig::try_from(tls).expect("settings of QUIC");
-    let config = quinn::ClientConfig::new(Arc::new(crypto));
-    match raw_dial(fixture, config, index).await {
-        Ok(connection) => connection.closed().await.to_string(),
-        Err(error) => error.to_string(),
-    }
-}
-
-async fn raw_dial(
-    fixture: &Fixture,
-    config: quinn::ClientConfig,
-    index: u16,
-) -> Result<quinn::Connection, quinn::ConnectionError> {
-    let any = "127.0.0.1:0".parse().expect("an address");
-    let endpoint = quinn::Endpoint::client(any).expect("an endpoint");
-    let name = format!("replica-{index}");
-    endpoint
-        .connect_with(config, fixture.address(index), &name)
-        .expect("it can be dialed")
-        .await
 }

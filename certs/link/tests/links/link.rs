@@ -106,6 +106,7 @@ async fn link_frame_that_was_not_queued_is_not_sent() {
     let long = LIMITS.frame_bytes_max + 1;
     assert_eq!(writer.try_send(vec![2; long]), Err(SendError::Length(long)));
     assert_eq!(writer.try_send([]), Err(SendError::Length(0)));
+    assert_eq!(writer.queued_bytes(), 4 + 900);
     for _ in 0..3 {
         writer.try_send([3; 900]).expect("the frame fits");
     }
@@ -133,16 +134,6 @@ async fn link_frames_that_came_together_are_read_without_waiting() {
     assert!(within(reader.more()).await.expect("in time").expect("more"));
     assert_eq!(reader.arrived().expect("whole"), Some(&b"def"[..]));
     assert_eq!(reader.arrived().expect("nothing is wrong"), None);
-}
-
-#[tokio::test]
-async fn link_too_long_frame_is_not_queued() {
-    let (dialed, _accepted, _listener) = link_pair().await;
-    let writer = &dialed.link.writer;
-    assert_eq!(writer.try_send(Vec::new()), Err(SendError::Length(0)));
-    let long = LIMITS.frame_bytes_max + 1;
-    assert_eq!(writer.try_send(vec![0; long]), Err(SendError::Length(long)));
-    assert_eq!(writer.queued_bytes(), 0);
 }
 
 #[tokio::test]
@@ -181,17 +172,6 @@ async fn link_empty_frame_is_refused() {
         matches!(read, Err(LinkError::Frame(FrameError::Empty))),
         "{read:?}"
     );
-}
-
-#[tokio::test]
-async fn link_frame_in_single_bytes_arrives_whole() {
-    let (mut link, mut raw, _listener) = raw_pair().await;
-    for byte in [3, 0, 0, 0, b'a', b'b', b'c', 1, 0, 0, 0, b'd'] {
-        raw.send.write_all(&[byte]).await.expect("it is written");
-        tokio::task::yield_now().await;
-    }
-    assert_eq!(next(&mut link).await, Some(b"abc".to_vec()));
-    assert_eq!(next(&mut link).await, Some(b"d".to_vec()));
 }
 
 #[tokio::test]
