@@ -1,20 +1,16 @@
 //! The real replica and the real client, over real connections.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use crate::common::{Fixture, Running};
-use bts_certs::deployment::settings_path;
-use bts_client::{Client, Config, template};
+use bts_client::{Client, template};
+use bts_cluster::{CLIENT, Cluster};
 use bts_core::counters::{MEMORY_BYTES, REQUESTS, STORE_BYTES};
-use bts_core::replica::Replica;
-use bts_replica::Durability;
 
 #[tokio::test]
 async fn cluster_serves_tuples_and_survives_a_replica() {
-    let fixture = Fixture::new(4);
-    let mut running: Vec<Running> = (0..4).map(|index| start(&fixture, index)).collect();
-    let (one, two) = (client(&fixture, "w1").await, client(&fixture, "w2").await);
+    let mut cluster = Cluster::start(4, &["w1", "w2"]).expect("a cluster");
+    let one = cluster.client("w1").await.expect("a quorum");
+    let two = cluster.client("w2").await.expect("a quorum");
     let (mine, theirs) = (jobs(&one), jobs(&two));
     let absent = mine.rdp(template!["task", ?u64]).await;
     assert_eq!(absent.expect("proven"), None);
@@ -32,8 +28,7 @@ async fn cluster_serves_tuples_and_survives_a_replica() {
     let result = waiting.await.expect("no panic");
     assert_eq!(result.expect("taken"), ("result".into(), 2));
 
-    let last = running.pop().expect("four run");
-    last.stop().expect("it stops cleanly");
+    cluster.stop(3);
     mine.out(("task", 2_u64)).await.expect("written by three");
     let taken = theirs.inp(template!["task", ?u64]).await;
     assert_eq!(taken.expect("taken by three"), Some(("task".into(), 2)));
@@ -59,11 +54,9 @@ async fn cluster_serves_tuples_and_survives_a_replica() {
 
 #[tokio::test]
 async fn cluster_reports_requests_and_the_use_of_disk_and_memory() {
-    let fixture = Fixture::new(1);
-    let mut settings = fixture.settings(0);
-    settings.durability = Durability::Sync(fixture.path().join("data"));
-    let _running = Running::start_with(settings, Arc::default(), Replica::new);
-    let client = client(&fixture, "w1").await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let cluster = Cluster::open_with_faulty(dir.path(), 1, 0).expect("a cluster");
+    let client = cluster.client(CLIENT).await.expect("a quorum");
     let counter = async |wanted: &str| {
         let mut states = client
             .inspect(crate::common::TIMEOUT)
@@ -83,18 +76,6 @@ async fn cluster_reports_requests_and_the_use_of_disk_and_memory() {
         assert!(counter(MEMORY_BYTES).await > Some(1 << 20));
     }
     client.close().await;
-}
-
-fn start(fixture: &Fixture, index: u16) -> Running {
-    let settings = fixture.settings(index);
-    Running::start_with(settings, Arc::default(), Replica::new)
-}
-
-async fn client(fixture: &Fixture, name: &str) -> Client {
-    let config = Config::load(settings_path(fixture.path(), name)).expect("good settings");
-    Client::connect(config)
-        .await
-        .expect("it connects to a quorum")
 }
 
 fn jobs(client: &Client) -> bts_client::Space {

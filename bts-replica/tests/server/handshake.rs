@@ -1,9 +1,6 @@
 //! Tests which connections a replica admits, and what it tells the others.
 
-use std::sync::Arc;
-
 use crate::common::{Fixture, Running, TIMEOUT, ask, end_of, ping};
-use bts_certs::deployment::settings_path;
 use bts_certs::directory::{self, Existing};
 use bts_certs::{Subject, Validity};
 use bts_core::configuration::ConfigurationId;
@@ -16,17 +13,7 @@ use tokio::time::timeout;
 #[tokio::test]
 async fn handshake_replicas_find_one_another_and_clients_are_served() {
     let fixture = Fixture::new(4);
-    let replicas: Vec<Running> = (0..4).map(|index| fixture.start(index)).collect();
-    for (index, replica) in (0..4).zip(&replicas) {
-        for peer in (0..4).filter(|peer| *peer != index) {
-            // Each replica tells its peer where the peer's stream continues.
-            let stream_next = 100 + index;
-            replica
-                .seen
-                .wait(&format!("+peer s{peer} {stream_next}"))
-                .await;
-        }
-    }
+    let replicas = start_connected(&fixture).await;
     let mut client = fixture.client("w1", 2, 7).await;
     let reply = ask(&mut client, 5, ping()).await;
     assert_eq!((reply.request.0, reply.body), (5, ReplyBody::Ack));
@@ -153,18 +140,7 @@ async fn handshake_impostor_at_a_peers_address_gets_no_hello() {
 #[tokio::test]
 async fn handshake_restarted_replica_serves_no_client() {
     let fixture = Fixture::new(4);
-    let running: Vec<Running> = (0..4).map(|index| fixture.start(index)).collect();
-    for replica in &running[..3] {
-        let index = running
-            .iter()
-            .position(|other| Arc::ptr_eq(&other.seen, &replica.seen));
-        let stream_next = 100 + index.expect("it is one of them");
-        replica.seen.wait(&format!("+peer s3 {stream_next}")).await;
-    }
-    for peer in 0..3 {
-        running[3].seen.wait(&format!("+peer s{peer} 103")).await;
-    }
-    let mut running = running;
+    let mut running = start_connected(&fixture).await;
     running
         .pop()
         .expect("the last one")
@@ -209,7 +185,7 @@ async fn handshake_replica_is_ready_after_enough_peers() {
 #[tokio::test]
 async fn handshake_only_clients_of_the_policy_are_accepted() {
     let mut fixture = Fixture::new(1);
-    let path = settings_path(fixture.path(), "cluster");
+    let path = fixture.file("cluster");
     let text = std::fs::read_to_string(&path).expect("a file");
     let w1 = fixture.local_identity("w1").identity().key_hex();
     let text = text.replace("clients = \"all\"", &format!("clients = [\"{w1}\"]"));
@@ -254,6 +230,19 @@ async fn handshake_shutdown_tells_clients_the_reason() {
     let stopped = timeout(TIMEOUT, stopped).await;
     let stopped = stopped.expect("it stops in time").expect("no panic");
     stopped.expect("it stops cleanly");
+}
+
+/// Starts four replicas, and waits until each is connected to all others.
+async fn start_connected(fixture: &Fixture) -> Vec<Running> {
+    let replicas: Vec<Running> = (0..4).map(|index| fixture.start(index)).collect();
+    for (index, replica) in (0..4).zip(&replicas) {
+        for peer in (0..4).filter(|peer| *peer != index) {
+            // Each replica tells its peer where the peer's stream continues.
+            let connected = format!("+peer s{peer} {}", 100 + index);
+            replica.seen.wait(&connected).await;
+        }
+    }
+    replicas
 }
 
 async fn refused(fixture: &Fixture, name: &str, hello: &Hello, why: &str) {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::common::{FORGED, Fixture, ask, end_of, ping, ping_with, request};
+use crate::common::{FORGED, Fixture, Running, ask, end_of, ping, ping_with, raw_hello, request};
 use bts_core::codec;
 use bts_core::ids::{PublicKey, RequestId, Session};
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
@@ -52,27 +52,15 @@ async fn hostile_first_frames_are_refused() {
         (vec![0; 1025], "over the limit of 1024"),
         (request(1, ping()), "not a valid Hello"),
     ] {
-        let link = fixture
-            .dial(&fixture.local_identity("w1"), 0)
-            .await
-            .expect("a link")
-            .link;
+        let link = fixture.dial("w1", 0).await.expect("a link");
         link.writer.try_send(frame).expect("it can be sent");
         let end = end_of(&link).await;
         assert!(end.contains(why), "expected {why:?}: {end}");
     }
-    let silent = fixture
-        .dial(&fixture.local_identity("w1"), 0)
-        .await
-        .expect("a link")
-        .link;
+    let silent = fixture.dial("w1", 0).await.expect("a link");
     assert!(end_of(&silent).await.contains("no Hello in time"));
     // A client may close its connection at any time.
-    let closed = fixture
-        .dial(&fixture.local_identity("w1"), 0)
-        .await
-        .expect("a link")
-        .link;
+    let closed = fixture.dial("w1", 0).await.expect("a link");
     closed.closer.close("not needed");
     drop(closed);
     let mut good = fixture.client("w2", 0, 1).await;
@@ -83,10 +71,9 @@ async fn hostile_first_frames_are_refused() {
 async fn hostile_crowd_before_hello_does_not_keep_out_others() {
     let fixture = Fixture::new(1);
     let _running = fixture.start(0);
-    let local = fixture.local_identity("w1");
     let mut silent = Vec::new();
     let refused = loop {
-        let link = fixture.dial(&local, 0).await.expect("a link").link;
+        let link = fixture.dial("w1", 0).await.expect("a link");
         let ended = tokio::time::timeout(Duration::from_millis(20), link.closer.closed()).await;
         match ended {
             Ok(end) => break end.to_string(),
@@ -96,6 +83,22 @@ async fn hostile_crowd_before_hello_does_not_keep_out_others() {
     assert!(refused.contains("not sent a Hello"), "{refused}");
     assert!(silent.len() <= 32, "{} were let in", silent.len());
     let _other = fixture.client("w2", 0, 1).await;
+}
+
+/// Connects a session, and asks for this many MiB of answers, which it does not read.
+async fn not_reading(
+    fixture: &Fixture,
+    running: &Running,
+    name: &str,
+    session: u64,
+    mib: u64,
+) -> Link {
+    let link = fixture.client(name, 0, session).await;
+    let waiter = RequestId(mib);
+    let frame = request(1, ClientBody::Cancel { waiter });
+    link.writer.try_send(frame).expect("it can be sent");
+    running.seen.wait(&format!("{} r1", Session(session))).await;
+    link
 }
 
 /// Asserts that the replica closed the link because its client does not read. QUIC sends the reason once, and the full socket may
@@ -114,10 +117,7 @@ async fn hostile_client_that_does_not_read_is_dropped_alone() {
     let fixture = Fixture::new(1);
     let running = fixture.start(0);
     let mut good = fixture.client("w2", 0, 1).await;
-    let unread = fixture.client("w1", 0, 2).await;
-    let waiter = RequestId(64);
-    let frame = request(1, ClientBody::Cancel { waiter });
-    unread.writer.try_send(frame).expect("it can be sent");
+    let unread = not_reading(&fixture, &running, "w1", 2, 64).await;
     assert_dropped(&unread).await;
     running.seen.wait("-client 2").await;
     assert_eq!(running.seen.count("-client 2"), 1);
@@ -130,15 +130,10 @@ async fn hostile_slowest_readers_are_dropped_first() {
     let mut settings = fixture.settings(0);
     settings.connections.send_queue_bytes_per_connection = 64 << 20;
     settings.connections.send_queue_bytes_total = 24 << 20;
-    let running = crate::common::Running::start(settings);
+    let running = Running::start(settings);
     let mut unread = Vec::new();
     for (session, reports) in [(2, 8), (3, 16), (4, 12)] {
-        let link = fixture.client("w1", 0, session).await;
-        let waiter = RequestId(reports);
-        let frame = request(1, ClientBody::Cancel { waiter });
-        link.writer.try_send(frame).expect("it can be sent");
-        running.seen.wait(&format!("{} r1", Session(session))).await;
-        unread.push(link);
+        unread.push(not_reading(&fixture, &running, "w1", session, reports).await);
     }
     running.seen.wait("-client 3").await;
     assert_dropped(&unread[1]).await;
@@ -153,15 +148,10 @@ async fn hostile_sessions_of_one_key_share_a_limit_on_answers() {
     let mut settings = fixture.settings(0);
     settings.connections.send_queue_bytes_per_connection = 64 << 20;
     settings.connections.send_queue_bytes_per_client = 16 << 20;
-    let running = crate::common::Running::start(settings);
+    let running = Running::start(settings);
     let mut links = Vec::new();
     for (name, session, reports) in [("w2", 1, 12), ("w1", 2, 8), ("w1", 3, 24)] {
-        let link = fixture.client(name, 0, session).await;
-        let waiter = RequestId(reports);
-        let frame = request(1, ClientBody::Cancel { waiter });
-        link.writer.try_send(frame).expect("it can be sent");
-        running.seen.wait(&format!("{} r1", Session(session))).await;
-        links.push(link);
+        links.push(not_reading(&fixture, &running, name, session, reports).await);
     }
     assert_dropped(&links[2]).await;
     running.seen.wait("-client 3").await;
@@ -195,7 +185,7 @@ async fn hostile_flood_does_not_starve_others() {
 async fn hostile_partial_frame_does_not_delay_others() {
     let fixture = Fixture::new(1);
     let running = fixture.start(0);
-    let (connection, mut send) = crate::common::raw_hello(&fixture, &[]).await;
+    let (connection, mut send) = raw_hello(&fixture, &[]).await;
     running.seen.wait("+client 1").await;
     // The frame is announced with 1000 bytes, but only ten follow.
     send.write_all(&[&1000_u32.to_le_bytes()[..], &[1; 10]].concat())
@@ -219,7 +209,7 @@ async fn hostile_check_allows_a_partial_frame_after_the_hello() {
     let length = u32::try_from(ping.len()).expect("a ping is short");
     let frame = [&length.to_le_bytes(), ping.as_slice()].concat();
     let (half, rest) = frame.split_at(frame.len() / 2);
-    let (connection, mut send) = crate::common::raw_hello(&fixture, half).await;
+    let (connection, mut send) = raw_hello(&fixture, half).await;
     running.seen.wait("+client 1").await;
     tokio::time::sleep(Duration::from_millis(50)).await;
     send.write_all(rest).await.expect("the stream is open");
@@ -232,7 +222,7 @@ async fn hostile_sessions_of_one_key_are_bounded() {
     let fixture = Fixture::new(1);
     let mut settings = fixture.settings(0);
     settings.connections.sessions_per_client = 2;
-    let _running = crate::common::Running::start(settings);
+    let _running = Running::start(settings);
     let _two = (
         fixture.client("w1", 0, 1).await,
         fixture.client("w1", 0, 2).await,

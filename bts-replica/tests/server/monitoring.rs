@@ -5,8 +5,7 @@ use std::net::{SocketAddr, TcpListener};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use crate::common::{Fixture, Running};
-use bts_certs::deployment::settings_path;
+use crate::common::{Fixture, Running, run};
 use bts_client::{Client, Config, template};
 use bts_core::ids::ReplicaId;
 use bts_core::message::{PeerMessage, StatusReport};
@@ -25,12 +24,12 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 async fn readyz_follows_the_quorum_and_the_log() {
     let fixture = Fixture::new(4);
     let (settings, http) = with_http(&fixture, 0);
-    let _first = start(settings);
+    let _first = Running::real(settings);
     wait_for(http, "/readyz", 503, "no_quorum: ").await;
     wait_for(http, "/livez", 200, "no_quorum: ").await;
     let (settings, of_last) = with_http(&fixture, 3);
-    let last = start(settings.clone());
-    let others = [1, 2].map(|index| start(fixture.settings(index)));
+    let last = Running::real(settings.clone());
+    let others = [1, 2].map(|index| Running::real(fixture.settings(index)));
     wait_for(http, "/readyz", 200, "ready: ").await;
     wait_for(
         http,
@@ -53,7 +52,7 @@ async fn readyz_follows_the_quorum_and_the_log() {
     )
     .await;
     wait_for(http, "/readyz", 200, "ready: ").await;
-    let last = start(settings);
+    let last = Running::real(settings);
     wait_for(of_last, "/readyz", 503, "lost_records: ").await;
     drop((last, others));
     wait_for(http, "/readyz", 503, "no_quorum: ").await;
@@ -63,41 +62,24 @@ async fn readyz_follows_the_quorum_and_the_log() {
 async fn readyz_fails_until_the_replica_has_caught_up() {
     let fixture = Fixture::new(4);
     let (settings, http) = with_http(&fixture, 0);
-    let _first = start(settings);
+    let _first = Running::real(settings);
     // These peers connect, and never answer requests of anti-entropy.
     let _silent = [1, 2, 3].map(|index| fixture.start(index));
     wait_for(http, "/readyz", 503, "catching_up: ").await;
-}
-
-/// A replica that also tells replica 0, after each input, that it is 1970.
-struct WrongClock(Replica);
-
-impl StateMachine for WrongClock {
-    fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
-        self.0.handle(now, input, out);
-        out.send.push(Outgoing::Peer(
-            ReplicaId(0),
-            PeerMessage::Clock { now_ms: 0 },
-        ));
-    }
-
-    fn deadline(&self) -> Option<(Time, &'static str)> {
-        self.0.deadline()
-    }
-
-    fn stream_next(&self, peer: ReplicaId) -> u64 {
-        self.0.stream_next(peer)
-    }
 }
 
 #[tokio::test]
 async fn readyz_and_metrics_show_warnings_of_a_ready_replica() {
     let fixture = Fixture::new(4);
     let (settings, http) = with_http(&fixture, 0);
-    let _correct = [start(settings), start(fixture.settings(1))];
-    let wrong = |options| WrongClock(Replica::new(options));
-    let _wrong =
-        [2, 3].map(|index| Running::start_with(fixture.settings(index), Arc::default(), wrong));
+    let _correct = [Running::real(settings), Running::real(fixture.settings(1))];
+    // Two replicas tell replica 0, at each input, that it is 1970.
+    let lie = |out: &mut Outputs| {
+        let clock = PeerMessage::Clock { now_ms: 0 };
+        out.send.push(Outgoing::Peer(ReplicaId(0), clock));
+    };
+    let wrong = move |options| Hooked(Replica::new(options), lie);
+    let _wrong = [2, 3].map(|index| Running::start_with(fixture.settings(index), wrong));
     wait_for(http, "/readyz", 200, "\nwarning: the clock differs").await;
     wait_for(http, "/metrics", 200, "bts_warning{warning=\"clock\"} 1").await;
 }
@@ -108,7 +90,7 @@ async fn readyz_fails_on_standby() {
     let (mut settings, http) = with_http(&fixture, 0);
     settings.durability = Durability::Sync(fixture.path().join("data"));
     settings.cluster = other.cluster.clone();
-    let _running = start(settings);
+    let _running = Running::real(settings);
     wait_for(http, "/readyz", 503, "standby: ").await;
     wait_for(http, "/livez", 200, "standby: ").await;
     wait_for(http, "/metrics", 200, "bts_state{state=\"standby\"} 1").await;
@@ -125,7 +107,7 @@ async fn readyz_fails_during_a_change() {
         "{first}[genesis]\nnumber = 1\ngeneration = 1\nkey_floor = 0\ndecisions_root = '{hash}'\nstate_hash = '{hash}'\nstate_bytes = 1"
     );
     settings.cluster = Cluster::parse(&TomlFile::given("next.toml", next)).expect("a cluster");
-    let _running = start(settings);
+    let _running = Running::real(settings);
     wait_for(http, "/readyz", 503, "changing: ").await;
     wait_for(http, "/livez", 200, "changing: ").await;
     wait_for(http, "/metrics", 200, "bts_configuration 1\n").await;
@@ -137,9 +119,9 @@ async fn readyz_fails_if_only_the_headroom_of_the_disk_is_left() {
     let (mut settings, http) = with_http(&fixture, 0);
     settings.durability = Durability::Sync(fixture.path().join("data"));
     settings.storage.store_bytes = Some((32 << 20) + 30_000);
-    let _running = start(settings);
+    let _running = Running::real(settings);
     wait_for(http, "/readyz", 200, "ready: ").await;
-    let space = client(&fixture).await.space("jobs").expect("a name");
+    let space = fixture.real_client().await.space("jobs").expect("a name");
     space.out(("x".repeat(40_000),)).await.expect("written");
     wait_for(http, "/readyz", 503, "disk_reserve: ").await;
     wait_for(http, "/metrics", 200, "bts_store_free_bytes 0\n").await;
@@ -152,16 +134,17 @@ async fn livez_fails_while_the_driver_is_stuck_but_not_during_a_long_start() {
     let gate = Arc::new(Gate::default());
     let theirs = gate.clone();
     gate.close(true);
-    let _running = Running::start_with(settings, Arc::default(), move |options| {
+    let _running = Running::start_with(settings, move |options| {
         theirs.pass();
-        Gated(Replica::new(options), theirs.clone())
+        let gate = theirs.clone();
+        Hooked(Replica::new(options), move |_: &mut Outputs| gate.pass())
     });
     wait_for(http, "/livez", 200, "starting: ").await;
     wait_for(http, "/readyz", 503, "starting: ").await;
     gate.close(false);
     wait_for(http, "/readyz", 200, "ready: ").await;
     gate.close(true);
-    let config = Config::load(settings_path(fixture.path(), "w1")).expect("good settings");
+    let config = Config::load(fixture.file("w1")).expect("good settings");
     let _input = Client::start(config).expect("a client");
     wait_for(http, "/livez", 503, "stuck: ").await;
     wait_for(http, "/readyz", 503, "stuck: ").await;
@@ -173,9 +156,9 @@ async fn livez_fails_while_the_driver_is_stuck_but_not_during_a_long_start() {
 async fn metrics_count_operations_and_clients_add_no_series() {
     let fixture = Fixture::new(1);
     let (settings, http) = with_http(&fixture, 0);
-    let _running = start(settings);
+    let _running = Running::real(settings);
     let before = wait_for(http, "/metrics", 200, "bts_entries 0\n").await;
-    let client = client(&fixture).await;
+    let client = fixture.real_client().await;
     for name in ["secret-a", "secret-b", "secret-c"] {
         let space = client.space(name).expect("a name");
         space.out((1_u64,)).await.expect("written");
@@ -205,7 +188,7 @@ async fn dashboard_and_alerts_name_only_exported_metrics_and_labels() {
     let fixture = Fixture::new(4);
     let (mut settings, http) = with_http(&fixture, 0);
     settings.durability = Durability::Sync(fixture.path().join("data"));
-    let _running = start(settings);
+    let _running = Running::real(settings);
     let exported = wait_for(http, "/metrics", 200, "bts_entries").await;
     let exported = series(&exported).into_iter().collect::<Vec<_>>().join(" ");
     let dashboard = include_str!("../../deploy/grafana.json");
@@ -229,7 +212,7 @@ async fn dashboard_and_alerts_name_only_exported_metrics_and_labels() {
 async fn hostile_http_peers_keep_neither_checks_nor_clients_out() {
     let fixture = Fixture::new(1);
     let (settings, http) = with_http(&fixture, 0);
-    let _running = start(settings);
+    let _running = Running::real(settings);
     wait_for(http, "/readyz", 200, "ready: ").await;
     let mut slow = Vec::new();
     for _ in 0..100 {
@@ -250,7 +233,7 @@ async fn hostile_http_peers_keep_neither_checks_nor_clients_out() {
     let long = get(http, &format!("/{}", "x".repeat(40_000))).await;
     assert!(long.is_none_or(|(code, _)| code == 431));
     assert_eq!(get(http, "/other").await.expect("an answer").0, 404);
-    let space = client(&fixture).await.space("jobs").expect("a name");
+    let space = fixture.real_client().await.space("jobs").expect("a name");
     space.out((1_u64,)).await.expect("written");
     for stream in open {
         let mut stream = TcpStream::from_std(stream).expect("a socket");
@@ -265,31 +248,24 @@ async fn replica_does_not_start_if_its_http_port_is_in_use() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
     let mut settings = fixture.settings(0);
     settings.http = taken.local_addr().ok();
-    let ended = start(settings).stop();
+    let ended = Running::real(settings).stop();
     assert!(matches!(ended, Err(RunError::Http { .. })), "{ended:?}");
 }
 
 #[tokio::test]
 async fn health_command_succeeds_only_if_the_replica_is_ready() {
     let fixture = Fixture::new(4);
-    let path = settings_path(fixture.path(), "replica-0");
-    let check = |code: i32, text: &str| {
-        let mut command = std::process::Command::new(env!("CARGO_BIN_EXE_bts-replica"));
-        let ended = command.args(["health", "--config"]).arg(&path).output();
-        let ended = ended.expect("it runs");
-        let printed = String::from_utf8([ended.stdout, ended.stderr].concat()).expect("text");
-        assert!(printed.contains(text), "{printed}");
-        assert_eq!(ended.status.code(), Some(code));
-    };
+    let path = fixture.file("replica-0");
+    let check = |code, text| run(&[&"health", &"--config", &path], code, text);
     check(2, "add `http = ");
     let (_, http) = with_http(&fixture, 0);
     let rest = std::fs::read_to_string(&path).expect("settings");
     std::fs::write(&path, format!("http = \"{http}\"\n{rest}")).expect("written");
     check(1, "Check that the replica runs");
-    let _first = start(fixture.settings(0));
+    let _first = Running::real(fixture.settings(0));
     wait_for(http, "/readyz", 503, "no_quorum: ").await;
     check(1, "not ready: no_quorum: ");
-    let _others = [1, 2].map(|index| start(fixture.settings(index)));
+    let _others = [1, 2].map(|index| Running::real(fixture.settings(index)));
     wait_for(http, "/readyz", 200, "ready: ").await;
     check(0, "ready: this replica serves");
 }
@@ -311,12 +287,12 @@ impl Gate {
     }
 }
 
-/// A replica that passes a gate before each input.
-struct Gated(Replica, Arc<Gate>);
+/// A replica that calls a function before each input.
+struct Hooked<F>(Replica, F);
 
-impl StateMachine for Gated {
+impl<F: Fn(&mut Outputs)> StateMachine for Hooked<F> {
     fn handle(&mut self, now: Time, input: Input, out: &mut Outputs) {
-        self.1.pass();
+        self.1(out);
         self.0.handle(now, input, out);
     }
 
@@ -339,15 +315,6 @@ fn with_http(fixture: &Fixture, index: u16) -> (Settings, SocketAddr) {
     let (mut settings, http) = (fixture.settings(index), free.expect("a port"));
     settings.http = Some(http);
     (settings, http)
-}
-
-fn start(settings: Settings) -> Running {
-    Running::start_with(settings, Arc::default(), Replica::new)
-}
-
-async fn client(fixture: &Fixture) -> Client {
-    let config = Config::load(settings_path(fixture.path(), "w1")).expect("good settings");
-    Client::connect(config).await.expect("a quorum")
 }
 
 /// Repeats a request until the answer has this code and contains this text. Returns the body.

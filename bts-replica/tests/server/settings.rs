@@ -1,13 +1,10 @@
 //! Settings that contradict themselves, the certificate or the cluster are refused. The library and the command name the line and
 //! the reason.
 
-use std::io::{BufRead, BufReader};
-use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
-use std::time::Instant;
+use std::path::PathBuf;
+use std::process::Stdio;
 
-use crate::common::{Fixture, TIMEOUT};
-use bts_certs::deployment::settings_path;
+use crate::common::{Fixture, command, run};
 use bts_core::time::Span;
 use bts_replica::Settings;
 
@@ -130,18 +127,18 @@ fn settings_with_a_client_certificate_are_refused() {
 #[test]
 fn settings_of_another_cluster_are_refused() {
     let (fixture, other) = (Fixture::new(4), Fixture::new(4));
-    let theirs = settings_path(other.path(), "cluster");
-    std::fs::copy(theirs, settings_path(fixture.path(), "cluster")).expect("copied");
+    let theirs = other.file("cluster");
+    std::fs::copy(theirs, fixture.file("cluster")).expect("copied");
     expect_wrong(&fixture, &text(&fixture), 6, "is not that of a replica");
 }
 
 #[test]
 fn settings_error_in_the_cluster_file_names_that_file() {
     let fixture = Fixture::new(4);
-    let path = settings_path(fixture.path(), "cluster");
+    let path = fixture.file("cluster");
     let text = std::fs::read_to_string(&path).expect("a file");
     std::fs::write(&path, text.replace("faults = 1", "faults = 2")).expect("written");
-    let error = Settings::load(&settings_path(fixture.path(), "replica-0"));
+    let error = Settings::load(&fixture.file("replica-0"));
     let error = error.expect_err("too few replicas").to_string();
     assert!(
         error.contains("cluster.toml:7: 4 replicas cannot tolerate"),
@@ -152,25 +149,16 @@ fn settings_error_in_the_cluster_file_names_that_file() {
 #[test]
 fn command_exit_code_tells_the_kind_of_error() {
     let fixture = Fixture::new(1);
-    let settings = settings_path(fixture.path(), "replica-0");
-    let checked = finish(&["check".as_ref(), "--config".as_ref(), &settings]);
-    assert_eq!(checked.status.code(), Some(0), "{checked:?}");
-    let printed = String::from_utf8_lossy(&checked.stdout).into_owned();
-    assert!(printed.contains("replica s0 of 1"), "{printed}");
+    let settings = fixture.file("replica-0");
+    run(&[&"check", &"--config", &settings], 0, "replica s0 of 1");
     let missing = fixture.path().join("missing.toml");
-    for (arguments, code) in [
-        (
-            vec!["check".as_ref(), "--config".as_ref(), missing.as_path()],
-            2,
-        ),
-        (vec!["check".as_ref()], 2),
-        (vec!["--config".as_ref(), missing.as_path()], 2),
-        (vec!["--config".as_ref()], 2),
-        (vec![], 2),
+    for printed in [
+        run(&[&"check", &"--config", &missing], 2, "missing.toml"),
+        run(&[&"check"], 2, "<DIR>"),
+        run(&[&"--config", &missing], 2, "missing.toml"),
+        run(&[&"--config"], 2, "--config"),
+        run(&[], 2, "--config"),
     ] {
-        let output = finish(&arguments);
-        assert_eq!(output.status.code(), Some(code), "{output:?}");
-        let printed = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(!printed.contains("panicked"), "{printed}");
     }
 }
@@ -179,42 +167,40 @@ fn command_exit_code_tells_the_kind_of_error() {
 fn command_fails_when_its_address_is_taken() {
     let fixture = Fixture::new(1);
     let _taken = std::net::UdpSocket::bind(fixture.address(0)).expect("it is free");
-    let output = finish(&[
-        "--config".as_ref(),
-        &settings_path(fixture.path(), "replica-0"),
-    ]);
-    assert_eq!(output.status.code(), Some(1), "{output:?}");
-    let printed = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(printed.contains("cannot listen on"), "{printed}");
+    run(
+        &[&"--config", &fixture.file("replica-0")],
+        1,
+        "cannot listen on",
+    );
 }
 
 #[cfg(unix)]
-#[test]
-fn command_logs_its_settings_and_ends_at_a_signal() {
-    let fixture = Fixture::new(4);
-    for signal in ["-TERM", "-INT"] {
-        let mut child = Process::start(&settings_path(fixture.path(), "replica-2"));
-        let line = child.next_line() + &child.next_line();
+#[tokio::test]
+async fn command_logs_its_settings_and_ends_at_a_signal() {
+    use rustix::process::{Pid, Signal, kill_process};
+    for signal in [Signal::TERM, Signal::INT] {
+        let (fixture, mut command) = (Fixture::new(4), command());
+        command.env_remove("RUST_LOG");
+        let process = bts_cluster::Process::start(command, &fixture.file("replica-2"));
+        let mut process = process.expect("it starts");
+        let has_started = |log: &String| log.contains("durability = memory");
+        let log = eventually(|| Some(process.log()).filter(has_started)).await;
         for part in [
             "replica s2",
             "n = 4, f = 1, q = 3, F = 4",
             "listening on 127.0.0.1",
         ] {
-            assert!(line.contains(part), "no {part:?}: {line}");
+            assert!(log.contains(part), "no {part:?}: {log}");
         }
-        assert!(child.next_line().contains("durability = memory"));
-        let began = Instant::now();
-        let id = child.0.id().to_string();
-        let kill = Command::new("kill").args([signal, &id]).status();
-        assert!(kill.expect("kill is there").success());
-        let ended = child.0.wait().expect("it ends");
-        assert_eq!(ended.code(), Some(0));
-        assert!(began.elapsed() < TIMEOUT);
+        let pid = process.pid().try_into().ok().and_then(Pid::from_raw);
+        kill_process(pid.expect("an id"), signal).expect("it runs");
+        let ended = eventually(|| process.ended()).await;
+        assert!(ended.contains("(exit status: 0)"), "{ended}");
     }
 }
 
 fn text(fixture: &Fixture) -> String {
-    let path = settings_path(fixture.path(), "replica-0");
+    let path = fixture.file("replica-0");
     std::fs::read_to_string(path).expect("a file")
 }
 
@@ -222,10 +208,10 @@ fn text(fixture: &Fixture) -> String {
 #[test]
 fn command_ends_when_its_stdin_is_closed_on_request() {
     let fixture = Fixture::new(1);
-    let mut child = Command::new(env!("CARGO_BIN_EXE_bts-replica"))
+    let mut child = command()
         .arg("--end-with-stdin")
         .arg("--config")
-        .arg(settings_path(fixture.path(), "replica-0"))
+        .arg(fixture.file("replica-0"))
         .stdin(Stdio::piped())
         .stderr(Stdio::null())
         .spawn()
@@ -255,37 +241,18 @@ fn expect_wrong(fixture: &Fixture, text: &str, line: usize, reason: &str) {
     );
 }
 
-fn finish(arguments: &[&Path]) -> Output {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_bts-replica"));
-    command.args(arguments).output().expect("it starts")
-}
-
-/// A process that does not outlive the test.
-struct Process(Child, BufReader<std::process::ChildStderr>);
-
-impl Process {
-    fn start(settings: &Path) -> Self {
-        let mut child = Command::new(env!("CARGO_BIN_EXE_bts-replica"))
-            .arg("--config")
-            .arg(settings)
-            .env_remove("RUST_LOG")
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("it starts");
-        let printed = child.stderr.take().expect("it is piped");
-        Self(child, BufReader::new(printed))
-    }
-
-    fn next_line(&mut self) -> String {
-        let mut line = String::new();
-        self.1.read_line(&mut line).expect("a line");
-        line
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
+/// Waits until `found` returns a value.
+#[cfg(unix)]
+async fn eventually<T>(mut found: impl FnMut() -> Option<T>) -> T {
+    let began = std::time::Instant::now();
+    loop {
+        match found() {
+            Some(value) => return value,
+            None => assert!(
+                began.elapsed() < crate::common::TIMEOUT,
+                "it takes too long"
+            ),
+        }
+        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
     }
 }

@@ -1,12 +1,15 @@
 //! Replicas with a minimal state machine, each on its own thread, and clients that connect to them.
 
+use std::ffi::OsStr;
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bts_certs::deployment::settings_path;
 use bts_certs::directory::load_identity;
+use bts_client::{Client, Config};
 use bts_cluster::create_files;
 use bts_core::codec;
 use bts_core::crypto::sign::PROTOCOL_VERSION;
@@ -16,10 +19,10 @@ use bts_core::limits::PEER_FRAME_BYTES_MAX;
 use bts_core::message::{
     ClientBody, ClientRequest, Hello, HelloReply, HelloRole, Reply, ReplyBody, StatusReport,
 };
-use bts_core::replica::{Event, Input, Options, Outgoing, Outputs, Principal};
+use bts_core::replica::{Event, Input, Options, Outgoing, Outputs, Principal, Replica};
 use bts_core::time::Time;
 use bts_link::cluster::Cluster;
-use bts_link::{Authenticated, Link, LinkError, LinkLimits, LocalIdentity, ReplicaDialer};
+use bts_link::{Link, LinkError, LinkLimits, LocalIdentity, ReplicaDialer};
 use bts_replica::{RunError, Settings, Start, StateMachine};
 use tempfile::TempDir;
 use tokio::sync::watch;
@@ -121,13 +124,17 @@ impl Fixture {
         self.dir.path()
     }
 
+    /// Returns the path of the settings file with this name.
+    pub(crate) fn file(&self, name: &str) -> PathBuf {
+        settings_path(self.path(), name)
+    }
+
     pub(crate) fn local_identity(&self, name: &str) -> LocalIdentity {
         load_identity(self.path(), name).expect("a key and a certificate")
     }
 
     pub(crate) fn settings(&self, index: u16) -> Settings {
-        let path = settings_path(self.path(), &format!("replica-{index}"));
-        Settings::load(&path).expect("good settings")
+        Settings::load(&self.file(&format!("replica-{index}"))).expect("good settings")
     }
 
     pub(crate) fn start(&self, index: u16) -> Running {
@@ -139,19 +146,23 @@ impl Fixture {
         info.address.parse().expect("a socket address")
     }
 
-    pub(crate) async fn dial(
+    /// Opens a link to a replica, and sends no Hello.
+    pub(crate) fn dial(
         &self,
-        local: &LocalIdentity,
+        name: &str,
         index: u16,
-    ) -> Result<Authenticated, LinkError> {
+    ) -> impl Future<Output = Result<Link, LinkError>> + use<> {
         let limits = LinkLimits {
             frame_bytes_max: PEER_FRAME_BYTES_MAX,
             queue_bytes_max: 2 * PEER_FRAME_BYTES_MAX,
         };
-        let dialer = ReplicaDialer::bind(local, limits)?;
-        dialer
-            .connect_at(self.address(index), &format!("replica-{index}"))
-            .await
+        let dialer = ReplicaDialer::bind(&self.local_identity(name), limits);
+        let info = self
+            .cluster
+            .replica(ReplicaId(index))
+            .expect("a replica")
+            .clone();
+        async move { Ok(dialer?.connect(&info).await?.link) }
     }
 
     pub(crate) fn hello(&self, role: HelloRole) -> Hello {
@@ -181,10 +192,19 @@ impl Fixture {
 
     /// Connects to a replica, and sends this Hello.
     pub(crate) async fn greet(&self, name: &str, index: u16, hello: &Hello) -> (Link, HelloReply) {
-        let local = self.local_identity(name);
-        let mut link = self.dial(&local, index).await.expect("a link").link;
-        let reply = send_hello(&mut link, hello).await;
-        (link, reply)
+        let mut link = self.dial(name, index).await.expect("a link");
+        link.writer
+            .try_send(codec::encode(hello))
+            .expect("a Hello fits");
+        let frame = next(&mut link).await.expect("the link is open");
+        let reply = codec::decode_client(&frame.expect("an answer"));
+        (link, reply.expect("a HelloReply"))
+    }
+
+    /// Connects the real client `w1`.
+    pub(crate) async fn real_client(&self) -> Client {
+        let config = Config::load(self.file("w1")).expect("good settings");
+        Client::connect(config).await.expect("a quorum")
     }
 
     /// Connects a client session, which must be admitted.
@@ -199,17 +219,26 @@ impl Running {
     pub(crate) fn start(settings: Settings) -> Self {
         let seen = Arc::new(RecordedInputs::default());
         let echo = Echo { seen: seen.clone() };
-        Self::start_with(settings, seen, move |_options| echo.clone())
+        let mut running = Self::start_with(settings, move |_options| echo.clone());
+        running.seen = seen;
+        running
+    }
+
+    /// Starts a replica with the real state machine.
+    pub(crate) fn real(settings: Settings) -> Self {
+        Self::start_with(settings, Replica::new)
     }
 
     pub(crate) fn start_with<M: StateMachine>(
         settings: Settings,
-        seen: Arc<RecordedInputs>,
         machine: impl Fn(Options) -> M + Send + 'static,
     ) -> Self {
         let make = move |start: Start<'_>| Ok(machine(start.options));
         let replica = bts_cluster::Running::start(settings, make);
-        Self { seen, replica }
+        Self {
+            seen: Arc::default(),
+            replica,
+        }
     }
 
     /// Stops the replica, and returns how it ended.
@@ -246,12 +275,23 @@ impl RecordedInputs {
     }
 }
 
-pub(crate) async fn send_hello(link: &mut Link, hello: &Hello) -> HelloReply {
-    link.writer
-        .try_send(codec::encode(hello))
-        .expect("a Hello fits");
-    let frame = next(link).await.expect("the link is open");
-    codec::decode_client(&frame.expect("an answer")).expect("a HelloReply")
+pub(crate) fn command() -> Command {
+    Command::new(env!("CARGO_BIN_EXE_bts-replica"))
+}
+
+/// Runs `bts-replica`, and asserts its exit code. Returns its standard output if it succeeds, and otherwise its errors. Asserts
+/// that these contain `text`.
+pub(crate) fn run(arguments: &[&dyn AsRef<OsStr>], code: i32, text: &str) -> String {
+    let output = command().args(arguments).output().expect("it starts");
+    assert_eq!(output.status.code(), Some(code), "{output:?}");
+    let printed = if code == 0 {
+        output.stdout
+    } else {
+        output.stderr
+    };
+    let printed = String::from_utf8(printed).expect("text");
+    assert!(printed.contains(text), "no {text:?}: {printed}");
+    printed
 }
 
 pub(crate) async fn next(link: &mut Link) -> Result<Option<Vec<u8>>, LinkError> {
