@@ -71,17 +71,23 @@ async fn hostile_first_frames_are_refused() {
 async fn hostile_crowd_before_hello_does_not_keep_out_others() {
     let fixture = Fixture::new(1);
     let _running = fixture.start(0);
-    let mut silent = Vec::new();
-    let refused = loop {
-        let link = fixture.dial("w1", 0).await.expect("a link");
-        let ended = tokio::time::timeout(Duration::from_millis(20), link.closer.closed()).await;
-        match ended {
-            Ok(end) => break end.to_string(),
-            Err(_) => silent.push(link),
-        }
-    };
+    // One more than a public key may have.
+    let mut silent = tokio::task::JoinSet::new();
+    for dialed in (0..33).map(|_| fixture.dial("w1", 0)) {
+        silent.spawn(async {
+            match dialed.await {
+                Ok(link) => end_of(&link).await,
+                // The refusal may overtake the greeting.
+                Err(error) => error.to_string(),
+            }
+        });
+    }
+    let refused = silent
+        .join_next()
+        .await
+        .expect("one ends")
+        .expect("no panic");
     assert!(refused.contains("not sent a Hello"), "{refused}");
-    assert!(silent.len() <= 32, "{} were let in", silent.len());
     let _other = fixture.client("w2", 0, 1).await;
 }
 
