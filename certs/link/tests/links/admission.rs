@@ -1,7 +1,7 @@
 //! Tests over real connections: which peers get a link, and which errors both sides see.
 
 use crate::common::{
-    authority, client, dial, dialer, eventually, expired, issue_client, listen, raw,
+    authority, client, connect, dial, dialer, eventually, expired, issue_client, listen, raw,
     raw_authenticated, raw_config, replica, within,
 };
 use bts_certs::{Authority, Subject, Validity};
@@ -33,14 +33,11 @@ async fn admission_both_sides_learn_role_name_and_key() {
 #[tokio::test]
 async fn admission_replica_may_dial_and_is_known_as_replica() {
     let authority = authority();
-    let (mut listener, address) = listen(&replica(&authority));
-    let other = issue(
-        &authority,
-        &Subject::replica(1, &[""; 0]).expect("a subject"),
-    );
-    let (dialed, accepted) = tokio::join!(dial(&other, address), listener.accept());
-    assert!(dialed.is_ok());
-    let identity = accepted.expect("the replica is accepted").identity;
+    let (mut listener, _) = listen(&replica(&authority));
+    let subject = Subject::replica(1, &[""; 0]).expect("a subject");
+    let other = authority.issue_identity(&subject, Validity::days(1));
+    let (_dialed, accepted) = connect(&other.expect("a certificate"), &mut listener).await;
+    let identity = accepted.identity;
     assert_eq!(
         (identity.role, identity.name.as_str()),
         (Role::Replica, "replica-1")
@@ -49,12 +46,8 @@ async fn admission_replica_may_dial_and_is_known_as_replica() {
 
 #[tokio::test]
 async fn admission_without_certificate_is_refused() {
-    let authority = authority();
-    let (listener, address) = listen(&replica(&authority));
-    // In TLS 1.3, the client may connect before it learns that it was refused.
-    let error = closed_by(raw_config(&authority, None, b"bts/1"), address).await;
+    let error = refusal_of(&authority(), None).await;
     assert!(error.contains("116") || error.contains("74"), "{error}");
-    eventually("the refusal is counted", || listener.refused_total() == 1).await;
 }
 
 #[tokio::test]
@@ -130,51 +123,37 @@ async fn admission_client_certificate_cannot_serve() {
 #[tokio::test]
 async fn admission_role_without_matching_key_usage_is_refused_and_told() {
     let authority = authority();
-    let (listener, address) = listen(&replica(&authority));
     let pair = forged_pair(&authority, |params| {
         params
             .distinguished_name
             .push(DnType::OrganizationalUnitName, "bts-replica");
         Ok(())
     });
-    let error = closed_by(
-        raw_config(&authority, Some((&pair.0, &pair.1)), b"bts/1"),
-        address,
-    )
-    .await;
+    let error = refusal_of(&authority, Some((&pair.0, &pair.1))).await;
     assert!(error.contains("does not fit the role replica"), "{error}");
-    eventually("the refusal is counted", || listener.refused_total() == 1).await;
 }
 
 #[tokio::test]
 async fn admission_certificate_without_role_is_refused_and_told() {
     let authority = authority();
-    let (_listener, address) = listen(&replica(&authority));
     let pair = forged_pair(&authority, |params| {
         params
             .distinguished_name
             .remove(DnType::OrganizationalUnitName);
         Ok(())
     });
-    let error = closed_by(
-        raw_config(&authority, Some((&pair.0, &pair.1)), b"bts/1"),
-        address,
-    )
-    .await;
+    let error = refusal_of(&authority, Some((&pair.0, &pair.1))).await;
     assert!(error.contains("no role"), "{error}");
 }
 
 #[tokio::test]
 async fn admission_key_other_than_ed25519_is_refused() {
     let authority = authority();
-    let (listener, address) = listen(&replica(&authority));
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let pair = forged_with(&authority, key, |_| Ok(()));
-    let config = raw_config(&authority, Some((&pair.0, &pair.1)), b"bts/1");
-    let error = closed_by(config, address).await;
+    let error = refusal_of(&authority, Some((&pair.0, &pair.1))).await;
     // The server accepts Ed25519 only, so the client sends no certificate.
     assert!(error.contains("116") || error.contains("74"), "{error}");
-    eventually("the refusal is counted", || listener.refused_total() == 1).await;
 }
 
 #[tokio::test]
@@ -198,10 +177,7 @@ async fn admission_other_greeting_is_refused_and_told() {
     let connection = raw_authenticated(&client(&authority), address).await;
     let (mut send, _recv) = connection.open_bi().await.expect("one stream is allowed");
     send.write_all(b"GET ").await.expect("it is written");
-    let error = within(connection.closed())
-        .await
-        .expect("it is cut")
-        .to_string();
+    let error = within(connection.closed()).await.to_string();
     assert!(
         error.contains("version of the connection protocol"),
         "{error}"
@@ -209,9 +185,7 @@ async fn admission_other_greeting_is_refused_and_told() {
     eventually("the refusal is counted", || listener.refused_total() == 1).await;
 
     // The failure does not affect others.
-    let client = client(&authority);
-    let (dialed, accepted) = tokio::join!(dial(&client, address), listener.accept());
-    assert!(dialed.is_ok() && accepted.is_some());
+    connect(&client(&authority), &mut listener).await;
 }
 
 #[tokio::test]
@@ -219,13 +193,8 @@ async fn admission_silent_client_is_disconnected_and_delays_nobody() {
     let authority = authority();
     let (mut listener, address) = listen(&replica(&authority));
     let silent = raw_authenticated(&client(&authority), address).await;
-    let client = client(&authority);
-    let (dialed, accepted) = tokio::join!(dial(&client, address), listener.accept());
-    assert!(dialed.is_ok() && accepted.is_some());
-    let error = within(silent.closed())
-        .await
-        .expect("it is cut in the end")
-        .to_string();
+    connect(&client(&authority), &mut listener).await;
+    let error = within(silent.closed()).await.to_string();
     assert!(error.contains("connection in time"), "{error}");
 }
 
@@ -247,7 +216,7 @@ async fn admission_many_concurrent_clients_all_connect() {
     let accepting = async { while listener.accept().await.is_some() {} };
     tokio::select! {
         () = accepting => panic!("the listener ended"),
-        all = within(dials.join_all()) => assert!(all.is_some(), "somebody is kept out"),
+        _ = within(dials.join_all()) => {}
     }
 }
 
@@ -255,29 +224,23 @@ async fn admission_many_concurrent_clients_all_connect() {
 async fn admission_unused_address_is_a_timeout() {
     let socket = std::net::UdpSocket::bind(crate::common::loopback()).expect("a socket");
     let address = socket.local_addr().expect("an address");
-    let dialed = within(dial(&client(&authority()), address))
-        .await
-        .expect("it does not hang");
+    let dialed = within(dial(&client(&authority()), address)).await;
     assert!(matches!(dialed, Err(LinkError::TimedOut)), "{dialed:?}");
 }
 
 #[tokio::test]
 async fn admission_new_identity_serves_without_a_new_socket() {
     let authority = authority();
-    let (mut listener, address) = listen(&replica(&authority));
+    let (mut listener, _) = listen(&replica(&authority));
     let client = client(&authority);
-    let (first, accepted) = tokio::join!(dial(&client, address), listener.accept());
+    let (first, mut accepted) = connect(&client, &mut listener).await;
     let renewed = replica(&authority);
     listener
         .set_identity(&renewed)
         .expect("the settings are made");
-    let (second, _accepted) = tokio::join!(dial(&client, address), listener.accept());
-    assert_eq!(
-        second.expect("the replica is reached").identity.key,
-        renewed.identity().key
-    );
+    let (second, _accepted) = connect(&client, &mut listener).await;
+    assert_eq!(second.identity.key, renewed.identity().key);
     // The earlier link still works.
-    let (first, mut accepted) = (first.expect("a link"), accepted.expect("a link"));
     first
         .link
         .writer
@@ -301,17 +264,16 @@ fn assert_refused_peer(error: Option<LinkError>, expected: &str) {
     }
 }
 
-async fn closed_by(config: quinn::ClientConfig, address: std::net::SocketAddr) -> String {
-    match raw(config, address).await {
+/// Connects with this certificate and key, and asserts that the listener counts a refusal. Returns the reason that the client sees.
+async fn refusal_of(authority: &Authority, pair: Option<(&str, &str)>) -> String {
+    let (listener, address) = listen(&replica(authority));
+    let reason = match raw(raw_config(authority, pair, b"bts/1"), address).await {
+        // In TLS 1.3, the client may connect before it learns that it was refused.
         Ok(connection) => connection.closed().await.to_string(),
         Err(error) => error.to_string(),
-    }
-}
-
-fn issue(authority: &Authority, subject: &Subject) -> LocalIdentity {
-    authority
-        .issue_identity(subject, Validity::days(1))
-        .expect("an identity is issued")
+    };
+    eventually("the refusal is counted", || listener.refused_total() == 1).await;
+    reason
 }
 
 type Edit = fn(&mut CertificateParams) -> Result<(), rcgen::Error>;

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 use std::net::SocketAddr;
 
-use crate::common::{authority, client, dial, listen, loopback, raw_config, replica, within};
+use crate::common::{authority, client, connect, listen, loopback, raw_config, replica, within};
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
 
@@ -35,14 +35,9 @@ async fn flood_of_unfinished_handshakes_does_not_block_clients() {
             connections.extend(admissions.recv().await);
         }
     };
-    within(all_taken)
-        .await
-        .expect("the attackers take all slots");
+    within(all_taken).await;
 
-    let client = client(&authority);
-    let (dialed, accepted) = tokio::join!(dial(&client, address), listener.accept());
-    dialed.expect("the client connects");
-    assert!(accepted.is_some());
+    connect(&client(&authority), &mut listener).await;
 }
 
 /// Relays packets between an attacker and the listener. The attacker receives nothing but the request to prove its address, so

@@ -13,43 +13,35 @@ use quinn::{RecvStream, SendStream};
 async fn link_frames_arrive_in_order_in_both_directions() {
     let (mut dialed, mut accepted, _listener) = link_pair().await;
     for i in 0..50u8 {
-        dialed
-            .link
-            .writer
-            .try_send(vec![i; 7])
-            .expect("it is queued");
+        dialed.writer.try_send(vec![i; 7]).expect("it is queued");
         accepted
-            .link
             .writer
             .try_send(vec![i; usize::from(i) + 1])
             .expect("it is queued");
     }
     for i in 0..50u8 {
-        assert_eq!(next(&mut accepted.link).await, Some(vec![i; 7]));
-        assert_eq!(
-            next(&mut dialed.link).await,
-            Some(vec![i; usize::from(i) + 1])
-        );
+        assert_eq!(next(&mut accepted).await, Some(vec![i; 7]));
+        assert_eq!(next(&mut dialed).await, Some(vec![i; usize::from(i) + 1]));
     }
 }
 
 #[tokio::test]
 async fn link_traffic_is_counted_in_both_directions() {
     let (mut dialed, accepted, _listener) = link_pair().await;
-    let (here, there) = (dialed.link.closer.traffic(), accepted.link.closer.traffic());
-    let sent = accepted.link.writer.try_send(vec![7; 900]);
+    let (here, there) = (dialed.closer.traffic(), accepted.closer.traffic());
+    let sent = accepted.writer.try_send(vec![7; 900]);
     sent.expect("it is queued");
-    assert_eq!(next(&mut dialed.link).await, Some(vec![7; 900]));
-    let received = dialed.link.closer.traffic();
+    assert_eq!(next(&mut dialed).await, Some(vec![7; 900]));
+    let received = dialed.closer.traffic();
     assert!(received.received_bytes > here.received_bytes + 900);
-    let sent = accepted.link.closer.traffic();
+    let sent = accepted.closer.traffic();
     assert!(sent.sent_bytes > there.sent_bytes + 900);
 }
 
 #[tokio::test]
 async fn link_on_a_single_thread_carries_more_than_the_quic_windows() {
     let (dialed, mut accepted, _listener) = link_pair().await;
-    let writer = dialed.link.writer.clone();
+    let writer = dialed.writer.clone();
     let frames = 6000u32;
     let sending = async {
         for i in 0..frames {
@@ -60,35 +52,33 @@ async fn link_on_a_single_thread_carries_more_than_the_quic_windows() {
     };
     let reading = async {
         for i in 0..frames {
-            let frame = next(&mut accepted.link).await.expect("the stream goes on");
+            let frame = next(&mut accepted).await.expect("the stream goes on");
             assert_eq!(frame.len(), LIMITS.frame_bytes_max);
             assert_eq!(frame[..4], i.to_le_bytes());
         }
     };
-    within(async { tokio::join!(sending, reading) })
-        .await
-        .expect("no side waits for ever");
+    within(async { tokio::join!(sending, reading) }).await;
 }
 
 #[tokio::test]
 async fn link_queue_for_a_slow_peer_is_bounded() {
     let (dialed, mut accepted, _listener) = link_pair().await;
-    let writer = &dialed.link.writer;
+    let writer = &dialed.writer;
     let queued = fill(writer).await;
     // No queued frame is lost, and the link still works.
     for i in 0..queued {
-        assert_eq!(next(&mut accepted.link).await, Some(numbered(i)));
+        assert_eq!(next(&mut accepted).await, Some(numbered(i)));
     }
     eventually("the queue is empty again", || writer.queued_bytes() == 0).await;
     writer.try_send(b"again").expect("the frame fits");
-    assert_eq!(next(&mut accepted.link).await, Some(b"again".to_vec()));
+    assert_eq!(next(&mut accepted).await, Some(b"again".to_vec()));
 }
 
 #[tokio::test]
 async fn link_queue_limit_includes_frame_headers() {
     let (dialed, _accepted, _listener) = link_pair().await;
     // Without an await nothing is taken from the queue.
-    let writer = &dialed.link.writer;
+    let writer = &dialed.writer;
     let queued = (0..10_000)
         .take_while(|_| writer.try_send([1]).is_ok())
         .count();
@@ -101,7 +91,7 @@ async fn link_queue_limit_includes_frame_headers() {
 #[tokio::test]
 async fn link_frame_that_was_not_queued_is_not_sent() {
     let (dialed, mut accepted, _listener) = link_pair().await;
-    let writer = &dialed.link.writer;
+    let writer = &dialed.writer;
     writer.try_send([1; 900]).expect("the frame fits");
     let long = LIMITS.frame_bytes_max + 1;
     assert_eq!(writer.try_send(vec![2; long]), Err(SendError::Length(long)));
@@ -113,7 +103,7 @@ async fn link_frame_that_was_not_queued_is_not_sent() {
     assert_eq!(writer.try_send([4; 900]), Err(SendError::Full));
     writer.try_send([5]).expect("a small one fits");
     for (first, length) in [(1, 900), (3, 900), (3, 900), (3, 900), (5, 1)] {
-        assert_eq!(next(&mut accepted.link).await, Some(vec![first; length]));
+        assert_eq!(next(&mut accepted).await, Some(vec![first; length]));
     }
 }
 
@@ -125,13 +115,13 @@ async fn link_frames_that_came_together_are_read_without_waiting() {
     raw.send.write_all(&together).await.expect("it is written");
     let reader = &mut link.reader;
     assert_eq!(reader.arrived().expect("nothing is wrong"), None);
-    assert!(within(reader.more()).await.expect("in time").expect("more"));
+    assert!(within(reader.more()).await.expect("more"));
     assert_eq!(reader.arrived().expect("whole"), Some(&b"a"[..]));
     assert_eq!(reader.arrived().expect("whole"), Some(&b"bc"[..]));
     assert_eq!(reader.arrived().expect("not whole"), None);
     assert!(reader.is_within_frame());
     raw.send.write_all(b"ef").await.expect("it is written");
-    assert!(within(reader.more()).await.expect("in time").expect("more"));
+    assert!(within(reader.more()).await.expect("more"));
     assert_eq!(reader.arrived().expect("whole"), Some(&b"def"[..]));
     assert_eq!(reader.arrived().expect("nothing is wrong"), None);
 }
@@ -246,22 +236,21 @@ async fn link_peer_gets_no_second_stream_and_no_datagram() {
 #[tokio::test]
 async fn link_close_reason_reaches_the_peer_from_either_side() {
     let (dialed, mut accepted, _listener) = link_pair().await;
-    dialed.link.closer.close("this client goes home");
-    match accepted.link.reader.next().await {
+    dialed.closer.close("this client goes home");
+    match accepted.reader.next().await {
         Err(LinkError::ClosedByPeer(reason)) => assert_eq!(reason, "this client goes home"),
         other => panic!("{other:?}"),
     }
     assert_eq!(
-        dialed.link.closer.closed().await.to_string(),
+        dialed.closer.closed().await.to_string(),
         "this side closed the connection: this client goes home"
     );
 
     let (dialed, accepted, _listener) = link_pair().await;
     accepted
-        .link
         .closer
         .close("your public key is not in the configuration");
-    let error = dialed.link.closer.closed().await.to_string();
+    let error = dialed.closer.closed().await.to_string();
     assert_eq!(
         error,
         "the peer closed the connection: your public key is not in the configuration"
@@ -271,43 +260,24 @@ async fn link_close_reason_reaches_the_peer_from_either_side() {
 #[tokio::test]
 async fn link_keeps_the_first_reason() {
     let (dialed, accepted, _listener) = link_pair().await;
-    dialed.link.closer.close("one");
-    dialed.link.closer.close("two");
-    assert!(
-        dialed
-            .link
-            .closer
-            .closed()
-            .await
-            .to_string()
-            .ends_with(": one")
-    );
-    assert!(
-        accepted
-            .link
-            .closer
-            .closed()
-            .await
-            .to_string()
-            .ends_with(": one")
-    );
+    dialed.closer.close("one");
+    dialed.closer.close("two");
+    for link in [dialed, accepted] {
+        assert!(link.closer.closed().await.to_string().ends_with(": one"));
+    }
 }
 
 #[tokio::test]
 async fn link_dropped_after_sending_still_delivers() {
     let (dialed, mut accepted, _listener) = link_pair().await;
     for i in 0..30 {
-        dialed
-            .link
-            .writer
-            .try_send(numbered(i))
-            .expect("it is queued");
+        dialed.writer.try_send(numbered(i)).expect("it is queued");
     }
     drop(dialed);
     for i in 0..30 {
-        assert_eq!(next(&mut accepted.link).await, Some(numbered(i)));
+        assert_eq!(next(&mut accepted).await, Some(numbered(i)));
     }
-    assert_eq!(next(&mut accepted.link).await, None);
+    assert_eq!(next(&mut accepted).await, None);
 }
 
 #[tokio::test]
@@ -316,10 +286,7 @@ async fn link_dropped_by_all_ends_even_if_the_peer_does_not_read() {
     let (_reader, writer, closer) = link.split();
     fill(&writer).await;
     drop(writer);
-    let reason = within(raw.connection.closed())
-        .await
-        .expect("the link is left")
-        .to_string();
+    let reason = within(raw.connection.closed()).await.to_string();
     assert!(reason.contains("in time"), "{reason}");
     assert!(closer.ended().is_some());
 }
@@ -327,25 +294,21 @@ async fn link_dropped_by_all_ends_even_if_the_peer_does_not_read() {
 #[tokio::test]
 async fn link_ended_by_the_peer_is_noticed_by_an_idle_sender() {
     let (dialed, accepted, _listener) = link_pair().await;
-    accepted.link.closer.close("no more");
-    dialed.link.closer.closed().await;
+    accepted.closer.close("no more");
+    dialed.closer.closed().await;
     for _ in 0..100 {
         tokio::task::yield_now().await;
     }
-    assert_eq!(dialed.link.writer.try_send(vec![1]), Err(SendError::Ended));
-    let sent = within(dialed.link.writer.send(vec![1]))
-        .await
-        .expect("it does not wait");
+    assert_eq!(dialed.writer.try_send(vec![1]), Err(SendError::Ended));
+    let sent = within(dialed.writer.send(vec![1])).await;
     assert_eq!(sent, Err(SendError::Ended));
 }
 
 #[tokio::test]
 async fn link_shutdown_tells_the_peer_and_ends_accepting() {
     let (dialed, _accepted, mut listener) = link_pair().await;
-    within(listener.shutdown("the replica is stopped"))
-        .await
-        .expect("it does not hang");
-    let error = dialed.link.closer.closed().await.to_string();
+    within(listener.shutdown("the replica is stopped")).await;
+    let error = dialed.closer.closed().await.to_string();
     assert_eq!(
         error,
         "the peer closed the connection: the replica is stopped"
@@ -359,16 +322,16 @@ async fn link_shutdown_tells_the_peer_and_ends_accepting() {
 async fn link_to_a_killed_process_ends_when_it_restarts() {
     for _ in 0..10 {
         match end_of_link_to_killed().await {
-            Some(LinkError::Reset) => return,
+            LinkError::Reset => return,
             // Unlike a killed process, a stopped runtime may still close its connections.
-            Some(LinkError::Closed(_) | LinkError::ClosedByPeer(_)) => {}
+            LinkError::Closed(_) | LinkError::ClosedByPeer(_) => {}
             other => panic!("{other:?}"),
         }
     }
     panic!("the runtime closed the link in all 10 attempts");
 }
 
-async fn end_of_link_to_killed() -> Option<LinkError> {
+async fn end_of_link_to_killed() -> LinkError {
     let authority = authority();
     let (client, replica) = (client(&authority), replica(&authority));
     let process = tokio::runtime::Builder::new_multi_thread()
@@ -446,10 +409,7 @@ async fn fill(writer: &FrameWriter) -> u32 {
 }
 
 async fn next(link: &mut Link) -> Option<Vec<u8>> {
-    within(link.reader.next())
-        .await
-        .expect("a frame in time")
-        .expect("the link lives")
+    within(link.reader.next()).await.expect("the link lives")
 }
 
 fn numbered(i: u32) -> Vec<u8> {

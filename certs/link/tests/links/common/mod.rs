@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bts_certs::Authority;
-use bts_link::{Authenticated, LinkError, LinkLimits, Listener, LocalIdentity, ReplicaDialer};
+use bts_link::{
+    Authenticated, Link, LinkError, LinkLimits, Listener, LocalIdentity, ReplicaDialer,
+};
 use rustls::RootCertStore;
 use rustls::pki_types::PrivateKeyDer;
 use rustls::pki_types::pem::PemObject;
@@ -15,6 +17,7 @@ use rustls::pki_types::pem::PemObject;
 mod identities;
 pub(crate) use identities::*;
 
+const TIMEOUT: Duration = Duration::from_secs(20);
 pub(crate) const LIMITS: LinkLimits = LinkLimits {
     frame_bytes_max: 1000,
     queue_bytes_max: 4000,
@@ -37,17 +40,25 @@ pub(crate) async fn dial(
     dialer(local).connect_at(address, "replica-0").await
 }
 
-/// Returns both ends of a link, the dialer's first, and the listener.
-pub(crate) async fn link_pair() -> (Authenticated, Authenticated, Listener) {
-    let authority = authority();
-    let (mut listener, address) = listen(&replica(&authority));
-    let client = client(&authority);
-    let (dialed, accepted) = tokio::join!(dial(&client, address), listener.accept());
+/// Connects to the listener. Returns what each side gets, the dialer's first.
+pub(crate) async fn connect(
+    local: &LocalIdentity,
+    listener: &mut Listener,
+) -> (Authenticated, Authenticated) {
+    let address = listener.local_addr().expect("the listener has an address");
+    let (dialed, accepted) = tokio::join!(dial(local, address), listener.accept());
     (
         dialed.expect("the link is made"),
         accepted.expect("the link is accepted"),
-        listener,
     )
+}
+
+/// Returns both ends of a link, the dialer's first, and the listener.
+pub(crate) async fn link_pair() -> (Link, Link, Listener) {
+    let authority = authority();
+    let (mut listener, _) = listen(&replica(&authority));
+    let (dialed, accepted) = connect(&client(&authority), &mut listener).await;
+    (dialed.link, accepted.link, listener)
 }
 
 /// Completes the TLS handshake as `local`, but does not open a link.
@@ -109,13 +120,15 @@ pub(crate) async fn eventually(what: &str, mut condition: impl FnMut() -> bool) 
             tokio::time::sleep(Duration::from_millis(2)).await;
         }
     };
-    assert!(within(waited).await.is_some(), "never came true: {what}");
+    let waited = tokio::time::timeout(TIMEOUT, waited).await;
+    assert!(waited.is_ok(), "never came true: {what}");
 }
 
-pub(crate) async fn within<T>(future: impl Future<Output = T>) -> Option<T> {
-    tokio::time::timeout(Duration::from_secs(20), future)
+/// Waits for the future. Fails after 20 seconds.
+pub(crate) async fn within<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(TIMEOUT, future)
         .await
-        .ok()
+        .expect("it ends in time")
 }
 
 pub(crate) fn loopback() -> SocketAddr {
