@@ -1,7 +1,5 @@
 //! Tests of the driver that need a client's connection.
 
-use std::time::Duration;
-
 use bts_core::content::Content;
 use bts_core::ids::{
     ClientId, PublicKey, RequestId, Seq, Session, SpaceName, TakeNumber, VersionId,
@@ -9,7 +7,7 @@ use bts_core::ids::{
 use bts_core::message::{ClientBody, ClientRequest};
 use bts_link::{Authenticated, LinkLimits, Listener, ReplicaDialer};
 
-use super::{StoreFault, driver, empty_entry};
+use super::{StoreFault, driver, empty_entry, run_until};
 use crate::inbox::Sender;
 use crate::shared::{Arrival, Connection, Shared};
 
@@ -25,11 +23,8 @@ async fn driver_disconnects_clients_when_it_restores_the_machine() {
     let (connection, dialed, _open) = connect(&driver.shared).await;
     let lane = driver.shared.inbox.lane(Sender::Client(CLIENT.key));
     lane.send_now(Arrival::ClientOpened(CLIENT, connection));
-    tokio::select! {
-        ended = driver.run() => panic!("{ended:?}"),
-        why = dialed.link.closer.closed() => assert!(why.to_string().contains("disk"), "{why}"),
-        () = tokio::time::sleep(Duration::from_secs(20)) => panic!("the connection stays open"),
-    }
+    let why = run_until(&mut driver, dialed.link.closer.closed()).await;
+    assert!(why.to_string().contains("disk"), "{why}");
 }
 
 /// The machine would otherwise consider the session disconnected, and serve it without waiters.

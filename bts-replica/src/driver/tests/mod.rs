@@ -14,7 +14,7 @@ use bts_core::supervisor::WriteBatch;
 use super::*;
 use crate::inbox::Sender;
 use crate::settings::Settings;
-use crate::store::{Records, Store};
+use crate::store::{Records, Store, io_error};
 
 mod clients;
 
@@ -28,10 +28,7 @@ async fn driver_reports_each_batch_once_after_its_sync() {
     let inputs = ["input", "input", "input"];
     let synced = ["write 3", "synced 3"];
     let expected = [&inputs[..], &synced[..]].concat();
-    tokio::select! {
-        ended = driver.run() => panic!("{ended:?}"),
-        () = wait_for_length(&trace, expected.len()) => {}
-    }
+    run_until(&mut driver, wait_for_length(&trace, expected.len())).await;
     assert_eq!(*trace.lock().expect("nobody panicked"), expected);
 }
 
@@ -61,10 +58,7 @@ async fn driver_charges_the_time_of_an_input_to_its_sender() {
             tokio::task::yield_now().await;
         }
     };
-    tokio::select! {
-        ended = driver.run() => panic!("{ended:?}"),
-        () = all => {}
-    }
+    run_until(&mut driver, all).await;
     let mut expected = ["input"; 5].to_vec();
     expected.extend(["expensive input"; 5]);
     expected.swap(0, 5);
@@ -104,10 +98,7 @@ async fn driver_freezes_while_the_store_is_full_and_then_resumes() {
         lane.send_now(Arrival::Peer(PEER, message()));
         wait_for_length(&trace, 8).await;
     };
-    tokio::select! {
-        ended = driver.run() => panic!("{ended:?}"),
-        () = work => {}
-    }
+    run_until(&mut driver, work).await;
     let expected = [
         "input",
         "restored",
@@ -128,10 +119,7 @@ async fn driver_frees_disk_space_when_the_store_uses_its_headroom() {
     let (mut driver, trace) = driver(StoreFault::Low);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
     lane.send_now(Arrival::Peer(PEER, message()));
-    tokio::select! {
-        ended = driver.run() => panic!("{ended:?}"),
-        () = wait_for_length(&trace, 6) => {}
-    }
+    run_until(&mut driver, wait_for_length(&trace, 6)).await;
     let expected = ["input", "write 1", "synced 1", "low", "write 0", "normal"];
     assert_eq!(*trace.lock().expect("nobody panicked"), expected);
 }
@@ -147,18 +135,12 @@ async fn driver_a8_stores_how_far_the_log_of_a_peer_is_durable() {
     let (mut driver, trace) = driver_knowing(peers, 4, StoreFault::Never);
     let lane = driver.shared.inbox.lane(Sender::Replica(PEER));
     let reported = async {
-        for _ in 0..3000 {
+        while trace.lock().expect("nobody panicked").is_empty() {
             lane.send_now(Arrival::Peer(PEER, message()));
             tokio::time::sleep(Duration::from_millis(10)).await;
-            if !trace.lock().expect("nobody panicked").is_empty() {
-                return;
-            }
         }
     };
-    tokio::select! {
-        ended = driver.run() => panic!("{ended:?}"),
-        () = reported => {}
-    }
+    run_until(&mut driver, reported).await;
     assert_eq!(*trace.lock().expect("nobody panicked"), ["peer up to l9"]);
 }
 
@@ -240,11 +222,7 @@ impl Store for TracedStore {
             StoreFault::Never => self.is_low = false,
             StoreFault::Low => self.is_low = true,
             StoreFault::Write => return Err(StoreError::Other("broken".into())),
-            StoreFault::Full => {
-                let path = "store".into();
-                let source = std::io::ErrorKind::StorageFull.into();
-                return Err(StoreError::Full { path, source });
-            }
+            StoreFault::Full => return Err(full()),
         }
         if let Some(known) = batch.peers.as_ref().and_then(|peers| peers.get(&PEER)) {
             push(&self.trace, format!("peer up to {}", known.position));
@@ -267,11 +245,7 @@ impl Store for TracedStore {
             return self.disk_state();
         }
         push(&self.trace, "still full".into());
-        let source = std::io::ErrorKind::StorageFull.into();
-        Err(StoreError::Full {
-            path: "store".into(),
-            source,
-        })
+        Err(full())
     }
 
     fn unreplayable(&self, why: Unreplayable) -> StoreError {
@@ -283,7 +257,22 @@ impl Store for TracedStore {
     }
 }
 
+fn full() -> StoreError {
+    io_error("store".as_ref(), "write")(std::io::ErrorKind::StorageFull.into())
+}
+
 type LoggerFactory = Box<dyn FnMut(Start<'_>) -> Result<Logger, Unreplayable>>;
+
+/// Runs the driver until the future completes.
+async fn run_until<T>(
+    driver: &mut Driver<Logger, LoggerFactory>,
+    end: impl Future<Output = T>,
+) -> T {
+    tokio::select! {
+        ended = driver.run() => panic!("{ended:?}"),
+        value = tokio::time::timeout(Duration::from_secs(60), end) => value.expect("it ends in time"),
+    }
+}
 
 fn driver(failing: StoreFault) -> (Driver<Logger, LoggerFactory>, Trace) {
     driver_knowing(Peers::new(), 1, failing)

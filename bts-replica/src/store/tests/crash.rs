@@ -141,8 +141,15 @@ fn steps(seed: u64, batches: usize) -> usize {
     run.sim.steps()
 }
 
-fn stopped(seed: u64, batches: usize, limits: Limits) -> CrashRun {
-    let mut run = CrashRun::new(seed, limits);
+fn power_fails_after(steps: usize) -> Limits {
+    Limits {
+        steps: Some(steps),
+        ..Limits::default()
+    }
+}
+
+fn stopped(seed: u64, batches: usize, stop: usize) -> CrashRun {
+    let mut run = CrashRun::new(seed, power_fails_after(stop));
     let ended = run.write_batches(batches);
     assert!(ended.is_err() || run.store.is_none(), "the power failed");
     run
@@ -155,18 +162,12 @@ fn crash_after_any_step_loses_nothing_that_was_acknowledged() {
     for seed in 0..if cfg!(debug_assertions) { 1 } else { 3 } {
         let batches = 60;
         for stop in 0..steps(seed, batches) {
-            let limits = Limits {
-                steps: Some(stop),
-                ..Limits::default()
-            };
             for loss in 0..2 {
-                let mut run = stopped(seed, batches, limits);
+                let mut run = stopped(seed, batches, stop);
                 let left = run.sim.crash(loss + 7 * stop as u64);
                 run.restart(left);
-                run.sim.limit(Limits {
-                    steps: Some(run.sim.steps() + (stop * 31 + 3) % 97),
-                    ..Limits::default()
-                });
+                let second = run.sim.steps() + (stop * 31 + 3) % 97;
+                run.sim.limit(power_fails_after(second));
                 // This fails if the second crash comes before the end.
                 let _ = run.write_batches(30);
                 run.restart(run.sim.crash(stop as u64));
@@ -182,11 +183,7 @@ fn crash_after_any_step_loses_nothing_that_was_acknowledged() {
 fn crash_of_the_process_and_then_of_the_host() {
     let (seed, batches) = (9, 60);
     for stop in 0..steps(seed, batches) {
-        let limits = Limits {
-            steps: Some(stop),
-            ..Limits::default()
-        };
-        let mut run = stopped(seed, batches, limits);
+        let mut run = stopped(seed, batches, stop);
         run.restart(run.sim.killed());
         // The replica relies on these records now, so a power failure must not lose them.
         run.restart(run.sim.crash(stop as u64));

@@ -17,11 +17,7 @@ fn full_disk_fails_only_the_current_batch() {
         let lock = directory();
         let sim = Sim::default();
         let mut store = open_in(&sim, lock.path()).expect("a new store");
-        let limited = Limits {
-            capacity: Some(capacity),
-            ..Limits::default()
-        };
-        sim.limit(limited);
+        limit_to(&sim, capacity);
         let mut next = 1;
         let error = loop {
             match store.write(batch(next..next + 3, 700)) {
@@ -62,17 +58,6 @@ fn full_disk_fails_only_the_current_batch() {
     }
 }
 
-/// Creates a store on a disk with the size of this many segments.
-fn small_disk(segments: u64, lock: &Path) -> (Sim, DiskStore) {
-    let sim = Sim::default();
-    sim.limit(Limits {
-        capacity: Some((segments * SEGMENT_BYTES) as usize),
-        ..Limits::default()
-    });
-    let store = open_in(&sim, lock).expect("a new store");
-    (sim, store)
-}
-
 fn has_free_disk_space(store: &mut DiskStore) -> bool {
     store.disk_state().expect("it is measured") == DiskState::Normal
 }
@@ -99,8 +84,9 @@ fn free(store: &mut DiskStore, dead: impl IntoIterator<Item = u64>) {
 /// if some records in each file become obsolete, compaction frees their disk space without waiting for further batches.
 #[test]
 fn low_disk_space_is_reported_and_deletions_free_space() {
-    let lock = directory();
-    let (sim, mut store) = small_disk(40, lock.path());
+    let (lock, sim) = (directory(), Sim::default());
+    limit_to(&sim, 40 * SEGMENT_BYTES as usize);
+    let mut store = open_in(&sim, lock.path()).expect("a new store");
     let mut live: std::collections::BTreeSet<u64> = (1..=fill(&mut store, 1)).collect();
     for _ in 0..4 {
         let last = *live.last().expect("some");
