@@ -11,7 +11,6 @@ use bts_core::ids::{ContentHash, PublicKey, ReplicaId, Session, SpaceName};
 use bts_core::limits::CANDIDATES_MAX;
 use bts_core::message::{Refused, StatusReport};
 use bts_core::time::Span;
-use bts_link::Traffic;
 use bts_link::cluster::Cluster;
 use tokio::runtime;
 use tokio::sync::{oneshot, watch};
@@ -224,9 +223,12 @@ impl Client {
         replicas.zip(self.shared.connections.states()).collect()
     }
 
-    /// Returns the traffic between this client and all replicas so far.
-    pub fn traffic(&self) -> Traffic {
-        self.shared.connections.traffic()
+    /// Returns the bytes of all replies that this client has received so far.
+    pub fn received_bytes(&self) -> u64 {
+        self.shared
+            .connections
+            .received_bytes
+            .load(Ordering::Relaxed)
     }
 
     /// Asks all replicas for their status reports. Returns when all reachable replicas have answered, or after the timeout

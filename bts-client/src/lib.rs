@@ -63,7 +63,6 @@ pub use bts_core::ids::{BadSpaceName, PublicKey, ReplicaId, SpaceName, VersionId
 pub use bts_core::message::{
     AntiEntropyProgress, NearLimit, Problem, ReportedWaiter, StatusReport,
 };
-pub use bts_link::Traffic;
 pub use client::{Client, ReplicaStatus};
 pub use config::{Config, ConfigError};
 pub use error::{ConnectError, Effect, Error, Forked, LinkState, MissingAnswer, ReplicaAnswers};

@@ -1,6 +1,7 @@
 //! The connection to one replica. The client reconnects with exponential backoff and jitter.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bts_core::codec;
@@ -9,9 +10,7 @@ use bts_core::ids::{ReplicaId, Session};
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
 use bts_core::message::{Hello, HelloReply, HelloRole, Reply};
 use bts_link::cluster::{Cluster, ReplicaInfo};
-use bts_link::{
-    Closer, FrameReader, FrameWriter, LinkError, LinkLimits, LocalIdentity, ReplicaDialer,
-};
+use bts_link::{FrameReader, FrameWriter, LinkError, LinkLimits, LocalIdentity, ReplicaDialer};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -113,11 +112,9 @@ impl Connection {
         let mut pause = PAUSE_MIN;
         loop {
             let state = match self.connect().await {
-                Ok((reader, writer, closer)) => {
+                Ok((reader, writer)) => {
                     let began = Instant::now();
-                    self.table.set_connection(self.replica, Some(closer));
                     let ended = self.serve(reader, writer).await;
-                    self.table.set_connection(self.replica, None);
                     if began.elapsed() > PAUSE_MAX {
                         pause = PAUSE_MIN;
                     }
@@ -156,12 +153,12 @@ impl Connection {
     }
 
     /// Connects, and waits until the replica has accepted the client.
-    async fn connect(&self) -> Result<(FrameReader, FrameWriter, Closer), LinkState> {
+    async fn connect(&self) -> Result<(FrameReader, FrameWriter), LinkState> {
         let of = |error: LinkError| LinkState::of(&error);
         let handshakes = Process::current().handshakes_with(&self.info.address);
         let _permit = handshakes.acquire().await;
         let peer = self.dialer.connect(&self.info).await.map_err(of)?;
-        let (mut reader, writer, closer) = peer.link.split();
+        let (mut reader, writer, _) = peer.link.split();
         writer
             .try_send(codec::encode(&self.hello))
             .map_err(|error| LinkState::Unreachable(error.to_string()))?;
@@ -175,7 +172,7 @@ impl Connection {
                 LinkState::Unreachable("it closed the connection without an answer".into())
             })?;
         self.check_hello_reply(&answer).await?;
-        Ok((reader, writer, closer))
+        Ok((reader, writer))
     }
 
     async fn check_hello_reply(&self, answer: &[u8]) -> Result<(), LinkState> {
@@ -222,7 +219,7 @@ impl Connection {
         self.events.send(connected).await.ok()?;
         loop {
             let mut replies = Vec::new();
-            let arrived = decode_arrived(&mut reader, &mut replies);
+            let arrived = decode_arrived(&mut reader, &mut replies, &self.table.received_bytes);
             if !replies.is_empty() {
                 let replies = Event::Replies(self.replica, replies);
                 self.events.send(replies).await.ok()?;
@@ -248,12 +245,17 @@ enum Decoded {
 }
 
 /// Decodes replies that have arrived, up to the size of a batch. Returns an error if the connection cannot be used any more.
-fn decode_arrived(reader: &mut FrameReader, replies: &mut Vec<Reply>) -> Result<Decoded, String> {
+fn decode_arrived(
+    reader: &mut FrameReader,
+    replies: &mut Vec<Reply>,
+    received_bytes: &AtomicU64,
+) -> Result<Decoded, String> {
     let mut bytes = 0;
     while bytes < BATCH_BYTES {
         let Some(frame) = reader.arrived().map_err(|error| error.to_string())? else {
             return Ok(Decoded::All);
         };
+        received_bytes.fetch_add(frame.len() as u64, Ordering::Relaxed);
         bytes += frame.len().max(REPLY_BYTES_MIN);
         let reply = codec::decode_client(frame);
         replies

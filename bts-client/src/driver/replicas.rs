@@ -1,12 +1,11 @@
 //! The state of the connections to all replicas. Connections update it, and errors and status reports read it.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bts_core::ids::ReplicaId;
 use bts_link::cluster::Cluster;
-use bts_link::{Closer, Traffic};
 use tokio::sync::Notify;
 
 use crate::error::{LinkState, MissingAnswer, ReplicaAnswers};
@@ -22,6 +21,7 @@ pub(crate) struct ConnectionTable {
     links: Mutex<Vec<Link>>,
     closing: AtomicBool,
     reconnected: Notify,
+    pub(crate) received_bytes: AtomicU64,
 }
 
 #[derive(Clone, Debug)]
@@ -29,10 +29,6 @@ struct Link {
     state: LinkState,
     /// Refused attempts in a row.
     refusals: u32,
-    /// The current connection.
-    open: Option<Closer>,
-    /// The traffic of the connections that have ended.
-    earlier_traffic: Traffic,
 }
 
 impl ConnectionTable {
@@ -42,6 +38,7 @@ impl ConnectionTable {
             cluster: Mutex::new(Arc::new(cluster)),
             closing: AtomicBool::new(false),
             reconnected: Notify::new(),
+            received_bytes: AtomicU64::new(0),
         }
     }
 
@@ -49,11 +46,9 @@ impl ConnectionTable {
         Arc::clone(&self.cluster.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Drops the state of the connections to the replicas of the old configuration, but keeps their traffic count.
+    /// Drops the state of the connections to the replicas of the old configuration.
     pub(crate) fn reconfigure(&self, next: Cluster) {
-        let mut links = new_links(&next);
-        links[0].earlier_traffic = self.traffic();
-        *self.lock() = links;
+        *self.lock() = new_links(&next);
         *self.cluster.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
     }
 
@@ -72,23 +67,6 @@ impl ConnectionTable {
             self.reconnected.notify_waiters();
         }
         has_changed
-    }
-
-    pub(crate) fn set_connection(&self, replica: ReplicaId, open: Option<Closer>) {
-        if let Some(link) = self.lock().get_mut(usize::from(replica.0)) {
-            let ended = std::mem::replace(&mut link.open, open);
-            link.earlier_traffic =
-                link.earlier_traffic + ended.map(|link| link.traffic()).unwrap_or_default();
-        }
-    }
-
-    pub(crate) fn traffic(&self) -> Traffic {
-        let links = self.lock();
-        let now = |link: &Link| link.open.as_ref().map(Closer::traffic).unwrap_or_default();
-        links
-            .iter()
-            .map(|link| link.earlier_traffic + now(link))
-            .sum()
     }
 
     /// Waits until a replica accepts the client. Other replicas may then be reachable again as well, for example after a power
@@ -158,8 +136,6 @@ fn new_links(cluster: &Cluster) -> Vec<Link> {
     let link = Link {
         state: LinkState::Connecting,
         refusals: 0,
-        open: None,
-        earlier_traffic: Traffic::default(),
     };
     vec![link; cluster.configuration().size().replicas()]
 }

@@ -54,7 +54,6 @@ mod reset;
 mod tls;
 pub mod toml_file;
 pub mod traces;
-mod traffic;
 
 pub use dial::{Authenticated, ReplicaDialer};
 pub use frame::{FrameDecoder, FrameError};
@@ -68,4 +67,3 @@ pub use local::{LoadError, LocalIdentity};
 pub use outbox::{FrameWriter, SendError};
 pub use poller::{PollError, Poller};
 pub use tls::{TlsError, client_config, server_config};
-pub use traffic::Traffic;

@@ -13,7 +13,6 @@ use quinn::{Chunk, Connection, ReadError, RecvStream, SendStream, WriteError};
 use crate::frame::{FrameDecoder, FrameError};
 use crate::link_error::{CLOSE_CODE, LinkError};
 use crate::outbox::{FrameWriter, Receiver, outbox};
-use crate::traffic::Traffic;
 
 /// Maximum number of bytes to read from QUIC at once.
 const CHUNK_BYTES_MAX: usize = 64 << 10;
@@ -206,15 +205,6 @@ impl Closer {
     /// Returns why the link ended, or `None` if it is open.
     pub fn ended(&self) -> Option<LinkError> {
         self.connection.close_reason().map(|error| self.why(error))
-    }
-
-    /// Returns the traffic so far, in both directions.
-    pub fn traffic(&self) -> Traffic {
-        let stats = self.connection.stats();
-        Traffic {
-            sent_bytes: stats.udp_tx.bytes,
-            received_bytes: stats.udp_rx.bytes,
-        }
     }
 
     pub(crate) fn why(&self, error: quinn::ConnectionError) -> LinkError {

@@ -26,19 +26,6 @@ async fn link_frames_arrive_in_order_in_both_directions() {
 }
 
 #[tokio::test]
-async fn link_traffic_is_counted_in_both_directions() {
-    let (mut dialed, accepted, _listener) = link_pair().await;
-    let (here, there) = (dialed.closer.traffic(), accepted.closer.traffic());
-    let sent = accepted.writer.try_send(vec![7; 900]);
-    sent.expect("it is queued");
-    assert_eq!(next(&mut dialed).await, Some(vec![7; 900]));
-    let received = dialed.closer.traffic();
-    assert!(received.received_bytes > here.received_bytes + 900);
-    let sent = accepted.closer.traffic();
-    assert!(sent.sent_bytes > there.sent_bytes + 900);
-}
-
-#[tokio::test]
 async fn link_on_a_single_thread_carries_more_than_the_quic_windows() {
     let (dialed, mut accepted, _listener) = link_pair().await;
     let writer = dialed.writer.clone();

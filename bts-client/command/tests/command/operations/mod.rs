@@ -324,11 +324,8 @@ async fn operations_references_to_one_broken_value_cost_one_download() -> Outcom
         .out_all((0..50).map(|number| ("job", wrong(number))))
         .await?;
     assert_eq!(bob.space("s")?.inp(template!["job", _]).await?, None);
-    assert!(
-        bob.traffic().received_bytes < 10 << 20,
-        "{:?}",
-        bob.traffic()
-    );
+    let received = bob.received_bytes();
+    assert!(received < 10 << 20, "{received}");
     Ok(())
 }
 
