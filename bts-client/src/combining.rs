@@ -2,7 +2,7 @@
 //! them, several at a time (flat combining, Hendler et al., SPAA 2010).
 
 use std::collections::{BTreeMap, VecDeque};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bts_core::ids::VersionId;
 use tokio::sync::{mpsc, oneshot};
@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::access::WriteOptions;
 use crate::config::Timeout;
 use crate::error::{Error, Forked};
+use crate::mutex::lock;
 
 /// Only writes with equal settings are combined.
 pub(crate) type Settings = (WriteOptions, Timeout);
@@ -59,7 +60,7 @@ impl<V, R> Queues<V, R> {
 
     /// Returns the queue if it is new.
     fn add(&self, id: VersionId, settings: Settings, write: Write<V, R>) -> Option<Queue<V, R>> {
-        let mut all = self.lock();
+        let mut all = lock(&self.0);
         let of_key = all.entry(id.clone()).or_default();
         let running = of_key
             .iter()
@@ -77,10 +78,6 @@ impl<V, R> Queues<V, R> {
             receiver,
             writes: VecDeque::from([write]),
         })
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Senders<V, R>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -101,8 +98,8 @@ impl<V, R> Queue<V, R> {
 
     /// Receives the new writes. If there is none to execute, closes the queue, and returns false.
     pub(crate) fn continues(&mut self) -> bool {
-        let all = Queues(Arc::clone(&self.all.0));
-        let mut all = all.lock();
+        let all = Arc::clone(&self.all.0);
+        let mut all = lock(&all);
         self.receive();
         if !self.writes.is_empty() {
             return true;

@@ -47,6 +47,7 @@ pub mod keys;
 mod large;
 mod lease;
 mod memo;
+mod mutex;
 pub mod seal;
 mod space;
 mod spaces;

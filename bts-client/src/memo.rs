@@ -2,7 +2,9 @@
 
 use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard};
+
+use crate::mutex::lock;
 
 /// A full cache starts again.
 const ENTRIES_MAX: usize = 1 << 16;
@@ -17,7 +19,7 @@ impl<K: Eq + Hash, V: Copy> Memo<K, V> {
     }
 
     pub(crate) fn get(&self, key: &K) -> Option<V> {
-        self.lock().get(key).copied()
+        lock(&self.0).get(key).copied()
     }
 
     pub(crate) fn set(&self, key: K, value: V) {
@@ -30,14 +32,10 @@ impl<K: Eq + Hash, V: Copy> Memo<K, V> {
     }
 
     fn with_room(&self) -> MutexGuard<'_, HashMap<K, V>> {
-        let mut entries = self.lock();
+        let mut entries = lock(&self.0);
         if entries.len() >= ENTRIES_MAX {
             entries.clear();
         }
         entries
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<K, V>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

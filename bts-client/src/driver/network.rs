@@ -5,11 +5,13 @@
 //! client.
 
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
+use std::sync::{Arc, Mutex, mpsc};
 use std::thread::{self, available_parallelism};
 
 use tokio::runtime::{Builder, EnterGuard, Handle};
 use tokio::sync::oneshot;
+
+use crate::mutex::lock;
 
 /// The assignment of one client to a thread.
 #[derive(Debug)]
@@ -58,7 +60,7 @@ impl Threads {
     }
 
     fn slot_among(&'static self, enough: usize) -> io::Result<ThreadSlot> {
-        let mut threads = self.lock();
+        let mut threads = lock(&self.0);
         if threads.len() < enough {
             threads.push(Thread::start()?);
         }
@@ -72,16 +74,12 @@ impl Threads {
     }
 
     fn release(&self, runtime: &Arc<Handle>) {
-        self.lock().retain_mut(|thread| {
+        lock(&self.0).retain_mut(|thread| {
             if Arc::ptr_eq(&thread.runtime, runtime) {
                 thread.clients -= 1;
             }
             thread.clients > 0
         });
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Thread>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -129,11 +127,14 @@ mod tests {
     fn network_many_clients_share_few_threads_evenly() {
         static THREADS: Threads = Threads::new();
         let slots: Vec<ThreadSlot> = (0..7).map(|_| slot(&THREADS, 3)).collect();
-        let mut clients: Vec<usize> = THREADS.lock().iter().map(|thread| thread.clients).collect();
+        let mut clients: Vec<usize> = lock(&THREADS.0)
+            .iter()
+            .map(|thread| thread.clients)
+            .collect();
         clients.sort_unstable();
         assert_eq!(clients, [2, 2, 3]);
         drop(slots);
-        assert!(THREADS.lock().is_empty());
+        assert!(lock(&THREADS.0).is_empty());
     }
 
     #[test]
@@ -154,7 +155,7 @@ mod tests {
         assert!(alive.upgrade().is_some());
         drop(end);
         eventually(|| alive.upgrade().is_none());
-        assert!(THREADS.lock().is_empty());
+        assert!(lock(&THREADS.0).is_empty());
     }
 
     #[test]
@@ -162,13 +163,13 @@ mod tests {
         static THREADS: Threads = Threads::new();
         let (one, other) = (slot(&THREADS, 1), slot(&THREADS, 1));
         one.run(async { panic!("this is meant to happen") });
-        eventually(|| THREADS.lock().iter().all(|thread| thread.clients == 1));
+        eventually(|| lock(&THREADS.0).iter().all(|thread| thread.clients == 1));
         let (sender, received) = oneshot::channel();
         other.run(async {
             let _ = sender.send("still here");
         });
         assert_eq!(received.blocking_recv(), Ok("still here"));
-        eventually(|| THREADS.lock().is_empty());
+        eventually(|| lock(&THREADS.0).is_empty());
     }
 
     fn slot(threads: &'static Threads, enough: usize) -> ThreadSlot {

@@ -4,12 +4,13 @@
 //! lock on the shared state during the fork, so each process creates its own state.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, OnceLock};
 
 use bts_core::verified::VerifiedRoots;
 use tokio::sync::Semaphore;
 
 use super::network::Threads;
+use crate::mutex::lock;
 
 /// Maximum number of attempts of one process to connect to one address at the same time. Without a limit, the handshakes of many
 /// clients delay each other until all of them time out.
@@ -37,10 +38,7 @@ impl Process {
 
     /// Returns the permits to connect to the replica at this address.
     pub(crate) fn handshakes_with(&self, address: &str) -> Arc<Semaphore> {
-        let mut all = self
-            .handshakes
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner);
+        let mut all = lock(&self.handshakes);
         all.retain(|_, permits| Arc::strong_count(permits) > 1);
         let new = || Arc::new(Semaphore::new(HANDSHAKES_MAX));
         Arc::clone(all.entry(address.into()).or_insert_with(new))

@@ -2,13 +2,14 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bts_core::ids::ReplicaId;
 use bts_link::cluster::Cluster;
 use tokio::sync::Notify;
 
 use crate::error::{LinkState, MissingAnswer, ReplicaAnswers};
+use crate::mutex::lock;
 
 /// Number of consecutive refusals after which the client considers a replica's refusal persistent. A replica that is starting may
 /// refuse once.
@@ -43,18 +44,18 @@ impl ConnectionTable {
     }
 
     pub(crate) fn cluster(&self) -> Arc<Cluster> {
-        Arc::clone(&self.cluster.lock().unwrap_or_else(PoisonError::into_inner))
+        Arc::clone(&lock(&self.cluster))
     }
 
     /// Drops the state of the connections to the replicas of the old configuration.
     pub(crate) fn reconfigure(&self, next: Cluster) {
-        *self.lock() = new_links(&next);
-        *self.cluster.lock().unwrap_or_else(PoisonError::into_inner) = Arc::new(next);
+        *lock(&self.links) = new_links(&next);
+        *lock(&self.cluster) = Arc::new(next);
     }
 
     /// Sets the state. Returns whether it has changed.
     pub(crate) fn set_state(&self, replica: ReplicaId, state: LinkState) -> bool {
-        let mut links = self.lock();
+        let mut links = lock(&self.links);
         let Some(link) = links.get_mut(usize::from(replica.0)) else {
             return false;
         };
@@ -76,13 +77,16 @@ impl ConnectionTable {
     }
 
     pub(crate) fn states(&self) -> Vec<LinkState> {
-        self.lock().iter().map(|link| link.state.clone()).collect()
+        lock(&self.links)
+            .iter()
+            .map(|link| link.state.clone())
+            .collect()
     }
 
     /// Records that the client is closing. Connections that end from now on are not replaced.
     pub(crate) fn close(&self) {
         self.closing.store(true, Ordering::Relaxed);
-        for link in self.lock().iter_mut() {
+        for link in lock(&self.links).iter_mut() {
             link.state = LinkState::Unreachable("the client is closed".into());
         }
     }
@@ -94,7 +98,7 @@ impl ConnectionTable {
     /// Returns how many replicas have refused the client, or had the wrong identity, at least twice in a row. Further attempts
     /// are probably useless until an operator changes something.
     pub(crate) fn persistent_refusals(&self) -> usize {
-        let links = self.lock();
+        let links = lock(&self.links);
         links
             .iter()
             .filter(|link| link.refusals >= PERSISTENT_REFUSALS_MIN)
@@ -103,7 +107,7 @@ impl ConnectionTable {
 
     /// Returns whether the first attempt to reach each replica has ended.
     pub(crate) fn has_tried_all(&self) -> bool {
-        self.lock()
+        lock(&self.links)
             .iter()
             .all(|link| link.state != LinkState::Connecting)
     }
@@ -125,10 +129,6 @@ impl ConnectionTable {
             answered,
             refused: BTreeMap::new(),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Link>> {
-        self.links.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -11,7 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
 
 use bts_core::codec;
 use bts_core::hash::Digest as NameHash;
@@ -24,6 +24,7 @@ use sha2::{Digest, Sha256};
 use super::cipher::{Cipher, Protection, SymmetricKey, decrypt, encrypt, key_number};
 use super::for_client::{decrypt_with, encrypt_for};
 use crate::error::{Error, SealingKeyError};
+use crate::mutex::lock;
 use crate::template::Template;
 use crate::tuple::Tuple;
 
@@ -102,11 +103,11 @@ impl Keyring {
     }
 
     pub(crate) fn next_slot(&self) -> Slot {
-        self.state().next_slot
+        lock(&self.state).next_slot
     }
 
     pub(crate) fn slots(&self) -> Vec<Slot> {
-        self.state().slots.clone()
+        lock(&self.state).slots.clone()
     }
 
     pub(crate) fn id_of(&self, (log, index): Slot) -> VersionId {
@@ -116,19 +117,19 @@ impl Keyring {
     /// Returns the name of the log for the next record. It is right only if this client is a member, or there is no record yet.
     pub(crate) fn next_log(&self) -> String {
         let first = || key::owned(&self.founder, LOG_NAME);
-        self.state().keys.last().map_or_else(first, log_after)
+        lock(&self.state).keys.last().map_or_else(first, log_after)
     }
 
     pub(crate) fn last_hash(&self) -> [u8; 32] {
-        self.state().last_hash
+        lock(&self.state).last_hash
     }
 
     pub(crate) fn members(&self) -> BTreeSet<PublicKey> {
-        self.state().members.clone()
+        lock(&self.state).members.clone()
     }
 
     pub(crate) fn layout(&self) -> Vec<Protection> {
-        self.state().layout.clone()
+        lock(&self.state).layout.clone()
     }
 
     /// Checks that this client has the latest sealing key.
@@ -139,7 +140,7 @@ impl Keyring {
     /// Applies a value. The caller knows that the earlier values of its log are no valid records. Returns whether the value is the
     /// next record.
     pub(crate) fn apply(&self, (log, index): Slot, value: &[u8]) -> bool {
-        let mut state = self.state();
+        let mut state = lock(&self.state);
         if log != state.next_slot.0 || index < state.next_slot.1 {
             return false;
         }
@@ -168,7 +169,7 @@ impl Keyring {
         layout: &[Protection],
         members: &[PublicKey],
     ) -> Result<Vec<u8>, SealingKeyError> {
-        let mut state = self.state().clone();
+        let mut state = lock(&self.state).clone();
         if !state.members.is_empty() {
             return Err(SealingKeyError::AlreadyCreated {
                 space: self.space.to_string(),
@@ -205,12 +206,12 @@ impl Keyring {
         space: &SpaceName,
         template: &Template,
     ) -> Result<Template, Error> {
-        self.state().cipher(space).seal_template(template)
+        lock(&self.state).cipher(space).seal_template(template)
     }
 
     /// Returns whether a sealed tuple names a newer sealing key than this client knows.
     pub(crate) fn lacks_key_of(&self, stored: &Tuple) -> bool {
-        key_number(stored).is_some_and(|number| number >= self.state().keys.len())
+        key_number(stored).is_some_and(|number| number >= lock(&self.state).keys.len())
     }
 
     /// Opens a sealed tuple. The error says why that fails.
@@ -220,7 +221,7 @@ impl Keyring {
         stored: Tuple,
         author: PublicKey,
     ) -> Result<Tuple, String> {
-        let state = self.state().clone();
+        let state = lock(&self.state).clone();
         state
             .cipher(space)
             .open(stored, author)
@@ -231,7 +232,11 @@ impl Keyring {
     }
 
     fn state_as_member(&self) -> Result<State, SealingKeyError> {
-        let (state, space, founder) = (self.state().clone(), self.space.to_string(), self.founder);
+        let (state, space, founder) = (
+            lock(&self.state).clone(),
+            self.space.to_string(),
+            self.founder,
+        );
         match (state.is_member, state.members.is_empty()) {
             (true, _) => Ok(state),
             (false, true) => Err(SealingKeyError::NotCreated { space, founder }),
@@ -297,10 +302,6 @@ impl Keyring {
 
     fn public_key(&self) -> PublicKey {
         PublicKey(self.signing_key.verifying_key().to_bytes())
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -374,7 +375,7 @@ mod tests {
     fn keyring_ignores_records_of_non_members_and_of_former_members() {
         let all @ [alice, bob, carol] = &keyrings();
         let forged = |by: &Keyring| {
-            let mut state = by.state().clone();
+            let mut state = lock(&by.state).clone();
             state.members.extend([by.public_key(), alice.founder]);
             by.record(state)
         };

@@ -2,12 +2,13 @@
 
 use std::any::Any;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 
 use bts_core::ids::PublicKey;
 use bts_core::message::FoundVersion;
 
 use crate::error::Error;
+use crate::mutex::lock;
 use crate::template::Query;
 use crate::tuple::Tuple;
 
@@ -44,15 +45,13 @@ impl CallbackFailure {
             Ok(Err(error)) => (None, Some(UnusableTuple::Failed(error))),
             Err(panic) => (None, Some(UnusableTuple::Panicked(panic))),
         };
-        *self.lock() = failure;
+        *lock(&self.0) = failure;
         value
     }
 
     /// Resumes a panic of the caller's code.
     pub(super) fn resume_panic(&self) {
-        let panicked = self
-            .lock()
-            .take_if(|it| matches!(it, UnusableTuple::Panicked(_)));
+        let panicked = lock(&self.0).take_if(|it| matches!(it, UnusableTuple::Panicked(_)));
         if let Some(UnusableTuple::Panicked(panic)) = panicked {
             resume_unwind(panic);
         }
@@ -61,14 +60,10 @@ impl CallbackFailure {
     /// Returns the error of the last attempt, or resumes its panic.
     pub(super) fn check(&self) -> Result<(), Error> {
         self.resume_panic();
-        match self.lock().take() {
+        match lock(&self.0).take() {
             Some(UnusableTuple::Failed(error)) => Err(error),
             Some(UnusableTuple::Panicked(_)) | None => Ok(()),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Option<UnusableTuple>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 

@@ -15,7 +15,7 @@
 //! | won, but the caller's task has not received the tuple | the driver | `Driver::put_back` |
 //! | received, but not returned to the program | [`Taken`], which can seal and upload the tuple again | `Taken::put_back` |
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use bts_core::client::TakeCallback;
@@ -30,6 +30,7 @@ use crate::config::Timeout;
 use crate::entries::TakeOutcome;
 use crate::error::{Effect, Error};
 use crate::large::{self, large_bytes};
+use crate::mutex::lock;
 use crate::template::{Query, Template};
 use crate::tuple::to_tuple;
 
@@ -148,7 +149,7 @@ impl<M: Mode> Space<M> {
         let (with, options) = (Arc::new(Mutex::new(with)), self.entries.options.clone());
         let replace = move |found: &FoundVersion| -> Result<NewTuple, Error> {
             let old = read_tuple::<Q>(&found.tuple, found.author())?;
-            let mut with = with.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut with = lock(&with);
             Ok(options.apply(to_tuple(&with(old))?))
         };
         let callback = |failure: CallbackFailure| {

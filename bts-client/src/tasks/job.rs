@@ -1,11 +1,12 @@
 //! The handle through which a running task talks to its worker.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use tokio::sync::watch;
 
 use super::stopper::Stopper;
+use crate::mutex::lock;
 
 /// A batch should end after this time, so that other workers can share its remaining inputs.
 const BATCH_TIME: Duration = Duration::from_secs(1);
@@ -50,7 +51,7 @@ impl Job {
     /// Sets a text for people, such as the progress or the end of a log. While the task runs, they see its last line, with a delay
     /// of a few seconds. Afterwards they see 2,000 bytes.
     pub fn report(&self, text: impl Into<String>) {
-        *self.0.report.lock().unwrap_or_else(PoisonError::into_inner) = text.into();
+        *lock(&self.0.report) = text.into();
     }
 
     /// Returns whether the attempt is over: the task was cancelled, reached its time limit or was given to another worker, or the
@@ -75,7 +76,6 @@ impl Job {
     }
 
     pub(super) fn reported(&self) -> String {
-        let report = self.0.report.lock();
-        report.unwrap_or_else(PoisonError::into_inner).clone()
+        lock(&self.0.report).clone()
     }
 }

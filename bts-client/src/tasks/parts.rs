@@ -9,10 +9,11 @@ use sha2::{Digest, Sha256};
 use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 
 use super::batch;
-use super::queue::{Queue, lock};
+use super::queue::Queue;
 use crate::error::Error;
 use crate::large::reference::{bytes_of, is_reference, referenced_bytes};
 use crate::large::{self, Attached};
+use crate::mutex::lock;
 use crate::tuple::Field;
 
 /// Shorter parts stay in the task.

@@ -1,7 +1,7 @@
 //! Reads and replaces the entries of a queue.
 
 use std::future::ready;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use bts_core::client::TakeCallback;
 use bts_core::codec::encoded_len;
@@ -275,8 +275,4 @@ pub(super) fn readable(found: &FoundVersion) -> Result<Stored, Error> {
 fn malformed(signer: PublicKey) -> Error {
     let reason = "it is not a well-formed task".into();
     Error::Unreadable { signer, reason }
-}
-
-pub(super) fn lock<V>(mutex: &Mutex<V>) -> MutexGuard<'_, V> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -18,10 +18,10 @@ use tokio::time::{sleep, timeout};
 use super::claim::Outcome;
 use super::error::TaskError;
 use super::job::Job;
-use super::queue::lock;
 use super::shared::{Shared, Worked};
 use super::task::Phase;
 use super::worker::Worker;
+use crate::mutex::lock;
 
 /// How long the function of [`Worker::serve`] may clean up after its job was stopped.
 const CLEAN_UP: Duration = Duration::from_secs(5);

@@ -11,12 +11,13 @@ use tokio::time::Instant;
 use super::error::TaskError;
 use super::parts::PartCache;
 use super::presence::{self, WorkerInfo};
-use super::queue::{Queue, Stored, lock};
+use super::queue::{Queue, Stored};
 use super::retention::Retention;
 use super::stopper::Stopper;
 use super::task::{Limits, TRIED_MAX, Task};
 use super::trust::SeenOwners;
 use crate::error::Error;
+use crate::mutex::lock;
 use crate::value::shortened;
 
 /// Number of a worker's slots that look for a task at the same time.

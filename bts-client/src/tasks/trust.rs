@@ -14,9 +14,10 @@ use sha2::{Digest, Sha256};
 
 use super::Tasks;
 use super::push::OWNER;
-use super::queue::{Queue, lock};
+use super::queue::Queue;
 use super::task::{Owner, Task};
 use crate::error::Error;
+use crate::mutex::lock;
 use crate::tuple::{Field, Tuple};
 
 /// How long a worker relies on having seen the lease of an owner.

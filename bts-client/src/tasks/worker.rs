@@ -13,7 +13,7 @@ use serde::de::DeserializeOwned;
 use super::checked::{Fingerprint, Wanted};
 use super::claim::{Claim, Held, HeldState};
 use super::error::TaskError;
-use super::queue::{Queue, Stored, lock};
+use super::queue::{Queue, Stored};
 use super::shared::{Settings, Shared};
 use super::stopper::Stopper;
 use super::task::{self, CANCELLED, LOST_BEFORE_ALONE, Spec, Task, TaskState};
@@ -21,6 +21,7 @@ use super::{Tasks, batch, presence};
 use crate::entries::TakeOutcome;
 use crate::error::Error;
 use crate::lease::Lease;
+use crate::mutex::lock;
 use crate::tuple::Field;
 use crate::value::from_field;
 

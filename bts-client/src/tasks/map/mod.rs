@@ -22,10 +22,11 @@ use tokio::task::JoinHandle;
 
 use super::checked::{Check, Verdict};
 use super::error::{Failed, TaskError};
-use super::queue::{CONCURRENT, lock};
+use super::queue::CONCURRENT;
 use super::task::{self, CANCELLED, INPUT_BYTES_MAX, Priority, Task, TaskState};
 use super::{Tasks, batch};
 use crate::error::Error;
+use crate::mutex::lock;
 use crate::tuple::Field;
 use crate::value::{from_field, to_field};
 use requests::{run_once, slots_of};
