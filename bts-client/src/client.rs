@@ -128,12 +128,12 @@ impl Client {
     pub fn start(config: Config) -> Result<Self, ConnectError> {
         // Otherwise processes that were forked from the same parent could choose the same session.
         rand::rng().reseed().map_err(std::io::Error::other)?;
-        let slot = Process::current().threads.slot()?;
+        let thread = Process::current().threads.assign()?;
         let (client, driving) = {
-            let _within = slot.enter();
+            let _within = thread.runtime.enter();
             Self::start_here(config)?
         };
-        slot.run(driving);
+        thread.run(driving);
         Ok(client)
     }
 

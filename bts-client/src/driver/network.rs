@@ -5,91 +5,57 @@
 //! client.
 
 use std::io;
-use std::sync::{Arc, Mutex, mpsc};
+use std::sync::{Arc, Mutex, Weak, mpsc};
 use std::thread::{self, available_parallelism};
 
-use tokio::runtime::{Builder, EnterGuard, Handle};
+use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 
 use crate::mutex::lock;
 
-/// The assignment of one client to a thread.
-#[derive(Debug)]
-pub(crate) struct ThreadSlot {
-    threads: &'static Threads,
-    runtime: Arc<Handle>,
-}
+/// The threads of one process, and some that have ended.
+#[derive(Debug, Default)]
+pub(crate) struct Threads(Mutex<Vec<Weak<Thread>>>);
 
-/// The threads of one process.
+/// A thread with a runtime of its own. Each of its clients has one reference to it.
 #[derive(Debug)]
-pub(crate) struct Threads(Mutex<Vec<Thread>>);
-
-/// A thread with a runtime of its own, and how many clients it has.
-#[derive(Debug)]
-struct Thread {
-    runtime: Arc<Handle>,
-    clients: usize,
+pub(crate) struct Thread {
+    pub(crate) runtime: Handle,
     /// Dropping it ends the thread.
     _ending: oneshot::Sender<()>,
 }
 
-impl ThreadSlot {
-    pub(crate) fn enter(&self) -> EnterGuard<'_> {
-        self.runtime.enter()
-    }
-
-    /// Runs the client on its thread, and frees the slot when the client has ended.
-    pub(crate) fn run(self, client: impl Future<Output = ()> + Send + 'static) {
-        let runtime = Arc::clone(&self.runtime);
-        runtime.spawn(async move {
-            client.await;
-            drop(self);
-        });
-    }
-}
-
 impl Threads {
-    pub(crate) const fn new() -> Self {
-        Self(Mutex::new(Vec::new()))
-    }
-
     /// Assigns a client to the thread with the fewest clients. First starts a new thread if there are fewer threads than half the
     /// number of processors. The other processors are left to the program.
-    pub(crate) fn slot(&'static self) -> io::Result<ThreadSlot> {
-        self.slot_among(available_parallelism().map_or(1, usize::from).div_ceil(2))
+    pub(crate) fn assign(&self) -> io::Result<Arc<Thread>> {
+        self.assign_among(available_parallelism().map_or(1, usize::from).div_ceil(2))
     }
 
-    fn slot_among(&'static self, enough: usize) -> io::Result<ThreadSlot> {
+    fn assign_among(&self, enough: usize) -> io::Result<Arc<Thread>> {
         let mut threads = lock(&self.0);
-        if threads.len() < enough {
-            threads.push(Thread::start()?);
+        threads.retain(|thread| thread.strong_count() > 0);
+        let fewest = threads.iter().min_by_key(|thread| thread.strong_count());
+        if threads.len() >= enough
+            && let Some(thread) = fewest.and_then(Weak::upgrade)
+        {
+            return Ok(thread);
         }
-        let fewest = threads.iter_mut().min_by_key(|thread| thread.clients);
-        let thread = fewest.expect("there is at least one");
-        thread.clients += 1;
-        Ok(ThreadSlot {
-            threads: self,
-            runtime: Arc::clone(&thread.runtime),
-        })
-    }
-
-    fn release(&self, runtime: &Arc<Handle>) {
-        lock(&self.0).retain_mut(|thread| {
-            if Arc::ptr_eq(&thread.runtime, runtime) {
-                thread.clients -= 1;
-            }
-            thread.clients > 0
-        });
-    }
-}
-
-impl Drop for ThreadSlot {
-    fn drop(&mut self) {
-        self.threads.release(&self.runtime);
+        let thread = Arc::new(Thread::start()?);
+        threads.push(Arc::downgrade(&thread));
+        Ok(thread)
     }
 }
 
 impl Thread {
+    /// Runs a client, which keeps the thread until it has ended.
+    pub(crate) fn run(self: Arc<Self>, client: impl Future<Output = ()> + Send + 'static) {
+        self.runtime.clone().spawn(async move {
+            client.await;
+            drop(self);
+        });
+    }
+
     /// Starts a thread, which creates its own runtime. The caller may be async code, where a runtime must not be dropped.
     fn start() -> io::Result<Self> {
         let (ending, ended) = oneshot::channel();
@@ -108,8 +74,7 @@ impl Thread {
             .spawn(work)?;
         let panicked = |_| io::Error::other("the thread of the client has ended");
         Ok(Self {
-            runtime: Arc::new(started.recv().map_err(panicked)??),
-            clients: 0,
+            runtime: started.recv().map_err(panicked)??,
             _ending: ending,
         })
     }
@@ -125,22 +90,17 @@ mod tests {
 
     #[test]
     fn network_many_clients_share_few_threads_evenly() {
-        static THREADS: Threads = Threads::new();
-        let slots: Vec<ThreadSlot> = (0..7).map(|_| slot(&THREADS, 3)).collect();
-        let mut clients: Vec<usize> = lock(&THREADS.0)
-            .iter()
-            .map(|thread| thread.clients)
-            .collect();
-        clients.sort_unstable();
-        assert_eq!(clients, [2, 2, 3]);
+        let threads = Threads::default();
+        let slots: Vec<_> = (0..7).map(|_| slot(&threads, 3)).collect();
+        assert_eq!(clients(&threads), [2, 2, 3]);
         drop(slots);
-        assert!(lock(&THREADS.0).is_empty());
+        assert!(clients(&threads).is_empty());
     }
 
     #[test]
     fn network_thread_ends_with_its_last_client() {
-        static THREADS: Threads = Threads::new();
-        let slot = slot(&THREADS, 1);
+        let threads = Threads::default();
+        let slot = slot(&threads, 1);
         let kept = Arc::new(());
         let alive = Arc::downgrade(&kept);
         // A task that a client leaves behind ends with the thread.
@@ -155,25 +115,33 @@ mod tests {
         assert!(alive.upgrade().is_some());
         drop(end);
         eventually(|| alive.upgrade().is_none());
-        assert!(lock(&THREADS.0).is_empty());
+        assert!(clients(&threads).is_empty());
     }
 
     #[test]
     fn network_panic_ends_one_client_and_frees_its_slot() {
-        static THREADS: Threads = Threads::new();
-        let (one, other) = (slot(&THREADS, 1), slot(&THREADS, 1));
+        let threads = Threads::default();
+        let (one, other) = (slot(&threads, 1), slot(&threads, 1));
         one.run(async { panic!("this is meant to happen") });
-        eventually(|| lock(&THREADS.0).iter().all(|thread| thread.clients == 1));
+        eventually(|| clients(&threads) == [1]);
         let (sender, received) = oneshot::channel();
         other.run(async {
             let _ = sender.send("still here");
         });
         assert_eq!(received.blocking_recv(), Ok("still here"));
-        eventually(|| lock(&THREADS.0).is_empty());
+        eventually(|| clients(&threads).is_empty());
     }
 
-    fn slot(threads: &'static Threads, enough: usize) -> ThreadSlot {
-        threads.slot_among(enough).expect("a thread")
+    fn slot(threads: &Threads, enough: usize) -> Arc<Thread> {
+        threads.assign_among(enough).expect("a thread")
+    }
+
+    /// Returns the sorted numbers of clients of the threads that run.
+    fn clients(threads: &Threads) -> Vec<usize> {
+        let mut clients: Vec<_> = lock(&threads.0).iter().map(Weak::strong_count).collect();
+        clients.retain(|clients| *clients > 0);
+        clients.sort_unstable();
+        clients
     }
 
     fn eventually(mut condition: impl FnMut() -> bool) {

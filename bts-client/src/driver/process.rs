@@ -16,7 +16,7 @@ use crate::mutex::lock;
 /// clients delay each other until all of them time out.
 const HANDSHAKES_MAX: usize = 16;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Process {
     id: u32,
     pub(crate) threads: Threads,
@@ -48,21 +48,16 @@ impl Process {
     fn of(id: u32, first: &'static Next) -> &'static Self {
         let mut next = first;
         loop {
-            let process = next.get_or_init(|| Box::new(Self::new(id)));
+            let process = next.get_or_init(|| {
+                Box::new(Self {
+                    id,
+                    ..Self::default()
+                })
+            });
             next = &process.forked;
             if process.id == id && next.get().is_none() {
                 return process;
             }
-        }
-    }
-
-    fn new(id: u32) -> Self {
-        Self {
-            id,
-            threads: Threads::new(),
-            verified: VerifiedRoots::default(),
-            handshakes: Mutex::default(),
-            forked: Next::new(),
         }
     }
 }
