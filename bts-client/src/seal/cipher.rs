@@ -22,7 +22,7 @@ use sha2::Sha256;
 use crate::error::Error;
 use crate::large::reference::bytes_of;
 use crate::template::{Pattern, Template};
-use crate::tuple::{Field, FieldType, Tuple, type_name};
+use crate::tuple::{Field, FieldType, Tuple, type_name, type_of};
 
 /// A sealing key, or a secret that is derived from one for encryption or for hashes.
 pub(crate) type SymmetricKey = [u8; 32];
@@ -186,16 +186,6 @@ fn derive(key: &SymmetricKey, purpose: &[u8]) -> SymmetricKey {
     let expanded = Hkdf::<Sha256>::new(None, key).expand(purpose, &mut derived);
     expanded.expect("HKDF can produce 32 bytes");
     derived
-}
-
-fn type_of(field: &Field) -> FieldType {
-    match field {
-        Field::Int(_) => FieldType::Int,
-        Field::Float(_) => FieldType::Float,
-        Field::Bool(_) => FieldType::Bool,
-        Field::Text(_) => FieldType::Text,
-        Field::Bytes(_) => FieldType::Bytes,
-    }
 }
 
 /// Returns the stored name of a type. All integers have the same name, which hides their signs.

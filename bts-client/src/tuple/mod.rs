@@ -54,6 +54,12 @@ pub fn type_name(field_type: FieldType) -> &'static str {
     }
 }
 
+/// Returns the type of a field. An integer counts as unsigned only if it is too large for an `i64`.
+pub(crate) fn type_of(field: &Field) -> FieldType {
+    let found = FieldType::ALL.into_iter().find(|it| it.accepts(field));
+    found.expect("each field has a type")
+}
+
 /// The names of [`Field`] and its variants in serde. They distinguish a field from other enums.
 const FIELD: &str = "Field";
 const FIELD_VARIANTS: &[&str] = &["Int", "Float", "Bool", "Text", "Bytes"];

@@ -3,13 +3,13 @@
 use std::fmt::Display;
 
 use serde::de::{
-    self, DeserializeOwned, DeserializeSeed, Deserializer, EnumAccess, IntoDeserializer, SeqAccess,
-    VariantAccess, Visitor, value,
+    self, DeserializeOwned, DeserializeSeed, Deserializer, IntoDeserializer, SeqAccess, Visitor,
+    value,
 };
 use serde::forward_to_deserialize_any;
 use thiserror::Error;
 
-use super::{FIELD, FIELD_VARIANTS, Field, FieldType, Tuple, type_name};
+use super::{FIELD, FIELD_VARIANTS, Field, Tuple, type_name, type_of};
 
 /// Converts a tuple to a Rust value. See [`crate::tuple`] for the types.
 pub fn from_tuple<T: DeserializeOwned>(tuple: Tuple) -> Result<T, FromTupleError> {
@@ -160,17 +160,28 @@ struct FieldReader {
 }
 
 impl FieldReader {
-    fn type_name(&self) -> &'static str {
-        let mut types = FieldType::ALL.into_iter();
-        let found = types.find(|field_type| field_type.accepts(&self.field));
-        found.map_or("of no type", type_name)
+    /// Reads a [`Field`], which is an enum for serde: a map from the name of a variant to its value.
+    fn read_field<'de, V: Visitor<'de>>(mut self, visitor: V) -> Result<V::Value, FromTupleError> {
+        let name = match self.field {
+            Field::Int(_) => "Int",
+            Field::Float(_) => "Float",
+            Field::Bool(_) => "Bool",
+            Field::Text(_) => "Text",
+            Field::Bytes(_) => "Bytes",
+        };
+        // In serde, a float is represented by its bits.
+        if let Field::Float(float) = self.field {
+            self.field = f64::from(float).to_bits().into();
+        }
+        let variant = value::MapDeserializer::new(std::iter::once((name, self)));
+        visitor.visit_enum(value::MapAccessDeserializer::new(variant))
     }
 
     fn refuse<T>(self, expected: &'static str) -> Result<T, FromTupleError> {
         Err(FromTupleError::Type {
             index: self.index,
             expected,
-            found: self.type_name(),
+            found: type_name(type_of(&self.field)),
         })
     }
 }
@@ -286,7 +297,7 @@ impl<'de> Deserializer<'de> for FieldReader {
         visitor: V,
     ) -> Result<V::Value, FromTupleError> {
         if name == FIELD && variants == FIELD_VARIANTS {
-            return visitor.visit_enum(AsField(self));
+            return self.read_field(visitor);
         }
         match self.field {
             Field::Text(variant) => visitor.visit_enum(variant.into_deserializer()),
@@ -295,6 +306,14 @@ impl<'de> Deserializer<'de> for FieldReader {
     }
 
     forward_to_deserialize_any! { identifier ignored_any }
+}
+
+impl IntoDeserializer<'_, FromTupleError> for FieldReader {
+    type Deserializer = Self;
+
+    fn into_deserializer(self) -> Self {
+        self
+    }
 }
 
 /// One byte of a field. Only a `u8` can read it, because bytes are not a list of numbers.
@@ -333,60 +352,6 @@ impl IntoDeserializer<'_, FromTupleError> for Byte {
 
     fn into_deserializer(self) -> Self {
         self
-    }
-}
-
-/// A field that is read as a [`Field`], which is an enum for serde.
-struct AsField(FieldReader);
-
-impl<'de> EnumAccess<'de> for AsField {
-    type Error = FromTupleError;
-    type Variant = Self;
-
-    fn variant_seed<V: DeserializeSeed<'de>>(
-        mut self,
-        seed: V,
-    ) -> Result<(V::Value, Self), FromTupleError> {
-        let name = match self.0.field {
-            Field::Int(_) => "Int",
-            Field::Float(_) => "Float",
-            Field::Bool(_) => "Bool",
-            Field::Text(_) => "Text",
-            Field::Bytes(_) => "Bytes",
-        };
-        let variant: value::StrDeserializer<'_, FromTupleError> = name.into_deserializer();
-        // In serde, a float is represented by its bits.
-        if let Field::Float(float) = self.0.field {
-            self.0.field = f64::from(float).to_bits().into();
-        }
-        Ok((seed.deserialize(variant)?, self))
-    }
-}
-
-impl<'de> VariantAccess<'de> for AsField {
-    type Error = FromTupleError;
-
-    fn newtype_variant_seed<T: DeserializeSeed<'de>>(
-        self,
-        seed: T,
-    ) -> Result<T::Value, FromTupleError> {
-        seed.deserialize(self.0)
-    }
-
-    fn unit_variant(self) -> Result<(), FromTupleError> {
-        self.0.refuse("a variant without data")
-    }
-
-    fn tuple_variant<V: Visitor<'de>>(self, _: usize, _: V) -> Result<V::Value, FromTupleError> {
-        self.0.refuse("a variant with one value")
-    }
-
-    fn struct_variant<V: Visitor<'de>>(
-        self,
-        _: &'static [&'static str],
-        _: V,
-    ) -> Result<V::Value, FromTupleError> {
-        self.0.refuse("a variant with one value")
     }
 }
 
