@@ -166,11 +166,6 @@ impl<T> TypedTemplate<T> {
             found: PhantomData,
         }
     }
-
-    /// Returns the template without the type of its matches.
-    pub fn untyped(self) -> Template {
-        self.template
-    }
 }
 
 impl<T: DeserializeOwned> Query for TypedTemplate<T> {
@@ -200,62 +195,23 @@ impl<T> fmt::Debug for TypedTemplate<T> {
     }
 }
 
-/// A field of a template: [`Exact`], [`Formal`] or [`Wildcard`].
-pub trait TemplateField {
-    /// The type of this field in a match.
-    type Found;
+/// A field of a template. In a match, it has the Rust type `T`.
+#[derive(Debug)]
+pub struct TemplateField<T>(Pattern, PhantomData<T>);
 
-    /// Returns the pattern that fields must match.
-    fn pattern(self) -> Pattern;
+/// Returns the template field that matches one value.
+pub fn exact<V: Value>(value: V) -> TemplateField<V::Owned> {
+    TemplateField(Pattern::Exact(value.into_field()), PhantomData)
 }
 
-/// A template field that matches one value.
-#[derive(Clone, Copy, Debug)]
-pub struct Exact<V>(pub V);
-
-/// A template field that matches all values of a type, such as `?u64`.
-#[derive(Clone, Copy, Debug)]
-pub struct Formal<T>(PhantomData<T>);
-
-/// The template field `_`, which matches anything.
-#[derive(Clone, Copy, Debug)]
-pub struct Wildcard;
-
-impl<T: Typed> Formal<T> {
-    /// Creates a field that matches all values of `T`.
-    pub const fn new() -> Self {
-        Self(PhantomData)
-    }
+/// Returns the template field that matches all values of a type, such as `?u64`.
+pub fn formal<T: Typed>() -> TemplateField<T> {
+    TemplateField(Pattern::Typed(T::FIELD_TYPE), PhantomData)
 }
 
-impl<T: Typed> Default for Formal<T> {
-    fn default() -> Self {
-        Self::new()
-    }
-}
-
-impl<V: Value> TemplateField for Exact<V> {
-    type Found = V::Owned;
-
-    fn pattern(self) -> Pattern {
-        Pattern::Exact(self.0.into_field())
-    }
-}
-
-impl<T: Typed> TemplateField for Formal<T> {
-    type Found = T;
-
-    fn pattern(self) -> Pattern {
-        Pattern::Typed(T::FIELD_TYPE)
-    }
-}
-
-impl TemplateField for Wildcard {
-    type Found = Field;
-
-    fn pattern(self) -> Pattern {
-        Pattern::Any
-    }
+/// Returns the template field `_`, which matches anything.
+pub fn wildcard() -> TemplateField<Field> {
+    TemplateField(Pattern::Any, PhantomData)
 }
 
 /// A Rust type that can follow `?` in a template.
@@ -347,13 +303,13 @@ pub trait TemplateFields {
 
 macro_rules! template_fields {
     ($($field:ident),*) => {
-        impl<$($field: TemplateField<Found: DeserializeOwned>),*> TemplateFields for ($($field,)*) {
-            type Found = ($($field::Found,)*);
+        impl<$($field: DeserializeOwned),*> TemplateFields for ($(TemplateField<$field>,)*) {
+            type Found = ($($field,)*);
 
             #[allow(non_snake_case)]
             fn template(self) -> Template {
                 let ($($field,)*) = self;
-                Template(vec![$($field.pattern()),*])
+                Template(vec![$($field.0),*])
             }
         }
     };
@@ -384,7 +340,7 @@ template_fields!(A, B, C, D, E, F, G, H, I, J, K, L, M, N, O, P);
 /// use bts_client::{Query, template, to_tuple};
 ///
 /// # fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// let open = template!["task", ?u64, _].untyped();
+/// let open = template!["task", ?u64, _].template();
 /// assert!(open.matches(&to_tuple(&("task", 17, true))?));
 /// assert!(!open.matches(&to_tuple(&("task", -17, true))?), "no u64");
 /// # Ok(())
@@ -396,13 +352,13 @@ macro_rules! template {
         $crate::TypedTemplate::new(($($field,)*))
     };
     (@fields [$($field:expr,)*] _ $(, $($rest:tt)*)?) => {
-        $crate::template!(@fields [$($field,)* $crate::template::Wildcard,] $($($rest)*)?)
+        $crate::template!(@fields [$($field,)* $crate::template::wildcard(),] $($($rest)*)?)
     };
     (@fields [$($field:expr,)*] ? $typed:ty $(, $($rest:tt)*)?) => {
-        $crate::template!(@fields [$($field,)* $crate::template::Formal::<$typed>::new(),] $($($rest)*)?)
+        $crate::template!(@fields [$($field,)* $crate::template::formal::<$typed>(),] $($($rest)*)?)
     };
     (@fields [$($field:expr,)*] $value:expr $(, $($rest:tt)*)?) => {
-        $crate::template!(@fields [$($field,)* $crate::template::Exact($value),] $($($rest)*)?)
+        $crate::template!(@fields [$($field,)* $crate::template::exact($value),] $($($rest)*)?)
     };
     (@fields $($rest:tt)*) => {
         ::core::compile_error!("write `?u64` for any u64, `_` for any field, and expressions for values")
@@ -420,7 +376,7 @@ mod tests {
     #[test]
     fn template_macro_makes_each_kind_of_field() {
         let name = String::from("task");
-        let template = template![&name, 17, -3i8, ?String, b"ab", 0.5, _,].untyped();
+        let template = template![&name, 17, -3i8, ?String, b"ab", 0.5, _,].template();
         let expected = Template(vec![
             Pattern::Exact("task".into()),
             Pattern::Exact(17.into()),
@@ -431,9 +387,9 @@ mod tests {
             Pattern::Any,
         ]);
         assert_eq!(template, expected);
-        assert_eq!(template![].untyped(), Template(Vec::new()));
+        assert_eq!(template![].template(), Template(Vec::new()));
         assert_eq!(
-            template![1 + 1].untyped(),
+            template![1 + 1].template(),
             Template(vec![Pattern::Exact(2.into())])
         );
     }
