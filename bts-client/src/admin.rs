@@ -113,6 +113,8 @@ pub struct Unanswered(pub BTreeMap<String, String>);
 /// The latest reply of each replica, by name, or the reason why there is none.
 type Replies = BTreeMap<String, Result<ChangeReply, String>>;
 
+type Expected = fn(&ChangeReply) -> bool;
+
 /// The result of polling.
 enum Polled {
     Enough(Replies),
@@ -131,32 +133,21 @@ impl Operator {
             change_timeout: config.timeout.duration().unwrap_or(OPERATION_TIMEOUT),
             lacking_resources: Vec::new(),
         };
-        loop {
-            let needed = operator.size().all_but_f();
-            let is_known = |reply: &ChangeReply| {
-                matches!(reply, ChangeReply::Serving { .. } | ChangeReply::Stopped(_))
-            };
-            match operator
-                .poll_all(None, operator.connect_timeout, (needed, is_known))
-                .await?
-            {
-                Polled::Enough(mut replies) => {
-                    replies.retain(|_, it| {
-                        matches!(
-                            it,
-                            Ok(ChangeReply::Serving {
-                                has_capacity: false,
-                                ..
-                            })
-                        )
-                    });
-                    operator.lacking_resources = replies.into_keys().collect();
-                    return Ok(operator);
-                }
-                Polled::Ended(_) => {}
-                Polled::TimedOut(unanswered) => return Err(AdminError::NoQuorum(unanswered)),
-            }
-        }
+        let is_known = |reply: &ChangeReply| {
+            matches!(reply, ChangeReply::Serving { .. } | ChangeReply::Stopped(_))
+        };
+        let mut replies = operator.catch_up(config.connect_timeout, is_known).await?;
+        replies.retain(|_, it| {
+            matches!(
+                it,
+                Ok(ChangeReply::Serving {
+                    has_capacity: false,
+                    ..
+                })
+            )
+        });
+        operator.lacking_resources = replies.into_keys().collect();
+        Ok(operator)
     }
 
     /// Lets [`approve`](Self::approve) continue even if replicas report too little disk space for a change.
@@ -191,9 +182,7 @@ impl Operator {
         let polled = match self.probe_next_replicas(&approved.change).await? {
             Some(ended) => Polled::Ended(ended),
             None => {
-                let is_pending = |reply: &ChangeReply| matches!(reply, ChangeReply::Serving { .. });
-                let enough = (self.size().all_but_f(), is_pending);
-                self.poll_all(Some(&approved), self.change_timeout, enough)
+                self.poll_all(Some(&approved), self.change_timeout, is_serving)
                     .await?
             }
         };
@@ -223,18 +212,10 @@ impl Operator {
             return Err(InvalidChange::NotAnOperator(me).into());
         }
         // While `n-f` replicas serve a generation, no later one can have begun.
-        let is_serving = |reply: &ChangeReply| matches!(reply, ChangeReply::Serving { .. });
-        loop {
-            let enough = (self.size().all_but_f(), is_serving);
-            match self.poll_all(None, self.change_timeout, enough).await? {
-                Polled::Enough(_) => break,
-                Polled::Ended(_) => {}
-                Polled::TimedOut(unanswered) => return Err(AdminError::NoQuorum(unanswered)),
-            }
-        }
+        self.catch_up(self.change_timeout, is_serving).await?;
         let (identity, replicas) = (self.identity.clone(), self.replicas());
         let request = ChangeRequest::Renew(self.cluster.configuration().id());
-        let never = (1, |_: &ChangeReply| false);
+        let never: (usize, Expected) = (1, |_| false);
         let polled =
             self.poll_generation((&identity, &replicas), request, self.change_timeout, never);
         match polled.await? {
@@ -297,28 +278,38 @@ impl Operator {
     }
 
     async fn wait_until_serving(&mut self) -> Result<ApprovalOutcome, AdminError> {
-        let is_serving = |reply: &ChangeReply| matches!(reply, ChangeReply::Serving { .. });
-        let enough = (self.size().all_but_f(), is_serving);
-        match self.poll_all(None, self.change_timeout, enough).await? {
+        match self.poll_all(None, self.change_timeout, is_serving).await? {
             Polled::Enough(_) | Polled::Ended(_) => Ok(ApprovalOutcome::Done),
             Polled::TimedOut(unanswered) => Err(AdminError::Incomplete(unanswered)),
         }
     }
 
+    /// Follows changes until `n-f` replicas of one configuration give the expected reply.
+    async fn catch_up(
+        &mut self,
+        timeout: Duration,
+        is_expected: Expected,
+    ) -> Result<Replies, AdminError> {
+        loop {
+            match self.poll_all(None, timeout, is_expected).await? {
+                Polled::Enough(replies) => return Ok(replies),
+                Polled::Ended(_) => {}
+                Polled::TimedOut(unanswered) => return Err(AdminError::NoQuorum(unanswered)),
+            }
+        }
+    }
+
+    /// Polls the current replicas, of which `n-f` must give the expected reply.
     async fn poll_all(
         &mut self,
         approved: Option<&SignedChange>,
         timeout: Duration,
-        enough: (usize, impl Fn(&ChangeReply) -> bool),
+        is_expected: Expected,
     ) -> Result<Polled, AdminError> {
-        let replicas = self.replicas();
-        self.poll(
-            (&self.identity.clone(), &replicas),
-            approved,
-            timeout,
-            enough,
-        )
-        .await
+        let (identity, replicas) = (self.identity.clone(), self.replicas());
+        let enough = (self.cluster.configuration().size().all_but_f(), is_expected);
+        self.poll((&identity, &replicas), approved, timeout, enough)
+            .await
     }
 
     /// Sends an approval, or else asks for the status, until `needed` replicas give the expected reply, or one proves that a change
@@ -328,14 +319,14 @@ impl Operator {
         to: (&LocalIdentity, &[ReplicaInfo]),
         approved: Option<&SignedChange>,
         timeout: Duration,
-        (needed, is_expected): (usize, impl Fn(&ChangeReply) -> bool),
+        enough: (usize, Expected),
     ) -> Result<Polled, AdminError> {
         loop {
             let current = self.cluster.configuration().id();
             let request = approved.map_or(ChangeRequest::Status(current), |approved| {
                 ChangeRequest::Approve(current, Box::new(Cause::Change(approved.clone())))
             });
-            let polled = self.poll_generation(to, request, timeout, (needed, &is_expected));
+            let polled = self.poll_generation(to, request, timeout, enough);
             if let Some(polled) = polled.await? {
                 return Ok(polled);
             }
@@ -348,7 +339,7 @@ impl Operator {
         (identity, replicas): (&LocalIdentity, &[ReplicaInfo]),
         request: ChangeRequest,
         timeout: Duration,
-        (needed, is_expected): (usize, impl Fn(&ChangeReply) -> bool),
+        (needed, is_expected): (usize, Expected),
     ) -> Result<Option<Polled>, AdminError> {
         let (sender, mut received) = mpsc::channel(1);
         let (mut tasks, mut replies) = (JoinSet::new(), Replies::new());
@@ -392,10 +383,10 @@ impl Operator {
             }
         }
     }
+}
 
-    fn size(&self) -> ClusterSize {
-        self.cluster.configuration().size()
-    }
+fn is_serving(reply: &ChangeReply) -> bool {
+    matches!(reply, ChangeReply::Serving { .. })
 }
 
 async fn poll_replica(
@@ -422,8 +413,8 @@ fn approvals_in(replies: &Replies, size: ClusterSize) -> usize {
 }
 
 impl Unanswered {
-    fn of(mut replies: Replies, is_expected: impl Fn(&ChangeReply) -> bool) -> Self {
-        replies.retain(|_, reply| !reply.as_ref().is_ok_and(&is_expected));
+    fn of(mut replies: Replies, is_expected: Expected) -> Self {
+        replies.retain(|_, reply| !reply.as_ref().is_ok_and(is_expected));
         let reason = |reply| match reply {
             Ok(ChangeReply::Stopped(_)) => {
                 "it has stopped for a change, and waits for its peers".into()
