@@ -22,8 +22,6 @@ pub(crate) struct WriteOptions {
     pub(crate) ttl: Option<Duration>,
     /// The version of an entry whose removal starts the TTL.
     pub(crate) parent: Option<VersionId>,
-    /// Whether the handle passes on data that other clients have chosen.
-    pub(crate) is_anonymous: bool,
 }
 
 impl WriteOptions {
@@ -39,9 +37,7 @@ impl WriteOptions {
             read,
             take,
             expiry,
-            is_anonymous: self.is_anonymous,
-            patch: None,
-            rank: None,
+            ..content::Attributes::default()
         };
         let attributes = (attributes != content::Attributes::default()).then_some(attributes);
         NewTuple { tuple, attributes }

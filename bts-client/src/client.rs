@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bts_core::client::{self as machine, Handle, Op, Options, Outcome};
 use bts_core::content::NewTuple;
@@ -16,6 +16,7 @@ use tokio::runtime;
 use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
+use crate::access::now_us;
 use crate::combining::Queues;
 use crate::config::{Config, Timeout};
 use crate::driver::Driver;
@@ -208,13 +209,15 @@ impl Client {
 
     /// Returns the name that a client has in the cluster file.
     pub fn name_of(&self, key: PublicKey) -> Option<String> {
-        name_in(&self.cluster().configuration().policy().names, key)
+        self.shared.name_of(key)
     }
 
     /// Returns the public key of a client, given in hexadecimal or by its name in the cluster file. A public key takes
     /// precedence, because a client can choose a name that looks like the public key of another client.
     pub fn public_key_of(&self, text: &str) -> Option<PublicKey> {
-        public_key_in(&self.cluster().configuration().policy().names, text)
+        let cluster = self.cluster();
+        let named = cluster.configuration().policy().names.get(text).copied();
+        bts_link::from_hex(text).map(PublicKey).or(named)
     }
 
     /// Returns the state of the connection to each replica.
@@ -306,6 +309,13 @@ impl Shared {
     /// Returns the name in the client's certificate.
     pub(crate) fn name(&self) -> &str {
         &self.config.identity().name
+    }
+
+    pub(crate) fn name_of(&self, key: PublicKey) -> Option<String> {
+        let cluster = self.cluster();
+        let names = &cluster.configuration().policy().names;
+        let (name, _) = names.iter().find(|(_, named)| **named == key)?;
+        Some(name.clone())
     }
 
     pub(crate) fn call(&self, op: Op, timeout: Timeout) -> Call {
@@ -408,18 +418,6 @@ async fn warn_of_expiry(config: Arc<Config>) {
     }
 }
 
-/// Returns the name of a client, like [`Client::name_of`], but from these names.
-pub(crate) fn name_in(names: &BTreeMap<String, PublicKey>, key: PublicKey) -> Option<String> {
-    let (name, _) = names.iter().find(|(_, named)| **named == key)?;
-    Some(name.clone())
-}
-
-/// Returns the public key of a client, like [`Client::public_key_of`], but from these names.
-pub(crate) fn public_key_in(names: &BTreeMap<String, PublicKey>, text: &str) -> Option<PublicKey> {
-    let named = names.get(text).copied();
-    bts_link::from_hex(text).map(PublicKey).or(named)
-}
-
 /// Returns the error for a permanent refusal. A temporary refusal never ends an operation.
 fn refusal_error(refused: &Refused) -> Error {
     let reason = printable(&refused.to_string());
@@ -434,10 +432,8 @@ fn refusal_error(refused: &Refused) -> Error {
 /// Returns the number of a new session: the time in microseconds, and random low bits. So later sessions of a client key have
 /// greater numbers, unless clocks disagree or go back.
 fn new_session() -> Session {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    let micros = u64::try_from(now.unwrap_or_default().as_micros()).unwrap_or(u64::MAX);
     let random = rand::random_range(0..1u64 << SESSION_RANDOM_BITS);
-    Session(micros.wrapping_shl(SESSION_RANDOM_BITS) | random)
+    Session(now_us().wrapping_shl(SESSION_RANDOM_BITS) | random)
 }
 
 const _: () = assert!((CANDIDATES as usize) <= CANDIDATES_MAX);

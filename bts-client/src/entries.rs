@@ -16,7 +16,7 @@ use bts_core::message::FoundVersion;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 
 use crate::access::WriteOptions;
-use crate::client::{Client, Shared};
+use crate::client::Shared;
 use crate::config::Timeout;
 use crate::error::Error;
 use crate::template::Template;
@@ -45,17 +45,6 @@ pub(crate) enum TakeOutcome {
 }
 
 impl Entries {
-    pub(crate) fn new(client: &Client, name: SpaceName) -> Self {
-        Self {
-            shared: Arc::clone(&client.shared),
-            name,
-            timeout: client.config().timeout,
-            options: WriteOptions::default(),
-            lease_ttl: None,
-            is_plain: false,
-        }
-    }
-
     pub(crate) fn with_timeout(&self, timeout: Timeout) -> Self {
         Self {
             timeout,
@@ -253,16 +242,7 @@ impl Entries {
         &self,
         template: Template,
     ) -> impl Stream<Item = Result<FoundVersion, Error>> + Send + use<> {
-        let placeholder = placeholder();
-        self.list_with_placeholders(template)
-            .try_filter(move |found| ready(found.tuple != placeholder))
-    }
-
-    pub(crate) fn list_with_placeholders(
-        &self,
-        template: Template,
-    ) -> impl Stream<Item = Result<FoundVersion, Error>> + Send + use<> {
-        let entries = self.clone();
+        let (entries, placeholder) = (self.clone(), placeholder());
         let parts = stream::try_unfold(Some(None), move |next| {
             let (entries, template) = (entries.clone(), template.clone());
             async move {
@@ -273,7 +253,9 @@ impl Entries {
                 Ok(Some((stream::iter(part).map(Ok), end.map(Some))))
             }
         });
-        parts.try_flatten()
+        parts
+            .try_flatten()
+            .try_filter(move |found| ready(found.tuple != placeholder))
     }
 
     /// Returns the part of a listing that begins at the cursor `after`. Also returns the cursor of the next part, if there is one.
@@ -299,7 +281,7 @@ impl Entries {
     }
 }
 
-/// Returns the temporary tuple that the client later swaps for a large or restored one. Only the writer may read this tuple. It
+/// Returns the temporary tuple that the client later swaps for a large one. Only the writer may read this tuple. It
 /// has the maximum number of fields, so ordinary templates do not match it.
 pub(crate) fn placeholder() -> Tuple {
     let mut fields = vec!["bts-placeholder".into()];

@@ -108,12 +108,12 @@ impl Watch {
 
 /// Runs a listing, and passes the matches that clients write meanwhile to `note`, because a listing can miss an entry that is
 /// swapped. Returns false if the watch has missed some.
-pub(crate) async fn while_watching<E: From<Error>>(
+pub(crate) async fn while_watching(
     space: &Entries,
     template: Template,
     mut note: impl FnMut(JournalEvent),
-    listing: impl Future<Output = Result<(), E>>,
-) -> Result<bool, E> {
+    listing: impl Future<Output = Result<(), Error>>,
+) -> Result<bool, Error> {
     let timeout = match space.timeout {
         Timeout::Total(limit) => Timeout::ExceptWaiting(limit),
         other => other,

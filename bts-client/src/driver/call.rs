@@ -238,12 +238,8 @@ mod tests {
 
     fn attributes() -> Attributes {
         Attributes {
-            read: None,
             take: Some(vec![PublicKey([1; 32])]),
-            expiry: None,
-            is_anonymous: false,
-            patch: None,
-            rank: None,
+            ..Attributes::default()
         }
     }
 

@@ -75,7 +75,6 @@ pub(crate) async fn upload(
         },
         ttl: Some(Duration::ZERO),
         parent: Some(anchor_id.at(u64::MAX)),
-        is_anonymous: false,
     };
     let write = |index: usize| {
         let rest = &value[index * PIECE_BYTES..];
@@ -143,15 +142,6 @@ pub(crate) async fn write(
         return Ok(entries.write(new).await?.0);
     }
     // The anchors need a parent before the tuple exists. A placeholder serves as this parent, and expires if the client dies.
-    write_by_swap(entries, new, uploads).await
-}
-
-/// Writes a placeholder, and swaps it for a tuple that refers to these uploads.
-pub(crate) async fn write_by_swap(
-    entries: &Entries,
-    new: NewTuple,
-    uploads: Vec<Upload>,
-) -> Result<VersionId, Error> {
     let me = Some(vec![entries.shared.public_key()]);
     let options = WriteOptions {
         access: Access {
@@ -160,7 +150,6 @@ pub(crate) async fn write_by_swap(
         },
         ttl: pieces_of(entries).lease_ttl,
         parent: None,
-        is_anonymous: false,
     };
     let (id, hash) = entries.write(options.apply(placeholder())).await?;
     match Box::pin(swap(entries, (&id, hash), new, uploads, id.at(u64::MAX))).await? {
@@ -256,7 +245,6 @@ impl Upload {
             },
             ttl: space.lease_ttl,
             parent: Some(parent),
-            is_anonymous: false,
         };
         lease
             .replace_by(options.apply(anchor.clone()))

@@ -11,6 +11,7 @@ mod watch;
 
 use std::fmt::Debug;
 use std::marker::PhantomData;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bts_core::ids::{BadSpaceName, SpaceName, VersionId};
@@ -18,7 +19,7 @@ use serde::Serialize;
 
 pub use watch::Event;
 
-use crate::access::Access;
+use crate::access::{Access, WriteOptions};
 use crate::client::Client;
 use crate::config::Timeout;
 use crate::entries::Entries;
@@ -92,20 +93,20 @@ impl Mode for Sealed {}
 impl Client {
     /// Returns the space with this name. You need not create it: a space exists as soon as a program uses it.
     pub fn space(&self, name: &str) -> Result<Space, BadSpaceName> {
-        let mut entries = Entries::new(self, SpaceName::new(name)?);
-        entries.is_plain = true;
-        Ok(Space::new(entries))
-    }
-}
-
-impl Space {
-    pub(crate) fn new(entries: Entries) -> Self {
-        Self {
+        let entries = Entries {
+            shared: Arc::clone(&self.shared),
+            name: SpaceName::new(name)?,
+            timeout: self.config().timeout,
+            options: WriteOptions::default(),
+            lease_ttl: None,
+            is_plain: true,
+        };
+        Ok(Space {
             entries,
             size_limit: SIZE_LIMIT,
             encoding: Encoding::Plain,
             mode: PhantomData,
-        }
+        })
     }
 }
 

@@ -15,7 +15,6 @@ use futures_util::{Stream, StreamExt, TryStreamExt};
 use super::error::TaskError;
 use super::task::{self, DECLINED_TIER, Phase, Position, Task, TaskState};
 use crate::access::Access;
-use crate::client::name_in;
 use crate::entries::{Entries, TakeOutcome};
 use crate::error::Error;
 use crate::large::reference::is_reference;
@@ -120,8 +119,7 @@ impl Queue {
 
     /// Returns the name of a client in the cluster file, or else its public key.
     pub(super) fn name_of(&self, key: PublicKey) -> String {
-        let cluster = self.entries().shared.cluster();
-        let name = name_in(&cluster.configuration().policy().names, key);
+        let name = self.entries().shared.name_of(key);
         name.unwrap_or_else(|| bts_link::hex(&key.0))
     }
 
