@@ -176,20 +176,7 @@ impl Key {
         };
         Ok(ResultStream::new(stream::unfold(
             versions,
-            |mut versions| async {
-                let change = versions.next().await.and_then(|change| {
-                    let value = change
-                        .value
-                        .map(|it| versions.key.0.decode(&it))
-                        .transpose()?;
-                    Ok(KeyChange {
-                        value,
-                        version: change.version,
-                        missed: change.missed,
-                    })
-                });
-                Some((change, versions))
-            },
+            |mut versions| async { Some((versions.next().await, versions)) },
         )))
     }
 
@@ -235,7 +222,7 @@ struct Versions {
 }
 
 impl Versions {
-    async fn next(&mut self) -> Result<KeyChange<Field>, Error> {
+    async fn next<T: DeserializeOwned>(&mut self) -> Result<KeyChange<T>, Error> {
         let shared = Arc::clone(&self.key.0.entries.shared);
         // The timer starts when `select!` first polls it.
         let mut overdue = pin!(shared.sleep(REORDER_WAIT));
@@ -251,6 +238,7 @@ impl Versions {
             .expect("the loop ends after a version has arrived");
         self.has_value = value.is_some();
         let missed = version - std::mem::replace(&mut self.next, version + 1);
+        let value = value.map(|it| self.key.0.decode(&it)).transpose()?;
         Ok(KeyChange {
             value,
             version,

@@ -49,20 +49,13 @@ impl CallbackFailure {
         value
     }
 
-    /// Resumes a panic of the caller's code.
-    pub(super) fn resume_panic(&self) {
-        let panicked = lock(&self.0).take_if(|it| matches!(it, UnusableTuple::Panicked(_)));
-        if let Some(UnusableTuple::Panicked(panic)) = panicked {
-            resume_unwind(panic);
-        }
-    }
-
     /// Returns the error of the last attempt, or resumes its panic.
     pub(super) fn check(&self) -> Result<(), Error> {
-        self.resume_panic();
-        match lock(&self.0).take() {
+        let failure = lock(&self.0).take();
+        match failure {
             Some(UnusableTuple::Failed(error)) => Err(error),
-            Some(UnusableTuple::Panicked(_)) | None => Ok(()),
+            Some(UnusableTuple::Panicked(panic)) => resume_unwind(panic),
+            None => Ok(()),
         }
     }
 }

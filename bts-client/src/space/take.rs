@@ -250,12 +250,12 @@ impl<M: Mode> Attempts<'_, M> {
         let stored = space.encode_template(&self.template)?;
         let with = callback(failure.clone());
         let outcome = space.entries.take(stored, self.wait, with).await;
-        failure.resume_panic();
+        let checked = failure.check();
         let found = match outcome? {
             TakeOutcome::Declined(found) => found,
             done => return Ok(done),
         };
-        failure.check()?;
+        checked?;
         let decoded = Box::pin(space.decode_any(found, &self.template, self.wait, true)).await?;
         Ok(decoded.map_or(TakeOutcome::Absent, TakeOutcome::Declined))
     }

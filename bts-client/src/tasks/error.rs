@@ -52,6 +52,13 @@ pub struct Failed {
     pub errors: Vec<String>,
 }
 
+impl Failed {
+    pub(super) fn new(error: String) -> Self {
+        let errors = vec![error];
+        Self { errors }
+    }
+}
+
 /// Shows the latest error.
 impl fmt::Display for Failed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use bts_core::ids::VersionId;
 use bts_core::message::FoundVersion;
-use futures_util::stream::FuturesOrdered;
-use futures_util::{StreamExt, TryStreamExt};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 
 use super::Tasks;
@@ -131,15 +130,8 @@ impl<T: Serialize, R> Tasks<T, R> {
             }
         }
         options.after = Box::pin(self.queue.unfinished(options.after)).await?;
-        let (mut handles, mut pushing) = (Vec::new(), FuturesOrdered::new());
-        for input in inputs {
-            pushing.push_back(self.push_one(input, &options));
-            if pushing.len() == CONCURRENT {
-                handles.extend(pushing.try_next().await?);
-            }
-        }
-        handles.extend(pushing.try_collect::<Vec<_>>().await?);
-        Ok(handles)
+        let pushing = stream::iter(inputs).map(|input| self.push_one(input, &options));
+        pushing.buffered(CONCURRENT).try_collect().await
     }
 }
 
@@ -327,7 +319,7 @@ impl Queue {
         let removals: Vec<_> = others
             .map(|it| entries.compare_and_swap(&it.id, it.hash, None))
             .collect();
-        let mut removals = futures_util::stream::iter(removals).buffer_unordered(CONCURRENT);
+        let mut removals = stream::iter(removals).buffer_unordered(CONCURRENT);
         while removals.try_next().await?.is_some() {}
         let is_free = self.rival_of(&proposal.task).await?.is_none();
         let is_own = proposal.author == Some(self.me());

@@ -312,7 +312,7 @@ impl Queue {
         let result = match self.check_result(task) {
             _ if task.state != TaskState::Done => Some(Err(task.failure())),
             Ok(()) => self.value_of(task, &task.output).await?.map(Ok),
-            Err(why) => Some(Err(Failed { errors: vec![why] })),
+            Err(why) => Some(Err(Failed::new(why))),
         };
         Ok(result.map(|result| Ended {
             result,

@@ -187,15 +187,12 @@ impl Queue {
     ) -> Result<Ended<Field>, Error> {
         let tally = self.tally(stored, true).await?;
         let (task, verdict) = (&tally.stored.task, self.verdict(&tally));
-        let failed = |error| Failed {
-            errors: vec![error],
-        };
         let result = match tally.leader().0 {
             Some(agreed) if task.state == TaskState::Done => {
                 let output = self.any_output(&tally, agreed).await?;
-                output.map_err(|why| failed(format!("cannot read the agreed result: {why}")))
+                output.map_err(|why| Failed::new(format!("cannot read the agreed result: {why}")))
             }
-            _ if verdict.is_disputed => Err(failed(format!("{DISPUTED}: {verdict}"))),
+            _ if verdict.is_disputed => Err(Failed::new(format!("{DISPUTED}: {verdict}"))),
             _ => Err(task.failure()),
         };
         let verdict = Some(verdict);

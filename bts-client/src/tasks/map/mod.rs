@@ -180,13 +180,8 @@ impl<R: DeserializeOwned> Map<R> {
 
     fn convert(&mut self, (output, verdict): (Output, Option<Verdict>)) -> Result<R, Failed> {
         self.verdict = verdict;
-        from_field(&output?).map_err(|why| failure(format!("cannot read the result: {why}")))
+        from_field(&output?).map_err(|why| Failed::new(format!("cannot read the result: {why}")))
     }
-}
-
-fn failure(error: String) -> Failed {
-    let errors = vec![error];
-    Failed { errors }
 }
 
 /// An input with its position.
@@ -281,7 +276,11 @@ impl Mapper {
                 self.held_bytes += bytes_of(Some(&field));
                 self.unsent.push_back((position, field));
             }
-            Err(why) => self.finish(position, None, Err(failure(format!("invalid task: {why}")))),
+            Err(why) => self.finish(
+                position,
+                None,
+                Err(Failed::new(format!("invalid task: {why}"))),
+            ),
         }
     }
 
@@ -338,7 +337,7 @@ impl Mapper {
         self.verdicts.extend(verdict.map(|it| (inputs[0].0, it)));
         self.sent_singles -= usize::from(is_single);
         self.sent_bytes -= stored_bytes(&inputs);
-        let gone = || failure("a client has removed the task".into());
+        let gone = || Failed::new("a client has removed the task".into());
         let failed = match task {
             None => gone(),
             Some(task) if task.state == TaskState::Done => return self.on_done(inputs, task),
