@@ -211,19 +211,16 @@ fn cluster_for(behaviors: [Behavior; 4], foreign: Option<&Authority>) -> Config 
 
 fn listen(index: u16, behavior: Behavior, authority: &Authority) -> ReplicaInfo {
     let subject = Subject::replica(index.into(), &["127.0.0.1"]).expect("a good name");
-    let own = authority
-        .issue_identity(&subject, Validity::days(1))
-        .expect("a certificate");
-    let other = Authority::create(Validity::days(1)).expect("an authority");
-    let foreign = other
-        .issue_identity(&subject, Validity::days(1))
-        .expect("a certificate");
-    let other_key = authority
-        .issue_identity(&subject, Validity::days(1))
-        .expect("a certificate");
+    let issue = |by: &Authority| {
+        by.issue_identity(&subject, Validity::days(1))
+            .expect("a certificate")
+    };
+    let own = issue(authority);
     let local = match behavior {
-        Behavior::OtherAuthority => &foreign,
-        Behavior::OtherKey => &other_key,
+        Behavior::OtherAuthority => {
+            &issue(&Authority::create(Validity::days(1)).expect("an authority"))
+        }
+        Behavior::OtherKey => &issue(authority),
         _ => &own,
     };
     let anywhere: SocketAddr = "127.0.0.1:0".parse().expect("an address");

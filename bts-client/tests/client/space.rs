@@ -3,10 +3,9 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-use crate::cluster::{CLUSTER, Cluster};
+use crate::setup::{self, CLUSTER, open};
 use bts_client::{
-    Access, Client, Config, Effect, Error, PublicKey, Query, ReplicaId, Space, Template, Tuple,
-    template, text,
+    Access, Client, Config, Effect, Error, Query, ReplicaId, Space, Template, Tuple, template, text,
 };
 use tokio::task::JoinSet;
 
@@ -15,8 +14,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 async fn space_out_read_take_and_none() {
-    let client = CLUSTER.client("alice").await;
-    let jobs = client.space("out-read-take").expect("a good name");
+    let (client, jobs) = open(&CLUSTER, "alice", "out-read-take").await;
     let any = || template!["task", ?u64, _];
 
     assert_eq!(jobs.rdp(any()).await.expect("a quorum"), None);
@@ -58,8 +56,7 @@ async fn space_out_read_take_and_none() {
 /// Programs that use different integer types find each other's tuples.
 #[tokio::test]
 async fn space_integers_match_by_value() {
-    let client = CLUSTER.client("alice").await;
-    let jobs = client.space("integers-match-by").expect("a good name");
+    let (client, jobs) = open(&CLUSTER, "alice", "integers-match-by").await;
     macro_rules! written_as {
         ($($integer:ty),*) => {$(
             jobs.out(("task", 17 as $integer)).await.expect("a quorum");
@@ -92,8 +89,7 @@ async fn space_integers_match_by_value() {
 async fn space_client_closes_without_waiting_for_quic() {
     let began = Instant::now();
     loop {
-        let client = CLUSTER.client("alice").await;
-        let jobs = client.space("client-closes-without").expect("a good name");
+        let (client, jobs) = open(&CLUSTER, "alice", "client-closes-without").await;
         assert_eq!(jobs.rdp(template![_]).await.expect("a quorum"), None);
         let closing = Instant::now();
         client.close().await;
@@ -107,8 +103,7 @@ async fn space_client_closes_without_waiting_for_quic() {
 
 #[tokio::test]
 async fn space_swap_replaces_in_one_step() {
-    let client = CLUSTER.client("alice").await;
-    let jobs = client.space("swap-replaces-in").expect("a good name");
+    let (client, jobs) = open(&CLUSTER, "alice", "swap-replaces-in").await;
     jobs.out(("task", 1u64)).await.expect("a quorum");
 
     let swapped = jobs.swap(template!["task", ?u64], |(_, n)| ("doing", n, "me"));
@@ -136,17 +131,13 @@ async fn space_swap_replaces_in_one_step() {
 
 #[tokio::test]
 async fn space_blocked_take_gets_a_later_tuple() {
-    let (alice, bob) = (CLUSTER.client("alice").await, CLUSTER.client("bob").await);
-    let waiting = alice
-        .space("blocked-take-gets")
-        .expect("a good name")
-        .without_timeout();
+    let (alice, waiting) = open(&CLUSTER, "alice", "blocked-take-gets").await;
+    let (bob, jobs) = open(&CLUSTER, "bob", "blocked-take-gets").await;
+    let (waiting, reading) = (waiting.without_timeout(), jobs.clone());
     let taker = tokio::spawn(async move { waiting.take(template!["task", ?u64]).await });
-    let reading = bob.space("blocked-take-gets").expect("a good name");
     let reader = tokio::spawn(async move { reading.rd(template!["news", ?String]).await });
     until_waiting(&bob, 2).await;
 
-    let jobs = bob.space("blocked-take-gets").expect("a good name");
     jobs.out(("task", 5u64)).await.expect("a quorum");
     jobs.out(("news", "x")).await.expect("a quorum");
     let taken = within(taker).await.expect("no panic").expect("it came");
@@ -159,8 +150,7 @@ async fn space_blocked_take_gets_a_later_tuple() {
 
 #[tokio::test]
 async fn space_timeout_error_lists_the_replicas_that_answered() {
-    let client = CLUSTER.client("alice").await;
-    let jobs = client.space("timeout-error-lists").expect("a good name");
+    let (client, jobs) = open(&CLUSTER, "alice", "timeout-error-lists").await;
     let jobs = jobs.with_timeout(Duration::from_secs(2));
     let began = Instant::now();
     let Err(Error::Timeout {
@@ -178,10 +168,10 @@ async fn space_timeout_error_lists_the_replicas_that_answered() {
 /// A worker may wait for a match longer than any other operation may take, but not for replicas that are down.
 #[tokio::test]
 async fn space_blocked_take_times_out_only_without_quorum() {
-    let mut cluster = Cluster::start();
+    let mut cluster = setup::start();
     let timeout = Duration::from_secs(3);
-    let settings = std::fs::read_to_string(cluster.config_path("alice")).expect("written");
-    let path = cluster.file("impatient.toml");
+    let settings = std::fs::read_to_string(cluster.settings("alice")).expect("written");
+    let path = cluster.directory().join("impatient.toml");
     let timeouts = format!(
         "{settings}\n[timeouts]\noperation_ms = {}\n",
         timeout.as_millis()
@@ -209,9 +199,8 @@ async fn space_blocked_take_times_out_only_without_quorum() {
 
 #[tokio::test]
 async fn space_survives_one_crash_and_reports_two() {
-    let mut cluster = Cluster::start();
-    let client = cluster.client("alice").await;
-    let jobs = client.space("jobs").expect("a good name");
+    let mut cluster = setup::start();
+    let (client, jobs) = open(&cluster, "alice", "jobs").await;
     jobs.out(("task", 1u64)).await.expect("a quorum");
     cluster.stop(1);
     jobs.out(("task", 2u64)).await.expect("three are a quorum");
@@ -243,16 +232,16 @@ async fn space_survives_one_crash_and_reports_two() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn space_many_takers_get_each_tuple_once() {
     const TASKS: u64 = 60;
-    let (alice, bob) = (CLUSTER.client("alice").await, CLUSTER.client("bob").await);
+    let (alice, of_alice) = open(&CLUSTER, "alice", "many-takers-get").await;
+    let (bob, of_bob) = open(&CLUSTER, "bob", "many-takers-get").await;
     let mut writing = JoinSet::new();
     for number in 0..TASKS {
-        let jobs = alice.space("many-takers-get").expect("a good name");
+        let jobs = of_alice.clone();
         writing.spawn(async move { jobs.out(("task", number)).await });
     }
     let mut taking = JoinSet::new();
     for worker in 0..6 {
-        let client = if worker % 2 == 0 { &alice } else { &bob };
-        let jobs = client.space("many-takers-get").expect("a good name");
+        let jobs = if worker % 2 == 0 { &of_alice } else { &of_bob }.clone();
         taking.spawn(async move {
             let mut taken = Vec::new();
             for _ in 0..TASKS / 6 {
@@ -280,16 +269,12 @@ async fn space_many_takers_get_each_tuple_once() {
 /// same access lists.
 #[tokio::test]
 async fn space_take_dropped_after_its_tuple_arrived_writes_it_again() {
-    let (alice, bob) = (CLUSTER.client("alice").await, CLUSTER.client("bob").await);
-    let of_alice = Access {
+    let (alice, jobs) = open(&CLUSTER, "alice", "take-dropped-after").await;
+    let (bob, seen_by_bob) = open(&CLUSTER, "bob", "take-dropped-after").await;
+    let jobs = jobs.with_access(Access {
         read: None,
-        take: Some(vec![PublicKey(alice.config().identity().key)]),
-    };
-    let jobs = alice
-        .space("take-dropped-after")
-        .expect("a good name")
-        .with_access(of_alice);
-    let seen_by_bob = bob.space("take-dropped-after").expect("a good name");
+        take: Some(vec![alice.public_key()]),
+    });
     jobs.out(("task", 1u64)).await.expect("a quorum");
     let mut take = Box::pin(jobs.take(template!["task", ?u64]));
     tokio::select! {
@@ -318,8 +303,7 @@ async fn space_take_dropped_after_its_tuple_arrived_writes_it_again() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn space_dropped_takes_lose_no_tuple() {
     const TASKS: u64 = 12;
-    let client = CLUSTER.client("alice").await;
-    let jobs = client.space("dropped-takes-lose").expect("a good name");
+    let (client, jobs) = open(&CLUSTER, "alice", "dropped-takes-lose").await;
     for number in 0..TASKS {
         jobs.out(("task", number)).await.expect("a quorum");
     }
@@ -355,8 +339,7 @@ async fn space_dropped_takes_lose_no_tuple() {
     all.sort_unstable();
     assert_eq!(all, (0..TASKS).collect::<Vec<_>>(), "each exactly once");
     client.close().await;
-    let bob = CLUSTER.client("bob").await;
-    let jobs = bob.space("dropped-takes-lose").expect("a good name");
+    let (bob, jobs) = open(&CLUSTER, "bob", "dropped-takes-lose").await;
     assert_eq!(
         jobs.inp(template!["task", _]).await.expect("a quorum"),
         None,
@@ -367,9 +350,8 @@ async fn space_dropped_takes_lose_no_tuple() {
 
 #[tokio::test]
 async fn space_rd_all_and_tuples_of_any_type() {
-    let cluster = Cluster::start();
-    let client = cluster.client("alice").await;
-    let things = client.space("things").expect("a good name");
+    let cluster = setup::start();
+    let (client, things) = open(&cluster, "alice", "things").await;
     let tuple = |text| text::parse_tuple(text).expect("a tuple");
     let written: BTreeSet<Tuple> = [
         tuple(r#"("a", 1, 18446744073709551615, 0.5, true)"#),
@@ -429,11 +411,7 @@ fn space_futures_are_send(space: &Space) {
 /// Programs keep many of these futures on the stack.
 #[tokio::test]
 async fn space_futures_are_small() {
-    let space = CLUSTER
-        .client("alice")
-        .await
-        .space("futures-are-small")
-        .expect("a good name");
+    let (_, space) = open(&CLUSTER, "alice", "futures-are-small").await;
     let sizes = [
         size_of_val(&space.out((1,))),
         size_of_val(&space.rd(template![_])),

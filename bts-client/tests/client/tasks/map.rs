@@ -66,15 +66,7 @@ async fn closed_map_leaves_nothing_behind() {
     let tasks = queue::<u64, u64>("map-closed").await;
     tokio::spawn(tasks.worker().run(|_| pending::<u64>()));
     let map = tasks.map(0..).await.expect("a map");
-    until(async || {
-        tasks
-            .info()
-            .await
-            .expect("counts")
-            .count(TaskState::Running)
-            > 0
-    })
-    .await;
+    until_count(&tasks, TaskState::Running, |it| it > 0).await;
     map.close().await;
     until(async || total(&tasks).await == 0).await;
 }

@@ -7,30 +7,12 @@ use bts_client::tasks::{Push, TaskError, TaskState, Tasks};
 use bts_client::{Access, Field, Query, Space, Tuple, template};
 use futures_util::TryStreamExt;
 
-use crate::tasks::{CLUSTER, PATIENCE, connect, state, total, until};
-
-const QUEUE: usize = 1;
-const ID: usize = 4;
-const INPUT: usize = 7;
-const OUTPUT: usize = 8;
-const NOTES: usize = 11;
-
-async fn of_bob(space: &str) -> (bts_client::Client, Space) {
-    let client = CLUSTER.client("bob").await;
-    let space = client.space(space).expect("a name").with_timeout(PATIENCE);
-    (client, space)
-}
+use super::{ID, INPUT, NOTES, OUTPUT, QUEUE, connect, connect_as, state, total, until, with};
 
 /// Takes the tuple of a task.
 async fn take(space: &Space, id: &str) -> Tuple {
     let task = template!["task", _, _, _, id, _, _, _, _, _, _, _];
     space.take(task.template()).await.expect("a task")
-}
-
-fn with(tuple: &Tuple, position: usize, field: impl Into<Field>) -> Tuple {
-    let mut tuple = tuple.clone();
-    tuple.0[position] = field.into();
-    tuple
 }
 
 /// Starts a worker that returns its inputs, and counts them.
@@ -53,7 +35,7 @@ async fn until_declined(tasks: &Tasks<Field, Field>, id: &str, reason: &str) {
 
 #[tokio::test]
 async fn worker_runs_only_the_task_that_a_trusted_client_has_signed() {
-    let ((_, space), (_, bob)) = (connect("signed").await, of_bob("signed").await);
+    let ((_, space), (_, bob)) = (connect("signed").await, connect_as("bob", "signed").await);
     let (_, elsewhere) = connect("elsewhere").await;
     let [tasks, other, distant] = [(&space, "q"), (&space, "other"), (&elsewhere, "q")]
         .map(|(space, name)| space.tasks::<Field, Field>(name).trusting([]));
@@ -64,10 +46,11 @@ async fn worker_runs_only_the_task_that_a_trusted_client_has_signed() {
         .expect("a task");
     let genuine = take(&bob, "a").await;
     let runs = [&tasks, &other, &distant].map(echo);
+    let forged = |position, text: &str| with(genuine.clone(), vec![(position, text.into())]);
     let forgeries = [
-        (&bob, with(&genuine, INPUT, "evil"), &tasks, "a"),
-        (&bob, with(&genuine, ID, "b"), &tasks, "b"),
-        (&bob, with(&genuine, QUEUE, "other"), &other, "a"),
+        (&bob, forged(INPUT, "evil"), &tasks, "a"),
+        (&bob, forged(ID, "b"), &tasks, "b"),
+        (&bob, forged(QUEUE, "other"), &other, "a"),
         (&elsewhere, genuine.clone(), &distant, "a"),
     ];
     for (space, tuple, tasks, id) in forgeries {
@@ -96,7 +79,8 @@ async fn worker_runs_only_the_task_that_a_trusted_client_has_signed() {
 
 #[tokio::test]
 async fn result_counts_only_for_its_task_and_from_a_trusted_client() {
-    let ((alice, space), (client, bob)) = (connect("results").await, of_bob("results").await);
+    let ((alice, space), (client, bob)) =
+        (connect("results").await, connect_as("bob", "results").await);
     let (wary, friendly) = (
         space.tasks::<Field, Field>("q").trusting([]),
         space
@@ -131,12 +115,9 @@ async fn result_counts_only_for_its_task_and_from_a_trusted_client() {
     );
 
     let (first, second) = (take(&bob, ids[0].id()).await, take(&bob, ids[1].id()).await);
-    let moved = with(
-        &with(&second, OUTPUT, first.0[OUTPUT].clone()),
-        NOTES,
-        first.0[NOTES].clone(),
-    );
-    bob.out_all([with(&first, OUTPUT, "evil"), moved])
+    let result = [OUTPUT, NOTES].map(|it| (it, first.0[it].clone()));
+    let moved = with(second, result.into());
+    bob.out_all([with(first, vec![(OUTPUT, "evil".into())]), moved])
         .await
         .expect("writes");
     for task in &ids[..2] {
@@ -157,7 +138,10 @@ async fn result_counts_only_for_its_task_and_from_a_trusted_client() {
 
 #[tokio::test]
 async fn task_cannot_be_replayed_after_its_owner_has_ended() {
-    let ((_, space), (_, bob)) = (connect("replayed").await, of_bob("replayed").await);
+    let ((_, space), (_, bob)) = (
+        connect("replayed").await,
+        connect_as("bob", "replayed").await,
+    );
     let tasks = space.tasks::<Field, Field>("q").trusting([]);
     let owned = tasks.owned().await.expect("a lease");
     let id = owned.push(1.into()).await.expect("a task").id().to_owned();
@@ -176,7 +160,10 @@ async fn task_cannot_be_replayed_after_its_owner_has_ended() {
 
 #[tokio::test]
 async fn task_that_is_protected_while_it_runs_does_not_stop_the_worker() {
-    let ((_, space), (client, bob)) = (connect("protected").await, of_bob("protected").await);
+    let ((_, space), (client, bob)) = (
+        connect("protected").await,
+        connect_as("bob", "protected").await,
+    );
     let tasks = space.tasks::<u32, u32>("q");
     let bob = bob.with_access(Access {
         read: None,
@@ -202,7 +189,7 @@ async fn task_that_is_protected_while_it_runs_does_not_stop_the_worker() {
 
 #[tokio::test]
 async fn copies_of_a_lease_do_not_hide_it() {
-    let ((_, space), (_, bob)) = (connect("decoys").await, of_bob("decoys").await);
+    let ((_, space), (_, bob)) = (connect("decoys").await, connect_as("bob", "decoys").await);
     let tasks = space.tasks::<Field, Field>("q").trusting([]);
     let owned = tasks.owned().await.expect("a lease");
     let lease = bob.rd(template!["task owner", _].template()).await;
@@ -216,7 +203,7 @@ async fn copies_of_a_lease_do_not_hide_it() {
 
 #[tokio::test]
 async fn owned_task_fails_when_all_workers_have_declined_it() {
-    let ((_, space), (_, bob)) = (connect("refused").await, of_bob("refused").await);
+    let ((_, space), (_, bob)) = (connect("refused").await, connect_as("bob", "refused").await);
     echo(&bob.tasks("q").trusting([]));
     let owned = space
         .tasks::<u8, u8>("q")

@@ -41,15 +41,7 @@ async fn first_stop_lets_tasks_finish_and_the_second_returns_them() {
             number
         }
     }));
-    until(async || {
-        tasks
-            .info()
-            .await
-            .expect("counts")
-            .count(TaskState::Running)
-            == 2
-    })
-    .await;
+    until_count(&tasks, TaskState::Running, |it| it == 2).await;
     stopper.stop();
     let later = tasks.push(0).await.expect("a task");
     gate.add_permits(1);
@@ -166,15 +158,7 @@ async fn task_that_kills_workers_fails_without_its_neighbour() {
         if is_shared {
             client.close().await;
             crash_with("poison", 2).await;
-            until(async || {
-                tasks
-                    .info()
-                    .await
-                    .expect("counts")
-                    .count(TaskState::Waiting)
-                    == 2
-            })
-            .await;
+            until_count(&tasks, TaskState::Waiting, |it| it == 2).await;
             continue;
         }
         let claiming = async {

@@ -6,15 +6,7 @@ use futures_util::TryStreamExt;
 use sha2::{Digest, Sha256};
 
 use super::{Outcome, Party, parties, stances, text, verdict};
-use crate::tasks::until;
-
-const PHASE: usize = 2;
-const STATE: usize = 3;
-const ID: usize = 4;
-const SIZE: usize = 5;
-const INPUT: usize = 7;
-const OUTPUT: usize = 8;
-const NOTES: usize = 11;
+use crate::tasks::{ID, INPUT, NOTES, OUTPUT, PHASE, SIZE, STATE, until, with};
 
 impl Party {
     /// Returns the tuples with this marker, with their authors.
@@ -44,13 +36,6 @@ impl Party {
     }
 }
 
-fn with(mut tuple: Tuple, changes: Vec<(usize, Field)>) -> Tuple {
-    for (position, field) in changes {
-        tuple.0[position] = field;
-    }
-    tuple
-}
-
 fn as_waiting() -> Vec<(usize, Field)> {
     vec![(PHASE, text("open")), (STATE, text("waiting"))]
 }
@@ -66,9 +51,8 @@ fn answer_of(run: &Tuple) -> Vec<(usize, Field)> {
 async fn colluding_owners_and_a_lying_replica_cannot_forge_or_read_a_result() -> Outcome {
     use Stance::{Agreed, Differed};
     let [alice, paris, oslo, lima, kyoto, eve] = parties("colluding").await;
-    let queue = alice.checked_by(&[&paris, &oslo, &lima, &kyoto, &eve]);
-    let task = queue
-        .push_with(text("input"), Push::default().id("a"))
+    let task = alice
+        .submit("a", &[&paris, &oslo, &lima, &kyoto, &eve])
         .await?;
     let secret = "the honest result";
     let reporting = paris.queue.worker().until_empty();
@@ -125,10 +109,7 @@ async fn colluding_owners_and_a_lying_replica_cannot_forge_or_read_a_result() ->
 async fn owner_who_answers_twice_counts_once_with_its_first_answer() -> Outcome {
     use Stance::{Agreed, Answered, Differed, Silent};
     let [alice, paris, oslo, _, kyoto, _] = parties("twice").await;
-    let queue = alice.checked_by(&[&paris, &oslo, &kyoto]);
-    let task = queue
-        .push_with(text("input"), Push::default().id("a"))
-        .await?;
+    let task = alice.submit("a", &[&paris, &oslo, &kyoto]).await?;
     kyoto.answer(text("evil")).await;
     let first = kyoto.done_run_of("a").await;
     assert_eq!(stances(&task).await, [Silent, Silent, Answered]);
@@ -153,14 +134,10 @@ async fn owner_who_answers_twice_counts_once_with_its_first_answer() -> Outcome 
 async fn answer_of_another_task_or_owner_is_invalid() -> Outcome {
     use Stance::{Answered, Failed, Silent};
     let [alice, paris, oslo, lima, kyoto, eve] = parties("replayed-answer").await;
-    let push = async |id, owners| {
-        let queue = alice.checked_by(owners);
-        queue.push_with(text("input"), Push::default().id(id)).await
-    };
-    let (alone, all) = ([&kyoto], [&paris, &oslo, &lima, &kyoto, &eve]);
-    push("old", &alone).await?;
+    alice.submit("old", &[&kyoto]).await?;
     kyoto.answer(text("good")).await;
-    let task = push("new", &all).await?;
+    let all = [&paris, &oslo, &lima, &kyoto, &eve];
+    let task = alice.submit("new", &all).await?;
     paris.answer(text("good")).await;
     kyoto
         .swap_run("new", answer_of(&kyoto.done_run_of("old").await))
@@ -181,10 +158,7 @@ async fn answer_of_another_task_or_owner_is_invalid() -> Outcome {
 #[tokio::test]
 async fn result_is_read_from_another_owner_if_one_withholds_it() -> Outcome {
     let [alice, paris, oslo, ..] = parties("withheld").await;
-    let queue = alice.checked_by(&[&paris, &oslo]);
-    let task = queue
-        .push_with(text("input"), Push::default().id("a"))
-        .await?;
+    let task = alice.submit("a", &[&paris, &oslo]).await?;
     for owner in [&paris, &oslo] {
         owner.answer(text("good")).await;
     }
@@ -196,24 +170,14 @@ async fn result_is_read_from_another_owner_if_one_withholds_it() -> Outcome {
 #[tokio::test]
 async fn imitations_neither_occupy_an_id_nor_replace_a_result() -> Outcome {
     let [alice, paris, _, _, _, eve] = parties("imitated").await;
-    let id = || Push::default().id("a");
-    eve.queue.push_with(text("input"), id()).await?;
-    assert!(
-        eve.checked_by(&[&eve])
-            .push_with(text("input"), id())
-            .await?
-            .is_new()
-    );
+    eve.queue
+        .push_with(text("input"), Push::default().id("a"))
+        .await?;
+    assert!(eve.submit("a", &[&eve]).await?.is_new());
     assert_eq!(eve.answer(text("evil")).await, 2);
     assert_eq!(eve.queue.task("a").wait().await?, text("evil"));
 
-    assert!(
-        alice
-            .checked_by(&[&paris])
-            .push_with(text("input"), id())
-            .await?
-            .is_new()
-    );
+    assert!(alice.submit("a", &[&paris]).await?.is_new());
     for genuine in eve.marked("checked task").await {
         eve.space.out_all(vec![genuine.value; 20]).await?;
     }
@@ -240,10 +204,7 @@ async fn imitations_neither_occupy_an_id_nor_replace_a_result() -> Outcome {
 #[tokio::test]
 async fn owner_cannot_let_another_one_execute_its_run() -> Outcome {
     let [alice, paris, _, _, kyoto, _] = parties("passed-on").await;
-    let queue = alice.checked_by(&[&paris, &kyoto]);
-    queue
-        .push_with(text("input"), Push::default().id("a"))
-        .await?;
+    alice.submit("a", &[&paris, &kyoto]).await?;
     kyoto
         .swap_run("a", [as_waiting(), vec![(INPUT, text("evil"))]].concat())
         .await;
@@ -255,10 +216,7 @@ async fn owner_cannot_let_another_one_execute_its_run() -> Outcome {
 #[tokio::test]
 async fn malicious_submitter_gets_nothing_from_a_worker_that_does_not_serve_it() -> Outcome {
     let [alice, paris, oslo, _, _, eve] = parties("submitter").await;
-    let genuine = alice.checked_by(&[&paris]);
-    let task = genuine
-        .push_with(text("input"), Push::default().id("a"))
-        .await?;
+    let task = alice.submit("a", &[&paris]).await?;
     // A copy of the task as an ordinary one would have a readable result.
     let copy = eve
         .marked("checked task")
@@ -360,10 +318,7 @@ async fn ordinary_task_never_passes_for_a_checked_one() -> Outcome {
 #[tokio::test]
 async fn failed_imitation_of_a_run_is_no_answer() -> Outcome {
     let [alice, paris, _, _, _, eve] = parties("framed").await;
-    let queue = alice.checked_by(&[&paris]);
-    let task = queue
-        .push_with(text("input"), Push::default().id("a"))
-        .await?;
+    let task = alice.submit("a", &[&paris]).await?;
     let run = eve.marked("run of a").await.pop().ok_or("a run")?.value;
     // Her worker lets the copy fail, which gives it an earlier rank than the genuine run.
     let copy = with(with(run, as_waiting()), vec![(OUTPUT + 1, false.into())]);

@@ -9,11 +9,12 @@ use std::time::Duration;
 use bts_client::tasks::{
     Check, Handle, Push, Stance, TaskError, TaskOutput, TaskState, Tasks, Verdict,
 };
-use bts_client::{Client, Config, Field, PublicKey, Space};
+use bts_client::{Field, PublicKey, Space};
 use bts_cluster::Cluster;
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
 
+use crate::setup::open;
 use crate::tasks::{PATIENCE, SHORT, state, total, until};
 
 type Outcome = Result<(), Box<dyn std::error::Error>>;
@@ -33,9 +34,8 @@ struct Party {
 /// Returns the clients in the order of [`CLIENTS`].
 async fn parties(space: &str) -> [Party; 6] {
     let party = async |name| {
-        let config = Config::load(CLUSTER.settings(name)).expect("settings");
-        let client = Client::connect(config).await.expect("a quorum");
-        let space = client.space(space).expect("a name").with_timeout(PATIENCE);
+        let (client, space) = open(&CLUSTER, name, space).await;
+        let space = space.with_timeout(PATIENCE);
         let (key, queue) = (client.public_key(), space.tasks("q"));
         Party { key, space, queue }
     };
@@ -46,6 +46,12 @@ async fn parties(space: &str) -> [Party; 6] {
 impl Party {
     fn checked_by(&self, owners: &[&Party]) -> Queue {
         self.with(Check::by(owners.iter().map(|it| it.key)))
+    }
+
+    /// Pushes a checked task with the input `input`.
+    async fn submit(&self, id: &str, owners: &[&Party]) -> Result<Handle<Field>, TaskError> {
+        let queue = self.checked_by(owners);
+        queue.push_with(text("input"), Push::default().id(id)).await
     }
 
     fn with(&self, check: Check) -> Queue {
