@@ -1,17 +1,14 @@
 //! The certificate authority of a deployment.
 //!
-//! The authority determines the content of each certificate. From a request it takes only the public key, after the signature has
-//! proved that the requester owns the private key. All keys are Ed25519. The authority's certificate does not allow intermediate
-//! authorities.
+//! All keys are Ed25519. The authority's certificate does not allow intermediate authorities.
 
 use std::fmt;
 
 use bts_core::ids::PublicKey;
 use bts_link::{CertificateError, LoadError, LocalIdentity, Role, ed25519_key, hex};
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
-    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PKCS_ED25519,
-    PublicKeyData, SanType, SerialNumber,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, PKCS_ED25519, PublicKeyData, SanType, SerialNumber,
 };
 use time::{Duration, OffsetDateTime};
 
@@ -41,14 +38,6 @@ pub struct Issued {
     pub key_pem: String,
 }
 
-/// A request for a certificate, for hosts whose private key must not leave them.
-pub struct Request {
-    /// The request (PKCS#10) as PEM, for the authority.
-    pub request_pem: String,
-    /// The private key (PKCS#8) as PEM.
-    pub key_pem: String,
-}
-
 /// Why no certificate was issued.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -57,14 +46,10 @@ pub enum IssueError {
     Authority(String),
     #[error("the authority's certificate expired at {0}: run `bts-certs renew`")]
     AuthorityExpired(OffsetDateTime),
-    /// The request is damaged, or its signature does not prove possession of its private key.
-    #[error("the request cannot be used: {0}")]
-    Request(String),
-    /// The key in the request is weak, or not an Ed25519 key.
-    #[error("the request cannot be signed: {0}")]
-    Key(CertificateError),
     #[error("the certificate could not be made: {0}")]
     Build(#[from] rcgen::Error),
+    #[error("the new key cannot be used: {0}")]
+    Key(CertificateError),
     #[error("the issued certificate cannot be used: {0}")]
     Unusable(#[from] LoadError),
 }
@@ -130,20 +115,6 @@ impl Authority {
         validity: Validity,
     ) -> Result<LocalIdentity, IssueError> {
         Ok(self.issue(subject, validity)?.local(self)?)
-    }
-
-    /// Issues a certificate for the public key in a request (PKCS#10, PEM). Everything else comes from `subject`, not from the
-    /// request.
-    pub fn sign_request(
-        &self,
-        request_pem: &str,
-        subject: &Subject,
-        validity: Validity,
-    ) -> Result<String, IssueError> {
-        let request = CertificateSigningRequestParams::from_pem(request_pem)
-            .map_err(|e| IssueError::Request(e.to_string()))?;
-        check_key(&request.public_key)?;
-        self.sign(&request.public_key, subject, validity)
     }
 
     /// Returns the authority's certificate, which every replica and client needs.
@@ -223,28 +194,6 @@ impl Issued {
     }
 }
 
-impl Request {
-    /// Makes a new private key and a request that proves its possession.
-    pub fn create() -> Result<Self, IssueError> {
-        Self::of(&KeyPair::generate_for(&PKCS_ED25519)?)
-    }
-
-    /// Makes a request for a private key that exists.
-    pub fn for_key(key_pem: &str) -> Result<Self, IssueError> {
-        Self::of(&KeyPair::from_pem(key_pem)?)
-    }
-
-    fn of(key: &KeyPair) -> Result<Self, IssueError> {
-        let mut params = CertificateParams::default();
-        params.distinguished_name = DistinguishedName::new();
-        let request_pem = params.serialize_request(key)?.pem()?;
-        Ok(Self {
-            request_pem,
-            key_pem: key.serialize_pem(),
-        })
-    }
-}
-
 impl fmt::Debug for Authority {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Authority")
@@ -257,14 +206,6 @@ impl fmt::Debug for Issued {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Issued")
             .field("certificate_pem", &self.certificate_pem)
-            .finish_non_exhaustive()
-    }
-}
-
-impl fmt::Debug for Request {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Request")
-            .field("request_pem", &self.request_pem)
             .finish_non_exhaustive()
     }
 }
@@ -343,9 +284,4 @@ fn check_authority(certificate_pem: &str, key: &KeyPair) -> Result<OffsetDateTim
     }
     OffsetDateTime::from_unix_timestamp(certificate.validity().not_after.timestamp())
         .map_err(|_| unusable("the expiry date of its certificate is out of range"))
-}
-
-fn check_key(key: &rcgen::PublicKey) -> Result<(), IssueError> {
-    let checked = ed25519_key(&key.subject_public_key_info());
-    checked.map(|_| ()).map_err(IssueError::Key)
 }

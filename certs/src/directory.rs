@@ -8,9 +8,9 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use bts_link::toml_file::FileError;
-use bts_link::{Identity, LoadError, LocalIdentity, is_usable_name};
+use bts_link::{Identity, LoadError, LocalIdentity};
 
-use crate::authority::{Authority, IssueError, Issued, Request, Validity};
+use crate::authority::{Authority, IssueError, Issued, Validity};
 use crate::subject::{Subject, SubjectError};
 
 pub(crate) const AUTHORITY: &str = "ca";
@@ -18,7 +18,7 @@ pub(crate) const AUTHORITY: &str = "ca";
 /// The treatment of files that already exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Existing {
-    /// Keep the file. The call fails before it writes anything. `add_request` is an exception.
+    /// Keep the file. The call fails before it writes anything.
     Keep,
     Replace,
 }
@@ -102,49 +102,6 @@ pub fn add_identity(
     let identity = issued.local(authority)?.identity().clone();
     write_files(dir, &identity_files(dir, subject, issued), existing)?;
     Ok(identity)
-}
-
-/// Makes the request `<name>.csr` for a certificate, and the private key `<name>.key` if it does not exist. With
-/// `Existing::Keep`, it reuses an existing private key and replaces the old request, so that a host can renew its certificate.
-/// With `Existing::Replace`, it always makes a new private key. Returns the path of the request.
-pub fn add_request(dir: &Path, name: &str, existing: Existing) -> Result<PathBuf, DirectoryError> {
-    // The authority decides later whether this is a replica or a client, so both kinds of names are allowed.
-    if !is_usable_name(name) || name.eq_ignore_ascii_case(AUTHORITY) {
-        return Err(SubjectError::Name(name.into()).into());
-    }
-    let (path, key) = (dir.join(format!("{name}.csr")), key_path(dir, name));
-    if existing == Existing::Keep && key.exists() {
-        let request = Request::for_key(&read(key)?)?;
-        let file = (path.clone(), request.request_pem, Visibility::Public);
-        write_files(dir, &[file], Existing::Replace)?;
-        return Ok(path);
-    }
-    let request = Request::create()?;
-    let files = [
-        (key, request.key_pem, Visibility::Secret),
-        (path.clone(), request.request_pem, Visibility::Public),
-    ];
-    write_files(dir, &files, existing)?;
-    Ok(path)
-}
-
-/// Issues the certificate `<name>.crt` for a request. The public key comes from the request, and everything else from `subject`.
-pub fn sign_request(
-    dir: &Path,
-    authority: &Authority,
-    request: &Path,
-    subject: &Subject,
-    validity: Validity,
-    existing: Existing,
-) -> Result<PathBuf, DirectoryError> {
-    let certificate = authority.sign_request(&read(request.into())?, subject, validity)?;
-    let path = certificate_path(dir, subject.name());
-    write_files(
-        dir,
-        &[(path.clone(), certificate, Visibility::Public)],
-        existing,
-    )?;
-    Ok(path)
 }
 
 /// Makes an authority, replicas and clients. Checks all names before it writes anything.

@@ -17,7 +17,7 @@ mod renew;
 mod settings;
 mod subject;
 
-pub use authority::{Authority, IssueError, Issued, Request, Validity};
+pub use authority::{Authority, IssueError, Issued, Validity};
 pub use code::{JoinCode, JoinCodeError, JoinRole};
 pub use describe::Description;
 pub use renew::renew;

@@ -86,15 +86,6 @@ impl Subject {
             hosts: Vec::new(),
         })
     }
-
-    pub fn role(&self) -> Role {
-        self.role
-    }
-
-    /// Returns the name, which is also the name of the subject's files.
-    pub fn name(&self) -> &str {
-        &self.name
-    }
 }
 
 impl Host {

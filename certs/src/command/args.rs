@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
+use crate::Validity;
 use crate::deployment::DeploymentPlan;
 use crate::directory::ClusterPlan;
-use crate::{Subject, SubjectError, Validity};
 use bts_core::quorum::ClusterSize;
 use bts_link::cluster::check_address;
 use clap::{Args, Parser, Subcommand};
@@ -24,18 +24,6 @@ pub(crate) struct Cli {
 
 #[derive(Subcommand)]
 pub(crate) enum Command {
-    /// Make a certificate authority: ca.crt and ca.key.
-    Ca {
-        /// Directory for the files. Created if it does not exist.
-        #[arg(value_name = "DIR")]
-        directory: PathBuf,
-        /// Days until the certificate expires.
-        #[arg(long, default_value_t = 3650, value_parser = clap::value_parser!(u16).range(1..))]
-        days: u16,
-        /// Replace an existing authority. All certificates that it has issued become useless.
-        #[arg(long)]
-        force: bool,
-    },
     /// Make private key and certificate of a replica: replica-<index>.crt and .key.
     Replica {
         /// Directory of the authority.
@@ -95,31 +83,6 @@ pub(crate) enum Command {
         #[command(flatten)]
         options: Options,
     },
-    /// Make a request for a certificate: <name>.csr. Uses the private key <name>.key, and makes it if it does not exist. The
-    /// private key never leaves this directory.
-    Request {
-        /// Directory for the files. Created if it does not exist.
-        #[arg(value_name = "DIR")]
-        directory: PathBuf,
-        /// Name of the replica or client.
-        #[arg(long)]
-        name: String,
-        /// Replace files that exist, also the private key. A replica with a new private key is a new replica.
-        #[arg(long)]
-        force: bool,
-    },
-    /// Issue the certificate for a request: <name>.crt. Only the public key of the request is used.
-    SignRequest {
-        /// Directory of the authority.
-        #[arg(value_name = "DIR")]
-        directory: PathBuf,
-        /// The request in PEM.
-        request: PathBuf,
-        #[command(flatten)]
-        subject: SubjectArgs,
-        #[command(flatten)]
-        options: Options,
-    },
     /// Renew the certificates of the authority and of all replicas and clients in a directory. All private keys stay the same.
     Renew {
         /// Directory of the authority.
@@ -170,24 +133,6 @@ pub(crate) struct TopologyArgs {
 }
 
 #[derive(Args)]
-pub(crate) struct SubjectArgs {
-    /// Index of the replica that gets the certificate.
-    #[arg(long, required_unless_present = "name", conflicts_with = "name")]
-    index: Option<u32>,
-    /// Host names and IP addresses of the replica, without port.
-    #[arg(
-        long = "host",
-        value_name = "HOST,...",
-        value_delimiter = ',',
-        conflicts_with = "name"
-    )]
-    hosts: Vec<String>,
-    /// Name of the client that gets the certificate.
-    #[arg(long)]
-    name: Option<String>,
-}
-
-#[derive(Args)]
 pub(crate) struct Options {
     /// Days until the certificates expire. They never outlive the authority's certificate.
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u16).range(1..))]
@@ -212,15 +157,6 @@ impl TopologyArgs {
             certificates,
             operators,
             in_memory: false,
-        }
-    }
-}
-
-impl SubjectArgs {
-    pub(crate) fn subject(&self) -> Result<Subject, SubjectError> {
-        match (self.index, &self.name) {
-            (Some(index), _) => Subject::replica(index, &self.hosts),
-            (None, name) => Subject::client(name.as_deref().unwrap_or_default()),
         }
     }
 }

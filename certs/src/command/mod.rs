@@ -16,9 +16,7 @@ use std::process::ExitCode;
 use crate::deployment::{DeploymentPlan, add_settings, create_deployment};
 use crate::directory::{self, ClusterPlan, DirectoryError, Existing};
 use crate::join::JoinError;
-use crate::{
-    Authority, Description, IssueError, JoinCode, JoinRole, Subject, SubjectError, Validity,
-};
+use crate::{Description, JoinCode, JoinRole, Subject, SubjectError, Validity};
 use bts_core::ids::PublicKey;
 use bts_link::{CertificateError, Identity};
 use clap::{CommandFactory, FromArgMatches};
@@ -61,11 +59,6 @@ pub fn main(name: &str, arguments: impl IntoIterator<Item = OsString>) -> ExitCo
 
 fn run(command: Command) -> Result<(), Failure> {
     match command {
-        Command::Ca {
-            directory,
-            days,
-            force,
-        } => authority(&directory, days, existing(force)),
         Command::Replica {
             directory,
             replica,
@@ -113,17 +106,6 @@ fn run(command: Command) -> Result<(), Failure> {
             let plan = topology.plan(certificates, operators);
             cluster(&directory, plan, existing(options.force))
         }
-        Command::Request {
-            directory,
-            name,
-            force,
-        } => request(&directory, &name, existing(force)),
-        Command::SignRequest {
-            directory,
-            request,
-            subject,
-            options,
-        } => sign_request(&directory, &request, &subject.subject()?, &options),
         Command::Renew { directory, days } => renew(&directory, days),
         Command::Show { file } => show(&file),
         Command::Join(command) => Ok(join::run(command)?),
@@ -135,15 +117,6 @@ fn with_operators(mut clients: Vec<String>, operators: &[String]) -> Vec<String>
     clients.retain(|name| !name.is_empty() && !operators.contains(name));
     clients.extend_from_slice(operators);
     clients
-}
-
-fn authority(directory: &Path, days: u16, existing: Existing) -> Result<(), Failure> {
-    directory::create_authority(directory, Validity::days(days), existing)?;
-    eprintln!(
-        "made the authority in {}; keep ca.key secret",
-        directory.display()
-    );
-    Ok(())
 }
 
 /// Makes a private key and its certificate. If `role` is given, also writes the settings unless they exist, and says how to add
@@ -191,40 +164,6 @@ fn renew(directory: &Path, days: u16) -> Result<(), Failure> {
     eprintln!(
         "copy ca.crt and each certificate to its host: running replicas and clients use the new files by themselves"
     );
-    Ok(())
-}
-
-fn request(directory: &Path, name: &str, existing: Existing) -> Result<(), Failure> {
-    let path = directory::add_request(directory, name, existing)?;
-    eprintln!(
-        "made {}; now run `bts-certs sign-request` on the host that has ca.key",
-        path.display()
-    );
-    Ok(())
-}
-
-fn sign_request(
-    directory: &Path,
-    request: &Path,
-    subject: &Subject,
-    options: &Options,
-) -> Result<(), Failure> {
-    let authority: Authority = directory::open_authority(directory)?;
-    let existing = existing(options.force);
-    let path = directory::sign_request(
-        directory,
-        &authority,
-        request,
-        subject,
-        options.validity(),
-        existing,
-    )?;
-    let der = read_certificate(&path)?;
-    let failed = |source| Failure::Certificate {
-        file: path.clone(),
-        source,
-    };
-    print(&Identity::from_der(&der).map_err(failed)?);
     Ok(())
 }
 
@@ -279,9 +218,6 @@ impl Failure {
                 | DirectoryError::Addresses { .. }
                 | DirectoryError::Cluster(_),
             ) => 2,
-            Self::Directory(DirectoryError::Issue(IssueError::Request(_) | IssueError::Key(_))) => {
-                2
-            }
             Self::Join(JoinError::Directory(DirectoryError::Exists(_))) => 2,
             Self::Join(
                 JoinError::Directory(_) | JoinError::Altered(_) | JoinError::Faults { .. },

@@ -40,71 +40,37 @@ fn command_cluster_prints_names_roles_and_keys_and_show_agrees() {
 }
 
 #[test]
-fn command_issues_a_certificate_for_a_request() {
+fn command_adds_replicas_and_clients() {
     let directory = directory();
-    for line in [
-        "ca office",
-        "replica office --index 0 --host 10.0.0.1,node0",
-        "client office --name alice",
-        "request node1 --name replica-1",
-        "sign-request office node1/replica-1.csr --index 1 --host 10.0.0.2",
-        "request home --name bob",
-        "sign-request office home/bob.csr --name bob",
+    run(&directory, "cluster lab --replicas 1");
+    for (line, name) in [
+        ("replica lab --index 1", "replica-1"),
+        ("client lab --name bob", "bob"),
     ] {
         let done = run(&directory, line);
         assert_eq!(done.status.code(), Some(0), "{line}: {done:?}");
+        let local = bts_certs::directory::load_identity(&directory.path().join("lab"), name);
+        assert_eq!(local.expect("the parts fit").identity().name, name);
     }
-    assert!(!directory.path().join("office/replica-1.key").exists());
-    let local = bts_link::LocalIdentity::load(
-        &directory.path().join("office/replica-1.crt"),
-        &directory.path().join("node1/replica-1.key"),
-        &directory.path().join("office/ca.crt"),
-    );
-    assert_eq!(local.expect("the parts fit").identity().name, "replica-1");
-}
-
-/// Replicas and clients keep their keys when the certificate of the authority expires.
-#[test]
-fn command_renews_certificates_with_a_new_authority() {
-    let directory = directory();
-    let key = || {
-        let path = |file: &str| directory.path().join(file);
-        let files = [
-            path("lab/alice.crt"),
-            path("lab/alice.key"),
-            path("lab/ca.crt"),
-        ];
-        let local = bts_link::LocalIdentity::load(&files[0], &files[1], &files[2]);
-        local.map(|local| local.identity().key)
-    };
-    let done = |line: &str| assert_eq!(run(&directory, line).status.code(), Some(0), "{line}");
-    done("cluster lab --replicas 1 --clients alice");
-    let old = key().expect("the parts fit");
-    done("ca lab --force --days 3650");
-    assert!(key().is_err(), "the certificate is from the old authority");
-    done("request lab --name alice");
-    done("request lab --name alice");
-    done("sign-request lab lab/alice.csr --name alice --days 3650 --force");
-    assert_eq!(key().expect("the parts fit"), old);
 }
 
 #[test]
 fn command_bad_input_exits_2_and_names_the_cause() {
     let directory = directory();
-    assert_eq!(run(&directory, "ca office").status.code(), Some(0));
+    assert_eq!(
+        run(&directory, "cluster office --replicas 1").status.code(),
+        Some(0)
+    );
     std::fs::write(directory.path().join("junk"), "junk").expect("written");
     for (line, cause) in [
-        ("ca office", "--force"),
+        ("cluster office --replicas 1", "--force"),
         ("client office --name ../x", "not a usable name"),
         ("client office --name replica-7", "reserved"),
-        ("request office --name ../x", "not a usable name"),
         (
             "replica office --index 0 --host a:1",
             "neither an IP address",
         ),
         ("cluster new --replicas 1 --clients a,a", "twice"),
-        ("sign-request office junk --name w1", "request"),
-        ("sign-request office junk", "--index"),
         ("show junk", "no certificate"),
         ("client office --name w --days 0", "--days"),
         ("frobnicate", "frobnicate"),
@@ -127,7 +93,7 @@ fn command_failure_exits_1_and_names_the_file() {
     for (line, cause) in [
         ("client nowhere --name w1", "nowhere/ca.crt"),
         ("show nowhere.crt", "nowhere.crt"),
-        ("ca file", "cannot write file"),
+        ("cluster file --replicas 1", "cannot write file"),
     ] {
         let done = run(&directory, line);
         assert_eq!(done.status.code(), Some(1), "{line}: {done:?}");

@@ -1,13 +1,13 @@
-//! Tests of issued certificates: the authority determines their content, whatever a request asks for.
+//! Tests of issued certificates: their content, and how they are loaded.
 
-use crate::common::{authority, certificate, client, expired, issue_client, replica};
-use bts_certs::{Authority, Description, IssueError, Request, Subject, Validity};
+use crate::common::{authority, certificate, expired, issue_client, replica};
+use bts_certs::{Authority, Description, IssueError, Subject, Validity};
 use bts_link::{CertificateError, Identity, LoadError, LocalIdentity, Role};
 use ed25519_dalek::{Signer, VerifyingKey};
 use proptest::prelude::*;
 use rcgen::{
-    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
-    KeyUsagePurpose, PublicKeyData, SignatureAlgorithm, SigningKey,
+    CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair, PublicKeyData,
+    SignatureAlgorithm,
 };
 use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -92,32 +92,13 @@ fn issue_authority_of_mixed_or_wrong_files_is_refused() {
 }
 
 #[test]
-fn issue_request_determines_only_the_key() {
-    let authority = authority();
-    let key = KeyPair::generate_for(&rcgen::PKCS_ED25519).expect("a key");
-    let mut params = greedy_params();
-    params
-        .distinguished_name
-        .push(DnType::CommonName, "replica-0");
-    params
-        .distinguished_name
-        .push(DnType::OrganizationalUnitName, "bts-replica");
-    let request = params
-        .serialize_request(&key)
-        .and_then(|r| r.pem())
-        .expect("a request");
-
-    let subject = Subject::client("w1").expect("a subject");
-    let signed = authority
-        .sign_request(&request, &subject, Validity::days(1))
-        .expect("signed");
-    let der = certificate(&signed);
+fn issue_client_has_only_the_rights_of_a_client() {
+    let der = certificate(&issue_client(&authority()).certificate_pem);
     let identity = Identity::from_der(&der).expect("a valid certificate");
     assert_eq!(
         (identity.role, identity.name.as_str()),
         (Role::Client, "w1")
     );
-    assert_eq!(identity.key.as_slice(), key.public_key_raw());
 
     let parsed = parse(&der);
     assert!(!parsed.is_ca());
@@ -142,60 +123,10 @@ fn issue_request_determines_only_the_key() {
 }
 
 #[test]
-fn issue_certificate_for_a_request_works_with_its_key() {
-    let authority = authority();
-    let request = Request::create().expect("a request");
-    let subject = Subject::replica(3, &["10.0.0.3"]).expect("a subject");
-    let signed = authority
-        .sign_request(&request.request_pem, &subject, Validity::days(1))
-        .expect("signed");
-    let local = LocalIdentity::from_pem(
-        signed.as_bytes(),
-        request.key_pem.as_bytes(),
-        authority.certificate_pem().as_bytes(),
-    );
-    assert_eq!(local.expect("it fits").identity().name, "replica-3");
-}
-
-#[test]
-fn issue_request_that_does_not_prove_its_key_is_refused() {
-    let authority = authority();
-    let subject = Subject::client("w1").expect("a subject");
-    let forged = request_by(&Forger {
-        public_key: client(&authority).identity().key,
-    });
-    let signed = authority.sign_request(&forged, &subject, Validity::days(1));
-    assert!(matches!(signed, Err(IssueError::Request(_))), "{signed:?}");
-    let garbage = authority.sign_request("-----BEGIN", &subject, Validity::days(1));
-    assert!(
-        matches!(garbage, Err(IssueError::Request(_))),
-        "{garbage:?}"
-    );
-}
-
-#[test]
-fn issue_request_with_a_weak_key_is_refused() {
-    // The neutral point as key: the signature (neutral point, 0) verifies for every message.
-    let request = request_by(&Forger {
-        public_key: NEUTRAL_POINT,
-    });
-    let subject = Subject::client("w1").expect("a subject");
-    let signed = authority().sign_request(&request, &subject, Validity::days(1));
-    let refused = matches!(signed, Err(IssueError::Key(CertificateError::WeakKey)));
-    assert!(refused, "{signed:?}");
-}
-
-#[test]
-fn issue_request_with_another_kind_of_key_is_refused() {
+fn identity_another_kind_of_key_is_refused() {
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
-    let request = greedy_params()
-        .serialize_request(&key)
-        .and_then(|r| r.pem())
-        .expect("a request");
-    let subject = Subject::client("w1").expect("a subject");
-    let signed = authority().sign_request(&request, &subject, Validity::days(1));
-    let refused = matches!(signed, Err(IssueError::Key(CertificateError::NotEd25519)));
-    assert!(refused, "{signed:?}");
+    let refused = bts_link::ed25519_key(&key.subject_public_key_info());
+    assert_eq!(refused, Err(CertificateError::NotEd25519));
 }
 
 #[test]
@@ -209,14 +140,7 @@ fn identity_weak_key_in_a_certificate_is_refused() {
         .distinguished_name
         .push(DnType::OrganizationalUnitName, "bts-client");
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    let weak = params
-        .signed_by(
-            &Forger {
-                public_key: NEUTRAL_POINT,
-            },
-            &issuer,
-        )
-        .expect("signed");
+    let weak = params.signed_by(&WeakKey, &issuer).expect("signed");
     assert_eq!(
         Identity::from_der(weak.der()),
         Err(CertificateError::WeakKey)
@@ -336,46 +260,16 @@ const NEUTRAL_POINT: [u8; 32] = {
     bytes
 };
 
-/// Has a public key, but no private one: its signature is always (neutral point, 0).
-struct Forger {
-    public_key: [u8; 32],
-}
+struct WeakKey;
 
-impl PublicKeyData for Forger {
+impl PublicKeyData for WeakKey {
     fn der_bytes(&self) -> &[u8] {
-        &self.public_key
+        &NEUTRAL_POINT
     }
 
     fn algorithm(&self) -> &'static SignatureAlgorithm {
         &rcgen::PKCS_ED25519
     }
-}
-
-impl SigningKey for Forger {
-    fn sign(&self, _message: &[u8]) -> Result<Vec<u8>, rcgen::Error> {
-        Ok([NEUTRAL_POINT, [0; 32]].concat())
-    }
-}
-
-fn request_by(key: &impl SigningKey) -> String {
-    let request = CertificateParams::default().serialize_request(key);
-    request
-        .and_then(|request| request.pem())
-        .expect("a request")
-}
-
-/// Returns a request for the rights of an authority and a server.
-fn greedy_params() -> CertificateParams {
-    let mut params = CertificateParams::new(vec!["replica-0".to_string()]).expect("a name");
-    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    params.extended_key_usages = vec![
-        ExtendedKeyUsagePurpose::Any,
-        ExtendedKeyUsagePurpose::ServerAuth,
-        ExtendedKeyUsagePurpose::ClientAuth,
-        ExtendedKeyUsagePurpose::CodeSigning,
-    ];
-    params
 }
 
 fn parse(der: &[u8]) -> X509Certificate<'_> {

@@ -17,13 +17,6 @@ pub(crate) fn replica(authority: &Authority) -> LocalIdentity {
         .expect("a replica is made")
 }
 
-pub(crate) fn client(authority: &Authority) -> LocalIdentity {
-    let subject = Subject::client("w1").expect("a proper subject");
-    authority
-        .issue_identity(&subject, Validity::days(1))
-        .expect("a client is made")
-}
-
 /// Returns the certificate and the private key of a new client.
 pub(crate) fn issue_client(authority: &Authority) -> Issued {
     let subject = Subject::client("w1").expect("a proper subject");
