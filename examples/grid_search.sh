@@ -23,7 +23,7 @@ cd "$work"
 ip link set lo up
 ip link add switch up type bridge
 ip address add 10.0.0.1/24 dev switch
-bts certs cluster . --replicas 4 --clients alice,lab1,lab2 --host 10.0.0.1 --addresses "$(echo 10.0.0.1:740{0..3} | tr ' ' ,)" >/dev/null 2>&1
+bts certs cluster . --replicas 4 --clients alice,lab1,lab2 --addresses "$(echo 10.0.0.1:740{0..3} | tr ' ' ,)" >/dev/null 2>&1
 for index in 0 1 2 3; do
     "$python" -m bts replica --config "replica-$index.toml" 2>/dev/null &
 done

@@ -12,7 +12,7 @@ use rcgen::{
 };
 use time::{Duration, OffsetDateTime};
 
-use crate::subject::{Host, Subject};
+use crate::subject::Subject;
 
 /// Certificates are valid from this long before they are issued, so that hosts with slow clocks accept them.
 const BACKDATE: Duration = Duration::minutes(5);
@@ -216,7 +216,11 @@ fn subject_params(subject: &Subject, validity: Validity) -> Result<CertificatePa
         DnType::OrganizationalUnitName,
         subject.role.organizational_unit(),
     );
-    params.subject_alt_names = alternative_names(subject)?;
+    if subject.role == Role::Replica {
+        // Dialers ask for a replica by its name, whatever its address is.
+        let name = subject.name.to_ascii_lowercase().try_into()?;
+        params.subject_alt_names = vec![SanType::DnsName(name)];
+    }
     params.is_ca = IsCa::ExplicitNoCa;
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = match subject.role {
@@ -251,17 +255,6 @@ fn serial_number() -> SerialNumber {
         *first = (*first & 0x3f) | 0x40;
     }
     SerialNumber::from_slice(&bytes)
-}
-
-fn alternative_names(subject: &Subject) -> Result<Vec<SanType>, rcgen::Error> {
-    subject
-        .hosts
-        .iter()
-        .map(|host| match host {
-            Host::Ip(ip) => Ok(SanType::IpAddress(*ip)),
-            Host::Dns(name) => Ok(SanType::DnsName(name.as_str().try_into()?)),
-        })
-        .collect()
 }
 
 /// Checks that a certificate is an authority's and belongs to the private key. Returns when it expires.

@@ -51,7 +51,6 @@ impl DeploymentPlan {
         Ok(Self {
             certificates: ClusterPlan {
                 replicas,
-                hosts: Vec::new(),
                 clients,
                 authority_validity: Validity::days(2),
                 validity: Validity::days(2),

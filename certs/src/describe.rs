@@ -4,7 +4,7 @@ use std::fmt;
 
 use bts_link::{CertificateError, Identity, ed25519_key, hex};
 use time::{Duration, OffsetDateTime};
-use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
+use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// Certificates that expire within this time cause a warning.
 const WARN_BEFORE: Duration = Duration::days(30);
@@ -17,7 +17,6 @@ pub struct Description {
     issuer: String,
     not_before: OffsetDateTime,
     not_after: OffsetDateTime,
-    alternative_names: Vec<String>,
 }
 
 #[derive(Clone, Debug)]
@@ -46,7 +45,6 @@ impl Description {
             issuer: certificate.issuer().to_string(),
             not_before: time(certificate.validity().not_before)?,
             not_after: time(certificate.validity().not_after)?,
-            alternative_names: alternative_names(&certificate),
         })
     }
 
@@ -81,35 +79,8 @@ impl fmt::Display for Description {
         }
         writeln!(f, "key:    {}", hex(&self.key))?;
         writeln!(f, "valid:  {} to {}", self.not_before, self.not_after)?;
-        if !self.alternative_names.is_empty() {
-            writeln!(f, "hosts:  {}", self.alternative_names.join(", "))?;
-        }
         write!(f, "issuer: {}", clean(&self.issuer))
     }
-}
-
-pub(crate) fn alternative_names(certificate: &X509Certificate<'_>) -> Vec<String> {
-    let Ok(Some(names)) = certificate.subject_alternative_name() else {
-        return Vec::new();
-    };
-    names.value.general_names.iter().map(host).collect()
-}
-
-fn host(name: &GeneralName<'_>) -> String {
-    match name {
-        GeneralName::DNSName(name) => clean(name),
-        GeneralName::IPAddress(bytes) => ip(bytes).unwrap_or_else(|| "malformed address".into()),
-        other => clean(&other.to_string()),
-    }
-}
-
-fn ip(bytes: &[u8]) -> Option<String> {
-    if let Ok(v4) = <[u8; 4]>::try_from(bytes) {
-        return Some(std::net::Ipv4Addr::from(v4).to_string());
-    }
-    <[u8; 16]>::try_from(bytes)
-        .ok()
-        .map(|v6| std::net::Ipv6Addr::from(v6).to_string())
 }
 
 /// Replaces control characters, because anybody may have made the certificate.

@@ -51,8 +51,6 @@ pub enum DirectoryError {
 #[derive(Clone, Debug)]
 pub struct ClusterPlan {
     pub replicas: u32,
-    /// Host names and IP addresses in the certificate of every replica, besides its own name `replica-<index>`.
-    pub hosts: Vec<String>,
     pub clients: Vec<String>,
     /// How long the authority is valid.
     pub authority_validity: Validity,
@@ -155,7 +153,7 @@ pub(crate) enum Visibility {
 fn subjects(plan: &ClusterPlan) -> Result<Vec<Subject>, DirectoryError> {
     let mut subjects: Vec<Subject> = Vec::new();
     for index in 0..plan.replicas {
-        subjects.push(Subject::replica(index, &plan.hosts)?);
+        subjects.push(Subject::replica(index));
     }
     for name in &plan.clients {
         let subject = Subject::client(name)?;

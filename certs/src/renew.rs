@@ -4,13 +4,11 @@
 use std::fs;
 use std::path::Path;
 
-use bts_link::{Identity, Role};
+use bts_link::Identity;
 use rcgen::SubjectPublicKeyInfo;
 use x509_parser::pem::parse_x509_pem;
-use x509_parser::prelude::X509Certificate;
 
 use crate::authority::{IssueError, Validity};
-use crate::describe::alternative_names;
 use crate::directory::{AUTHORITY, DirectoryError, Existing, Visibility};
 use crate::directory::{certificate_path, open_authority, write_files};
 use crate::subject::Subject;
@@ -32,13 +30,14 @@ pub fn renew(dir: &Path, validity: Validity) -> Result<Vec<Identity>, DirectoryE
     let mut renewed = Vec::new();
     for path in paths {
         let old = fs::read(&path).unwrap_or_default();
-        let Some((identity, subject, key)) = parse_issued(&old, pem.as_bytes()) else {
+        let Some((identity, key)) = parse_issued(&old, pem.as_bytes()) else {
             continue;
         };
+        let (role, name) = (identity.role, identity.name.clone());
         let key = SubjectPublicKeyInfo::from_der(&key).map_err(IssueError::from)?;
         files.push((
             path,
-            authority.sign(&key, &subject, validity)?,
+            authority.sign(&key, &Subject { role, name }, validity)?,
             Visibility::Public,
         ));
         renewed.push(identity);
@@ -47,8 +46,8 @@ pub fn renew(dir: &Path, validity: Validity) -> Result<Vec<Identity>, DirectoryE
     Ok(renewed)
 }
 
-/// Returns the holder, the subject and the public key of a certificate, if this authority has issued it.
-fn parse_issued(certificate: &[u8], authority: &[u8]) -> Option<(Identity, Subject, Vec<u8>)> {
+/// Returns the holder and the public key of a certificate, if this authority has issued it.
+fn parse_issued(certificate: &[u8], authority: &[u8]) -> Option<(Identity, Vec<u8>)> {
     let (_, pem) = parse_x509_pem(certificate).ok()?;
     let (_, authority) = parse_x509_pem(authority).ok()?;
     let (certificate, authority) = (pem.parse_x509().ok()?, authority.parse_x509().ok()?);
@@ -56,18 +55,5 @@ fn parse_issued(certificate: &[u8], authority: &[u8]) -> Option<(Identity, Subje
         .verify_signature(Some(authority.public_key()))
         .ok()?;
     let identity = Identity::from_der(&pem.contents).ok()?;
-    let subject = subject_of(&identity, &certificate)?;
-    Some((identity, subject, certificate.public_key().raw.to_vec()))
-}
-
-fn subject_of(identity: &Identity, certificate: &X509Certificate<'_>) -> Option<Subject> {
-    match identity.role {
-        Role::Client => Subject::client(&identity.name).ok(),
-        Role::Replica => {
-            let index = identity.name.rsplit_once('-')?.1.parse().ok()?;
-            let mut hosts = alternative_names(certificate);
-            hosts.retain(|host| *host != identity.name);
-            Subject::replica(index, &hosts).ok()
-        }
-    }
+    Some((identity, certificate.public_key().raw.to_vec()))
 }

@@ -155,7 +155,7 @@ mod tests {
     fn table_of_two() -> ConnectionTable {
         let authority = Authority::create(Validity::days(1)).expect("an authority");
         let replica = |index| {
-            let subject = Subject::replica(index, &["127.0.0.1"]).expect("a name");
+            let subject = Subject::replica(index);
             let local = authority.issue_identity(&subject, Validity::days(1));
             let identity = local.expect("a certificate").identity().clone();
             ReplicaInfo {

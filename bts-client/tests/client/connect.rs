@@ -210,7 +210,7 @@ fn cluster_for(behaviors: [Behavior; 4], foreign: Option<&Authority>) -> Config 
 }
 
 fn listen(index: u16, behavior: Behavior, authority: &Authority) -> ReplicaInfo {
-    let subject = Subject::replica(index.into(), &["127.0.0.1"]).expect("a good name");
+    let subject = Subject::replica(index.into());
     let issue = |by: &Authority| {
         by.issue_identity(&subject, Validity::days(1))
             .expect("a certificate")

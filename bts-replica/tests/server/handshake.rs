@@ -50,7 +50,7 @@ async fn handshake_refused_client_is_told_why() {
     let why = "your public key is that of replica s3";
     refused(&fixture, "replica-3", &hello, why).await;
     let authority = directory::open_authority(fixture.path()).expect("the authority");
-    let stray = Subject::replica(9, &["localhost"]).expect("a subject");
+    let stray = Subject::replica(9);
     let (days, keep) = (Validity::days(1), Existing::Keep);
     directory::add_identity(fixture.path(), &authority, &stray, days, keep).expect("a certificate");
     let why = "your certificate is that of a replica";
@@ -121,7 +121,7 @@ async fn handshake_a8_second_incarnation_is_refused_in_both_directions() {
 async fn handshake_impostor_at_a_peers_address_gets_no_hello() {
     let fixture = Fixture::new(4);
     let authority = directory::open_authority(fixture.path()).expect("the authority");
-    let subject = Subject::replica(1, &["localhost"]).expect("a subject");
+    let subject = Subject::replica(1);
     let impostor = authority.issue_identity(&subject, Validity::days(1));
     let impostor = impostor.expect("another key under the same name");
     let mut listener = Listener::bind(fixture.address(1), &impostor, LinkLimits::default())

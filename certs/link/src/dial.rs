@@ -100,8 +100,7 @@ impl ReplicaDialer {
     }
 
     /// Connects to the replica at `address`, whatever its public key is. With an authority, the replica's certificate must contain
-    /// `server_name`, a DNS name or an IP address (see [`crate::replica_name`]). Without one, the name is not checked. Fails after
-    /// five seconds.
+    /// `server_name` (see [`crate::replica_name`]). Without one, the name is not checked. Fails after five seconds.
     pub async fn connect_at(
         &self,
         address: SocketAddr,

@@ -18,7 +18,7 @@
 //! # fn main() -> Result<(), Box<dyn std::error::Error>> {
 //! # tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
 //! let authority = Authority::create(Validity::days(1))?;
-//! let replica = authority.issue_identity(&Subject::replica(0, &["127.0.0.1"])?, Validity::days(1))?;
+//! let replica = authority.issue_identity(&Subject::replica(0), Validity::days(1))?;
 //! let client = authority.issue_identity(&Subject::client("w1")?, Validity::days(1))?;
 //!
 //! let mut listener = Listener::bind("127.0.0.1:0".parse()?, &replica, LinkLimits::default())?;

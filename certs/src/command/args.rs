@@ -70,14 +70,6 @@ pub(crate) enum Command {
             default_value = "operator"
         )]
         operators: Vec<String>,
-        /// Host names and IP addresses to include in the certificate of every replica.
-        #[arg(
-            long = "host",
-            value_name = "HOST,...",
-            value_delimiter = ',',
-            default_value = "localhost,127.0.0.1,::1"
-        )]
-        hosts: Vec<String>,
         #[command(flatten)]
         topology: TopologyArgs,
         #[command(flatten)]
@@ -92,7 +84,7 @@ pub(crate) enum Command {
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u16).range(1..))]
         days: u16,
     },
-    /// Show role, name, public key, validity, hosts and issuer of a certificate.
+    /// Show role, name, public key, validity and issuer of a certificate.
     Show {
         /// The certificate in PEM.
         file: PathBuf,
@@ -106,9 +98,6 @@ pub(crate) struct ReplicaArgs {
     /// Index of the replica in the cluster, from 0.
     #[arg(long)]
     pub(crate) index: u32,
-    /// Host names and IP addresses of the replica, without port.
-    #[arg(long = "host", value_name = "HOST,...", value_delimiter = ',')]
-    pub(crate) hosts: Vec<String>,
     /// Address of a replica that is to be added to a running cluster. Also makes its settings, and prints its join code.
     #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| check_address(text).map(|()| text.to_owned()))]
     pub(crate) address: Option<String>,

@@ -64,7 +64,7 @@ fn run(command: Command) -> Result<(), Failure> {
             replica,
             options,
         } => {
-            let subject = Subject::replica(replica.index, &replica.hosts)?;
+            let subject = Subject::replica(replica.index);
             add(
                 &directory,
                 &subject,
@@ -90,7 +90,6 @@ fn run(command: Command) -> Result<(), Failure> {
             replicas,
             clients,
             mut operators,
-            hosts,
             topology,
             options,
         } => {
@@ -98,7 +97,6 @@ fn run(command: Command) -> Result<(), Failure> {
             let validity = options.validity();
             let certificates = ClusterPlan {
                 replicas,
-                hosts,
                 clients: with_operators(clients, &operators),
                 authority_validity: validity,
                 validity,

@@ -32,11 +32,6 @@ fn command_cluster_prints_names_roles_and_keys_and_show_agrees() {
         assert!(shown.contains(&format!("key:    {}", line[2])), "{shown}");
         assert!(shown.contains(&format!("role:   {}", line[1])), "{shown}");
     }
-    let shown = text(&run(&directory, "show lab/replica-1.crt").stdout);
-    assert!(
-        shown.contains("hosts:  replica-1, localhost, 127.0.0.1, ::1"),
-        "{shown}"
-    );
 }
 
 #[test]
@@ -66,10 +61,6 @@ fn command_bad_input_exits_2_and_names_the_cause() {
         ("cluster office --replicas 1", "--force"),
         ("client office --name ../x", "not a usable name"),
         ("client office --name replica-7", "reserved"),
-        (
-            "replica office --index 0 --host a:1",
-            "neither an IP address",
-        ),
         ("cluster new --replicas 1 --clients a,a", "twice"),
         ("show junk", "no certificate"),
         ("client office --name w --days 0", "--days"),

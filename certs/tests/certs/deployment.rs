@@ -109,7 +109,6 @@ fn plan(replicas: u32, faults: usize, addresses: &[&str]) -> DeploymentPlan {
     DeploymentPlan {
         certificates: ClusterPlan {
             replicas,
-            hosts: Vec::new(),
             clients: vec!["w1".into()],
             authority_validity: Validity::days(2),
             validity: Validity::days(1),

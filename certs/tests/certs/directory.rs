@@ -185,7 +185,6 @@ fn directory_load_reports_expired_and_foreign_certificates() {
 fn plan() -> ClusterPlan {
     ClusterPlan {
         replicas: 2,
-        hosts: vec!["127.0.0.1".into()],
         clients: vec!["alice".into()],
         authority_validity: Validity::days(2),
         validity: Validity::days(1),

@@ -1,6 +1,6 @@
 //! Tests of issued certificates: their content, and how they are loaded.
 
-use crate::common::{authority, certificate, expired, issue_client, replica};
+use crate::common::{authority, certificate, client, expired, issue_client, replica};
 use bts_certs::{Authority, Description, IssueError, Subject, Validity};
 use bts_link::{CertificateError, Identity, LoadError, LocalIdentity, Role};
 use ed25519_dalek::{Signer, VerifyingKey};
@@ -14,12 +14,13 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 #[test]
 fn issue_signing_key_is_the_key_of_the_certificate() {
-    let local = replica(&authority());
-    let key = VerifyingKey::from_bytes(&local.identity().key).expect("a key");
-    let signature = local.signing_key().sign(b"a vote");
-    key.verify_strict(b"a vote", &signature)
-        .expect("it verifies under the certificate's key");
-    assert!(key.verify_strict(b"another vote", &signature).is_err());
+    for local in [replica(&authority()), client(&authority())] {
+        let key = VerifyingKey::from_bytes(&local.identity().key).expect("a key");
+        let signature = local.signing_key().sign(b"a vote");
+        key.verify_strict(b"a vote", &signature)
+            .expect("it verifies under the certificate's key");
+        assert!(key.verify_strict(b"another vote", &signature).is_err());
+    }
 }
 
 #[test]
@@ -238,7 +239,7 @@ proptest! {
         cut in any::<prop::sample::Index>(),
     ) {
         let authority = authority();
-        let subject = Subject::replica(0, &["10.0.0.1", "node"]).expect("a subject");
+        let subject = Subject::replica(0);
         let issued = authority.issue(&subject, Validity::days(1)).expect("a certificate");
         let mut der = certificate(&issued.certificate_pem).to_vec();
         let _ = Identity::from_der(&der[..cut.index(der.len())]);

@@ -146,7 +146,7 @@ impl Deployment {
     pub fn add_replica(&self, index: u16) -> ReplicaInfo {
         let free = DeploymentPlan::temporary(1, Vec::new()).expect("a free port");
         let address = free.addresses.concat();
-        let subject = Subject::replica(index.into(), &[] as &[&str]).expect("a replica");
+        let subject = Subject::replica(index.into());
         let Identity { name, key, .. } = self.issue(&subject);
         let (role, key) = (JoinRole::Replica(address.clone()), PublicKey(key));
         let code = JoinCode { role, name, key };

@@ -41,7 +41,7 @@ fn admin_changes_need_a_majority_of_the_operators() {
     let identities = create_deployment(&dir, &plan, Existing::Keep).expect("an empty directory");
     let eve = hex(&identities[6].key);
     let authority = open_authority(&dir).expect("the authority");
-    let subject = Subject::replica(4, &["localhost"]).expect("a name");
+    let subject = Subject::replica(4);
     let new = add_identity(
         &dir,
         &authority,

@@ -14,19 +14,17 @@ async fn admission_both_sides_learn_role_name_and_key() {
     let (replica, client) = (replica(&authority), client(&authority));
     let (mut listener, address) = listen(&replica);
     let dialer = dialer(&client);
-    for server_name in ["replica-0", "127.0.0.1"] {
-        let (dialed, accepted) =
-            tokio::join!(dialer.connect_at(address, server_name), listener.accept());
-        let dialed = dialed.expect("the replica is reached").identity;
-        let accepted = accepted.expect("the client is accepted").identity;
-        assert_eq!(&dialed, replica.identity());
-        assert_eq!(&accepted, client.identity());
-        assert_eq!((dialed.role, accepted.role), (Role::Replica, Role::Client));
-        assert_eq!(
-            accepted.key,
-            client.signing_key().verifying_key().to_bytes()
-        );
-    }
+    let (dialed, accepted) =
+        tokio::join!(dialer.connect_at(address, "replica-0"), listener.accept());
+    let dialed = dialed.expect("the replica is reached").identity;
+    let accepted = accepted.expect("the client is accepted").identity;
+    assert_eq!(&dialed, replica.identity());
+    assert_eq!(&accepted, client.identity());
+    assert_eq!((dialed.role, accepted.role), (Role::Replica, Role::Client));
+    assert_eq!(
+        accepted.key,
+        client.signing_key().verifying_key().to_bytes()
+    );
     assert_eq!(listener.refused_total(), 0);
 }
 
@@ -34,7 +32,7 @@ async fn admission_both_sides_learn_role_name_and_key() {
 async fn admission_replica_may_dial_and_is_known_as_replica() {
     let authority = authority();
     let (mut listener, _) = listen(&replica(&authority));
-    let subject = Subject::replica(1, &[""; 0]).expect("a subject");
+    let subject = Subject::replica(1);
     let other = authority.issue_identity(&subject, Validity::days(1));
     let (_dialed, accepted) = connect(&other.expect("a certificate"), &mut listener).await;
     let identity = accepted.identity;
@@ -79,7 +77,7 @@ async fn admission_expired_client_is_refused_and_told() {
 #[tokio::test]
 async fn admission_expired_replica_is_refused_by_the_dialer() {
     let authority = authority();
-    let subject = Subject::replica(0, &[""; 0]).expect("a subject");
+    let subject = Subject::replica(0);
     let late = authority
         .issue_identity(&subject, expired())
         .expect("a certificate");

@@ -11,10 +11,14 @@ pub(crate) fn authority() -> Authority {
 }
 
 pub(crate) fn replica(authority: &Authority) -> LocalIdentity {
-    let subject = Subject::replica(0, &["127.0.0.1"]).expect("a proper subject");
+    let subject = Subject::replica(0);
     authority
         .issue_identity(&subject, Validity::days(1))
         .expect("a replica is made")
+}
+
+pub(crate) fn client(authority: &Authority) -> LocalIdentity {
+    issue_client(authority).local(authority).expect("it fits")
 }
 
 /// Returns the certificate and the private key of a new client.
