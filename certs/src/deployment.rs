@@ -4,29 +4,34 @@
 //! replica and `<client>.toml` for each client. Their paths are relative, so the directory can be moved. A host needs only
 //! `ca.crt`, `cluster.toml` and the `.crt`, `.key` and `.toml` files of its replica or client.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::io;
 use std::net::{TcpListener, UdpSocket};
 use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use bts_core::configuration::{Allow, Policy};
+use bts_core::configuration::Allow;
 use bts_core::ids::{ClusterId, PublicKey};
 use bts_core::quorum::ClusterSize;
-use bts_link::cluster::{Cluster, ReplicaInfo};
-use bts_link::{Identity, Role, replica_name};
-use ed25519_dalek::SigningKey;
+use bts_link::Identity;
+use bts_link::cluster::Cluster;
 
-use crate::authority::Validity;
-use crate::code::JoinCode;
-use crate::directory::{ClusterPlan, DirectoryError, Existing, create_cluster};
-use crate::directory::{Visibility, check_absent, write_files};
+use crate::authority::{Authority, Issued, Validity};
+use crate::code::{JoinCode, JoinRole};
+use crate::directory::{
+    AUTHORITY, DirectoryError, Existing, Visibility, identity_files, write_files,
+};
+use crate::join::{policy_of, replicas_of};
 use crate::settings;
+use crate::subject::Subject;
 
 #[derive(Clone, Debug)]
 pub struct DeploymentPlan {
-    pub certificates: ClusterPlan,
+    pub replicas: u32,
+    pub clients: Vec<String>,
+    /// How long all certificates are valid.
+    pub validity: Validity,
     /// How many replicas may be Byzantine.
     pub faults: usize,
     /// Addresses of the replicas in order, `host:port`.
@@ -49,12 +54,9 @@ impl DeploymentPlan {
     /// possible may be faulty.
     pub fn temporary(replicas: u32, clients: Vec<String>) -> io::Result<Self> {
         Ok(Self {
-            certificates: ClusterPlan {
-                replicas,
-                clients,
-                authority_validity: Validity::days(2),
-                validity: Validity::days(2),
-            },
+            replicas,
+            clients,
+            validity: Validity::days(2),
             faults: ClusterSize::faults_max(replicas as usize),
             addresses: free_addresses(replicas as usize)?,
             operators: Vec::new(),
@@ -66,8 +68,7 @@ impl DeploymentPlan {
     pub fn durable(replicas: u32, clients: Vec<String>) -> io::Result<Self> {
         let mut plan = Self::temporary(replicas, clients)?;
         plan.in_memory = false;
-        plan.certificates.validity = Validity::days(3650);
-        plan.certificates.authority_validity = Validity::days(3650);
+        plan.validity = Validity::days(3650);
         Ok(plan)
     }
 }
@@ -104,36 +105,39 @@ pub fn create_deployment(
     plan: &DeploymentPlan,
     existing: Existing,
 ) -> Result<Vec<Identity>, DirectoryError> {
-    let names = 0..plan.certificates.replicas;
-    let paths: Vec<PathBuf> = ["cluster".into()]
-        .into_iter()
-        .chain(names.map(replica_name))
-        .chain(plan.certificates.clients.iter().cloned())
-        .map(|name| settings_path(dir, &name))
-        .collect();
-    check_absent(paths.iter(), existing)?;
-    cluster_of(plan, &placeholder_keys(plan), Policy::default())?;
-    let identities = create_cluster(dir, &plan.certificates, existing)?;
-    let replicas = identities.iter().filter(|one| one.role == Role::Replica);
-    let keys: Vec<PublicKey> = replicas.map(|one| PublicKey(one.key)).collect();
-    let is_operator = |one: &&Identity| plan.operators.contains(&one.name);
-    let operators = identities.iter().filter(is_operator);
-    let clients = identities.iter().filter(|one| one.role == Role::Client);
-    let names: BTreeMap<_, _> = clients
-        .map(|one| (one.name.clone(), PublicKey(one.key)))
-        .collect();
-    let policy = Policy {
-        // Without operators, nobody could add a client to the list.
-        clients: match operators.clone().next() {
-            Some(_) => Allow::Keys(names.values().copied().collect()),
-            None => Allow::All,
-        },
-        operators: operators.map(|one| PublicKey(one.key)).collect(),
-        names,
-        ..Policy::default()
+    let authority = Authority::create(plan.validity)?;
+    let own = Issued {
+        certificate_pem: authority.certificate_pem().into(),
+        key_pem: authority.key_pem(),
     };
-    let cluster = cluster_of(plan, &keys, policy)?;
-    write_files(dir, &settings_files(dir, plan, &cluster), existing)?;
+    let mut files = Vec::from(identity_files(dir, AUTHORITY, own));
+    let (mut identities, mut codes) = (Vec::new(), Vec::new());
+    for (subject, role) in subjects(plan)? {
+        let issued = authority.issue(&subject, plan.validity)?;
+        let identity = issued.local(&authority)?.identity().clone();
+        files.extend(identity_files(dir, &subject.name, issued));
+        let (name, key) = (subject.name, PublicKey(identity.key));
+        codes.push(JoinCode { role, name, key });
+        identities.push(identity);
+    }
+    let mut policy = policy_of(&codes);
+    // Without operators, nobody could add a client to the list.
+    if policy.operators.is_empty() {
+        policy.clients = Allow::All;
+    }
+    let id = ClusterId(rand::random());
+    let cluster = Cluster::new(id, plan.faults, &replicas_of(&codes), &policy)?;
+    let mut add =
+        |name: &str, text| files.push((settings_path(dir, name), text, Visibility::Public));
+    add("cluster", cluster.to_toml());
+    for (index, it) in cluster.replicas() {
+        let text = settings::replica(&it.name, &it.address, Some(index), true, plan.in_memory);
+        add(&it.name, text);
+    }
+    for name in &plan.clients {
+        add(name, settings::client(name, true));
+    }
+    write_files(dir, &files, existing)?;
     Ok(identities)
 }
 
@@ -152,60 +156,27 @@ pub fn settings_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}.toml"))
 }
 
-/// Returns random public keys, to check a plan before the real ones are made.
-fn placeholder_keys(plan: &DeploymentPlan) -> Vec<PublicKey> {
-    let key = |_| SigningKey::from_bytes(&rand::random());
-    (0..plan.certificates.replicas)
-        .map(key)
-        .map(|key| PublicKey(key.verifying_key().to_bytes()))
-        .collect()
-}
-
-fn cluster_of(
-    plan: &DeploymentPlan,
-    keys: &[PublicKey],
-    policy: Policy,
-) -> Result<Cluster, DirectoryError> {
-    if plan.addresses.len() != keys.len() {
+/// Returns the replicas in order, then the clients.
+fn subjects(plan: &DeploymentPlan) -> Result<Vec<(Subject, JoinRole)>, DirectoryError> {
+    let (replicas, addresses) = (plan.replicas as usize, plan.addresses.len());
+    if replicas != addresses {
         return Err(DirectoryError::Addresses {
-            replicas: keys.len(),
-            addresses: plan.addresses.len(),
+            replicas,
+            addresses,
         });
     }
-    let replicas: Vec<ReplicaInfo> = (0..)
-        .zip(keys)
-        .zip(&plan.addresses)
-        .map(|((index, key), address)| ReplicaInfo {
-            name: replica_name(index),
-            address: address.clone(),
-            key: *key,
-        })
-        .collect();
-    let id = ClusterId(rand::random());
-    Ok(Cluster::new(id, plan.faults, &replicas, &policy)?)
-}
-
-fn settings_files(
-    dir: &Path,
-    plan: &DeploymentPlan,
-    cluster: &Cluster,
-) -> Vec<(PathBuf, String, Visibility)> {
-    let mut files = vec![("cluster".to_owned(), cluster.to_toml())];
-    for (replica, info) in cluster.replicas() {
-        let text = settings::replica(
-            &info.name,
-            &info.address,
-            Some(replica),
-            true,
-            plan.in_memory,
-        );
-        files.push((info.name.clone(), text));
+    let roles = plan.addresses.iter().cloned().map(JoinRole::Replica);
+    let mut all: Vec<_> = (0..).map(Subject::replica).zip(roles).collect();
+    for name in &plan.clients {
+        let subject = Subject::client(name)?;
+        if all.iter().any(|it| it.0.name.eq_ignore_ascii_case(name)) {
+            return Err(DirectoryError::Twice(name.clone()));
+        }
+        let role = match plan.operators.contains(name) {
+            true => JoinRole::Operator,
+            false => JoinRole::Client,
+        };
+        all.push((subject, role));
     }
-    for name in &plan.certificates.clients {
-        files.push((name.clone(), settings::client(name, true)));
-    }
-    files
-        .into_iter()
-        .map(|(name, text)| (settings_path(dir, &name), text, Visibility::Public))
-        .collect()
+    Ok(all)
 }

@@ -47,40 +47,6 @@ pub enum DirectoryError {
     Load(#[from] LoadError),
 }
 
-/// The certificates to issue for a cluster.
-#[derive(Clone, Debug)]
-pub struct ClusterPlan {
-    pub replicas: u32,
-    pub clients: Vec<String>,
-    /// How long the authority is valid.
-    pub authority_validity: Validity,
-    /// How long the certificates of replicas and clients are valid.
-    pub validity: Validity,
-}
-
-/// Makes an authority: `ca.crt` and `ca.key`.
-pub fn create_authority(
-    dir: &Path,
-    validity: Validity,
-    existing: Existing,
-) -> Result<Authority, DirectoryError> {
-    let authority = Authority::create(validity)?;
-    let files = [
-        (
-            key_path(dir, AUTHORITY),
-            authority.key_pem(),
-            Visibility::Secret,
-        ),
-        (
-            certificate_path(dir, AUTHORITY),
-            authority.certificate_pem().into(),
-            Visibility::Public,
-        ),
-    ];
-    write_files(dir, &files, existing)?;
-    Ok(authority)
-}
-
 /// Loads the authority in a directory.
 pub fn open_authority(dir: &Path) -> Result<Authority, DirectoryError> {
     let certificate = read(certificate_path(dir, AUTHORITY))?;
@@ -98,30 +64,8 @@ pub fn add_identity(
 ) -> Result<Identity, DirectoryError> {
     let issued = authority.issue(subject, validity)?;
     let identity = issued.local(authority)?.identity().clone();
-    write_files(dir, &identity_files(dir, subject, issued), existing)?;
+    write_files(dir, &identity_files(dir, &subject.name, issued), existing)?;
     Ok(identity)
-}
-
-/// Makes an authority, replicas and clients. Checks all names before it writes anything.
-pub fn create_cluster(
-    dir: &Path,
-    plan: &ClusterPlan,
-    existing: Existing,
-) -> Result<Vec<Identity>, DirectoryError> {
-    let subjects = subjects(plan)?;
-    let mut paths = vec![certificate_path(dir, AUTHORITY), key_path(dir, AUTHORITY)];
-    for subject in &subjects {
-        paths.extend([
-            certificate_path(dir, &subject.name),
-            key_path(dir, &subject.name),
-        ]);
-    }
-    check_absent(paths.iter(), existing)?;
-    let authority = create_authority(dir, plan.authority_validity, existing)?;
-    subjects
-        .iter()
-        .map(|subject| add_identity(dir, &authority, subject, plan.validity, existing))
-        .collect()
 }
 
 /// Loads the identity of a replica or client, with its private key.
@@ -150,34 +94,15 @@ pub(crate) enum Visibility {
     Public,
 }
 
-fn subjects(plan: &ClusterPlan) -> Result<Vec<Subject>, DirectoryError> {
-    let mut subjects: Vec<Subject> = Vec::new();
-    for index in 0..plan.replicas {
-        subjects.push(Subject::replica(index));
-    }
-    for name in &plan.clients {
-        let subject = Subject::client(name)?;
-        if subjects.iter().any(|s| s.name.eq_ignore_ascii_case(name)) {
-            return Err(DirectoryError::Twice(name.clone()));
-        }
-        subjects.push(subject);
-    }
-    Ok(subjects)
-}
-
 pub(crate) fn identity_files(
     dir: &Path,
-    subject: &Subject,
+    name: &str,
     issued: Issued,
 ) -> [(PathBuf, String, Visibility); 2] {
     [
+        (key_path(dir, name), issued.key_pem, Visibility::Secret),
         (
-            key_path(dir, &subject.name),
-            issued.key_pem,
-            Visibility::Secret,
-        ),
-        (
-            certificate_path(dir, &subject.name),
+            certificate_path(dir, name),
             issued.certificate_pem,
             Visibility::Public,
         ),
@@ -193,7 +118,12 @@ pub(crate) fn write_files(
     files: &[(PathBuf, String, Visibility)],
     existing: Existing,
 ) -> Result<(), DirectoryError> {
-    check_absent(files.iter().map(|(path, ..)| path), existing)?;
+    // Fails before it writes anything. `write_new` checks this again for each file.
+    for (path, ..) in files {
+        if existing == Existing::Keep && path.symlink_metadata().is_ok() {
+            return Err(DirectoryError::Exists(path.clone()));
+        }
+    }
     create_dir(dir)?;
     for (path, text, kind) in files {
         let written = match existing {
@@ -209,17 +139,6 @@ pub(crate) fn write_files(
         })?;
     }
     Ok(())
-}
-
-/// Fails early if a file exists and must be kept. [`create_new`] checks this again for each file.
-pub(crate) fn check_absent<'a>(
-    mut paths: impl Iterator<Item = &'a PathBuf>,
-    existing: Existing,
-) -> Result<(), DirectoryError> {
-    match paths.find(|path| existing == Existing::Keep && path.symlink_metadata().is_ok()) {
-        Some(path) => Err(DirectoryError::Exists(path.clone())),
-        None => Ok(()),
-    }
 }
 
 fn create_dir(dir: &Path) -> Result<(), DirectoryError> {

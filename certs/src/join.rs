@@ -75,7 +75,7 @@ pub fn join(dir: &Path, name: &str, role: JoinRole) -> Result<JoinCode, JoinErro
     let name = name.to_owned();
     let code = JoinCode { role, name, key };
     let settings = settings::of(&code, false);
-    let mut files = Vec::from(identity_files(dir, &subject, issued));
+    let mut files = Vec::from(identity_files(dir, &subject.name, issued));
     files.push((settings_path(dir, &code.name), settings, Visibility::Public));
     let path = dir.join(format!("{}.code", code.name));
     files.push((path, format!("{code}\n"), Visibility::Public));
@@ -192,7 +192,7 @@ fn repeated(codes: &[JoinCode]) -> Option<String> {
     ))
 }
 
-fn replicas_of(codes: &[JoinCode]) -> Vec<ReplicaInfo> {
+pub(crate) fn replicas_of(codes: &[JoinCode]) -> Vec<ReplicaInfo> {
     let replica = |code: &JoinCode| match &code.role {
         JoinRole::Replica(address) => Some(ReplicaInfo {
             name: code.name.clone(),
@@ -204,7 +204,7 @@ fn replicas_of(codes: &[JoinCode]) -> Vec<ReplicaInfo> {
     codes.iter().filter_map(replica).collect()
 }
 
-fn policy_of(codes: &[JoinCode]) -> Policy {
+pub(crate) fn policy_of(codes: &[JoinCode]) -> Policy {
     let keys = |roles: &[JoinRole]| -> BTreeSet<PublicKey> {
         let matching = codes.iter().filter(|code| roles.contains(&code.role));
         matching.map(|code| code.key).collect()

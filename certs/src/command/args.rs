@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use crate::Validity;
 use crate::deployment::DeploymentPlan;
-use crate::directory::ClusterPlan;
+use crate::directory::Existing;
 use bts_core::quorum::ClusterSize;
 use bts_link::cluster::check_address;
 use clap::{Args, Parser, Subcommand};
@@ -52,29 +52,7 @@ pub(crate) enum Command {
     ///
     /// If the replicas run on different hosts, specify --addresses. Each host needs ca.crt, cluster.toml and the three files of
     /// its replica or client, but not ca.key.
-    Cluster {
-        /// Directory for the files. Created if it does not exist.
-        #[arg(value_name = "DIR")]
-        directory: PathBuf,
-        /// Number of replicas.
-        #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
-        replicas: u32,
-        /// Names of the clients.
-        #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
-        clients: Vec<String>,
-        /// Names of the clients that approve changes with `bts admin change`. A majority of them must agree. "" for none.
-        #[arg(
-            long,
-            value_name = "NAME,...",
-            value_delimiter = ',',
-            default_value = "operator"
-        )]
-        operators: Vec<String>,
-        #[command(flatten)]
-        topology: TopologyArgs,
-        #[command(flatten)]
-        options: Options,
-    },
+    Cluster(ClusterArgs),
     /// Renew the certificates of the authority and of all replicas and clients in a directory. All private keys stay the same.
     Renew {
         /// Directory of the authority.
@@ -104,21 +82,32 @@ pub(crate) struct ReplicaArgs {
 }
 
 #[derive(Args)]
-pub(crate) struct TopologyArgs {
+pub(crate) struct ClusterArgs {
+    /// Directory for the files. Created if it does not exist.
+    #[arg(value_name = "DIR")]
+    pub(crate) directory: PathBuf,
+    /// Number of replicas.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=1000))]
+    replicas: u32,
+    /// Names of the clients.
+    #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
+    clients: Vec<String>,
+    /// Names of the clients that approve changes with `bts admin change`. A majority of them must agree. "" for none.
+    #[arg(
+        long,
+        value_name = "NAME,...",
+        value_delimiter = ',',
+        default_value = "operator"
+    )]
+    operators: Vec<String>,
     /// Number of replicas that may be faulty [default: the maximum, (n-1)/3].
     #[arg(long, value_name = "F")]
     faults: Option<usize>,
-    /// Addresses of the replicas, in order.
-    #[arg(
-        long,
-        value_name = "HOST:PORT,...",
-        value_delimiter = ',',
-        conflicts_with = "base_port"
-    )]
+    /// Addresses of the replicas, in order [default: 127.0.0.1, on port 7400 and the following ones].
+    #[arg(long, value_name = "HOST:PORT,...", value_delimiter = ',')]
     addresses: Vec<String>,
-    /// Without --addresses, the replicas listen on 127.0.0.1, on this port and the following ones.
-    #[arg(long, value_name = "PORT", default_value_t = 7400, value_parser = clap::value_parser!(u16).range(1..))]
-    base_port: u16,
+    #[command(flatten)]
+    pub(crate) options: Options,
 }
 
 #[derive(Args)]
@@ -128,22 +117,27 @@ pub(crate) struct Options {
     pub(crate) days: u16,
     /// Replace files that exist. `replica` and `client` keep existing settings.
     #[arg(long)]
-    pub(crate) force: bool,
+    force: bool,
 }
 
-impl TopologyArgs {
-    pub(crate) fn plan(self, certificates: ClusterPlan, operators: Vec<String>) -> DeploymentPlan {
-        let ports = self.base_port..=u16::MAX;
-        let local = ports.map(|port| format!("127.0.0.1:{port}"));
-        let addresses = match self.addresses.as_slice() {
-            [] => local.take(certificates.replicas as usize).collect(),
-            _ => self.addresses,
-        };
-        let faults_max = ClusterSize::faults_max(certificates.replicas as usize);
+impl ClusterArgs {
+    pub(crate) fn plan(&self) -> DeploymentPlan {
+        let (mut clients, mut operators) = (self.clients.clone(), self.operators.clone());
+        operators.retain(|name| !name.is_empty());
+        // The operators come last. A name in both lists counts only as an operator's.
+        clients.retain(|name| !name.is_empty() && !operators.contains(name));
+        clients.extend_from_slice(&operators);
+        let local = (0..self.replicas).map(|index| format!("127.0.0.1:{}", 7400 + index));
+        let faults_max = ClusterSize::faults_max(self.replicas as usize);
         DeploymentPlan {
+            replicas: self.replicas,
+            clients,
+            validity: self.options.validity(),
             faults: self.faults.unwrap_or(faults_max),
-            addresses,
-            certificates,
+            addresses: match self.addresses.is_empty() {
+                true => local.collect(),
+                false => self.addresses.clone(),
+            },
             operators,
             in_memory: false,
         }
@@ -153,5 +147,12 @@ impl TopologyArgs {
 impl Options {
     pub(crate) fn validity(&self) -> Validity {
         Validity::days(self.days)
+    }
+
+    pub(crate) fn existing(&self) -> Existing {
+        match self.force {
+            true => Existing::Replace,
+            false => Existing::Keep,
+        }
     }
 }

@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use crate::deployment::{DeploymentPlan, add_settings, create_deployment};
-use crate::directory::{self, ClusterPlan, DirectoryError, Existing};
+use crate::directory::{self, DirectoryError, Existing};
 use crate::join::JoinError;
 use crate::{Description, JoinCode, JoinRole, Subject, SubjectError, Validity};
 use bts_core::ids::PublicKey;
@@ -85,36 +85,11 @@ fn run(command: Command) -> Result<(), Failure> {
             };
             add(&directory, &Subject::client(&name)?, Some(role), &options)
         }
-        Command::Cluster {
-            directory,
-            replicas,
-            clients,
-            mut operators,
-            topology,
-            options,
-        } => {
-            operators.retain(|name| !name.is_empty());
-            let validity = options.validity();
-            let certificates = ClusterPlan {
-                replicas,
-                clients: with_operators(clients, &operators),
-                authority_validity: validity,
-                validity,
-            };
-            let plan = topology.plan(certificates, operators);
-            cluster(&directory, plan, existing(options.force))
-        }
+        Command::Cluster(args) => cluster(&args.directory, args.plan(), args.options.existing()),
         Command::Renew { directory, days } => renew(&directory, days),
         Command::Show { file } => show(&file),
         Command::Join(command) => Ok(join::run(command)?),
     }
-}
-
-/// Returns the names of all clients, with the operators last. A name in both lists counts only as an operator's.
-fn with_operators(mut clients: Vec<String>, operators: &[String]) -> Vec<String> {
-    clients.retain(|name| !name.is_empty() && !operators.contains(name));
-    clients.extend_from_slice(operators);
-    clients
 }
 
 /// Makes a private key and its certificate. If `role` is given, also writes the settings unless they exist, and says how to add
@@ -126,7 +101,7 @@ fn add(
     options: &Options,
 ) -> Result<(), Failure> {
     let authority = directory::open_authority(directory)?;
-    let (validity, existing) = (options.validity(), existing(options.force));
+    let (validity, existing) = (options.validity(), options.existing());
     let identity = directory::add_identity(directory, &authority, subject, validity, existing)?;
     print(&identity);
     if let Some(role) = role {
@@ -150,7 +125,7 @@ fn cluster(directory: &Path, plan: DeploymentPlan, existing: Existing) -> Result
         "made a cluster of {} replicas in {directory}, of which {} may be faulty; start each with\n\
          \x20   bts replica --config {directory}/replica-<index>.toml\n\
          keep ca.key secret, and do not copy it to the hosts",
-        plan.certificates.replicas, plan.faults,
+        plan.replicas, plan.faults,
     );
     Ok(())
 }
@@ -188,14 +163,6 @@ fn read_certificate(file: &Path) -> Result<CertificateDer<'static>, Failure> {
 
 fn print(identity: &Identity) {
     println!("{} {} {}", identity.name, identity.role, identity.key_hex());
-}
-
-fn existing(force: bool) -> Existing {
-    if force {
-        Existing::Replace
-    } else {
-        Existing::Keep
-    }
 }
 
 fn hint(failure: &Failure) -> &'static str {

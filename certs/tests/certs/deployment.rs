@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use bts_certs::deployment::{DeploymentPlan, create_deployment, settings_path};
-use bts_certs::directory::{ClusterPlan, Existing, load_identity};
+use bts_certs::directory::{Existing, load_identity};
 use bts_certs::{Validity, renew};
 use bts_link::cluster::Cluster;
 use bts_link::{LocalIdentity, Role};
@@ -77,19 +77,24 @@ fn deployment_with_contradictions_writes_nothing() {
 }
 
 #[test]
-fn deployment_existing_settings_are_replaced_only_on_request() {
-    let dir = tempfile::tempdir().expect("a directory");
-    let plan = plan(1, 0, &["127.0.0.1:1"]);
-    let settings = settings_path(dir.path(), "w1");
-    fs::write(&settings, "mine").expect("written");
-    let error = create_deployment(dir.path(), &plan, Existing::Keep).expect_err("it exists");
-    assert!(
-        error.to_string().contains("w1.toml exists already"),
-        "{error}"
-    );
-    assert_eq!(files(dir.path()), 1);
-    create_deployment(dir.path(), &plan, Existing::Replace).expect("made");
-    assert_ne!(fs::read_to_string(&settings).expect("a file"), "mine");
+fn deployment_existing_files_are_replaced_only_on_request() {
+    for name in ["w1.toml", "w1.crt"] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let plan = plan(1, 0, &["127.0.0.1:1"]);
+        let file = dir.path().join(name);
+        fs::write(&file, "mine").expect("written");
+        let error = create_deployment(dir.path(), &plan, Existing::Keep).expect_err("it exists");
+        assert!(
+            error
+                .to_string()
+                .contains(&format!("{name} exists already")),
+            "{error}"
+        );
+        assert_eq!(files(dir.path()), 1);
+        assert_eq!(fs::read_to_string(&file).expect("a file"), "mine");
+        create_deployment(dir.path(), &plan, Existing::Replace).expect("made");
+        assert_ne!(fs::read_to_string(&file).expect("a file"), "mine");
+    }
 }
 
 #[test]
@@ -105,14 +110,11 @@ fn temporary_clusters_never_share_a_port_whose_replica_is_not_running() {
     }
 }
 
-fn plan(replicas: u32, faults: usize, addresses: &[&str]) -> DeploymentPlan {
+pub(crate) fn plan(replicas: u32, faults: usize, addresses: &[&str]) -> DeploymentPlan {
     DeploymentPlan {
-        certificates: ClusterPlan {
-            replicas,
-            clients: vec!["w1".into()],
-            authority_validity: Validity::days(2),
-            validity: Validity::days(1),
-        },
+        replicas,
+        clients: vec!["w1".into()],
+        validity: Validity::days(1),
         faults,
         addresses: addresses.iter().map(|address| (*address).into()).collect(),
         operators: Vec::new(),

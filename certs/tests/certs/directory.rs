@@ -6,9 +6,9 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
 use crate::common::expired;
+use bts_certs::deployment::{DeploymentPlan, create_deployment};
 use bts_certs::directory::{
-    self, ClusterPlan, DirectoryError, Existing, add_identity, create_authority, create_cluster,
-    load_identity, open_authority,
+    self, DirectoryError, Existing, add_identity, load_identity, open_authority,
 };
 use bts_certs::{Subject, Validity};
 use bts_link::{LoadError, Role};
@@ -18,7 +18,7 @@ use tempfile::TempDir;
 fn directory_of_a_cluster_has_all_files_with_their_modes() {
     let temporary = dir();
     let path = temporary.path().join("a/b");
-    let identities = create_cluster(&path, &plan(), Existing::Keep).expect("a cluster");
+    let identities = create_deployment(&path, &plan(), Existing::Keep).expect("a cluster");
     let names: Vec<_> = identities
         .iter()
         .map(|i| (i.role, i.name.as_str()))
@@ -28,11 +28,11 @@ fn directory_of_a_cluster_has_all_files_with_their_modes() {
         [
             (Role::Replica, "replica-0"),
             (Role::Replica, "replica-1"),
-            (Role::Client, "alice")
+            (Role::Client, "w1")
         ]
     );
     assert_eq!(mode(&path), 0o700);
-    for name in ["ca", "replica-0", "replica-1", "alice"] {
+    for name in ["ca", "replica-0", "replica-1", "w1"] {
         assert_eq!(mode(&directory::key_path(&path, name)), 0o600, "{name}");
         assert_eq!(
             mode(&directory::certificate_path(&path, name)) & 0o133,
@@ -40,7 +40,7 @@ fn directory_of_a_cluster_has_all_files_with_their_modes() {
             "{name}"
         );
     }
-    assert_eq!(fs::read_dir(&path).expect("the directory").count(), 8);
+    assert_eq!(fs::read_dir(&path).expect("the directory").count(), 12);
     for identity in &identities {
         let local = load_identity(&path, &identity.name).expect("an identity");
         assert_eq!(local.identity(), identity);
@@ -51,7 +51,6 @@ fn directory_of_a_cluster_has_all_files_with_their_modes() {
 fn directory_existing_files_are_replaced_only_on_request() {
     let temporary = dir();
     let path = temporary.path();
-    create_authority(path, Validity::days(2), Existing::Keep).expect("an authority");
     let authority = open_authority(path).expect("it loads");
     let subject = Subject::client("alice").expect("a subject");
     let add = |existing| add_identity(path, &authority, &subject, Validity::days(1), existing);
@@ -62,7 +61,7 @@ fn directory_existing_files_are_replaced_only_on_request() {
         add(Existing::Keep),
         Err(DirectoryError::Exists(_))
     ));
-    let again = create_authority(path, Validity::days(2), Existing::Keep);
+    let again = create_deployment(path, &plan(), Existing::Keep);
     assert!(matches!(again, Err(DirectoryError::Exists(_))));
     assert_eq!(contents(path), before);
 
@@ -83,22 +82,12 @@ fn directory_existing_files_are_replaced_only_on_request() {
 }
 
 #[test]
-fn directory_with_an_existing_file_is_left_unchanged() {
-    let temporary = dir();
-    let path = temporary.path();
-    fs::write(directory::certificate_path(path, "alice"), "precious").expect("written");
-    let made = create_cluster(path, &plan(), Existing::Keep);
-    assert!(matches!(made, Err(DirectoryError::Exists(_))), "{made:?}");
-    assert_eq!(contents(path), [("alice.crt".into(), b"precious".to_vec())]);
-}
-
-#[test]
 fn directory_with_an_invalid_or_duplicate_name_is_not_written() {
     let temporary = dir();
     let path = temporary.path().join("new");
     for clients in [["a", "A"], ["a", "../b"], ["ca", "b"], ["a", "replica-0"]] {
         let clients = clients.map(String::from).to_vec();
-        let made = create_cluster(&path, &ClusterPlan { clients, ..plan() }, Existing::Keep);
+        let made = create_deployment(&path, &DeploymentPlan { clients, ..plan() }, Existing::Keep);
         let refused = matches!(
             made,
             Err(DirectoryError::Twice(_) | DirectoryError::Subject(_))
@@ -111,7 +100,6 @@ fn directory_with_an_invalid_or_duplicate_name_is_not_written() {
 fn directory_symbolic_links_are_not_followed() {
     let temporary = dir();
     let path = temporary.path();
-    create_authority(path, Validity::days(2), Existing::Keep).expect("an authority");
     let authority = open_authority(path).expect("it loads");
     let elsewhere = path.join("elsewhere");
     symlink(&elsewhere, directory::key_path(path, "alice")).expect("a link");
@@ -130,7 +118,6 @@ fn directory_symbolic_links_are_not_followed() {
 fn directory_load_errors_name_the_file() {
     let temporary = dir();
     let path = temporary.path();
-    create_cluster(path, &plan(), Existing::Keep).expect("a cluster");
     let error = |name: &str| {
         load_identity(path, name)
             .expect_err("it must fail")
@@ -138,28 +125,24 @@ fn directory_load_errors_name_the_file() {
     };
     assert!(error("bob").contains("bob.crt"));
 
-    let key = directory::key_path(path, "alice");
+    let key = directory::key_path(path, "w1");
     let good = fs::read(&key).expect("a key");
     fs::write(&key, "").expect("written");
-    assert!(error("alice").contains("alice.key holds no Ed25519 private key"));
+    assert!(error("w1").contains("w1.key holds no Ed25519 private key"));
     fs::write(&key, vec![b'x'; 2 << 20]).expect("written");
-    assert!(error("alice").contains("alice.key is too large"));
+    assert!(error("w1").contains("w1.key is too large"));
     fs::copy(directory::key_path(path, "replica-0"), &key).expect("copied");
-    let text = error("alice");
-    assert!(
-        text.contains("alice.key") && text.contains("alice.crt"),
-        "{text}"
-    );
+    let text = error("w1");
+    assert!(text.contains("w1.key") && text.contains("w1.crt"), "{text}");
     fs::write(&key, good).expect("written");
-    load_identity(path, "alice").expect("all is well again");
+    load_identity(path, "w1").expect("all is well again");
 }
 
 #[test]
 fn directory_load_reports_expired_and_foreign_certificates() {
     let temporary = dir();
     let path = temporary.path();
-    let authority =
-        create_authority(path, Validity::days(2), Existing::Keep).expect("an authority");
+    let authority = open_authority(path).expect("it loads");
     let subject = Subject::client("late").expect("a subject");
     add_identity(path, &authority, &subject, expired(), Existing::Keep).expect("an identity");
     let error = load_identity(path, "late").expect_err("it must fail");
@@ -175,24 +158,22 @@ fn directory_load_reports_expired_and_foreign_certificates() {
         Existing::Keep,
     )
     .expect("an identity");
-    create_authority(path, Validity::days(2), Existing::Replace).expect("an authority");
+    create_deployment(path, &plan(), Existing::Replace).expect("an authority");
     let error = load_identity(path, "alice")
         .expect_err("it must fail")
         .to_string();
     assert!(error.contains("was issued by another authority"), "{error}");
 }
 
-fn plan() -> ClusterPlan {
-    ClusterPlan {
-        replicas: 2,
-        clients: vec!["alice".into()],
-        authority_validity: Validity::days(2),
-        validity: Validity::days(1),
-    }
+fn plan() -> DeploymentPlan {
+    crate::deployment::plan(2, 0, &["a:1", "b:2"])
 }
 
+/// Returns a directory with the files of [`plan`].
 fn dir() -> TempDir {
-    tempfile::tempdir().expect("a temporary directory")
+    let dir = tempfile::tempdir().expect("a temporary directory");
+    create_deployment(dir.path(), &plan(), Existing::Keep).expect("a cluster");
+    dir
 }
 
 fn mode(path: &Path) -> u32 {
