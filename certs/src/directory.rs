@@ -3,7 +3,7 @@
 //! Private keys are created with mode 0600, and new directories with 0700. Existing private keys and certificates are replaced
 //! only with [`Existing::Replace`], each of them atomically.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
@@ -118,7 +118,7 @@ pub(crate) fn write_files(
     files: &[(PathBuf, String, Visibility)],
     existing: Existing,
 ) -> Result<(), DirectoryError> {
-    // Fails before it writes anything. `write_new` checks this again for each file.
+    // Fails before it writes anything. `write` checks this again for each file.
     for (path, ..) in files {
         if existing == Existing::Keep && path.symlink_metadata().is_ok() {
             return Err(DirectoryError::Exists(path.clone()));
@@ -126,10 +126,7 @@ pub(crate) fn write_files(
     }
     create_dir(dir)?;
     for (path, text, kind) in files {
-        let written = match existing {
-            Existing::Keep => write_new(path, text, *kind),
-            Existing::Replace => replace(path, text, *kind),
-        };
+        let written = write(dir, path, text, *kind, existing);
         written.map_err(|source| match source.kind() {
             io::ErrorKind::AlreadyExists => DirectoryError::Exists(path.clone()),
             _ => DirectoryError::Write {
@@ -152,43 +149,28 @@ fn create_dir(dir: &Path) -> Result<(), DirectoryError> {
     })
 }
 
-fn write_new(path: &Path, text: &str, kind: Visibility) -> io::Result<()> {
-    let mut file = create_new(path, kind)?;
-    let written = file
-        .write_all(text.as_bytes())
-        .and_then(|()| file.sync_all());
-    if written.is_err() {
-        let _ = fs::remove_file(path);
+/// Gives the file its name only when it is complete. Follows no symbolic link.
+fn write(
+    dir: &Path,
+    path: &Path,
+    text: &str,
+    kind: Visibility,
+    existing: Existing,
+) -> io::Result<()> {
+    // Only the owner can read a temporary file, unless it gets other permissions.
+    let mut builder = tempfile::Builder::new();
+    if kind == Visibility::Public {
+        #[cfg(unix)]
+        builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o644));
     }
-    written
-}
-
-fn replace(path: &Path, text: &str, kind: Visibility) -> io::Result<()> {
-    let mut beside = path.as_os_str().to_owned();
-    beside.push(format!(".{:08x}.tmp", rand::random::<u32>()));
-    let beside = PathBuf::from(beside);
-    write_new(&beside, text, kind)?;
-    fs::rename(&beside, path).inspect_err(|_| {
-        let _ = fs::remove_file(&beside);
-    })
-}
-
-/// Creates a file. Fails if the path exists, even as a symbolic link.
-fn create_new(path: &Path, kind: Visibility) -> io::Result<File> {
-    let mut options = OpenOptions::new();
-    options.write(true).create_new(true);
-    #[cfg(unix)]
-    {
-        let mode = if kind == Visibility::Secret {
-            0o600
-        } else {
-            0o644
-        };
-        std::os::unix::fs::OpenOptionsExt::mode(&mut options, mode);
-    }
-    #[cfg(not(unix))]
-    let _ = kind;
-    options.open(path)
+    let mut file = builder.tempfile_in(dir)?;
+    file.write_all(text.as_bytes())?;
+    file.as_file().sync_all()?;
+    match existing {
+        Existing::Keep => file.persist_noclobber(path)?,
+        Existing::Replace => file.persist(path)?,
+    };
+    Ok(())
 }
 
 #[cfg(test)]
@@ -200,7 +182,8 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let path = dir.path().join("ca.key");
         fs::write(&path, "precious").expect("written");
-        let error = write_new(&path, "new", Visibility::Secret).expect_err("it exists");
+        let error = write(dir.path(), &path, "new", Visibility::Secret, Existing::Keep)
+            .expect_err("it exists");
         assert_eq!(error.kind(), io::ErrorKind::AlreadyExists);
         assert_eq!(fs::read(&path).expect("it is still there"), b"precious");
     }
