@@ -1,6 +1,5 @@
 //! Tests of the command `bts-certs`: output, files and exit codes.
 
-use std::path::Path;
 use std::process::{Command, Output};
 
 use tempfile::TempDir;
@@ -66,14 +65,7 @@ fn command_bad_input_exits_2_and_names_the_cause() {
         ("client office --name w --days 0", "--days"),
         ("frobnicate", "frobnicate"),
     ] {
-        let done = run(&directory, line);
-        assert_eq!(done.status.code(), Some(2), "{line}: {done:?}");
-        assert!(
-            text(&done.stderr).contains(cause),
-            "{line}: {}",
-            text(&done.stderr)
-        );
-        assert!(!text(&done.stderr).contains("panicked"));
+        expect_failure(&directory, line, 2, cause);
     }
 }
 
@@ -86,13 +78,7 @@ fn command_failure_exits_1_and_names_the_file() {
         ("show nowhere.crt", "nowhere.crt"),
         ("cluster file --replicas 1", "cannot write file"),
     ] {
-        let done = run(&directory, line);
-        assert_eq!(done.status.code(), Some(1), "{line}: {done:?}");
-        assert!(
-            text(&done.stderr).contains(cause),
-            "{line}: {}",
-            text(&done.stderr)
-        );
+        expect_failure(&directory, line, 1, cause);
     }
 }
 
@@ -110,13 +96,20 @@ fn command_show_warns_about_expiry() {
     );
 }
 
-fn run(directory: &TempDir, line: &str) -> Output {
-    let directory: &Path = directory.path();
-    Command::new(env!("CARGO_BIN_EXE_bts-certs"))
-        .args(line.split(' '))
-        .current_dir(directory)
-        .output()
-        .expect("the command runs")
+pub(crate) fn run(directory: &TempDir, line: &str) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_bts-certs"));
+    command.args(line.split(' ')).current_dir(directory);
+    command.output().expect("the command runs")
+}
+
+/// Checks the exit code of a command, and that its message names the cause.
+#[track_caller]
+pub(crate) fn expect_failure(directory: &TempDir, line: &str, code: i32, cause: &str) {
+    let done = run(directory, line);
+    assert_eq!(done.status.code(), Some(code), "{line}: {done:?}");
+    let message = text(&done.stderr);
+    assert!(message.contains(cause), "{line}: {message}");
+    assert!(!message.contains("panicked"));
 }
 
 fn text(bytes: &[u8]) -> String {

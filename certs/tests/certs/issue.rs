@@ -26,13 +26,7 @@ fn issue_signing_key_is_the_key_of_the_certificate() {
 #[test]
 fn issue_certificates_differ_in_key_and_serial_number() {
     let authority = authority();
-    let issue = || {
-        let subject = Subject::client("w1").expect("a subject");
-        authority
-            .issue(&subject, Validity::days(1))
-            .expect("a certificate")
-            .certificate_pem
-    };
+    let issue = || issue_client(&authority).certificate_pem;
     let [one, two] = [certificate(&issue()), certificate(&issue())];
     let [one, two] = [parse(&one), parse(&two)];
     assert_ne!(one.public_key().raw, two.public_key().raw);
@@ -163,13 +157,8 @@ fn identity_of_an_authority_or_garbage_is_refused() {
 #[test]
 fn local_parts_that_do_not_belong_together_are_refused() {
     let authority = authority();
-    let issue = |name: &str| {
-        let subject = Subject::client(name).expect("a subject");
-        authority
-            .issue(&subject, Validity::days(1))
-            .expect("a certificate")
-    };
-    let (one, two, ca) = (issue("w1"), issue("w2"), authority.certificate_pem());
+    let (one, two) = (issue_client(&authority), issue_client(&authority));
+    let ca = authority.certificate_pem();
     let load = |certificate: &str, key: &str, ca: &str| {
         LocalIdentity::from_pem(certificate.as_bytes(), key.as_bytes(), ca.as_bytes())
     };

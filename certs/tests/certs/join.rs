@@ -2,13 +2,14 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::{Command, Output};
 
 use bts_certs::join::{check, combine, join};
 use bts_certs::{JoinCode, JoinRole};
 use bts_link::cluster::Cluster;
 use bts_link::hex;
 use tempfile::TempDir;
+
+use crate::command::{expect_failure, run};
 
 const PARTIES: [&str; 5] = ["paris", "lima", "oslo", "kyoto", "alice"];
 
@@ -34,14 +35,8 @@ impl Parties {
         parties
     }
 
-    fn run(&self, line: &str) -> Output {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_bts-certs"));
-        command.args(line.split(' ')).current_dir(&self.directory);
-        command.output().expect("the command runs")
-    }
-
     fn succeed(&self, line: &str) -> String {
-        let output = self.run(line);
+        let output = run(&self.directory, line);
         assert!(output.status.success(), "{line}: {output:?}");
         String::from_utf8(output.stdout).expect("text")
     }
@@ -60,7 +55,9 @@ impl Parties {
     fn objectors(&self, file: &str) -> Vec<&'static str> {
         let objects = |party: &&str| {
             fs::write(self.cluster_file(party), file).expect("a writable directory");
-            !self.run(&format!("check {party}")).status.success()
+            !run(&self.directory, &format!("check {party}"))
+                .status
+                .success()
         };
         PARTIES.into_iter().filter(objects).collect()
     }
@@ -166,12 +163,7 @@ fn join_refuses_bad_input_and_replaces_no_key() {
             "do not make a cluster",
         ),
     ] {
-        let output = parties.run(&line);
-        assert_eq!(output.status.code(), Some(2), "{line}: {output:?}");
-        assert!(
-            String::from_utf8_lossy(&output.stderr).contains(message),
-            "{line}: {output:?}"
-        );
+        expect_failure(&parties.directory, &line, 2, message);
     }
     assert_eq!(key(), before);
 }
