@@ -391,13 +391,9 @@ impl Args {
     }
 
     pub(crate) fn status_timeout(&self) -> Duration {
-        self.timeout_or(STATUS_TIMEOUT)
-    }
-
-    fn timeout_or(&self, default: Duration) -> Duration {
         match self.timeout {
             Some(Timeout::After(timeout)) => timeout,
-            Some(Timeout::Never) | None => default,
+            Some(Timeout::Never) | None => STATUS_TIMEOUT,
         }
     }
 }

@@ -56,7 +56,7 @@ pub(crate) async fn save(
         .append(true)
         .open(&options.output);
     let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
-    written.map_err(|error| Failure::new(Exit::Usage, format!("cannot write {path}: {error}")))?;
+    written.map_err(|error| Failure::cannot("write", &options.output, error))?;
     print(&proofs, output)?;
     output.message(&format!(
         "saved in {path}; anybody can verify it with `bts evidence check {path}`"

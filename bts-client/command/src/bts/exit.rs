@@ -1,6 +1,7 @@
 //! The exit codes, and the errors that lead to them.
 
 use std::fmt::Display;
+use std::path::Path;
 use std::process::ExitCode;
 
 use bts_bench::BenchError;
@@ -60,6 +61,12 @@ impl Failure {
             exit,
             message: message.to_string(),
         }
+    }
+
+    /// Returns the failure to `verb` a file that the user has named.
+    pub(crate) fn cannot(verb: &str, path: &Path, why: impl Display) -> Self {
+        let path = path.display();
+        Self::new(Exit::Usage, format!("cannot {verb} {path}: {why}"))
     }
 
     pub(crate) fn of_config(error: ConfigError) -> Self {

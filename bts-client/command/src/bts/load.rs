@@ -47,12 +47,7 @@ pub(crate) fn read(file: &Path) -> Result<Vec<u8>, Failure> {
     } else {
         std::fs::read(file)
     };
-    bytes.map_err(|error| {
-        Failure::new(
-            Exit::Usage,
-            format!("cannot read {}: {error}", file.display()),
-        )
-    })
+    bytes.map_err(|error| Failure::cannot("read", file, error))
 }
 
 /// Parses a JSON list of lists, or a tuple on each line.

@@ -19,11 +19,6 @@ pub(crate) fn completions(shell: Shell) -> Result<Exit, Failure> {
 pub(crate) fn pages(directory: &Path) -> Result<Exit, Failure> {
     let written = std::fs::create_dir_all(directory)
         .and_then(|()| clap_mangen::generate_to(help::command(), directory));
-    written.map_err(|error| {
-        Failure::new(
-            Exit::Usage,
-            format!("cannot write to {}: {error}", directory.display()),
-        )
-    })?;
+    written.map_err(|error| Failure::cannot("write to", directory, error))?;
     Ok(Exit::Done)
 }

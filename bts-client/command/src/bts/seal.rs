@@ -57,9 +57,7 @@ pub(crate) async fn run(
     command: &SealCommand,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let keys = |clients: &[String]| -> Result<Vec<PublicKey>, Failure> {
-        clients.iter().map(|it| resolve(client, it)).collect()
-    };
+    let keys = |clients| authors::resolve_all(client, clients);
     let open = async || {
         let missing = || {
             Failure::new(

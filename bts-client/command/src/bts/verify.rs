@@ -59,7 +59,7 @@ impl Verify {
         let mut json = Vec::new();
         let file = File::open(&self.receipt).map(|it| it.take(Receipt::BYTES_MAX as u64 + 1));
         let was_read = file.and_then(|mut it| it.read_to_end(&mut json));
-        was_read.map_err(|error| unusable(&self.receipt, error))?;
+        was_read.map_err(|error| Failure::cannot("read", &self.receipt, error))?;
         let (keys, task) = (
             Vec::from_iter(owners.values().copied()),
             self.task.as_encoded_bytes(),
@@ -111,22 +111,13 @@ impl Verify {
 fn read_owners(path: &Path) -> Result<BTreeMap<String, PublicKey>, Failure> {
     const FORM: &str =
         r#"each line must have the form NAME = "PUBLIC KEY", with 64 hexadecimal digits"#;
+    let unusable = |why: String| Failure::cannot("read", path, format!("{why}; {FORM}"));
     let text = String::from_utf8_lossy(&read(path)?).into_owned();
     let owners = toml::from_str::<BTreeMap<String, String>>(&text);
-    let owners = owners.map_err(|error| unusable(path, format!("{}; {FORM}", error.message())))?;
+    let owners = owners.map_err(|error| unusable(error.message().into()))?;
     let with_key = |(name, key): (String, String)| match bts_link::from_hex(&key) {
         Some(key) => Ok((name, PublicKey(key))),
-        None => Err(unusable(
-            path,
-            format!("the key of {name} is invalid; {FORM}"),
-        )),
+        None => Err(unusable(format!("the key of {name} is invalid"))),
     };
     owners.into_iter().map(with_key).collect()
-}
-
-fn unusable(path: &Path, why: impl std::fmt::Display) -> Failure {
-    Failure::new(
-        Exit::Usage,
-        format!("cannot read {}: {why}", path.display()),
-    )
 }

@@ -55,10 +55,8 @@ fn push_of(options: &PushOptions) -> Result<Push, Failure> {
         .delay(options.delay.unwrap_or_default())
         .after(&options.after);
     if let Some(path) = &options.after_file {
-        let ids = std::fs::read_to_string(path).map_err(|error| {
-            let message = format!("cannot read {}: {error}", path.display());
-            Failure::new(Exit::Usage, message)
-        })?;
+        let ids =
+            std::fs::read_to_string(path).map_err(|error| Failure::cannot("read", path, error))?;
         push = push.after(ids.split_whitespace());
     }
     Ok(options.id.iter().fold(push, Push::id))

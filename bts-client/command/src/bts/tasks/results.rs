@@ -4,7 +4,7 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-use bts_client::tasks::{Ended, Failed, Finished, QueueInfo, Receipt, TaskState, Verdict};
+use bts_client::tasks::{Ended, Failed, Finished, QueueInfo, TaskState, Verdict};
 use bts_client::text::escape_json;
 use bts_client::{Error, Field};
 use futures_util::{FutureExt, StreamExt, stream};
@@ -60,7 +60,8 @@ pub(super) async fn wait(
         let Ended { result, verdict } = ended?;
         let signed = verdict.as_ref().and_then(|it| it.receipt.as_ref());
         if let Some((signed, path)) = signed.zip(receipt).filter(|_| result.is_ok()) {
-            save_receipt(signed, path)?;
+            let saved = std::fs::write(path, signed.to_json());
+            saved.map_err(|error| Failure::cannot("write", path, error))?;
         }
         match (&result, &verdict) {
             (Ok(_), None) => {}
@@ -85,16 +86,6 @@ pub(super) async fn wait(
             return Ok(exit);
         }
     }
-}
-
-fn save_receipt(receipt: &Receipt, path: &Path) -> Result<(), Failure> {
-    let failure = |error| {
-        Failure::new(
-            Exit::Usage,
-            format!("cannot write {}: {error}", path.display()),
-        )
-    };
-    std::fs::write(path, receipt.to_json()).map_err(failure)
 }
 
 pub(super) async fn list(queue: &Queue, follow: bool, output: &Output) -> Result<Exit, Failure> {

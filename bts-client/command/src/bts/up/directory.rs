@@ -34,12 +34,7 @@ pub(super) struct Directory {
 impl Directory {
     /// Opens the directory. If it is missing or empty, creates a cluster in it.
     pub(super) fn open(given: &Path) -> Result<Self, Failure> {
-        let failed = |why: &dyn std::fmt::Display| {
-            Failure::new(
-                Exit::Usage,
-                format!("cannot use {}: {why}", given.display()),
-            )
-        };
+        let failed = |why: &dyn std::fmt::Display| Failure::cannot("use", given, why);
         let path = fs::canonicalize(given)
             .or_else(|_| std::path::absolute(given))
             .map_err(|error| failed(&error))?;
