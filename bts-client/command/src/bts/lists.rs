@@ -30,7 +30,7 @@ pub(crate) async fn spaces(client: &Client, output: &Output) -> Result<Exit, Fai
                 .then(|| format!("and {} more", clients.len() - CLIENTS_SHOWN)),
         );
         [
-            escape(&space.name),
+            space.name.clone(),
             space.tuples.to_string(),
             space.keys.to_string(),
             HumanBytes(space.bytes).to_string(),
@@ -64,7 +64,7 @@ pub(crate) async fn locks(
 ) -> Result<Exit, Failure> {
     let row = |it: &LockInfo| {
         [
-            escape(&it.name),
+            it.name.clone(),
             it.kind.name().into(),
             short_name(client, it.holder),
         ]
@@ -87,7 +87,7 @@ fn print<T, const N: usize>(
 ) -> Result<Exit, Failure> {
     match output.json {
         true => output.line(&Value::from_iter(items.iter().map(json)).to_string())?,
-        false => output.lines(table(titles, items.iter().map(row)))?,
+        false => output.lines(table(&titles, items.iter().map(row)))?,
     }
     Ok(Exit::Done)
 }

@@ -1,20 +1,39 @@
 //! Prints rows as aligned columns.
 
-/// Returns one line for each row. The first row has the titles.
-pub(crate) fn table<const N: usize>(
-    titles: [&str; N],
-    rows: impl IntoIterator<Item = [String; N]>,
+use bts_client::text::escape;
+
+/// One long name must not widen all other rows.
+const WIDTH_MAX: usize = 120;
+
+/// Returns a line with the titles, and one for each row.
+pub(crate) fn table(
+    titles: &[&str],
+    rows: impl IntoIterator<Item: AsRef<[String]>>,
 ) -> Vec<String> {
-    let rows: Vec<_> = [titles.map(String::from)].into_iter().chain(rows).collect();
-    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
-    // One long name must not widen all other rows.
-    let widths: [usize; N] = std::array::from_fn(|column| width(column).unwrap_or(0).min(80));
-    let line = |row: &[String; N]| {
-        let cells = row
-            .iter()
-            .zip(widths)
-            .map(|(text, width)| format!("{text:width$}"));
-        Vec::from_iter(cells).join("  ").trim_end().to_owned()
+    let mut all = vec![Vec::from_iter(titles.iter().map(ToString::to_string))];
+    for row in rows {
+        all.push(row.as_ref().iter().map(|it| escape(it)).collect());
+    }
+    let width = |column: usize| {
+        let cells = all.iter().filter_map(|row| row.get(column));
+        cells.map(|it| it.chars().count().min(WIDTH_MAX)).max()
     };
-    rows.iter().map(line).collect()
+    let widths: Vec<_> = (0..).map_while(width).collect();
+    let line = |row: &Vec<String>| {
+        let padded = |(cell, width): (&String, &usize)| format!("{cell:width$}  ");
+        let line: String = row.iter().zip(&widths).map(padded).collect();
+        line.trim_end().to_owned()
+    };
+    all.iter().map(line).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_aligns_escaped_cells() {
+        let rows = [["x\n", "1"].map(String::from)];
+        assert_eq!(table(&["A", "B"], rows), ["A       B", "x\\u{a}  1"]);
+    }
 }

@@ -216,7 +216,7 @@ fn as_text(
             true => row(one, "faulty", progress(one)),
             false => row(one, &state(one), progress(one)),
         });
-    let mut lines = table(TITLES, rows);
+    let mut lines = table(&TITLES, rows);
     let reasons = replicas.iter().filter(|replica| replica.report.is_none());
     lines.extend(reasons.map(|replica| format!("{}: {}", replica.replica, replica.link)));
     let catching_up = |one| progress::describe(one, progress(one)?);

@@ -5,11 +5,11 @@ use bts_client::{Client, Space};
 use futures_util::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
 
-use super::terminal::{self, table};
-use super::{Queue, print_hint, show};
+use super::{Queue, print_hint, show, terminal};
 use crate::authors::short_name;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
+use crate::table::table;
 
 /// Number of running tasks, and of failed ones, that the overview of a queue shows.
 const SHOWN: usize = 10;
@@ -96,16 +96,21 @@ pub(super) async fn tasks(
 }
 
 fn counts(queues: &[QueueInfo]) -> Vec<String> {
-    let row = |queue: String, counts: [String; 6], workers: String| {
-        [queue].into_iter().chain(counts).chain([workers]).collect()
-    };
-    let names = TaskState::ALL.map(|it| it.name().to_uppercase());
-    let mut rows = vec![row("QUEUE".into(), names, "WORKERS".into())];
-    for queue in queues {
+    let states = TaskState::ALL.map(|it| it.name().to_uppercase());
+    let states = states.each_ref().map(String::as_str);
+    let row = |queue: &QueueInfo| {
         let counts = TaskState::ALL.map(|it| queue.count(it).to_string());
-        rows.push(row(queue.name.clone(), counts, queue.workers.to_string()));
-    }
-    table(&rows)
+        [
+            &[queue.name.clone()][..],
+            &counts,
+            &[queue.workers.to_string()],
+        ]
+        .concat()
+    };
+    table(
+        &[&["QUEUE"][..], &states, &["WORKERS"]].concat(),
+        queues.iter().map(row),
+    )
 }
 
 fn counts_as_json(queue: &QueueInfo) -> Value {
@@ -119,12 +124,9 @@ fn counts_as_json(queue: &QueueInfo) -> Value {
 
 /// Formats a table below an empty line, if it has rows.
 fn section(header: &[&str], rows: impl Iterator<Item = Vec<String>>) -> Vec<String> {
-    let header = header.iter().map(ToString::to_string).collect();
-    let rows: Vec<_> = [Vec::new(), header].into_iter().chain(rows).collect();
-    if rows.len() > 2 {
-        table(&rows)
-    } else {
-        Vec::new()
+    match table(header, rows) {
+        lines if lines.len() > 1 => [vec![String::new()], lines].concat(),
+        _ => Vec::new(),
     }
 }
 

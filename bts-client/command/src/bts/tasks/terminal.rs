@@ -66,21 +66,6 @@ pub(super) fn counted(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Formats rows with aligned columns.
-pub(super) fn table(rows: &[Vec<String>]) -> Vec<String> {
-    let width = |column: usize| {
-        let cells = rows.iter().filter_map(|row| row.get(column));
-        cells.map(|it| escape(it).chars().count()).max()
-    };
-    let widths: Vec<_> = (0..).map_while(width).collect();
-    let line = |row: &Vec<String>| {
-        let padded = |(cell, width): (&String, &usize)| format!("{:width$}  ", escape(cell));
-        let line: String = row.iter().zip(&widths).map(padded).collect();
-        line.trim_end().to_owned()
-    };
-    rows.iter().map(line).collect()
-}
-
 /// Cuts out the middle of a long text, because paths and URLs differ at their ends.
 fn shortened(text: &str, width: usize) -> String {
     let length = text.chars().count();
@@ -95,12 +80,6 @@ fn shortened(text: &str, width: usize) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn terminal_table_aligns_escaped_cells() {
-        let rows = [["A", "B"], ["x\n", "1"]].map(|row| row.map(String::from).to_vec());
-        assert_eq!(table(&rows), ["A       B", "x\\u{a}  1"]);
-    }
 
     #[test]
     fn terminal_keeps_both_ends_of_a_long_text() {
