@@ -40,14 +40,6 @@ pub(crate) fn json(field: &Field) -> String {
     without_brackets(&show_tuple_as_json(&Tuple(vec![field.clone()])))
 }
 
-/// Formats a JSON object with its fields in this order. The values must already be JSON.
-pub(crate) fn json_object(fields: &[(&str, String)]) -> String {
-    let fields = fields
-        .iter()
-        .map(|(name, value)| format!(r#""{name}":{value}"#));
-    format!("{{{}}}", fields.collect::<Vec<_>>().join(","))
-}
-
 pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
     let seconds = text.parse().ok().filter(|it| (0.1..=1e9).contains(it));
     let time = seconds.map(Duration::from_secs_f64);

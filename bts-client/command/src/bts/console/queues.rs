@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 
 use super::text::{shorten, shorten_lines};
 use crate::authors::short_name;
+use crate::tasks::json::with_counts;
 use crate::value;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
@@ -73,11 +74,8 @@ pub(super) async fn retry(space: &Space, queue: &str, id: Option<String>) -> Res
 
 fn show_queue(queue: &QueueInfo) -> Value {
     let label = shorten(&queue.name);
-    let mut shown = json!({ "name": queue.name, "label": label, "workers": queue.workers });
-    for state in TaskState::ALL {
-        shown[state.name()] = queue.count(state).into();
-    }
-    shown
+    let shown = json!({ "name": queue.name, "label": label, "workers": queue.workers });
+    with_counts(shown, queue)
 }
 
 fn show_task(client: &Client, task: &TaskInfo) -> Value {

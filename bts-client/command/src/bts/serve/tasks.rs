@@ -3,15 +3,14 @@
 use std::future::ready;
 use std::num::NonZeroU32;
 use std::sync::Arc;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use axum::Router;
 use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use bts_client::tasks::{
-    self, Check, Ended, Failed, Finished, Handle, Priority, QueueInfo, TaskError, TaskInfo,
-    TaskState, Tasks, Verdict,
+    self, Check, Ended, Finished, Handle, Priority, QueueInfo, TaskError, TaskState, Tasks,
 };
 use bts_client::text::json::field_value;
 use bts_client::{Error, Field, PublicKey};
@@ -25,7 +24,7 @@ use super::json::{
     Answer, Empty, Kind, Problem, Seconds, SecondsOrZero, answer, answer_lines, field_of, parse,
 };
 use super::{Server, Shared};
-use crate::authors;
+use crate::tasks::json::{self, Reader, with_counts, with_result};
 
 /// The number of tasks in a list, unless the caller names another.
 const LISTED: usize = 100;
@@ -185,7 +184,7 @@ async fn map(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> An
     let all = async {
         let (mut running, mut results) = (queue.map(inputs).await?, Vec::new());
         while let Some(result) = running.next().await? {
-            results.push(show_result(result, running.verdict()));
+            results.push(with_result(json!({}), &result, running.verdict()));
         }
         Ok(results)
     };
@@ -198,7 +197,7 @@ async fn list(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> A
     let List { state, limit } = parse(&body)?;
     let listed = server.queue(&names, None)?.list(state);
     let listed = listed.take(limit.unwrap_or(LISTED));
-    let shown = listed.map_ok(|task| show_task(&server, &task));
+    let shown = listed.map_ok(|task| json::task(&server.client, &task, Reader::Http));
     answer(json!({ "tasks": shown.try_collect::<Vec<_>>().await? }))
 }
 
@@ -218,7 +217,7 @@ async fn results(State(server): Shared, Path(names): Path<Names>, body: Bytes) -
                 verdict,
             }) => {
                 let event = if result.is_ok() { "done" } else { "failed" };
-                let mut line = show_result(result, verdict.as_ref());
+                let mut line = with_result(json!({}), &result, verdict.as_ref());
                 (line["id"], line["task"]) = (id.into(), field_value(&task));
                 (event, line)
             }
@@ -233,7 +232,8 @@ async fn results(State(server): Shared, Path(names): Path<Names>, body: Bytes) -
 
 async fn show(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
     let Empty {} = parse(&body)?;
-    answer(show_task(&server, &server.task(path, None)?.info().await?))
+    let task = server.task(path, None)?.info().await?;
+    answer(json::task(&server.client, &task, Reader::Http))
 }
 
 async fn wait(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
@@ -241,7 +241,7 @@ async fn wait(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
     let task = server.task(path, timeout)?;
     let (Ended { result, verdict }, id) = (task.ended().await?, task.id().into());
     let result = result.map_err(|failed| TaskError::Failed { id, failed })?;
-    answer(show_result(Ok(result), verdict.as_ref()))
+    answer(with_result(json!({}), &Ok(result), verdict.as_ref()))
 }
 
 async fn remove(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
@@ -318,49 +318,9 @@ fn with_limits(
     queue
 }
 
-fn show_result(result: Result<Field, Failed>, verdict: Option<&Verdict>) -> Value {
-    let mut shown = match result {
-        Ok(result) => json!({ "result": field_value(&result) }),
-        Err(failed) => json!({ "error": failed.to_string() }),
-    };
-    if let Some(verdict) = verdict {
-        shown["verdict"] = json!(verdict);
-    }
-    shown
-}
-
 fn show_queue(queue: &QueueInfo) -> Value {
-    let mut shown = json!({ "name": queue.name, "workers": queue.workers });
-    for state in TaskState::ALL {
-        shown[state.name()] = queue.count(state).into();
-    }
-    shown
-}
-
-fn show_task(server: &Server, task: &TaskInfo) -> Value {
-    let unix = |time: SystemTime| {
-        time.duration_since(UNIX_EPOCH)
-            .unwrap_or_default()
-            .as_secs_f64()
-    };
-    json!({
-        "id": task.id,
-        "state": task.state,
-        "priority": task.priority,
-        "task": task.input.as_ref().map(field_value),
-        "inputs": task.inputs,
-        "submitter": authors::json(&server.client, task.submitter),
-        "attempts": task.attempts,
-        "lost_claims": task.lost_claims,
-        "worker": task.worker,
-        "author": task.author.map(|key| authors::json(&server.client, key)),
-        "pushed": unix(task.pushed),
-        "due": task.due.map(unix),
-        "duration": task.duration.map(|it| it.as_secs_f64()),
-        "errors": task.errors,
-        "report": task.report,
-        "after": task.after,
-        "verdict": task.verdict,
-        "owner": task.owner.map(|key| authors::json(&server.client, key)),
-    })
+    with_counts(
+        json!({ "name": queue.name, "workers": queue.workers }),
+        queue,
+    )
 }

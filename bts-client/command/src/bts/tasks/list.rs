@@ -5,6 +5,7 @@ use bts_client::{Client, Space};
 use futures_util::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
 
+use super::json::{self, Reader, with_counts};
 use super::{Queue, print_hint, show, terminal};
 use crate::authors::short_name;
 use crate::exit::{Exit, Failure};
@@ -51,8 +52,9 @@ pub(super) async fn queue(
         print_hint(queue, output).await;
     }
     if output.json {
-        let all =
-            |tasks: &[TaskInfo]| Value::from_iter(tasks.iter().map(|it| show::as_json(client, it)));
+        let all = |tasks: &[TaskInfo]| {
+            Value::from_iter(tasks.iter().map(|it| json::task(client, it, Reader::Shell)))
+        };
         let mut object = counts_as_json(&info);
         object["details"] =
             json!({ "workers": workers, "running": all(&running), "failed": all(&failed) });
@@ -89,7 +91,7 @@ pub(super) async fn tasks(
         print_hint(queue, output).await;
     }
     let line = |task: TaskInfo| match output.json {
-        true => show::as_json(client, &task).to_string(),
+        true => json::task(client, &task, Reader::Shell).to_string(),
         false => task_row(client, &task).join("  ").trim_end().into(),
     };
     output.stream(queue.list(state), line).await
@@ -114,10 +116,7 @@ fn counts(queues: &[QueueInfo]) -> Vec<String> {
 }
 
 fn counts_as_json(queue: &QueueInfo) -> Value {
-    let mut object = json!({ "queue": queue.name });
-    for state in TaskState::ALL {
-        object[state.name()] = queue.count(state).into();
-    }
+    let mut object = with_counts(json!({ "queue": queue.name }), queue);
     object["workers"] = queue.workers.into();
     object
 }

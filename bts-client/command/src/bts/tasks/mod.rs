@@ -1,6 +1,7 @@
 //! `bts tasks`: task queues from the shell.
 
-mod args;
+pub(crate) mod args;
+pub(crate) mod json;
 mod lines;
 mod list;
 mod manage;

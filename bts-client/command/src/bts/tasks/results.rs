@@ -6,14 +6,16 @@ use std::time::Duration;
 
 use bts_client::tasks::{Ended, Failed, Finished, QueueInfo, TaskState, Verdict};
 use bts_client::text::escape_json;
+use bts_client::text::json::field_value;
 use bts_client::{Error, Field};
 use futures_util::{FutureExt, StreamExt, stream};
+use serde_json::{Value, json};
 
+use super::json::with_result;
 use super::{Queue, no_worker_note, print_hint, terminal};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::pipe;
-use crate::value::{json, json_object};
 
 /// Number of tasks for which `wait` waits at the same time.
 const CONCURRENT: usize = 16;
@@ -119,11 +121,8 @@ pub(super) async fn list(queue: &Queue, follow: bool, output: &Output) -> Result
             }
             Some(Err(error)) => return Err(error.into()),
         };
-        if !output.write(&json_line(
-            &[("id", &id.into()), ("task", &task)],
-            &result,
-            verdict.as_ref(),
-        ))? {
+        let line = json!({ "id": id, "task": field_value(&task) });
+        if !output.write(&json_line(line, &result, verdict.as_ref()))? {
             return Ok(exit);
         }
     }
@@ -137,22 +136,13 @@ pub(super) fn printed(
     verdict: Option<&Verdict>,
 ) -> Vec<u8> {
     match result {
-        _ if output.json => json_line(&[name], result, verdict),
+        _ if output.json => json_line(json!({ name.0: field_value(name.1) }), result, verdict),
         Ok(result) => output.contents(result),
         Err(_) => Vec::new(),
     }
 }
 
-fn json_line(
-    first: &[(&str, &Field)],
-    result: &Result<Field, Failed>,
-    verdict: Option<&Verdict>,
-) -> Vec<u8> {
-    let mut fields: Vec<_> = first.iter().map(|(name, it)| (*name, json(it))).collect();
-    fields.push(match result {
-        Ok(result) => ("result", json(result)),
-        Err(failed) => ("error", json(&failed.to_string().into())),
-    });
-    fields.extend(verdict.map(|it| ("verdict", serde_json::json!(it).to_string())));
-    (escape_json(&json_object(&fields)) + "\n").into_bytes()
+fn json_line(first: Value, result: &Result<Field, Failed>, verdict: Option<&Verdict>) -> Vec<u8> {
+    let line = with_result(first, result, verdict).to_string();
+    (escape_json(&line) + "\n").into_bytes()
 }

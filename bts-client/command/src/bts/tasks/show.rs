@@ -4,12 +4,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bts_client::Client;
 use bts_client::tasks::{Priority, TaskInfo, TaskState, Verdict};
-use bts_client::text::json::field_value;
-use serde_json::{Value, json};
 
 use super::Queue;
+use super::json::{self, Reader};
 use super::terminal::{counted, duration, indented};
-use crate::authors::{self, short_name};
+use crate::authors::short_name;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::value;
@@ -27,7 +26,7 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     let task = queue.task(id).info().await?;
     if output.json {
-        output.line(&as_json(client, &task).to_string())?;
+        output.line(&json::task(client, &task, Reader::Shell).to_string())?;
         return Ok(Exit::Done);
     }
     for (name, text) in rows(client, &task, SystemTime::now()) {
@@ -35,35 +34,6 @@ pub(super) async fn run(
         output.lines(text.split('\n'))?;
     }
     Ok(Exit::Done)
-}
-
-/// Times are Unix seconds.
-pub(super) fn as_json(client: &Client, task: &TaskInfo) -> Value {
-    let unix = |time: SystemTime| {
-        time.duration_since(UNIX_EPOCH)
-            .unwrap_or_default()
-            .as_secs()
-    };
-    json!({
-        "id": task.id,
-        "task": task.input.as_ref().map(field_value),
-        "inputs": task.inputs,
-        "state": task.state,
-        "priority": task.priority,
-        "submitter": authors::json(client, task.submitter),
-        "pushed": unix(task.pushed),
-        "due": task.due.map(unix),
-        "after": task.after,
-        "attempts": task.attempts,
-        "lost_claims": task.lost_claims,
-        "worker": task.worker,
-        "author": task.author.map(|key| authors::json(client, key)),
-        "seconds": task.duration.map(|it| it.as_secs_f64()),
-        "errors": task.errors,
-        "report": task.report,
-        "verdict": task.verdict,
-        "owner": task.owner.map(|key| authors::json(client, key)),
-    })
 }
 
 /// Formats the input of a task with `show`, and adds the number of further inputs of a batch.
