@@ -5,6 +5,9 @@ use std::time::Duration;
 use bts_client::text::{parse_tuple, show_tuple, show_tuple_as_json};
 use bts_client::{Field, Mode, Space, Tuple};
 
+/// The shortest time, except where 0 has a meaning.
+pub(crate) const SECONDS_MIN: f64 = 0.1;
+
 /// The option that lets written tuples and values expire.
 #[derive(Debug, clap::Args)]
 pub(crate) struct Ttl {
@@ -41,15 +44,19 @@ pub(crate) fn json(field: &Field) -> String {
 }
 
 pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
-    let seconds = text.parse().ok().filter(|it| (0.1..=1e9).contains(it));
-    let time = seconds.map(Duration::from_secs_f64);
-    time.ok_or_else(|| "expected seconds from 0.1 to 1e9".into())
+    time(text.parse().unwrap_or(f64::NAN), SECONDS_MIN)
 }
 
 pub(crate) fn seconds_or_zero(text: &str) -> Result<Duration, String> {
-    let seconds = text.parse().ok().filter(|it| (0.0..=1e9).contains(it));
-    let time = seconds.and_then(|it| Duration::try_from_secs_f64(it).ok());
-    time.ok_or_else(|| "expected seconds from 0 to 1e9".into())
+    time(text.parse().unwrap_or(f64::NAN), 0.0)
+}
+
+/// Checks the limits of a time from the command line or from HTTP.
+pub(crate) fn time(seconds: f64, min: f64) -> Result<Duration, String> {
+    match (min..=1e9).contains(&seconds) {
+        true => Ok(Duration::from_secs_f64(seconds)),
+        false => Err(format!("expected seconds from {min} to 1e9")),
+    }
 }
 
 fn without_brackets(list: &str) -> String {

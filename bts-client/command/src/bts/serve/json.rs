@@ -16,6 +16,8 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
+use crate::value;
+
 pub(super) const JSON: &str = "application/json";
 
 pub(super) type Answer = Result<Response, Problem>;
@@ -71,13 +73,10 @@ impl TryFrom<Box<RawValue>> for List {
 pub(super) struct Seconds(pub(super) Duration);
 
 impl TryFrom<f64> for Seconds {
-    type Error = &'static str;
+    type Error = String;
 
     fn try_from(seconds: f64) -> Result<Self, Self::Error> {
-        match (0.1..=1e9).contains(&seconds) {
-            true => Ok(Self(Duration::from_secs_f64(seconds))),
-            false => Err("expected seconds from 0.1 to 1e9"),
-        }
+        value::time(seconds, value::SECONDS_MIN).map(Self)
     }
 }
 
@@ -86,13 +85,10 @@ impl TryFrom<f64> for Seconds {
 pub(super) struct SecondsOrZero(pub(super) Duration);
 
 impl TryFrom<f64> for SecondsOrZero {
-    type Error = &'static str;
+    type Error = String;
 
     fn try_from(seconds: f64) -> Result<Self, Self::Error> {
-        match (0.0..=1e9).contains(&seconds) {
-            true => Ok(Self(Duration::from_secs_f64(seconds))),
-            false => Err("expected seconds from 0 to 1e9"),
-        }
+        value::time(seconds, 0.0).map(Self)
     }
 }
 

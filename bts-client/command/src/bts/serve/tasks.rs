@@ -24,6 +24,7 @@ use super::json::{
     Answer, Empty, Kind, Problem, Seconds, SecondsOrZero, answer, answer_lines, field_of, parse,
 };
 use super::{Server, Shared};
+use crate::tasks::args::Limits;
 use crate::tasks::json::{self, Reader, with_counts, with_result};
 
 /// The number of tasks in a list, unless the caller names another.
@@ -154,12 +155,14 @@ async fn retry_failed(State(server): Shared, Path(names): Path<Names>, body: Byt
 
 async fn push(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
     let push: Push = parse(&body)?;
-    let queue = server.queue(&names, push.timeout)?;
+    let space = server.space(&names.0, push.timeout, None)?;
+    let limits = Limits {
+        attempts: push.attempts,
+        backoff: push.backoff.map(|it| it.0),
+        time_limit: push.time_limit.map(|it| it.0),
+    };
+    let queue = limits.queue(&space, &names.1, push.keep_results.map(|it| it.0));
     let queue = server.checked(queue, push.workers, push.agree, push.deadline)?;
-    let mut queue = with_limits(queue, push.attempts, push.backoff, push.time_limit);
-    if let Some(time) = push.keep_results {
-        queue = queue.keep_results(time.0);
-    }
     let mut options = tasks::Push::default()
         .priority(push.priority)
         .delay(push.delay.map_or(Duration::ZERO, |it| it.0))
@@ -168,19 +171,24 @@ async fn push(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> A
         options = options.id(id);
     }
     let task = field_of(&push.task)?;
-    notice_seal(&server.space(&names.0, push.timeout, None)?).await?;
+    notice_seal(&space).await?;
     let task = queue.push_with(task, options).await?;
     answer(json!({ "id": task.id(), "is_new": task.is_new() }))
 }
 
 async fn map(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> Answer {
     let map: Map = parse(&body)?;
-    let queue = server.queue(&names, None)?;
+    let space = server.space(&names.0, None, None)?;
+    let limits = Limits {
+        attempts: map.attempts,
+        backoff: map.backoff.map(|it| it.0),
+        time_limit: map.time_limit.map(|it| it.0),
+    };
+    let queue = limits.queue(&space, &names.1, None);
     let queue = server.checked(queue, map.workers, map.agree, map.deadline)?;
-    let queue = with_limits(queue, map.attempts, map.backoff, map.time_limit);
     let inputs = map.tasks.iter().map(|it| field_of(it));
     let inputs = inputs.collect::<Result<Vec<_>, _>>()?;
-    notice_seal(&server.space(&names.0, None, None)?).await?;
+    notice_seal(&space).await?;
     let all = async {
         let (mut running, mut results) = (queue.map(inputs).await?, Vec::new());
         while let Some(result) = running.next().await? {
@@ -298,24 +306,6 @@ impl Server {
         let Path((space, queue, id)) = path;
         Ok(self.queue(&(space, queue), timeout)?.task(id))
     }
-}
-
-fn with_limits(
-    mut queue: Queue,
-    attempts: Option<NonZeroU32>,
-    backoff: Option<SecondsOrZero>,
-    time_limit: Option<Seconds>,
-) -> Queue {
-    if let Some(attempts) = attempts {
-        queue = queue.attempts(attempts.get());
-    }
-    if let Some(delay) = backoff {
-        queue = queue.backoff(delay.0);
-    }
-    if let Some(limit) = time_limit {
-        queue = queue.time_limit(limit.0);
-    }
-    queue
 }
 
 fn show_queue(queue: &QueueInfo) -> Value {

@@ -8,7 +8,8 @@ use std::time::Duration;
 use bts_client::tasks::{Check, Priority, TaskState, Tasks};
 use bts_client::{Client, Field, Lease, Space};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use clap::{Args, Subcommand, ValueEnum, value_parser};
+use clap::{Args, Subcommand, value_parser};
+use serde::de::DeserializeOwned;
 
 use crate::authors;
 use crate::exit::Failure;
@@ -89,7 +90,7 @@ pub(crate) enum Command {
     Ls {
         queue: Option<String>,
         /// List all tasks in this state instead
-        #[arg(long, requires = "queue", value_parser = states())]
+        #[arg(long, requires = "queue", value_parser = one_of::<TaskState>(TaskState::ALL.map(TaskState::name)))]
         state: Option<TaskState>,
     },
     /// Show the state, attempts, worker, duration and errors of a task, and the answers to a checked one
@@ -187,8 +188,8 @@ pub(crate) struct PushOptions {
     #[arg(long, value_name = "SECONDS", value_parser = seconds_or_zero)]
     pub(super) delay: Option<Duration>,
     /// Workers take tasks by priority, and then roughly the oldest first
-    #[arg(long, value_enum, default_value_t)]
-    pub(super) priority: PriorityArg,
+    #[arg(long, default_value = "normal", value_parser = one_of::<Priority>(["low", "normal", "high"]))]
+    pub(super) priority: Priority,
     /// Let the tasks wait until this task of the same queue is done, and fail if it fails. Repeat the option for several tasks
     #[arg(long, value_name = "ID")]
     pub(super) after: Vec<String>,
@@ -220,16 +221,16 @@ pub(super) struct Checking {
 }
 
 #[derive(Debug, Args)]
-pub(super) struct Limits {
+pub(crate) struct Limits {
     /// Attempts per task, including the first [default: 3]
     #[arg(long, value_name = "NUMBER")]
-    attempts: Option<NonZeroU32>,
+    pub(crate) attempts: Option<NonZeroU32>,
     /// Delay after the first failed attempt. It doubles with each further one [default: 3]
     #[arg(long, value_name = "SECONDS", value_parser = seconds_or_zero)]
-    backoff: Option<Duration>,
+    pub(crate) backoff: Option<Duration>,
     /// Time after which an attempt is stopped, and counts as failed [default: none]
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
-    time_limit: Option<Duration>,
+    pub(crate) time_limit: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
@@ -237,14 +238,6 @@ pub(super) struct Keep {
     /// How long finished tasks stay. With 0, only failed ones stay, for a day [default: 86400]
     #[arg(long, value_name = "SECONDS", value_parser = seconds_or_zero)]
     pub(super) keep_results: Option<Duration>,
-}
-
-#[derive(Clone, Copy, Debug, Default, ValueEnum)]
-pub(super) enum PriorityArg {
-    Low,
-    #[default]
-    Normal,
-    High,
 }
 
 impl Command {
@@ -256,7 +249,7 @@ impl Command {
 
 impl Limits {
     /// Returns the queue with these settings.
-    pub(super) fn queue(
+    pub(crate) fn queue(
         &self,
         space: &Space,
         name: &str,
@@ -295,17 +288,10 @@ impl Checking {
     }
 }
 
-impl From<PriorityArg> for Priority {
-    fn from(priority: PriorityArg) -> Self {
-        match priority {
-            PriorityArg::Low => Self::Low,
-            PriorityArg::Normal => Self::Normal,
-            PriorityArg::High => Self::High,
-        }
-    }
-}
-
-fn states() -> impl TypedValueParser<Value = TaskState> {
-    PossibleValuesParser::new(TaskState::ALL.map(TaskState::name))
-        .map(|name| TaskState::named(&name).expect("the parser has checked the name"))
+/// Parses one of these names, as serde does for HTTP.
+fn one_of<T: DeserializeOwned + Clone + Send + Sync + 'static>(
+    names: impl Into<PossibleValuesParser>,
+) -> impl TypedValueParser<Value = T> {
+    let parse = |name: String| serde_json::from_value(name.into());
+    names.into().try_map(parse)
 }

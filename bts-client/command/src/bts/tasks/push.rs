@@ -51,7 +51,7 @@ pub(super) async fn run(
 
 fn push_of(options: &PushOptions) -> Result<Push, Failure> {
     let mut push = Push::default()
-        .priority(options.priority.into())
+        .priority(options.priority)
         .delay(options.delay.unwrap_or_default())
         .after(&options.after);
     if let Some(path) = &options.after_file {
