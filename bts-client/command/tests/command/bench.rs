@@ -1,56 +1,34 @@
 //! Tests `bts bench` with real replicas.
 
 use std::io::{BufRead, BufReader};
-use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::Stdio;
 
 use bts_client::{Client, Config};
 use serde_json::Value;
 
-fn bench(arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_bts"))
-        .arg("bench")
-        .args(arguments)
-        .output()
-        .expect("the command was built")
-}
+use crate::site::{Outcome, Site, bts_in, expect, succeeds};
 
 #[test]
 fn bench_leaves_nothing_in_a_given_cluster() {
-    let cluster = crate::cluster::Cluster::start();
-    let settings = cluster.config_path("alice");
-    let bts = |arguments: &[&str]| {
-        let output = Command::new(env!("CARGO_BIN_EXE_bts"))
-            .args(arguments)
-            .args(["--space", "measured"])
-            .env("BTS_CONFIG", &settings)
-            .output()
-            .expect("the command was built");
-        assert!(output.status.success(), "{}", stderr(&output));
-        String::from_utf8_lossy(&output.stdout).into_owned()
-    };
-    let quick = ["--seconds", "0.2", "--clients", "2", "--live", "10"];
-    let table = bts(&[&["bench", "out", "swap", "--cluster"][..], &quick].concat());
-    assert!(
-        table.contains("running cluster") && table.contains("\nswap "),
-        "{table}"
-    );
-    assert_eq!(bts(&["dump"]), "");
+    let site = Site::start();
+    let bench = "bts --space measured bench out swap --cluster --seconds 0.2 --clients 2 --live 10";
+    let table = site.expect(bench, 0, "running cluster");
+    assert!(table.contains("\nswap "), "{table}");
+    expect(&site.shell("bts --space measured dump"), 0, "");
     #[cfg(unix)]
     {
-        interrupt_bench(&settings);
-        assert_eq!(bts(&["dump"]), "");
+        interrupt_bench(&site);
+        expect(&site.shell("bts --space measured dump"), 0, "");
     }
 }
 
 /// An interrupted benchmark removes its live tuples.
 #[cfg(unix)]
-fn interrupt_bench(settings: &Path) {
+fn interrupt_bench(site: &Site) {
     use rustix::process::{Pid, Signal, kill_process};
-    let mut child = Command::new(env!("CARGO_BIN_EXE_bts"))
-        .args(["bench", "tasks", "out", "--seconds", "600"])
+    let mut child = site
+        .command(&["bench", "tasks", "out", "--seconds", "600"])
         .args(["--cluster", "--space", "measured", "--live", "10"])
-        .env("BTS_CONFIG", settings)
         .stdout(Stdio::piped())
         .spawn()
         .expect("the command was built");
@@ -62,31 +40,17 @@ fn interrupt_bench(settings: &Path) {
     assert_eq!(status.code(), Some(130));
 }
 
-fn stderr(output: &Output) -> String {
-    String::from_utf8_lossy(&output.stderr).into_owned()
-}
-
 /// Each workload has its figures, and no files are left.
 #[test]
 fn bench_measures_all_requested_workloads() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let dir = directory.path().to_string_lossy().into_owned();
-    let output = bench(&[
-        "--dir",
-        &dir,
-        "--json",
-        "--all",
-        "--clients",
-        "2x2",
-        "--seconds",
-        "0.3",
-        "--live",
-        "10",
-    ]);
-    assert!(output.status.success(), "{}", stderr(&output));
-    let left = std::fs::read_dir(&dir).expect("it was just made").count();
+    let line = "bench --dir . --json --all --clients 2x2 --seconds 0.3 --live 10";
+    let output = succeeds(directory.path(), &Vec::from_iter(line.split(' ')));
+    let left = std::fs::read_dir(&directory)
+        .expect("it was just made")
+        .count();
     assert_eq!(left, 0, "the cluster is gone");
-    let figures: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
+    let figures: Value = serde_json::from_str(&output).expect("it is JSON");
     let workloads = figures["workloads"].as_array().expect("a list");
     assert_eq!(workloads.len(), 15, "{figures}");
     let has_name = |name: &str| workloads.iter().any(|one| one["name"] == name);
@@ -101,15 +65,11 @@ fn bench_measures_all_requested_workloads() {
 }
 
 #[tokio::test]
-async fn processes_show_the_log_of_a_replica_that_exits() -> Result<(), Box<dyn std::error::Error>>
-{
-    let files = bts_cluster::create_files(&bts_cluster::in_memory(1, &["alice"])?)?;
-    let mut replicas = bts_cluster::Processes::start(files.path(), [0], |_| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_bts"));
-        command.arg("nonsense");
-        command
-    })?;
-    let client = Client::start(Config::load(files.path().join("alice.toml"))?)?;
+async fn processes_show_the_log_of_a_replica_that_exits() -> Outcome {
+    let site = Site::create(bts_cluster::in_memory(1, &["alice"]));
+    let nonsense = |_| bts_in(site.path(), &["nonsense"]);
+    let mut replicas = bts_cluster::Processes::start(site.path(), [0], nonsense)?;
+    let client = Client::start(Config::load(site.file("alice.toml"))?)?;
     let message = replicas.wait_for(&client, 1).await.unwrap_err().to_string();
     assert!(
         message.contains("replica-0 ended") && message.contains("nonsense"),

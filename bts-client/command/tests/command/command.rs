@@ -1,25 +1,11 @@
 //! Tests the output and the exit codes of the `bts` command where they need no cluster.
 
-use std::process::{Command, Output};
+use std::path::Path;
 
-fn bts(arguments: &[&str]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_bts"))
-        .args(arguments)
-        .env_remove("BTS_CONFIG")
-        .current_dir(env!("CARGO_TARGET_TMPDIR"))
-        .output()
-        .expect("the command was built")
-}
+use crate::site::{fails, succeeds};
 
-/// Returns the exit code and stderr of a command that must print nothing to stdout.
-fn failure(arguments: &[&str]) -> (i32, String) {
-    let output = bts(arguments);
-    assert!(
-        output.stdout.is_empty(),
-        "stdout is for results: {output:?}"
-    );
-    let message = String::from_utf8(output.stderr).expect("messages are text");
-    (output.status.code().expect("no signal"), message)
+fn home() -> &'static Path {
+    Path::new(env!("CARGO_TARGET_TMPDIR"))
 }
 
 #[test]
@@ -61,7 +47,7 @@ For more information, try '--help'.
         ),
     ];
     for (arguments, expected) in cases {
-        assert_eq!(failure(arguments), (2, expected.to_owned()));
+        assert_eq!(fails(home(), arguments, 2), expected);
     }
 }
 
@@ -72,7 +58,7 @@ fn command_messages_escape_what_they_quote() {
         &["\u{202e}\u{9b}"],
         &["rdp", "(_)", "--config", "\u{202e}\u{9b}"],
     ] {
-        let (_, message) = failure(arguments);
+        let message = fails(home(), arguments, 2);
         assert!(message.contains("\\u{202e}\\u{9b}"), "{message:?}");
         assert!(!message.contains(['\u{202e}', '\u{9b}']), "{message:?}");
     }
@@ -80,8 +66,7 @@ fn command_messages_escape_what_they_quote() {
 
 #[test]
 fn command_without_settings_names_the_searched_paths() {
-    let (code, message) = failure(&["rdp", "(_)", "--config", "no/client.toml"]);
-    assert_eq!(code, 2);
+    let message = fails(home(), &["rdp", "(_)", "--config", "no/client.toml"], 2);
     assert!(
         message.starts_with("bts: cannot read no/client.toml: "),
         "{message}"
@@ -90,9 +75,7 @@ fn command_without_settings_names_the_searched_paths() {
 
 #[test]
 fn command_help_begins_with_tasks_and_documents_the_exit_codes() {
-    let output = bts(&["--help"]);
-    let help = String::from_utf8(output.stdout).expect("help is text");
-    assert!(output.status.success());
+    let help = succeeds(home(), &["--help"]);
     for line in [
         "  1  nothing matches",
         "  4  refused",

@@ -1,20 +1,17 @@
 //! The `bts` command against a cluster, as a script uses it.
 
-use std::io::Write;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::cluster::Cluster;
-use crate::script::{bts, command, expect, expect_script, stderr, stdout, until, up_to_date};
+use crate::site::{Site, expect, expect_script, stderr, stdout, until};
 use bts_client::template;
 
 #[test]
 fn shell_commands_return_tuples_and_exit_codes() {
-    let cluster = Cluster::start();
-    let bts = |arguments: &[&str]| bts(&cluster, arguments);
-    expect(&bts(&["rdp", r#"("task", _)"#]), 1, "");
+    let site = Site::start();
+    expect(&site.bts(&["rdp", r#"("task", _)"#]), 1, "");
     expect(
-        &bts(&[
+        &site.bts(&[
             "out",
             r#"("task", 17)"#,
             r#"["task", 18446744073709551615]"#,
@@ -22,33 +19,41 @@ fn shell_commands_return_tuples_and_exit_codes() {
         0,
         "",
     );
-    expect(&bts(&["rd", r#"("task", int)"#]), 0, "(\"task\", 17)\n");
     expect(
-        &bts(&["rdp", r#"("task", 18446744073709551615)"#, "--json"]),
+        &site.bts(&["rd", r#"("task", int)"#]),
+        0,
+        "(\"task\", 17)\n",
+    );
+    expect(
+        &site.bts(&["rdp", r#"("task", 18446744073709551615)"#, "--json"]),
         0,
         "[\"task\",18446744073709551615]\n",
     );
-    expect(&bts(&["in", r#"("task", 17)"#]), 0, "(\"task\", 17)\n");
-    expect(&bts(&["inp", r#"("task", 17)"#]), 1, "");
+    expect(&site.bts(&["in", r#"("task", 17)"#]), 0, "(\"task\", 17)\n");
+    expect(&site.bts(&["inp", r#"("task", 17)"#]), 1, "");
     expect(
-        &bts(&["swap", r#"("task", _)"#, r#"("done", $1, x"00")"#]),
+        &site.bts(&["swap", r#"("task", _)"#, r#"("done", $1, x"00")"#]),
         0,
         "(\"task\", 18446744073709551615)\n",
     );
-    expect(&bts(&["inp", "(_, _, _)", "--space", "other"]), 1, "");
+    expect(&site.bts(&["inp", "(_, _, _)", "--space", "other"]), 1, "");
     expect(
-        &bts(&["inp", "(_, _, _)"]),
+        &site.bts(&["inp", "(_, _, _)"]),
         0,
         "(\"done\", 18446744073709551615, x\"00\")\n",
     );
-    expect(&bts(&["swapp", r#"("task", _)"#, r#"("done")"#]), 1, "");
-    let beyond = bts(&["swap", "(\"log\")", "($1)"]);
+    expect(
+        &site.bts(&["swapp", r#"("task", _)"#, r#"("done")"#]),
+        1,
+        "",
+    );
+    let beyond = site.bts(&["swap", "(\"log\")", "($1)"]);
     expect(&beyond, 2, "");
     assert!(stderr(&beyond).contains("the new tuple refers to $1, but the old one has 1 fields"));
-    let late = bts(&["in", r#"("task", _)"#, "--timeout", "2.5"]);
+    let late = site.bts(&["in", r#"("task", _)"#, "--timeout", "2.5"]);
     expect(&late, 3, "");
     assert!(stderr(&late).contains("bts: not done within 2.5s; 3 replicas are required"));
-    expect(&bts(&["out", "(1)", "--space", ""]), 2, "");
+    expect(&site.bts(&["out", "(1)", "--space", ""]), 2, "");
 }
 
 #[test]
@@ -169,14 +174,14 @@ fn shell_lock_stops_the_children_of_its_program() {
 /// Integers that the command writes match a program's template for `u64`, and the other way round.
 #[tokio::test]
 async fn shell_integers_match_those_of_programs() {
-    let cluster = Cluster::start();
-    let client = cluster.client("alice").await;
+    let site = Site::start();
+    let client = site.client("alice").await;
     let jobs = client.space("default").expect("a good name");
-    expect(&bts(&cluster, &["out", r#"("task", 17)"#]), 0, "");
+    expect(&site.bts(&["out", r#"("task", 17)"#]), 0, "");
     let taken = jobs.take(template!["task", ?u64]).await;
     assert_eq!(taken.expect("it is there"), ("task".into(), 17));
     jobs.out(("task", 18u64)).await.expect("a quorum");
-    let taken = bts(&cluster, &["in", r#"("task", int)"#]);
+    let taken = site.bts(&["in", r#"("task", int)"#]);
     expect(&taken, 0, "(\"task\", 18)\n");
     client.close().await;
 }
@@ -184,58 +189,60 @@ async fn shell_integers_match_those_of_programs() {
 /// U+009B starts a control sequence in some terminals, and U+202E reverses the text behind it.
 #[test]
 fn shell_malicious_text_is_escaped() {
-    let cluster = Cluster::start();
-    let bts = |arguments: &[&str]| bts(&cluster, arguments);
-    expect(&bts(&["out", "(\"a\u{9b}2J\u{202e}\")"]), 0, "");
-    expect(&bts(&["rd", "(_)"]), 0, "(\"a\\u{9b}2J\\u{202e}\")\n");
+    let site = Site::start();
+    expect(&site.bts(&["out", "(\"a\u{9b}2J\u{202e}\")"]), 0, "");
+    expect(&site.bts(&["rd", "(_)"]), 0, "(\"a\\u{9b}2J\\u{202e}\")\n");
     let json = "[\"a\\u009b2J\\u202e\"]";
-    expect(&bts(&["rd", "(_)", "--json"]), 0, &format!("{json}\n"));
-    expect(&bts(&["dump", "--json"]), 0, &format!("[\n{json}\n]\n"));
-    expect(&bts(&["in", json]), 0, "(\"a\\u{9b}2J\\u{202e}\")\n");
+    expect(&site.bts(&["rd", "(_)", "--json"]), 0, &format!("{json}\n"));
+    expect(
+        &site.bts(&["dump", "--json"]),
+        0,
+        &format!("[\n{json}\n]\n"),
+    );
+    expect(&site.bts(&["in", json]), 0, "(\"a\\u{9b}2J\\u{202e}\")\n");
 }
 
 #[test]
 fn shell_dumped_tuples_can_be_loaded() {
-    let cluster = Cluster::start();
-    let bts = |arguments: &[&str]| bts(&cluster, arguments);
-    expect(&bts(&["dump"]), 0, "");
-    expect(&bts(&["dump", "--json"]), 0, "[]\n");
-    let file = cluster.file("tuples.json");
+    let site = Site::start();
+    expect(&site.bts(&["dump"]), 0, "");
+    expect(&site.bts(&["dump", "--json"]), 0, "[]\n");
+    let file = site.file("tuples.json");
     std::fs::write(
         &file,
         r#"[["a", 1, {"bytes": "00ff"}], ["b"], [], ["a", 1, {"bytes": "00ff"}]]"#,
     )
     .expect("the directory can be written to");
     let path = file.to_str().expect("a readable path");
-    expect(&bts(&["load", path]), 0, "4 tuples loaded\n");
+    expect(&site.bts(&["load", path]), 0, "4 tuples loaded\n");
     let text = "()\n(\"a\", 1, x\"00ff\")\n(\"a\", 1, x\"00ff\")\n(\"b\")\n";
-    expect(&bts(&["dump"]), 0, text);
-    expect(&bts(&["dump", "(_)"]), 0, "(\"b\")\n");
+    expect(&site.bts(&["dump"]), 0, text);
+    expect(&site.bts(&["dump", "(_)"]), 0, "(\"b\")\n");
     for json in [&[][..], &["--json"]] {
-        let dumped = bts(&[&["dump"], json].concat());
+        let dumped = site.bts(&[&["dump"], json].concat());
         std::fs::write(&file, &dumped.stdout).expect("the directory can be written to");
         let space = format!("copy {}", json.len());
         expect(
-            &bts(&["load", path, "--space", &space]),
+            &site.bts(&["load", path, "--space", &space]),
             0,
             "4 tuples loaded\n",
         );
-        expect(&bts(&["dump", "--space", &space]), 0, text);
+        expect(&site.bts(&["dump", "--space", &space]), 0, text);
     }
     std::fs::write(&file, "[[1], [2, null]]").expect("the directory can be written to");
-    let wrong = bts(&["load", path]);
+    let wrong = site.bts(&["load", path]);
     expect(&wrong, 2, "");
     assert!(stderr(&wrong).ends_with("tuple 1: field 1: only templates can contain wildcards\n"));
-    expect(&bts(&["load", "no/such"]), 2, "");
+    expect(&site.bts(&["load", "no/such"]), 2, "");
 }
 
 #[test]
 fn shell_status_shows_unreachable_replicas() {
-    let mut cluster = Cluster::start();
-    assert_eq!(bts(&cluster, &["out", "(1)"]).status.code(), Some(0));
+    let mut site = Site::start();
+    assert_eq!(site.bts(&["out", "(1)"]).status.code(), Some(0));
     // While a replica still fetches the entry, its status has an additional line.
-    until(|| bts(&cluster, &["status"]).status.success());
-    let well = bts(&cluster, &["status"]);
+    until(|| site.bts(&["status"]).status.success());
+    let well = site.bts(&["status"]);
     let lines: Vec<String> = stdout(&well).lines().map(String::from).collect();
     assert_eq!(
         (well.status.code(), lines.len()),
@@ -246,10 +253,15 @@ fn shell_status_shows_unreachable_replicas() {
         lines.iter().skip(1).all(|line| line.contains("  ok  ")),
         "{lines:#?}"
     );
-    cluster.stop(2);
+    site.stop(2);
     // Without replica 2, the others are up to date only after each has compared its entries with both that are left.
-    until(|| up_to_date(&cluster) == 3);
-    let degraded = bts(&cluster, &["status", "--json"]);
+    until(|| {
+        stdout(&site.bts(&["status"]))
+            .matches("  up to date  ")
+            .count()
+            == 3
+    });
+    let degraded = site.bts(&["status", "--json"]);
     assert_eq!(degraded.status.code(), Some(1));
     let json: serde_json::Value = serde_json::from_str(&stdout(&degraded)).expect("JSON");
     assert_eq!(json["health"], "degraded");
@@ -263,12 +275,12 @@ fn shell_status_shows_unreachable_replicas() {
         [0, 1, 3].iter().filter(|index| holds(index)).count() >= 2,
         "{json}"
     );
-    cluster.stop(0);
+    site.stop(0);
     assert_eq!(
-        bts(&cluster, &["status", "--timeout", "3"]).status.code(),
+        site.bts(&["status", "--timeout", "3"]).status.code(),
         Some(5)
     );
-    let lost = bts(&cluster, &["rdp", "(1)", "--timeout", "3"]);
+    let lost = site.bts(&["rdp", "(1)", "--timeout", "3"]);
     expect(&lost, 5, "");
     assert!(
         stderr(&lost)
@@ -278,13 +290,13 @@ fn shell_status_shows_unreachable_replicas() {
 
 #[test]
 fn shell_refused_client_is_told_why() {
-    let cluster = Cluster::start();
-    let path = cluster.file("cluster.toml");
+    let site = Site::start();
+    let path = site.file("cluster.toml");
     let text = std::fs::read_to_string(&path).expect("it was written");
     let (before, rest) = text.split_once("id = \"").expect("a cluster has an id");
     let other = format!("{before}id = \"{}{}", "0".repeat(8), &rest[8..]);
     std::fs::write(&path, other).expect("the directory can be written to");
-    let refused = bts(&cluster, &["rdp", "(1)", "--timeout", "30"]);
+    let refused = site.bts(&["rdp", "(1)", "--timeout", "30"]);
     expect(&refused, 4, "");
     let message = stderr(&refused);
     assert!(
@@ -296,45 +308,36 @@ fn shell_refused_client_is_told_why() {
 #[cfg(unix)]
 #[test]
 fn shell_interrupted_command_takes_no_tuple() {
-    let cluster = Cluster::start();
-    let mut command = command(&cluster, &["in", "(1)", "--timeout", "none"]);
+    let site = Site::start();
+    let mut command = site.command(&["in", "(1)", "--timeout", "none"]);
     let mut waiting = command
         .stdout(Stdio::piped())
         .spawn()
         .expect("the command was built");
-    until(|| stdout(&bts(&cluster, &["status", "--json"])).contains("\"waiters\":1"));
+    until(|| stdout(&site.bts(&["status", "--json"])).contains("\"waiters\":1"));
     let pid = waiting.id().to_string();
     let kill = Command::new("kill").args(["-TERM", &pid]).status();
     assert!(kill.expect("kill can be run").success());
     let began = Instant::now();
     assert_eq!(waiting.wait().expect("it is our child").code(), Some(130));
     assert!(began.elapsed() < Duration::from_secs(10));
-    expect(&bts(&cluster, &["out", "(1)"]), 0, "");
-    expect(&bts(&cluster, &["inp", "(1)"]), 0, "(1)\n");
+    expect(&site.bts(&["out", "(1)"]), 0, "");
+    expect(&site.bts(&["inp", "(1)"]), 0, "(1)\n");
 }
 
 #[test]
 fn shell_closed_output_is_not_an_error() {
-    let cluster = Cluster::start();
-    assert_eq!(bts(&cluster, &["out", "(1)"]).status.code(), Some(0));
+    let site = Site::start();
+    assert_eq!(site.bts(&["out", "(1)"]).status.code(), Some(0));
     let (reader, writer) = std::io::pipe().expect("a pipe");
     drop(reader);
-    let mut command = command(&cluster, &["rd", "(1)"]);
+    let mut command = site.command(&["rd", "(1)"]);
     let output = command
         .stdout(writer)
         .output()
         .expect("the command was built");
     expect(&output, 0, "");
     assert_eq!(stderr(&output), "");
-    let mut command = self::command(&cluster, &["load", "-"]);
-    let mut loading = command
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .spawn()
-        .expect("built");
-    let mut stdin = loading.stdin.take().expect("it is piped");
-    stdin.write_all(b"(2)\n").expect("it is read");
-    drop(stdin);
-    assert!(loading.wait().expect("it is our child").success());
-    expect(&bts(&cluster, &["inp", "(2)"]), 0, "(2)\n");
+    site.expect("echo '(2)' | bts load - > /dev/null", 0, "");
+    expect(&site.bts(&["inp", "(2)"]), 0, "(2)\n");
 }

@@ -1,7 +1,6 @@
 //! The `bts` command with large values, many tuples, authors, sealed spaces and evidence.
 
-use crate::cluster::Cluster;
-use crate::script::{bts, command, expect, expect_script, stderr, stdout, until};
+use crate::site::{Site, bts_in, expect, expect_script, stderr, stdout, until};
 use bts_core::codec;
 use bts_core::consensus::certificate::Statement;
 use bts_core::crypto::sign::{Kind, PROTOCOL_VERSION, Signer};
@@ -87,7 +86,7 @@ fn shell_large_values_batches_and_authors() {
         ),
         ("bts rdp --all '(string)'", 1, ""),
         (
-            "bts out '(0.5)'; bts --config bob.toml swap --author '(float)' '(1.5)'; bts rd --author '(float)'",
+            "bts out '(0.5)'; bob swap --author '(float)' '(1.5)'; bts rd --author '(float)'",
             0,
             "(0.5) by alice\n(1.5) by bob\n",
         ),
@@ -111,7 +110,7 @@ fn shell_large_values_batches_and_authors() {
 
 #[test]
 fn shell_sealed_space_follows_its_members() {
-    let bob = "bts --config bob.toml --sealed alice.crt";
+    let bob = "bob --sealed alice.crt";
     expect_script(&[
         ("bts --sealed alice rdp '(_)'", 4, ""),
         (
@@ -133,9 +132,7 @@ fn shell_sealed_space_follows_its_members() {
         (&format!("{bob} rdp '(1, _, 52)'"), 2, ""),
         ("bts out '(1, \"erin\", 99)'", 2, ""),
         (
-            &format!(
-                "bts --raw dump | bts --config bob.toml --raw load -; {bob} purge '(_, _, _)'; {bob} dump"
-            ),
+            &format!("bts --raw dump | bob --raw load -; {bob} purge '(_, _, _)'; {bob} dump"),
             0,
             "1 tuples loaded\n1\n(1, \"carol\", 52)\n",
         ),
@@ -151,15 +148,16 @@ fn shell_sealed_space_follows_its_members() {
 
 #[test]
 fn shell_pieces_of_a_killed_writer_are_removed() {
-    let cluster = Cluster::start();
-    let file = cluster.file("large");
+    let site = Site::start();
+    let file = site.file("large");
     std::fs::write(&file, vec![0; 100_000_000]).expect("the directory can be written to");
-    let mut writer = command(&cluster, &["out", "(1)", "--file"])
+    let mut writer = site
+        .command(&["out", "(1)", "--file"])
         .arg(file)
         .spawn()
         .expect("built");
     let piece = |template| {
-        bts(&cluster, &["--space", "default#pieces", "rdp", template])
+        site.bts(&["--space", "default#pieces", "rdp", template])
             .status
             .success()
     };
@@ -168,23 +166,19 @@ fn shell_pieces_of_a_killed_writer_are_removed() {
     assert!(!writer.wait().expect("it is our child").success());
     std::thread::sleep(std::time::Duration::from_secs(30));
     until(|| !piece("(_, _, _, _)") && !piece("(_, _)"));
-    expect(&bts(&cluster, &["dump"]), 0, "");
+    expect(&site.bts(&["dump"]), 0, "");
 }
 
 #[test]
 fn shell_evidence_is_checked_with_the_cluster_file_alone() {
-    let cluster = Cluster::start();
-    expect(&bts(&cluster, &["evidence"]), 1, "");
+    let site = Site::start();
+    expect(&site.bts(&["evidence"]), 1, "");
     let check = |signer: &str, takes: [u8; 2]| {
-        let path = cluster.file("evidence.txt");
-        std::fs::write(&path, two_votes(&cluster, signer, takes))
+        let path = site.file("evidence.txt");
+        std::fs::write(&path, two_votes(&site, signer, takes))
             .expect("the directory can be written to");
-        let mut check = command(&cluster, &["evidence", "check", "evidence.txt"]);
-        check
-            .env_remove("BTS_CONFIG")
-            .current_dir(cluster.file(""))
-            .output()
-            .expect("built")
+        let mut check = bts_in(site.path(), &["evidence", "check", "evidence.txt"]);
+        check.output().expect("built")
     };
     let proven = check("replica-2", [1, 2]);
     assert!(proven.status.success() && stdout(&proven).starts_with("proven: replica-2 (key "));
@@ -198,11 +192,10 @@ fn shell_evidence_is_checked_with_the_cluster_file_alone() {
 }
 
 /// Returns a line of evidence with first votes for these two take requests.
-fn two_votes(cluster: &Cluster, signer: &str, takes: [u8; 2]) -> String {
-    let local =
-        bts_certs::directory::load_identity(&cluster.file(""), signer).expect("an identity");
+fn two_votes(site: &Site, signer: &str, takes: [u8; 2]) -> String {
+    let local = bts_certs::directory::load_identity(site.path(), signer).expect("an identity");
     let file =
-        bts_link::cluster::Cluster::load(&cluster.file("cluster.toml")).expect("it was written");
+        bts_link::cluster::Cluster::load(&site.file("cluster.toml")).expect("it was written");
     let context = *file.configuration().signing_context();
     let signer = Signer::new(local.signing_key().clone(), context);
     let vote = |take| {

@@ -1,11 +1,10 @@
 //! Arbitrary values and bytes pass through the library and the command unchanged, and keep their true authors.
 
-use std::error::Error;
 use std::fmt::Debug;
 use std::io::{Seek, Write};
 use std::time::Duration;
 
-use crate::cluster::Cluster;
+use crate::site::{Outcome, Site, expect, stderr};
 use bts_client::seal::Protection;
 use bts_client::tasks::Outcome::Done;
 use bts_client::template::Pattern;
@@ -19,27 +18,25 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::TestRunner;
 use serde_json::Value;
 
-type Outcome = Result<(), Box<dyn Error>>;
-
 /// The parts share one cluster, and send their values in batches, because starting processes takes most of the time.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_arrives_unchanged() -> Outcome {
-    let cluster = Cluster::start();
-    let client = cluster.client("alice").await;
-    tuples_survive_dump_and_load(&cluster, &client).await?;
-    tasks_and_results_keep_their_bytes(&cluster, &client).await?;
-    single_values_keep_their_bytes(&cluster, &client).await
+    let site = Site::start();
+    let client = site.client("alice").await;
+    tuples_survive_dump_and_load(&site, &client).await?;
+    tasks_and_results_keep_their_bytes(&site, &client).await?;
+    single_values_keep_their_bytes(&site, &client).await
 }
 
-async fn tuples_survive_dump_and_load(cluster: &Cluster, client: &Client) -> Outcome {
+async fn tuples_survive_dump_and_load(site: &Site, client: &Client) -> Outcome {
     let mut tuples = sample(vec(vec(any_field(), 3).prop_map(Tuple), 60));
     tuples.sort();
     client.space("first")?.out_all(&tuples).await?;
-    let json = run(cluster, "--space first --json dump (_,_,_)", b"");
-    run(cluster, "--space second load -", &json);
-    let lines = run(cluster, "--space second dump (_,_,_)", b"");
+    let json = run(site, "--space first --json dump (_,_,_)", b"");
+    run(site, "--space second load -", &json);
+    let lines = run(site, "--space second dump (_,_,_)", b"");
     assert_eq!(str::from_utf8(&lines)?.lines().count(), tuples.len());
-    run(cluster, "--space third load -", &lines);
+    run(site, "--space third load -", &lines);
     let all = Template(vec![Pattern::Any; 3]);
     let mut back = client.space("third")?.rd_all(all).await?;
     back.sort();
@@ -47,7 +44,7 @@ async fn tuples_survive_dump_and_load(cluster: &Cluster, client: &Client) -> Out
     Ok(())
 }
 
-async fn tasks_and_results_keep_their_bytes(cluster: &Cluster, client: &Client) -> Outcome {
+async fn tasks_and_results_keep_their_bytes(site: &Site, client: &Client) -> Outcome {
     let mut sent = sample(vec(any_bytes(), 24));
     let mut lines = sent.split_off(12);
     sent.extend([b"\xff\r\n".into(), b"text\n".into(), Vec::new()]);
@@ -58,13 +55,13 @@ async fn tasks_and_results_keep_their_bytes(cluster: &Cluster, client: &Client) 
     lines.retain(|line| !line.is_empty());
     let queue = client.space("default")?.tasks::<Vec<u8>, Vec<u8>>("q");
     queue.push_all(sent.clone()).await?;
-    run(cluster, "tasks push q", &lines.join(&b'\n'));
-    run(cluster, "tasks work q --until-empty -- cat", b"");
-    let mapped = run(cluster, "tasks map m -- cat", &lines.join(&b'\n'));
+    run(site, "tasks push q", &lines.join(&b'\n'));
+    run(site, "tasks work q --until-empty -- cat", b"");
+    let mapped = run(site, "tasks map m -- cat", &lines.join(&b'\n'));
     assert_eq!(mapped, lines.concat());
 
     let mut back = Vec::new();
-    for line in str::from_utf8(&run(cluster, "tasks results q", b""))?.lines() {
+    for line in str::from_utf8(&run(site, "tasks results q", b""))?.lines() {
         let line: Value = serde_json::from_str(line)?;
         let bytes = |name| parse_tuple(&format!("[{}]", line[name])).map(|it| bytes_of(&it.0[0]));
         back.push((bytes("task")?, bytes("result")?));
@@ -85,7 +82,7 @@ async fn tasks_and_results_keep_their_bytes(cluster: &Cluster, client: &Client) 
     Ok(())
 }
 
-async fn single_values_keep_their_bytes(cluster: &Cluster, client: &Client) -> Outcome {
+async fn single_values_keep_their_bytes(site: &Site, client: &Client) -> Outcome {
     let space = client.space("default")?;
     let mut values = sample(vec(any_field(), 4));
     values.extend([
@@ -95,23 +92,20 @@ async fn single_values_keep_their_bytes(cluster: &Cluster, client: &Client) -> O
     for (index, value) in values.iter().enumerate() {
         let shown = show_tuple(&Tuple(vec![value.clone()]));
         let shown = &shown[1..shown.len() - 1];
-        let set = crate::script::bts(cluster, &["key", "set", "--", "k", shown]);
-        crate::script::expect(&set, 0, "");
+        let set = site.bts(&["key", "set", "--", "k", shown]);
+        expect(&set, 0, "");
         assert_eq!(space.key("k").get().await?.value.as_ref(), Some(value));
-        let signed = run(cluster, "key get --author k", b"");
+        let signed = run(site, "key get --author k", b"");
         assert_eq!(str::from_utf8(&signed)?, format!("{shown} by alice\n"));
         space.log("l").append(value).await?;
         if matches!(value, Field::Text(_) | Field::Bytes(_)) {
             let bytes = bytes_of(value);
-            assert_eq!(run(cluster, "key get k", b""), [&bytes[..], b"\n"].concat());
+            assert_eq!(run(site, "key get k", b""), [&bytes[..], b"\n"].concat());
             space.out((index, value)).await?;
-            assert_eq!(
-                run(cluster, &format!("in --field 1 ({index},_)"), b""),
-                bytes
-            );
+            assert_eq!(run(site, &format!("in --field 1 ({index},_)"), b""), bytes);
         }
     }
-    let log = String::from_utf8(run(cluster, "--json log read l", b""))?;
+    let log = String::from_utf8(run(site, "--json log read l", b""))?;
     let value_in = |line| serde_json::from_str::<Value>(line).map(|it| it["value"].clone());
     let logged: Vec<_> = log.lines().map(value_in).collect::<Result<_, _>>()?;
     assert!(
@@ -121,7 +115,7 @@ async fn single_values_keep_their_bytes(cluster: &Cluster, client: &Client) -> O
 
     space.with_ttl(Duration::MAX).out(("lasting",)).await?;
     assert_eq!(
-        run(cluster, "--timeout 1e19 rd (string)", b""),
+        run(site, "--timeout 1e19 rd (string)", b""),
         b"(\"lasting\")\n"
     );
     Ok(())
@@ -129,8 +123,8 @@ async fn single_values_keep_their_bytes(cluster: &Cluster, client: &Client) -> O
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn data_that_a_client_passes_on_has_no_author() -> Outcome {
-    let cluster = Cluster::start();
-    let (alice, bob) = (cluster.client("alice").await, cluster.client("bob").await);
+    let site = Site::start();
+    let (alice, bob) = (site.client("alice").await, site.client("bob").await);
     let (of_alice, of_bob) = (alice.space("plain")?, bob.space("plain")?);
     put_back_twice(&of_alice, &of_bob, 1).await?;
     put_back_twice(&of_alice, &of_bob, 100_000).await?;
@@ -216,17 +210,13 @@ fn bytes_of(field: &Field) -> Vec<u8> {
 }
 
 /// Runs `bts` with this standard input, and returns its standard output.
-fn run(cluster: &Cluster, arguments: &str, input: &[u8]) -> Vec<u8> {
+fn run(site: &Site, arguments: &str, input: &[u8]) -> Vec<u8> {
     let mut file = tempfile::tempfile().expect("disk space");
     file.write_all(input)
         .and_then(|()| file.rewind())
         .expect("disk space");
-    let mut command = crate::script::command(cluster, &Vec::from_iter(arguments.split(' ')));
+    let mut command = site.command(&Vec::from_iter(arguments.split(' ')));
     let output = command.stdin(file).output().expect("the command was built");
-    assert!(
-        output.status.success(),
-        "{arguments}: {}",
-        crate::script::stderr(&output)
-    );
+    assert!(output.status.success(), "{arguments}: {}", stderr(&output));
     output.stdout
 }

@@ -12,7 +12,7 @@ use bts_link::cluster::Cluster;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::{Value, json};
 
-const TIMEOUT: Duration = Duration::from_secs(120);
+use crate::site::{PATIENCE, bts_in, fails, succeeds};
 
 #[test]
 fn up_prints_commands_that_work_and_continues_with_its_data() {
@@ -48,7 +48,7 @@ fn up_prints_commands_that_work_and_continues_with_its_data() {
     drop(up);
     let began = Instant::now();
     while replica_ports(home).is_none() {
-        assert!(began.elapsed() < TIMEOUT, "a replica still runs");
+        assert!(began.elapsed() < PATIENCE, "a replica still runs");
         std::thread::sleep(Duration::from_millis(20));
     }
 }
@@ -134,7 +134,7 @@ struct Running {
 
 impl Running {
     fn start(home: &Path, arguments: &[&str]) -> Self {
-        let mut process = bts(home, arguments)
+        let mut process = bts_in(home, arguments)
             .stdout(Stdio::piped())
             .spawn()
             .expect("it was built");
@@ -166,7 +166,7 @@ impl Running {
 
     fn request(&self, line: &str, body: &str) -> BufReader<TcpStream> {
         let mut socket = TcpStream::connect(&self.host).expect("the console listens");
-        socket.set_read_timeout(Some(TIMEOUT)).expect("a socket");
+        socket.set_read_timeout(Some(PATIENCE)).expect("a socket");
         let request = format!(
             "{line} HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}",
             body.len()
@@ -198,7 +198,7 @@ impl Running {
             if is_wanted(&data["data: ".len()..].parse().expect("JSON")) {
                 return;
             }
-            assert!(began.elapsed() < TIMEOUT, "the last event has {data}");
+            assert!(began.elapsed() < PATIENCE, "the last event has {data}");
         }
         panic!("the console has stopped");
     }
@@ -209,28 +209,6 @@ impl Drop for Running {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
-}
-
-/// Returns a command without settings, which must find those of `bts up`.
-fn bts(home: &Path, arguments: &[&str]) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_bts"));
-    command
-        .args(arguments)
-        .current_dir(home)
-        .env_remove("BTS_CONFIG");
-    command
-}
-
-fn succeeds(home: &Path, arguments: &[&str]) -> String {
-    let output = bts(home, arguments).output().expect("it was built");
-    assert!(output.status.success(), "{output:?}");
-    String::from_utf8_lossy(&output.stdout).into()
-}
-
-fn fails(home: &Path, arguments: &[&str], code: i32) -> String {
-    let output = bts(home, arguments).output().expect("it was built");
-    assert_eq!(output.status.code(), Some(code), "{output:?}");
-    String::from_utf8_lossy(&output.stderr).into()
 }
 
 /// Occupies the ports of all replicas, if they are free.

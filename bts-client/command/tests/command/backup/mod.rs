@@ -1,6 +1,5 @@
 //! `bts backup` and `bts restore`.
 
-mod site;
 mod tasks;
 
 use std::fs;
@@ -8,13 +7,42 @@ use std::time::{Duration, Instant};
 
 use bts_client::seal::Protection::{Matchable, Open};
 use bts_client::{Access, Client, Error, PublicKey, Query, Space, template};
+use bts_cluster::{Cluster, append_settings, durable};
+use bts_replica::Liar;
 use futures_util::TryStreamExt;
-use site::Site;
 
-type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
+use crate::site::{Outcome, PATIENCE, Site};
 
 const HOUR: Duration = Duration::from_secs(3600);
-const PATIENCE: Duration = Duration::from_secs(120);
+
+/// Starts a cluster with the operator `ann`, and the clients `bob` and `eve`. One of its four replicas lies.
+fn start() -> Site {
+    let mut site = Site::create(durable(4, &["ann", "bob", "eve"], &["ann"]));
+    // The store must hold the large values of the tests.
+    append_settings(site.path(), 4, "[limits]\nstore_bytes = 1073741824").expect("settings");
+    start_replicas(&mut site);
+    site
+}
+
+/// Loses all data, and follows "Backup" in docs/operations.md.
+fn restore(site: &mut Site) {
+    site.threads = None;
+    for index in 0..4 {
+        fs::remove_dir_all(site.file(&format!("replica-{index}.data")))
+            .expect("it has stored data");
+    }
+    let restore = "bts restore all --cluster cluster.toml --data-dir replica-2.data";
+    site.expect(restore, 0, "restored: give cluster.toml");
+    start_replicas(site);
+}
+
+fn start_replicas(site: &mut Site) {
+    let started = Cluster::open_with(site.path(), 4, |index, replica| match index {
+        0 => Box::new(Liar::to_readers(replica)),
+        _ => Box::new(replica),
+    });
+    site.threads = Some(started.expect("settings"));
+}
 
 fn large(seed: u8, size: usize) -> Vec<u8> {
     (0..size).map(|at| (at % 251) as u8 ^ seed).collect()
@@ -41,7 +69,7 @@ async fn until(condition: impl AsyncFn() -> Result<bool, Error>) -> Outcome {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_keeps_every_kind_of_data_and_ends_leases() -> Outcome {
-    let mut site = Site::start();
+    let mut site = start();
     let (ann, bob) = (site.client("ann").await, site.client("bob").await);
     let space = bob.space("shop")?;
     fill(&space, &ann, &bob).await?;
@@ -52,17 +80,17 @@ async fn backup_keeps_every_kind_of_data_and_ends_leases() -> Outcome {
         patient.mutex("deploy").lock().await?,
         patient.key("leader").hold("bob").await?,
     );
-    site.expect("bob", "backup all", 4, &["not that of an operator"]);
-    site.expect("ann", "backup all", 0, &["saved the start of generation 1"]);
-    site.expect("ann", "backup all", 2, &["all exists"]);
-    site.expect("ann", "backup --space shop part", 2, &["bts dump"]);
+    site.expect("bob backup all", 4, "not that of an operator");
+    site.expect("ann backup all", 0, "saved the start of generation 1");
+    site.expect("ann backup all", 2, "all exists");
+    site.expect("ann backup --space shop part", 2, "bts dump");
     space.out(("later", 1)).await?;
     let mut version = space.key("plain").set("later").await?;
     let mut token = held.1.token();
     refuses_damaged_files(&site)?;
     let mut configuration = 0;
     for _ in 0..2 {
-        site.restore("all");
+        restore(&mut site);
         // Otherwise a faulty replica could replay approvals from after the backup.
         let restored = site.client("bob").await.cluster().configuration().number();
         assert!(restored > std::mem::replace(&mut configuration, restored) + 1);
@@ -77,8 +105,8 @@ async fn backup_keeps_every_kind_of_data_and_ends_leases() -> Outcome {
         (version, token) = (space.key("plain").set("later").await?, next_token);
     }
     // The restored state survives a further generation.
-    site.expect("ann", "backup again", 0, &["saved"]);
-    site.expect("bob", "--space shop key get motd", 0, &["hello"]);
+    site.expect("ann backup again", 0, "saved");
+    site.expect("bob --space shop key get motd", 0, "hello");
     Ok(())
 }
 
@@ -93,15 +121,15 @@ fn refuses_damaged_files(site: &Site) -> Outcome {
         fs::read(site.file("cluster.toml"))?,
     );
     assert!(!bytes.escape_ascii().to_string().contains("classified"));
-    let restore = |file| format!("restore {file} --cluster cluster.toml --data-dir new");
+    let restore = |file| format!("ann restore {file} --cluster cluster.toml --data-dir new");
     fs::write(site.file("cut"), &bytes[..bytes.len() - 1])?;
-    site.expect("ann", &restore("cut"), 2, &["not a complete backup"]);
+    site.expect(&restore("cut"), 2, "not a complete backup");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(site.file("flipped"), bytes)?;
-    site.expect("ann", &restore("flipped"), 2, &["truncated or damaged"]);
-    let over_data = "restore all --cluster cluster.toml --data-dir replica-1.data";
-    site.expect("ann", over_data, 6, &["not empty"]);
+    site.expect(&restore("flipped"), 2, "truncated or damaged");
+    let over_data = "ann restore all --cluster cluster.toml --data-dir replica-1.data";
+    site.expect(over_data, 6, "not empty");
     assert!(!site.file("new").exists() && fs::read(site.file("cluster.toml"))? == cluster);
     Ok(())
 }
@@ -205,7 +233,7 @@ async fn compare_sealed(new: &Site) -> Outcome {
 /// Each swap moves a tuple on, and then a counter follows it. So at every instant, the two differ by at most one.
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_is_one_instant_while_clients_work() -> Outcome {
-    let mut site = Site::start();
+    let mut site = start();
     let space = site.client("bob").await.space("busy")?;
     space.out_all((0..8).map(|it| ("ball", it, 0))).await?;
     let play = async |space: Space, ball: u64| -> Result<(), Error> {
@@ -220,12 +248,12 @@ async fn backup_is_one_instant_while_clients_work() -> Outcome {
     let players: Vec<_> = (0..8)
         .map(|it| tokio::spawn(play(space.clone(), it)))
         .collect();
-    tokio::task::block_in_place(|| site.expect("ann", "--timeout 120 backup all", 0, &["saved"]));
+    tokio::task::block_in_place(|| site.expect("ann --timeout 120 backup all", 0, "saved"));
     for player in players {
         assert!(!player.is_finished(), "{:?}", player.await);
         player.abort();
     }
-    site.restore("all");
+    restore(&mut site);
     let space = site.client("bob").await.space("busy")?;
     let balls = space.rd_all(template!["ball", ?u64, ?u64]).await?;
     assert_eq!(balls.len(), 8);

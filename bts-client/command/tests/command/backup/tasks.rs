@@ -6,8 +6,8 @@ use bts_client::tasks::{self, Handle, Priority, Push, TaskInfo, TaskState, Tasks
 use bts_client::{Access, Client};
 use futures_util::TryStreamExt;
 
-use crate::backup::site::Site;
-use crate::backup::{HOUR, Outcome, large, until};
+use crate::backup::{HOUR, large, restore, start, until};
+use crate::site::Outcome;
 
 type Queue = Tasks<Vec<u8>, Vec<u8>>;
 
@@ -45,7 +45,7 @@ async fn has_state(task: &Handle<Vec<u8>>, state: TaskState) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn backup_restores_tasks_of_every_state_alive_and_in_order() -> Outcome {
-    let mut site = Site::start();
+    let mut site = start();
     let bob = site.client("bob").await;
     let jobs = queue(&bob, "jobs")?;
     let worker = jobs.worker().claim_ttl(Duration::from_secs(10));
@@ -77,8 +77,8 @@ async fn backup_restores_tasks_of_every_state_alive_and_in_order() -> Outcome {
     owned.push(large(8, 60_000)).await?;
     push_fan_in(&queue(&bob, "fan-in")?).await?;
     let done = ids(&jobs, TaskState::Done).await?;
-    site.expect("ann", "backup all", 0, &["saved"]);
-    site.restore("all");
+    site.expect("ann backup all", 0, "saved");
+    restore(&mut site);
     let bob = site.client("bob").await;
     let farm = bob.space("farm")?;
     until(async || Ok(farm.workers().await.expect("a quorum").is_empty())).await?;

@@ -1,10 +1,10 @@
 //! Checked tasks and `bts verify` from the shell.
 
-use crate::operations::Site;
+use crate::site::Site;
 
 #[test]
 fn checked_task_is_outvoted_shown_and_verified_without_a_cluster() {
-    let site = Site::start(1, "", "");
+    let site = Site::with_processes(1, "", "");
     let push = "echo 91 | alice tasks push q --id a --workers ann,bob,eve";
     site.expect(
         &format!("{push} --agree 1"),
@@ -74,7 +74,7 @@ fn checked_task_is_outvoted_shown_and_verified_without_a_cluster() {
 
 #[test]
 fn checked_options_handle_ordinary_tasks_deadlines_and_map() {
-    let site = Site::start(1, "", "");
+    let site = Site::with_processes(1, "", "");
     let ordinary = "echo 4 | alice tasks push q --id b && bob tasks work q --until-empty --from alice -- factor";
     site.expect(ordinary, 0, "1 task finished");
     site.expect(

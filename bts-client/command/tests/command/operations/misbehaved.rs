@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bts_client::{Access, template};
 
-use crate::operations::{Outcome, Site};
+use crate::site::{Outcome, Site};
 
 const PIECES: &str = "ann --space 'files#pieces' count '(_, _, _, _)'";
 
@@ -42,7 +42,7 @@ fn expect_working_keys(site: &Site) {
 
 #[tokio::test]
 async fn operations_one_command_excludes_a_client_and_drops_its_data() -> Outcome {
-    let site = Site::start(4, "", "");
+    let site = Site::with_processes(4, "", "");
     break_keys(&site).await?;
     // Each value has two pieces. Eve writes a permanent one, and makes one of alice's permanent.
     let value = vec![7_u8; 100_000];
@@ -81,7 +81,7 @@ async fn operations_one_command_excludes_a_client_and_drops_its_data() -> Outcom
 
 #[tokio::test]
 async fn operations_drop_single_keys_and_whole_spaces() -> Outcome {
-    let site = Site::start(1, "", "");
+    let site = Site::with_processes(1, "", "");
     break_keys(&site).await?;
     let files = site.client("eve").await.space("files")?;
     let files = files.with_access(permanent());

@@ -4,104 +4,21 @@
 mod checked;
 mod misbehaved;
 
-use std::fs;
-use std::path::Path;
-use std::process::Command;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, SystemTime};
 
 use bts_certs::Validity;
 use bts_certs::deployment::settings_path;
 use bts_client::{Access, Client, Config, template};
-use bts_cluster::{Processes, append_settings, create_files, durable};
 use futures_util::future::{join_all, try_join_all};
-use tempfile::TempDir;
 
-type Outcome = Result<(), Box<dyn std::error::Error>>;
+use crate::site::{Outcome, Site};
 
-const BTS: &str = env!("CARGO_BIN_EXE_bts");
 const SMALL_QUOTA: &str = "[limits]\nstored_bytes_per_client = 1048576";
-
-struct Site {
-    _replicas: Processes,
-    directory: TempDir,
-}
-
-impl Site {
-    /// Starts a cluster. `policy` is added to the cluster file, and `limits` to the settings of each replica.
-    fn start(replicas: u32, policy: &str, limits: &str) -> Self {
-        let plan =
-            durable(replicas, &["alice", "bob", "eve", "ann"], &["ann"]).expect("free ports");
-        let directory = create_files(&plan).expect("disk space");
-        let cluster = settings_path(directory.path(), "cluster");
-        let text = fs::read_to_string(&cluster).expect("it was just written");
-        fs::write(&cluster, format!("{text}\n{policy}\n")).expect("the directory is ours");
-        append_settings(directory.path(), replicas, limits).expect("the directory is ours");
-        let replicas = Processes::start(directory.path(), 0..replicas, |_| {
-            let mut replica = Command::new(BTS);
-            replica.args(["replica", "--end-with-stdin"]);
-            replica
-        });
-        let site = Self {
-            _replicas: replicas.expect("bts runs"),
-            directory,
-        };
-        site.until("ann status", 0, "");
-        site
-    }
-
-    async fn client(&self, name: &str) -> Client {
-        let config = Config::load(settings_path(self.directory.path(), name));
-        Client::connect(config.expect("settings"))
-            .await
-            .expect("a quorum")
-    }
-
-    /// Runs a script in which the name of a client runs `bts`. Returns its exit code and all its output.
-    fn run(&self, script: &str) -> (Option<i32>, String) {
-        let define = r#"for it in alice bob eve ann; do eval "$it() { bts --config $it.toml \"\$@\"; }"; done"#;
-        let mut shell = Command::new("sh");
-        shell.args([
-            "-c",
-            &format!("exec 2>&1; PATH=$0:$PATH; {define}; {script}"),
-        ]);
-        let shell = shell
-            .args(Path::new(BTS).parent())
-            .current_dir(&self.directory);
-        let output = shell.output().expect("there is a shell");
-        (
-            output.status.code(),
-            String::from_utf8_lossy(&output.stdout).into(),
-        )
-    }
-
-    /// Checks the exit code of a script, and that its output contains a text. Returns the output.
-    #[track_caller]
-    fn expect(&self, script: &str, code: i32, text: &str) -> String {
-        let (found, output) = self.run(script);
-        assert!(
-            found == Some(code) && output.contains(text),
-            "{script}: {found:?}\n{output}"
-        );
-        output
-    }
-
-    #[track_caller]
-    fn until(&self, script: &str, code: i32, text: &str) -> String {
-        let began = Instant::now();
-        loop {
-            match self.run(script) {
-                (found, output) if found == Some(code) && output.contains(text) => return output,
-                last => assert!(began.elapsed().as_secs() < 90, "{script}: {last:?}"),
-            }
-            std::thread::sleep(Duration::from_millis(200));
-        }
-    }
-}
 
 /// The worker's results and tuples fill its quota in `public`, where eve pushes the tasks.
 #[test]
 fn operations_full_quota_stays_in_its_space_is_reported_and_can_be_freed() {
-    let site = Site::start(1, "[policy.spaces.public]\ntake = ['bob']", SMALL_QUOTA);
+    let site = Site::with_processes(1, "[policy.spaces.public]\ntake = ['bob']", SMALL_QUOTA);
     site.expect("seq 4 | eve --space public tasks push q", 0, "");
     let work = "bob --space public tasks work q --until-empty -- sh -c 'head -c 55000 /dev/zero'";
     site.expect(work, 0, "");
@@ -131,7 +48,7 @@ fn operations_full_quota_stays_in_its_space_is_reported_and_can_be_freed() {
 
 #[tokio::test]
 async fn operations_writer_can_free_what_it_has_given_to_others() -> Outcome {
-    let site = Site::start(1, "", "");
+    let site = Site::with_processes(1, "", "");
     let (alice, bob) = (site.client("alice").await, site.client("bob").await);
     let (space, only_bob) = (alice.space("s")?, Some(vec![bob.public_key()]));
     let access = Access {
@@ -177,7 +94,7 @@ async fn operations_writer_can_free_what_it_has_given_to_others() -> Outcome {
 
 #[tokio::test]
 async fn operations_junk_spaces_hide_no_other_space() -> Outcome {
-    let site = Site::start(4, "", "");
+    let site = Site::with_processes(4, "", "");
     let eve = site.client("eve").await;
     let spaces = (0..1500).map(|number| eve.space(&format!("0{number}")));
     let spaces = spaces.collect::<Result<Vec<_>, _>>()?;
@@ -196,7 +113,7 @@ async fn operations_junk_spaces_hide_no_other_space() -> Outcome {
 
 #[test]
 fn operations_lists_of_keys_and_locks() {
-    let site = Site::start(1, "", "");
+    let site = Site::with_processes(1, "", "");
     let script = "alice key set a/1 1 && bob counter add a/2 && alice key set b 1 && alice log append a/3 1 && \
                   alice key set a/4 1 && alice key delete a/4 && alice lock released -- true";
     site.expect(script, 0, "");
@@ -215,14 +132,14 @@ fn operations_lists_of_keys_and_locks() {
 /// R-8.4: each configuration serves for less than the TTL, so a timer that began anew in each would never fire.
 #[test]
 fn operations_ttl_continues_across_changes() {
-    let site = Site::start(1, "", "");
+    let site = Site::with_processes(1, "", "");
     site.expect("alice out --ttl 3 '(1)'", 0, "");
     site.until("ann admin change && alice count '(_)' | grep -x 0", 0, "");
 }
 
 #[test]
 fn operations_only_the_policy_and_the_client_itself_can_seal_a_space() {
-    let site = Site::start(1, "[policy.spaces.vault]\nsealed = true", "");
+    let site = Site::with_processes(1, "[policy.spaces.vault]\nsealed = true", "");
     site.expect(
         "eve key once bts-sealed 1 && eve seal create --fields open alice",
         0,
@@ -258,7 +175,7 @@ fn operations_only_the_policy_and_the_client_itself_can_seal_a_space() {
 /// Neither before the first record nor after the last one can other clients add values that members would have to read.
 #[tokio::test]
 async fn operations_others_cannot_write_the_logs_of_a_sealing_key() -> Outcome {
-    let site = Site::start(1, "", "");
+    let site = Site::with_processes(1, "", "");
     let (alice, eve) = (site.client("alice").await, site.client("eve").await);
     let key = alice
         .space("pay")?
@@ -296,7 +213,7 @@ async fn operations_others_cannot_write_the_logs_of_a_sealing_key() -> Outcome {
 
 #[test]
 fn operations_takes_skip_unreadable_tuples_and_keep_waiting() {
-    let site = Site::start(1, "", "");
+    let site = Site::with_processes(1, "", "");
     let forge = r#"eve --raw out '("job", "bts-large-value:'$n':00000000000000000000000000000000:'$author:$z'")'"#;
     let references = format!(
         "z=$(printf %064d 0); eve=$(grep '^.eve' cluster.toml | cut -d '\"' -f 4); \
@@ -312,7 +229,7 @@ fn operations_takes_skip_unreadable_tuples_and_keep_waiting() {
 
 #[tokio::test]
 async fn operations_references_to_one_broken_value_cost_one_download() -> Outcome {
-    let site = Site::start(1, "", "");
+    let site = Site::with_processes(1, "", "");
     let (eve, bob) = (
         site.client("eve").await.space("s")?,
         site.client("bob").await,
@@ -333,7 +250,7 @@ async fn operations_references_to_one_broken_value_cost_one_download() -> Outcom
 #[tokio::test]
 async fn operations_full_zone_leaves_room_in_a_small_store() -> Outcome {
     let limits = "[limits]\nstore_bytes = 50331648\nstored_bytes_per_client = 50331648";
-    let site = Site::start(1, "[policy.spaces.public]", limits);
+    let site = Site::with_processes(1, "[policy.spaces.public]", limits);
     let public = site
         .client("eve")
         .await
@@ -346,7 +263,7 @@ async fn operations_full_zone_leaves_room_in_a_small_store() -> Outcome {
 
 #[tokio::test]
 async fn operations_status_names_a_client_at_its_limit_of_sessions() {
-    let site = Site::start(1, "", "[limits]\nsessions_per_client = 5");
+    let site = Site::with_processes(1, "", "[limits]\nsessions_per_client = 5");
     let _clients = join_all([(); 5].map(|()| site.client("bob"))).await;
     site.until(
         "ann status",
@@ -358,7 +275,7 @@ async fn operations_status_names_a_client_at_its_limit_of_sessions() {
 
 #[test]
 fn operations_status_shows_a_disk_that_refuses_writes() {
-    let site = Site::start(1, "", "");
+    let site = Site::with_processes(1, "", "");
     site.expect(
         "cd replica-0.data && rm process.lock && mkdir process.lock",
         0,
@@ -370,7 +287,7 @@ fn operations_status_shows_a_disk_that_refuses_writes() {
 /// Opening a pipe for writing blocks, as a write to a hung disk does.
 #[test]
 fn operations_status_shows_the_stalled_disk_of_an_idle_replica() {
-    let site = Site::start(4, "", "");
+    let site = Site::with_processes(4, "", "");
     site.expect("mkfifo pipe && mv pipe replica-1.data/process.lock", 0, "");
     site.until("ann status --ready", 1, "  disk stalled  ");
     site.expect("ann status", 1, "s1: a write has not finished");
@@ -378,14 +295,11 @@ fn operations_status_shows_the_stalled_disk_of_an_idle_replica() {
 
 #[tokio::test]
 async fn operations_certificates_warn_and_are_renewed_without_a_restart() -> Outcome {
-    let site = Site::start(1, "", "");
+    let site = Site::with_processes(1, "", "");
     let renew = |days_ago: u64, seconds: u64| {
         let start = SystemTime::now() - Duration::from_secs(days_ago * 86_400);
         let end = SystemTime::now() + Duration::from_secs(seconds);
-        bts_certs::renew(
-            site.directory.path(),
-            Validity::between(start.into(), end.into()),
-        )
+        bts_certs::renew(site.path(), Validity::between(start.into(), end.into()))
     };
     renew(365, 9 * 86_400 - 600)?;
     let shown = site.until(
@@ -404,7 +318,7 @@ async fn operations_certificates_warn_and_are_renewed_without_a_restart() -> Out
         "client bob last connected with a certificate that expires",
     );
     renew(1, 10)?;
-    let old = Config::load(settings_path(site.directory.path(), "alice"))?;
+    let old = Config::load(settings_path(site.path(), "alice"))?;
     site.until("bob out '(1)'", 2, "has expired");
     renew(1, 365 * 86_400)?;
     site.until("bob out '(1)' && ann status", 0, "  ok  ");
