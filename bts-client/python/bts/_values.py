@@ -1,5 +1,6 @@
 """The plain values that blocking and asyncio code share."""
 
+import json
 import os
 from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
@@ -204,9 +205,10 @@ class Codec:
                 errors = [str(error)]
         return Finished(id, task, None, errors or ["no reason given"], verdict_of(verdict))
 
-    def info(self, native: dict[str, Any]) -> TaskInfo:
-        decoded: dict[str, Any] = {"task": self.task(native["task"]), "verdict": verdict_of(native["verdict"])}
-        return TaskInfo(**native | decoded)
+    def info(self, native: tuple[Any, str]) -> TaskInfo:
+        task, fields = native[0], json.loads(native[1])
+        verdict = verdict_of(fields["verdict"] and json.dumps(fields["verdict"]))
+        return TaskInfo(**fields | {"task": self.task(task), "verdict": verdict})
 
 
 def failure(name: str, errors: list[str]) -> TaskError:

@@ -1,10 +1,7 @@
 //! Task queues. Python's handles consist of a queue and an id.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use bts_client::tasks::{
-    Check, Finished, Priority, Push, QueueInfo, Receipt, TaskError, TaskInfo, TaskState, Tasks,
-    Verdict,
+    Check, Finished, Push, QueueInfo, Receipt, TaskError, TaskInfo, TaskState, Tasks, Verdict,
 };
 use bts_client::{Effect, Field, PublicKey};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -20,12 +17,6 @@ use crate::pool::Worker;
 use crate::sent::Sent;
 use crate::space::Client;
 
-const PRIORITIES: [(&str, Priority); 3] = [
-    ("low", Priority::Low),
-    ("normal", Priority::Normal),
-    ("high", Priority::High),
-];
-
 #[pyclass(frozen, module = "bts._native")]
 #[derive(Clone)]
 pub(crate) struct Queue {
@@ -35,29 +26,6 @@ pub(crate) struct Queue {
 
 /// The result of a task or `None`, and the errors of a task that has failed.
 pub(crate) type Ended = (Option<Value>, Vec<String>);
-
-/// Becomes a dict with the fields of `bts.TaskInfo`.
-#[derive(IntoPyObject)]
-struct Info {
-    id: String,
-    task: Option<Value>,
-    state: &'static str,
-    priority: Option<&'static str>,
-    inputs: u32,
-    submitter: String,
-    attempts: u32,
-    lost_claims: u32,
-    worker: Option<String>,
-    author: Option<String>,
-    pushed: f64,
-    due: Option<f64>,
-    duration: Option<f64>,
-    errors: Vec<String>,
-    report: String,
-    after: Vec<String>,
-    verdict: Option<String>,
-    owner: Option<String>,
-}
 
 /// Returns a call that runs `$body` with a clone of the queue.
 macro_rules! call {
@@ -78,7 +46,7 @@ impl Queue {
         priority: &str,
         after: Vec<String>,
     ) -> PyResult<Call> {
-        let Some((_, priority)) = PRIORITIES.into_iter().find(|it| it.0 == priority) else {
+        let Ok(priority) = serde_json::from_value(priority.into()) else {
             return Err(PyValueError::new_err(format!(
                 "the priority is \"low\", \"normal\" or \"high\", not {priority:?}"
             )));
@@ -297,31 +265,9 @@ pub(crate) fn counts(info: QueueInfo) -> (String, u64, Vec<u64>) {
     (info.name, info.workers, tasks.into())
 }
 
-fn describe(client: &Client, info: TaskInfo) -> Info {
-    let seconds = |it: SystemTime| {
-        it.duration_since(UNIX_EPOCH)
-            .unwrap_or_default()
-            .as_secs_f64()
-    };
-    let priority = PRIORITIES.into_iter().find(|it| it.1 == info.priority);
-    Info {
-        id: info.id,
-        task: info.input.map(Value),
-        state: info.state.name(),
-        priority: priority.map(|it| it.0),
-        inputs: info.inputs,
-        submitter: client.name_of(info.submitter),
-        attempts: info.attempts,
-        lost_claims: info.lost_claims,
-        worker: info.worker,
-        author: info.author.map(|key| client.name_of(key)),
-        pushed: seconds(info.pushed),
-        due: info.due.map(seconds),
-        duration: info.duration.map(|it| it.as_secs_f64()),
-        errors: info.errors,
-        report: info.report,
-        after: info.after,
-        verdict: as_json(info.verdict.as_ref()),
-        owner: info.owner.map(|key| client.name_of(key)),
-    }
+/// Returns the input of a task, and the fields of `bts.TaskInfo` as JSON.
+fn describe(client: &Client, mut info: TaskInfo) -> (Option<Value>, String) {
+    let input = info.input.take().map(Value);
+    let fields = info.to_json(|key| client.name_of(key).into());
+    (input, fields.to_string())
 }

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bts_core::ids::PublicKey;
 use futures_util::{Stream, StreamExt, TryStreamExt};
+use serde_json::{Value, json};
 
 use super::Tasks;
 use super::checked::Verdict;
@@ -18,6 +19,7 @@ use crate::error::Error;
 use crate::large::reference::is_reference;
 use crate::space::Space;
 use crate::stream::ResultStream;
+use crate::text::json::field_value;
 use crate::tuple::Field;
 
 /// The numbers of a queue's tasks and workers. Faulty replicas cannot move them outside the numbers of correct replicas.
@@ -70,6 +72,34 @@ pub struct TaskInfo {
     pub verdict: Option<Verdict>,
     /// The owner, if this is one run of a checked task. Lists and counts show each run as a task, with the id of the checked one.
     pub owner: Option<PublicKey>,
+}
+
+impl TaskInfo {
+    /// Returns a JSON object with the names of these fields, but `task` for the input. Times are seconds, and dates are Unix time.
+    /// `client` describes a client.
+    pub fn to_json(&self, client: impl Fn(PublicKey) -> Value) -> Value {
+        let unix = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        json!({
+            "id": self.id,
+            "state": self.state,
+            "priority": self.priority,
+            "task": self.input.as_ref().map(field_value),
+            "inputs": self.inputs,
+            "submitter": client(self.submitter),
+            "attempts": self.attempts,
+            "lost_claims": self.lost_claims,
+            "worker": self.worker,
+            "author": self.author.map(&client),
+            "pushed": unix(self.pushed).as_secs_f64(),
+            "due": self.due.map(|it| unix(it).as_secs_f64()),
+            "duration": self.duration.map(|it| it.as_secs_f64()),
+            "errors": self.errors,
+            "report": self.report,
+            "after": self.after,
+            "verdict": self.verdict,
+            "owner": self.owner.map(&client),
+        })
+    }
 }
 
 impl QueueInfo {

@@ -25,7 +25,7 @@ use super::json::{
 };
 use super::{Server, Shared};
 use crate::tasks::args::Limits;
-use crate::tasks::json::{self, Reader, with_counts, with_result};
+use crate::tasks::json::{self, with_counts, with_result};
 
 /// The number of tasks in a list, unless the caller names another.
 const LISTED: usize = 100;
@@ -205,7 +205,7 @@ async fn list(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> A
     let List { state, limit } = parse(&body)?;
     let listed = server.queue(&names, None)?.list(state);
     let listed = listed.take(limit.unwrap_or(LISTED));
-    let shown = listed.map_ok(|task| json::task(&server.client, &task, Reader::Http));
+    let shown = listed.map_ok(|task| json::task(&server.client, &task));
     answer(json!({ "tasks": shown.try_collect::<Vec<_>>().await? }))
 }
 
@@ -241,7 +241,7 @@ async fn results(State(server): Shared, Path(names): Path<Names>, body: Bytes) -
 async fn show(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
     let Empty {} = parse(&body)?;
     let task = server.task(path, None)?.info().await?;
-    answer(json::task(&server.client, &task, Reader::Http))
+    answer(json::task(&server.client, &task))
 }
 
 async fn wait(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {

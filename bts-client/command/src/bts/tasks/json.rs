@@ -1,7 +1,5 @@
 //! Tasks, queues and results as JSON, for the shell, HTTP and the console.
 
-use std::time::{SystemTime, UNIX_EPOCH};
-
 use bts_client::tasks::{Failed, QueueInfo, TaskInfo, TaskState, Verdict};
 use bts_client::text::json::field_value;
 use bts_client::{Client, Field};
@@ -9,45 +7,8 @@ use serde_json::{Value, json};
 
 use crate::authors;
 
-/// The shell has whole Unix seconds, and calls the duration `seconds`.
-#[derive(Clone, Copy)]
-pub(crate) enum Reader {
-    Shell,
-    Http,
-}
-
-pub(crate) fn task(client: &Client, task: &TaskInfo, reader: Reader) -> Value {
-    let unix = |time: SystemTime| {
-        let time = time.duration_since(UNIX_EPOCH).unwrap_or_default();
-        match reader {
-            Reader::Shell => json!(time.as_secs()),
-            Reader::Http => json!(time.as_secs_f64()),
-        }
-    };
-    let duration = match reader {
-        Reader::Shell => "seconds",
-        Reader::Http => "duration",
-    };
-    json!({
-        "id": task.id,
-        "state": task.state,
-        "priority": task.priority,
-        "task": task.input.as_ref().map(field_value),
-        "inputs": task.inputs,
-        "submitter": authors::json(client, task.submitter),
-        "attempts": task.attempts,
-        "lost_claims": task.lost_claims,
-        "worker": task.worker,
-        "author": task.author.map(|key| authors::json(client, key)),
-        "pushed": unix(task.pushed),
-        "due": task.due.map(unix),
-        duration: task.duration.map(|it| it.as_secs_f64()),
-        "errors": task.errors,
-        "report": task.report,
-        "after": task.after,
-        "verdict": task.verdict,
-        "owner": task.owner.map(|key| authors::json(client, key)),
-    })
+pub(crate) fn task(client: &Client, task: &TaskInfo) -> Value {
+    task.to_json(|key| authors::json(client, key))
 }
 
 /// Adds the number of tasks in each state to an object.

@@ -5,7 +5,7 @@ use bts_client::{Client, Space};
 use futures_util::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
 
-use super::json::{self, Reader, with_counts};
+use super::json::{self, with_counts};
 use super::{Queue, print_hint, show, terminal};
 use crate::authors::short_name;
 use crate::exit::{Exit, Failure};
@@ -52,9 +52,8 @@ pub(super) async fn queue(
         print_hint(queue, output).await;
     }
     if output.json {
-        let all = |tasks: &[TaskInfo]| {
-            Value::from_iter(tasks.iter().map(|it| json::task(client, it, Reader::Shell)))
-        };
+        let all =
+            |tasks: &[TaskInfo]| Value::from_iter(tasks.iter().map(|it| json::task(client, it)));
         let mut object = counts_as_json(&info);
         object["details"] =
             json!({ "workers": workers, "running": all(&running), "failed": all(&failed) });
@@ -91,7 +90,7 @@ pub(super) async fn tasks(
         print_hint(queue, output).await;
     }
     let line = |task: TaskInfo| match output.json {
-        true => json::task(client, &task, Reader::Shell).to_string(),
+        true => json::task(client, &task).to_string(),
         false => task_row(client, &task).join("  ").trim_end().into(),
     };
     output.stream(queue.list(state), line).await

@@ -6,7 +6,7 @@ use bts_client::Client;
 use bts_client::tasks::{Priority, TaskInfo, TaskState, Verdict};
 
 use super::Queue;
-use super::json::{self, Reader};
+use super::json;
 use super::terminal::{counted, duration, indented};
 use crate::authors::short_name;
 use crate::exit::{Exit, Failure};
@@ -26,7 +26,7 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     let task = queue.task(id).info().await?;
     if output.json {
-        output.line(&json::task(client, &task, Reader::Shell).to_string())?;
+        output.line(&json::task(client, &task).to_string())?;
         return Ok(Exit::Done);
     }
     for (name, text) in rows(client, &task, SystemTime::now()) {
