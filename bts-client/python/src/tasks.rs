@@ -71,11 +71,7 @@ impl Queue {
         deadline: Option<Seconds>,
     ) -> Result<Self, Failure> {
         let check = Check::by(self.client.keys_of(&workers)?);
-        let check = agree.into_iter().fold(check, Check::agree);
-        let check = deadline
-            .map(|it| it.0)
-            .into_iter()
-            .fold(check, Check::deadline);
+        let check = check.agree(agree).deadline(deadline.map(|it| it.0));
         Ok(Self {
             tasks: self.tasks.clone().checked(check)?,
             ..self.clone()

@@ -84,15 +84,16 @@ impl Check {
 
     /// Sets how many owners must deliver equal results. The default and the minimum is a majority.
     #[must_use]
-    pub fn agree(self, owners: usize) -> Self {
-        let agree = Some(owners);
+    pub fn agree(self, owners: impl Into<Option<usize>>) -> Self {
+        let agree = owners.into();
         Self { agree, ..self }
     }
 
     /// Sets the time after which a task without agreement is disputed. It begins with the push, or after the delay. The default is
     /// a week.
     #[must_use]
-    pub fn deadline(self, deadline: Duration) -> Self {
+    pub fn deadline(self, deadline: impl Into<Option<Duration>>) -> Self {
+        let deadline = deadline.into().unwrap_or(DEADLINE);
         Self { deadline, ..self }
     }
 

@@ -293,13 +293,7 @@ impl Server {
             return Ok(queue);
         }
         let check = Check::by(self.keys_of(&workers.unwrap_or_default())?);
-        let check = agree.into_iter().fold(check, Check::agree);
-        Ok(queue.checked(
-            deadline
-                .map(|it| it.0)
-                .into_iter()
-                .fold(check, Check::deadline),
-        )?)
+        Ok(queue.checked(check.agree(agree).deadline(deadline.map(|it| it.0)))?)
     }
 
     fn task(&self, path: TaskPath, timeout: Option<Seconds>) -> Result<Handle<Field>, Problem> {

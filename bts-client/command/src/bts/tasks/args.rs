@@ -283,8 +283,7 @@ impl Checking {
             return Ok(queue);
         }
         let check = Check::by(authors::resolve_all(client, &self.workers)?);
-        let check = self.agree.into_iter().fold(check, Check::agree);
-        Ok(queue.checked(self.deadline.into_iter().fold(check, Check::deadline))?)
+        Ok(queue.checked(check.agree(self.agree).deadline(self.deadline))?)
     }
 }
 
