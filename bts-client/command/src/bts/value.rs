@@ -43,6 +43,18 @@ pub(crate) fn json(field: &Field) -> String {
     without_brackets(&show_tuple_as_json(&Tuple(vec![field.clone()])))
 }
 
+/// Keeps both ends of a long text, because paths and tracebacks end with their most important part.
+pub(crate) fn without_middle(text: &str, chars_max: usize) -> String {
+    let mut starts = text.char_indices().map(|(start, _)| start);
+    match (
+        starts.nth(chars_max / 2),
+        starts.nth_back(chars_max / 2 - 1),
+    ) {
+        (Some(head), Some(tail)) => format!("{}…{}", &text[..head], &text[tail..]),
+        _ => text.into(),
+    }
+}
+
 pub(crate) fn seconds(text: &str) -> Result<Duration, String> {
     time(text.parse().unwrap_or(f64::NAN), SECONDS_MIN)
 }

@@ -2,6 +2,8 @@
 
 use bts_client::text::escape;
 
+use crate::value::without_middle;
+
 /// The page gets this many characters of a name or a tuple, and of an error or a report.
 const LINE_CHARS_MAX: usize = 300;
 const LINES_CHARS_MAX: usize = 2000;
@@ -15,18 +17,6 @@ pub(super) fn shorten(text: &str) -> String {
 pub(super) fn shorten_lines(text: &str) -> String {
     let text = without_middle(text.trim_end(), LINES_CHARS_MAX).replace('\t', "    ");
     text.lines().map(escape).collect::<Vec<_>>().join("\n")
-}
-
-/// Keeps both ends of a long text, because paths and tracebacks end with their most important part.
-fn without_middle(text: &str, chars_max: usize) -> String {
-    let mut starts = text.char_indices().map(|(start, _)| start);
-    match (
-        starts.nth(chars_max / 2),
-        starts.nth_back(chars_max / 2 - 1),
-    ) {
-        (Some(head), Some(tail)) => format!("{}…{}", &text[..head], &text[tail..]),
-        _ => text.into(),
-    }
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use bts_client::Field;
 use bts_client::text::escape;
 use indicatif::{ProgressBar, ProgressFinish, ProgressStyle};
 
-use crate::value;
+use crate::value::{self, without_middle};
 
 /// Maximum length of a task, and of a line of its error, in a table or a message. In characters.
 const TASK_WIDTH: usize = 100;
@@ -34,7 +34,7 @@ pub(super) fn above<V>(bar: &ProgressBar, print: impl FnOnce() -> V) -> V {
 
 /// Formats the input of a task on one line.
 pub(super) fn task(input: &Field) -> String {
-    shortened(&value::show(input), TASK_WIDTH)
+    without_middle(&value::show(input), TASK_WIDTH)
 }
 
 /// Returns the last line of an error or a log, which usually names the cause. Keeps an exit status in the first line.
@@ -43,7 +43,7 @@ pub(super) fn gist(text: &str) -> String {
     let last = lines.next_back().unwrap_or_default().trim();
     let is_status = |it: &&str| it.starts_with("exit code ") || it.starts_with("killed by ");
     let status = lines.next().filter(is_status).unwrap_or_default();
-    shortened(format!("{status} {last}").trim(), LINE_WIDTH)
+    without_middle(format!("{status} {last}").trim(), LINE_WIDTH)
 }
 
 /// Indents all lines but the first, so that a text from a worker cannot pass for a message of this command.
@@ -64,26 +64,4 @@ pub(super) fn duration(time: Duration) -> String {
 /// Formats a number with a noun, such as "1 task" or "2 tasks".
 pub(super) fn counted(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
-}
-
-/// Cuts out the middle of a long text, because paths and URLs differ at their ends.
-fn shortened(text: &str, width: usize) -> String {
-    let length = text.chars().count();
-    if length <= width {
-        return text.into();
-    }
-    let head = text.chars().take(width / 2 - 3);
-    let tail = text.chars().skip(length - width / 2);
-    head.chain("...".chars()).chain(tail).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn terminal_keeps_both_ends_of_a_long_text() {
-        assert_eq!(shortened("ä234567890", 10), "ä234567890");
-        assert_eq!(shortened("ä234567890ö", 10), "ä2...7890ö");
-    }
 }
