@@ -37,7 +37,7 @@ class Client:
 
     def __init__(self, config: str | os.PathLike[str] | None = None, *, _waits: bool = True) -> None:
         self._config = config or os.environ.get("BTS_CONFIG", "client.toml")
-        self._connect = _native.connect if _waits else _native.start
+        self._waits = _waits
         self._native: _native.Client | None = None
 
     @property
@@ -88,7 +88,7 @@ class Client:
 
     def _start(self) -> Client:
         if not self._native:
-            self._native = _calls.open_clients[self] = wait(self._connect(_calls.runtime(), self._config))
+            self._native = _calls.open_clients[self] = wait(_native.connect(_calls.runtime(), self._config, self._waits))
         return self
 
     def _connected(self) -> _native.Client:

@@ -50,7 +50,7 @@ class Client:
 
     def __init__(self, config: str | os.PathLike[str] | None = None, *, _waits: bool = True) -> None:
         self._config = config or os.environ.get("BTS_CONFIG", "client.toml")
-        self._connect = _native.connect if _waits else _native.start
+        self._waits = _waits
         self._native: _native.Client | None = None
 
     @property
@@ -104,7 +104,7 @@ class Client:
 
     async def _start(self) -> Client:
         if not self._native:
-            self._native = _calls.open_clients[self] = await wait_async(self._connect(_calls.runtime(), self._config))
+            self._native = _calls.open_clients[self] = await wait_async(_native.connect(_calls.runtime(), self._config, self._waits))
         return self
 
     def _connected(self) -> _native.Client:

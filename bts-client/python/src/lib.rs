@@ -30,7 +30,7 @@ mod _native {
         pool::{Death, Vacancy, Worker},
         processors,
         sent::Sent,
-        space::{Client, SealingKey, Space, connect, start},
+        space::{Client, SealingKey, Space, connect},
         tasks::{Queue, verify},
     };
 }

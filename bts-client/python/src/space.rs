@@ -52,19 +52,14 @@ macro_rules! call {
     }};
 }
 
+/// Unless it `waits`, the call returns a client without waiting for any replica.
 #[pyfunction]
-pub(crate) fn connect(runtime: Runtime, config: PathBuf) -> Call {
+pub(crate) fn connect(runtime: Runtime, config: PathBuf, waits: bool) -> Call {
     runtime.call(async move {
-        let client = bts_client::Client::connect(Config::load(config)?).await?;
-        Ok(Client { runtime, client })
-    })
-}
-
-/// Returns a client without waiting for any replica.
-#[pyfunction]
-pub(crate) fn start(runtime: Runtime, config: PathBuf) -> Call {
-    runtime.call(async move {
-        let client = bts_client::Client::start(Config::load(config)?)?;
+        let client = match waits {
+            true => bts_client::Client::connect(Config::load(config)?).await?,
+            false => bts_client::Client::start(Config::load(config)?)?,
+        };
         Ok(Client { runtime, client })
     })
 }
