@@ -5,7 +5,7 @@
 //! Ed25519 keys, because anybody can forge their signatures.
 
 use std::fmt;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime};
 
 use data_encoding::HEXLOWER_PERMISSIVE;
 use ed25519_dalek::VerifyingKey;
@@ -108,8 +108,8 @@ impl Identity {
             role,
             name: name_of(certificate.subject())?,
             key: ed25519_key(certificate.public_key().raw)?,
-            not_before: time_of(certificate.validity().not_before.timestamp()),
-            not_after: time_of(certificate.validity().not_after.timestamp()),
+            not_before: certificate.validity().not_before.to_datetime().into(),
+            not_after: certificate.validity().not_after.to_datetime().into(),
         })
     }
 
@@ -219,13 +219,4 @@ pub(crate) fn ending(not_before: SystemTime, not_after: SystemTime) -> Option<St
         0 => "expires within a day".into(),
         days => format!("expires within {} days", days + 1),
     })
-}
-
-pub(crate) fn time_of(unix_s: i64) -> SystemTime {
-    let distance = Duration::from_secs(unix_s.unsigned_abs());
-    if unix_s < 0 {
-        UNIX_EPOCH - distance
-    } else {
-        UNIX_EPOCH + distance
-    }
 }

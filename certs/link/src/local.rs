@@ -16,7 +16,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, UnixTime};
 
 use crate::cluster::Cluster;
-use crate::identity::{CertificateError, Identity, ending, time_of};
+use crate::identity::{CertificateError, Identity, ending};
 use crate::pinned::PinnedKeys;
 
 /// Maximum size of a PEM file, in bytes.
@@ -142,8 +142,8 @@ impl LocalIdentity {
             let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
             let validity = certificate.validity();
             ending(
-                time_of(validity.not_before.timestamp()),
-                time_of(validity.not_after.timestamp()),
+                validity.not_before.to_datetime().into(),
+                validity.not_after.to_datetime().into(),
             )
         };
         let ending = self
