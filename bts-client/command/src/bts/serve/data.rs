@@ -213,13 +213,8 @@ async fn get_key(
     let Empty {} = parse(&body)?;
     let key = server.space(&space, None, None)?.key(&key);
     let current = key.get_with_author::<Field>().await?;
-    let show = |it: Authored<Field>| {
-        (
-            field_value(&it.value),
-            it.author.map(|key| authors::json(&server.client, key)),
-        )
-    };
-    let (value, author) = current.value.map(show).unzip();
+    let value = current.value.as_ref().map(|it| field_value(&it.value));
+    let author = author(&server, current.value);
     answer(json!({ "value": value, "version": current.version, "author": author }))
 }
 
@@ -264,12 +259,10 @@ pub(super) async fn notice_seal(space: &Space) -> Result<(), Problem> {
 }
 
 fn found(server: &Server, found: Option<Authored<Tuple>>) -> Value {
-    let show = |it: Authored<Tuple>| {
-        (
-            tuple_values(&it.value),
-            it.author.map(|key| authors::json(&server.client, key)),
-        )
-    };
-    let (tuple, author) = found.map(show).unzip();
-    json!({ "tuple": tuple, "author": author })
+    let tuple = found.as_ref().map(|it| tuple_values(&it.value));
+    json!({ "tuple": tuple, "author": author(server, found) })
+}
+
+fn author<T>(server: &Server, found: Option<Authored<T>>) -> Option<Value> {
+    Some(authors::json(&server.client, found?.author?))
 }
