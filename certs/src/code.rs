@@ -1,8 +1,10 @@
 //! The code with which a replica or client joins a cluster: its role, name, address and public key, in one string without spaces.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
+use bts_core::configuration::{Allow, Policy, ReplicaInfo};
 use bts_core::ids::PublicKey;
 use bts_link::cluster::check_address;
 use bts_link::replica_name;
@@ -103,6 +105,34 @@ impl FromStr for JoinCode {
             (role, _) => drop(role.subject(&code.name)?),
         }
         Ok(code)
+    }
+}
+
+pub(crate) fn replicas_of(codes: &[JoinCode]) -> Vec<ReplicaInfo> {
+    let replica = |code: &JoinCode| match &code.role {
+        JoinRole::Replica(address) => Some(ReplicaInfo {
+            name: code.name.clone(),
+            address: address.clone(),
+            key: code.key,
+        }),
+        JoinRole::Client | JoinRole::Operator => None,
+    };
+    codes.iter().filter_map(replica).collect()
+}
+
+pub(crate) fn policy_of(codes: &[JoinCode]) -> Policy {
+    let keys = |roles: &[JoinRole]| -> BTreeSet<PublicKey> {
+        let matching = codes.iter().filter(|code| roles.contains(&code.role));
+        matching.map(|code| code.key).collect()
+    };
+    let clients = codes
+        .iter()
+        .filter(|code| !matches!(code.role, JoinRole::Replica(_)));
+    Policy {
+        clients: Allow::Keys(keys(&[JoinRole::Client, JoinRole::Operator])),
+        operators: keys(&[JoinRole::Operator]),
+        names: clients.map(|code| (code.name.clone(), code.key)).collect(),
+        ..Policy::default()
     }
 }
 

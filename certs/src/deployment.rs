@@ -18,11 +18,10 @@ use bts_link::Identity;
 use bts_link::cluster::Cluster;
 
 use crate::authority::{Authority, Issued, Validity};
-use crate::code::{JoinCode, JoinRole};
+use crate::code::{JoinCode, JoinRole, policy_of, replicas_of};
 use crate::directory::{
     AUTHORITY, DirectoryError, Existing, Visibility, identity_files, write_files,
 };
-use crate::join::{policy_of, replicas_of};
 use crate::settings;
 use crate::subject::Subject;
 

@@ -12,16 +12,15 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use bts_core::configuration::{Allow, Policy, SpacePolicy};
-use bts_core::ids::PublicKey;
+use bts_core::configuration::SpacePolicy;
 use bts_core::quorum::ClusterSize;
-use bts_link::cluster::{Cluster, ReplicaInfo};
+use bts_link::cluster::Cluster;
 use bts_link::hex;
 use bts_link::toml_file::{FileError, TomlFile};
 use sha2::{Digest, Sha256};
 
 use crate::authority::Issued;
-use crate::code::{JoinCode, JoinCodeError, JoinRole};
+use crate::code::{JoinCode, JoinCodeError, JoinRole, policy_of, replicas_of};
 use crate::deployment::settings_path;
 use crate::directory::{DirectoryError, Existing, Visibility, identity_files, read, write_files};
 use crate::settings;
@@ -190,32 +189,4 @@ fn repeated(codes: &[JoinCode]) -> Option<String> {
     Some(format!(
         "{name} has the name or the key of another replica or client"
     ))
-}
-
-pub(crate) fn replicas_of(codes: &[JoinCode]) -> Vec<ReplicaInfo> {
-    let replica = |code: &JoinCode| match &code.role {
-        JoinRole::Replica(address) => Some(ReplicaInfo {
-            name: code.name.clone(),
-            address: address.clone(),
-            key: code.key,
-        }),
-        JoinRole::Client | JoinRole::Operator => None,
-    };
-    codes.iter().filter_map(replica).collect()
-}
-
-pub(crate) fn policy_of(codes: &[JoinCode]) -> Policy {
-    let keys = |roles: &[JoinRole]| -> BTreeSet<PublicKey> {
-        let matching = codes.iter().filter(|code| roles.contains(&code.role));
-        matching.map(|code| code.key).collect()
-    };
-    let clients = codes
-        .iter()
-        .filter(|code| !matches!(code.role, JoinRole::Replica(_)));
-    Policy {
-        clients: Allow::Keys(keys(&[JoinRole::Client, JoinRole::Operator])),
-        operators: keys(&[JoinRole::Operator]),
-        names: clients.map(|code| (code.name.clone(), code.key)).collect(),
-        ..Policy::default()
-    }
 }
