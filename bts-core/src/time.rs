@@ -79,12 +79,6 @@ impl fmt::Display for Time {
     }
 }
 
-impl fmt::Display for Span {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}us", self.0)
-    }
-}
-
 /// An estimate of a duration: its smoothed mean and deviation in microseconds, computed like the round-trip time of TCP (RFC 6298).
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Estimate(Option<(u64, u64)>);

@@ -186,7 +186,7 @@ fn promises_r51_ballot_timeout_adapts_to_slow_clients() {
         world.send_take(&client, &[0], &take);
         world.pass(span);
         let has_recovered = world.ballot(0, &target.id) > Ballot(0);
-        assert_eq!(has_recovered, recovers, "entry {number} after {span}");
+        assert_eq!(has_recovered, recovers, "entry {number} after {span:?}");
         let decision = world.keys.decision(&take, VoteKind::Commit, 0, [1, 2, 3]);
         world.peer(1, 0, PeerMessage::Decide(decision));
     };
