@@ -74,8 +74,7 @@ pub(super) async fn retry(space: &Space, queue: &str, id: Option<String>) -> Res
 
 fn show_queue(queue: &QueueInfo) -> Value {
     let label = shorten(&queue.name);
-    let shown = json!({ "name": queue.name, "label": label, "workers": queue.workers });
-    with_counts(shown, queue)
+    with_counts(json!({ "name": queue.name, "label": label }), queue)
 }
 
 fn show_task(client: &Client, task: &TaskInfo) -> Value {

@@ -303,8 +303,5 @@ impl Server {
 }
 
 fn show_queue(queue: &QueueInfo) -> Value {
-    with_counts(
-        json!({ "name": queue.name, "workers": queue.workers }),
-        queue,
-    )
+    with_counts(json!({ "name": queue.name }), queue)
 }

@@ -11,11 +11,12 @@ pub(crate) fn task(client: &Client, task: &TaskInfo) -> Value {
     task.to_json(|key| authors::json(client, key))
 }
 
-/// Adds the number of tasks in each state to an object.
+/// Adds the number of tasks in each state, and of workers, to an object.
 pub(crate) fn with_counts(mut object: Value, queue: &QueueInfo) -> Value {
     for state in TaskState::ALL {
         object[state.name()] = queue.count(state).into();
     }
+    object["workers"] = queue.workers.into();
     object
 }
 

@@ -115,9 +115,7 @@ fn counts(queues: &[QueueInfo]) -> Vec<String> {
 }
 
 fn counts_as_json(queue: &QueueInfo) -> Value {
-    let mut object = with_counts(json!({ "queue": queue.name }), queue);
-    object["workers"] = queue.workers.into();
-    object
+    with_counts(json!({ "queue": queue.name }), queue)
 }
 
 /// Formats a table below an empty line, if it has rows.
