@@ -61,7 +61,8 @@ impl Attack {
     pub(super) fn conditions(self) -> Conditions {
         Conditions {
             stock: if self == Self::Indices { 20_000 } else { 0 },
-            disk_mib: (self == Self::Fill).then_some(64),
+            // On a disk of 64 MiB, the headroom and one full quota leave less than a segment to other clients.
+            disk_mib: (self == Self::Fill).then_some(256),
             connects: matches!(self, Self::HandshakeFlood | Self::Sessions),
             competes: self == Self::Claims,
         }
