@@ -17,10 +17,11 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet};
 
 use crate::access::now_us;
+use crate::calls::CallState;
 use crate::combining::Queues;
 use crate::config::{Config, Timeout};
 use crate::driver::Driver;
-use crate::driver::call::{Call, Command, Commands, Ended, WatchEvents};
+use crate::driver::call::{Call, Command, Commands, Ended, Overdue, WatchEvents};
 use crate::driver::connection::printable;
 use crate::driver::process::Process;
 use crate::driver::replicas::ConnectionTable;
@@ -58,7 +59,7 @@ pub struct Client {
 #[derive(Debug)]
 pub(crate) struct Shared {
     pub(crate) config: Arc<Config>,
-    connections: Arc<ConnectionTable>,
+    pub(crate) connections: Arc<ConnectionTable>,
     commands: Commands,
     next_handle: AtomicU64,
     /// The runtime of the driver.
@@ -243,7 +244,7 @@ impl Client {
             Ended::Outcome(Outcome::Inspected(reports)) => reports,
             Ended::Closed(_) => return Err(Error::Closed),
             Ended::Forked(forked) => return Err(forked.into()),
-            Ended::Outcome(_) | Ended::TimedOut { .. } => BTreeMap::new(),
+            Ended::Outcome(_) | Ended::TimedOut(..) => BTreeMap::new(),
         };
         let status =
             |((replica, info), link): ((ReplicaId, &bts_link::cluster::ReplicaInfo), _)| {
@@ -362,11 +363,7 @@ impl Shared {
     /// Returns the outcome of an operation that has succeeded, or else its error.
     pub(crate) fn result_of(&self, ended: Ended) -> Result<Outcome, Error> {
         Err(match ended {
-            Ended::TimedOut {
-                after,
-                effect,
-                answered,
-            } => self.timeout_error(after, effect, answered),
+            Ended::TimedOut(overdue, effect) => self.timeout_error(overdue, effect),
             Ended::Closed(Effect::None) => Error::Closed,
             Ended::Closed(effect) => Error::ClosedDuringOperation(effect),
             Ended::Forked(forked) => forked.into(),
@@ -378,13 +375,31 @@ impl Shared {
         })
     }
 
-    /// Returns the error of an operation that took too long. `answered` has the replicas that answered, with their refusals.
-    pub(crate) fn timeout_error(
-        &self,
-        after: Duration,
-        effect: Effect,
-        answered: BTreeMap<ReplicaId, Option<Refused>>,
-    ) -> Error {
+    /// Waits until the current call has used up its timeout, and returns the error. The call depends on `work` in the background.
+    pub(crate) async fn time_out(&self, timeout: Timeout, work: &CallState) -> Error {
+        let Some(after) = timeout.duration() else {
+            return std::future::pending().await;
+        };
+        let call = CallState::current();
+        while self.check_process().is_ok() && !call.left_of(after).is_zero() {
+            self.sleep(call.left_of(after)).await;
+        }
+        let (sender, mut explained) = oneshot::channel();
+        self.send(Command::Explain(work.clone(), after, sender));
+        match self.commands.answer(&mut explained).await {
+            Ok(Some(overdue)) => self.timeout_error(overdue, Effect::None),
+            Ok(None) => Error::Closed,
+            Err(forked) => forked.into(),
+        }
+    }
+
+    /// Returns the error of a call that took too long.
+    fn timeout_error(&self, overdue: Overdue, effect: Effect) -> Error {
+        let Overdue {
+            after,
+            answered,
+            lacks_quorum,
+        } = overdue;
         let mut answers = self.connections.answers(answered.keys().copied().collect());
         for (replica, refused) in answered {
             if let Some(refused) = refused {
@@ -392,7 +407,7 @@ impl Shared {
                 answers.refused.entry(reason).or_default().push(replica);
             }
         }
-        if answers.answered.len() < answers.needed {
+        if lacks_quorum {
             return Error::NoQuorum { answers, effect };
         }
         Error::Timeout {

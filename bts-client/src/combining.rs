@@ -1,5 +1,6 @@
 //! Queues the writes of one client to one counter or log, so that they do not compete. A single task, the *combiner*, executes
-//! them, several at a time (flat combining, Hendler et al., SPAA 2010).
+//! them, several at a time (flat combining, Hendler et al., SPAA 2010). The combiner has no timeout: each caller
+//! stops waiting at its own deadline.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -8,22 +9,29 @@ use bts_core::ids::VersionId;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::access::WriteOptions;
-use crate::config::Timeout;
+use crate::calls::CallState;
 use crate::error::{Error, Forked};
 use crate::mutex::lock;
-
-/// Only writes with equal settings are combined.
-pub(crate) type Settings = (WriteOptions, Timeout);
 
 /// The queues of all combiners that run, by the key that they write. A write has a value `V`, and a result `R`.
 #[derive(Debug)]
 pub(crate) struct Queues<V, R>(Arc<Mutex<Senders<V, R>>>);
 
-type Senders<V, R> = BTreeMap<VersionId, Vec<(Settings, mpsc::UnboundedSender<Write<V, R>>)>>;
+type Senders<V, R> = BTreeMap<VersionId, Vec<Combiner<V, R>>>;
+
+/// The callers' end of a queue.
+#[derive(Debug)]
+struct Combiner<V, R> {
+    /// Only writes with equal options are combined.
+    options: WriteOptions,
+    sender: mpsc::UnboundedSender<Write<V, R>>,
+    work: CallState,
+}
 
 #[derive(Debug)]
 pub(crate) struct Write<V, R> {
     pub(crate) value: V,
+    call: CallState,
     answer: oneshot::Sender<Result<R, Error>>,
 }
 
@@ -44,44 +52,84 @@ impl<V, R> Default for Queues<V, R> {
 }
 
 impl<V, R> Queues<V, R> {
-    /// Queues a write, and returns its result. If no combiner runs, calls `start`, which must start one.
-    pub(crate) async fn write(
+    /// Queues a write of the current call, and returns its result. If no combiner runs, calls `start`, which must start one
+    /// with the given state. `time_out` gets the state of the combiner, and returns when the call has no time left.
+    pub(crate) async fn write<F: Future<Output = Error>>(
         &self,
-        (id, settings): (VersionId, Settings),
+        (id, options): (VersionId, WriteOptions),
         value: V,
-        start: impl FnOnce(Queue<V, R>) -> Result<(), Forked>,
+        start: impl FnOnce(CallState, Queue<V, R>) -> Result<(), Forked>,
+        time_out: impl FnOnce(CallState) -> F,
     ) -> Result<R, Error> {
         let (answer, answered) = oneshot::channel();
-        if let Some(queue) = self.add(id, settings, Write { value, answer }) {
-            start(queue)?;
+        let call = CallState::current();
+        let (work, queue) = self.add(
+            id,
+            options,
+            Write {
+                value,
+                call,
+                answer,
+            },
+        );
+        if let Some(queue) = queue {
+            start(work.clone(), queue)?;
         }
-        answered.await.unwrap_or(Err(Error::Closed.after_write()))
+        tokio::select! {
+            biased;
+            answer = answered => answer.unwrap_or(Err(Error::Closed.after_write())),
+            error = time_out(work) => Err(error),
+        }
     }
 
-    /// Returns the queue if it is new.
-    fn add(&self, id: VersionId, settings: Settings, write: Write<V, R>) -> Option<Queue<V, R>> {
+    /// Returns the state of the combiner, and its queue if it is new.
+    fn add(
+        &self,
+        id: VersionId,
+        options: WriteOptions,
+        write: Write<V, R>,
+    ) -> (CallState, Option<Queue<V, R>>) {
         let mut all = lock(&self.0);
         let of_key = all.entry(id.clone()).or_default();
         let running = of_key
             .iter()
-            .find(|it| it.0 == settings && !it.1.is_closed());
-        if let Some((_, sender)) = running {
+            .find(|it| it.options == options && !it.sender.is_closed());
+        if let Some(running) = running {
             // If the combiner has just been dropped, so is the write, and its caller gets an error.
-            let _ = sender.send(write);
-            return None;
+            let _ = running.sender.send(write);
+            return (running.work.clone(), None);
         }
         let (sender, receiver) = mpsc::unbounded_channel();
-        of_key.push((settings, sender));
-        Some(Queue {
+        let work = CallState::begin();
+        of_key.push(Combiner {
+            options,
+            sender,
+            work: work.clone(),
+        });
+        let queue = Queue {
             all: Self(Arc::clone(&self.0)),
             id,
             receiver,
             writes: VecDeque::from([write]),
-        })
+        };
+        (work, Some(queue))
     }
 }
 
 impl<V, R> Write<V, R> {
+    /// Counts an attempt as an effect of the call. Returns false if the call has ended, so that nothing may be sent.
+    ///
+    /// A call closes its channel before it reads its effect. So it either sees this attempt, or prevents it.
+    pub(crate) fn begin_attempt(&self) -> bool {
+        self.call.count_write();
+        !self.answer.is_closed()
+    }
+
+    /// Notes that the attempt has written nothing.
+    pub(crate) fn discount_attempt(&self) {
+        self.call.discount_write();
+    }
+
     pub(crate) fn answer(self, result: Result<R, Error>) {
         // The caller may have stopped waiting.
         let _ = self.answer.send(result);
@@ -106,7 +154,7 @@ impl<V, R> Queue<V, R> {
         }
         self.receiver.close();
         let of_key = all.entry(self.id.clone()).or_default();
-        of_key.retain(|(_, sender)| !sender.is_closed());
+        of_key.retain(|it| !it.sender.is_closed());
         if of_key.is_empty() {
             all.remove(&self.id);
         }

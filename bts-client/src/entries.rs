@@ -16,11 +16,16 @@ use bts_core::message::FoundVersion;
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 
 use crate::access::WriteOptions;
+use crate::calls::{self, CallState};
 use crate::client::Shared;
+use crate::clock::uptime;
 use crate::config::Timeout;
-use crate::error::Error;
+use crate::error::{Effect, Error};
 use crate::template::Template;
 use crate::tuple::Tuple;
+
+/// How long a call that has waited in vain may take to undo its earlier steps.
+const UNDO_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The entries of one space, and the settings of the handle that uses them.
 #[derive(Clone, Debug)]
@@ -42,6 +47,15 @@ pub(crate) enum TakeOutcome {
     Won(FoundVersion, Option<ContentHash>),
     /// The callback has declined this entry, so the client has not taken it.
     Declined(FoundVersion),
+}
+
+/// The rights that a write needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rights {
+    Insert,
+    Take,
+    /// For a swap, and for a tuple with a TTL.
+    Both,
 }
 
 impl Entries {
@@ -79,6 +93,10 @@ impl Entries {
         if self.policy_seals()? {
             return Ok(true);
         }
+        self.has_seal_marker().await
+    }
+
+    async fn has_seal_marker(&self) -> Result<bool, Error> {
         match self.get(key::id(&self.name, &self.seal_marker(), 0)).await {
             Ok(marker) => Ok(marker.value().is_some()),
             // A client that may not read cannot have written the marker either.
@@ -117,10 +135,55 @@ impl Entries {
         }
     }
 
+    /// Fails unless the client should sign a write into this space now.
+    ///
+    /// A faulty replica can keep a refused request until operators grant the right. So the client signs nothing that the policy
+    /// forbids. Nor does it sign in a generation that may be long over. In both cases, a read first updates the configuration.
+    pub(crate) async fn check_write(&self, space: &SpaceName, rights: Rights) -> Result<(), Error> {
+        self.shared.check_process()?;
+        let connections = &self.shared.connections;
+        if !connections.is_current() || self.check_rights(space, rights).is_err() {
+            let asked_at = uptime();
+            Box::pin(self.has_seal_marker()).await?;
+            connections.confirm(asked_at);
+            self.check_rights(space, rights)?;
+        }
+        match rights {
+            Rights::Take => Ok(()),
+            Rights::Insert | Rights::Both => self.check_not_sealed().await,
+        }
+    }
+
+    fn check_rights(&self, space: &SpaceName, rights: Rights) -> Result<(), Error> {
+        let cluster = self.shared.cluster();
+        let policy = cluster.configuration().policy();
+        let me = self.shared.public_key();
+        let may_take = policy.may_take(&me, space, None);
+        let reason = match rights {
+            Rights::Insert | Rights::Both if !policy.may_insert(&me, space) => {
+                format!("no right to insert into space {space}")
+            }
+            Rights::Take if !may_take => format!("no right to take from space {space}"),
+            Rights::Both if !may_take => {
+                format!("no right to take from space {space}, which a swap or a TTL needs")
+            }
+            _ => return Ok(()),
+        };
+        Err(Error::Refused { reason })
+    }
+
     pub(crate) async fn write(&self, new: NewTuple) -> Result<(VersionId, ContentHash), Error> {
-        self.check_not_sealed().await?;
+        let rights = match new
+            .attributes
+            .as_ref()
+            .is_some_and(|it| it.expiry.is_some())
+        {
+            true => Rights::Both,
+            false => Rights::Insert,
+        };
+        self.check_write(&self.name, rights).await?;
         let space = self.name.clone();
-        match self.run(Op::Out { space, new }).await? {
+        match self.run_write(Op::Out { space, new }).await? {
             Outcome::Written(id, hash) => Ok((id, hash)),
             other => unexpected(&other),
         }
@@ -149,16 +212,18 @@ impl Entries {
         wait: bool,
         with: TakeCallback,
     ) -> Result<TakeOutcome, Error> {
-        if let TakeCallback::Swap(_) = with {
-            self.check_not_sealed().await?;
-        }
+        let rights = match with {
+            TakeCallback::Swap(_) => Rights::Both,
+            TakeCallback::Check(_) => Rights::Take,
+        };
+        self.check_write(&self.name, rights).await?;
         let op = Op::Take {
             space: self.name.clone(),
             template,
             wait,
             with,
         };
-        match self.run(op).await? {
+        match self.run_write(op).await? {
             Outcome::None => Ok(TakeOutcome::Absent),
             Outcome::Taken(found) => Ok(TakeOutcome::Won(found, None)),
             Outcome::Swapped(found, hash) => Ok(TakeOutcome::Won(found, Some(hash))),
@@ -222,15 +287,17 @@ impl Entries {
         hash: ContentHash,
         replacement: Option<NewTuple>,
     ) -> Result<Option<ContentHash>, Error> {
-        if replacement.is_some() {
-            self.check_not_sealed().await?;
-        }
+        let rights = match replacement {
+            Some(_) => Rights::Both,
+            None => Rights::Take,
+        };
+        self.check_write(id.space(), rights).await?;
         let op = Op::CompareAndSwap {
             id: id.clone(),
             hash,
             replacement,
         };
-        match self.run(op).await? {
+        match self.run_write(op).await? {
             Outcome::Replaced(hash) => Ok(Some(hash)),
             Outcome::None => Ok(None),
             other => unexpected(&other),
@@ -250,6 +317,9 @@ impl Entries {
                     return Ok::<_, Error>(None);
                 };
                 let (part, end) = entries.list_part(template, after).await?;
+                if end.is_some() {
+                    calls::note_progress();
+                }
                 Ok(Some((stream::iter(part).map(Ok), end.map(Some))))
             }
         });
@@ -275,8 +345,92 @@ impl Entries {
         }
     }
 
+    /// Runs a write that must not be interrupted, and waits for it until the timeout. `write` gets a handle without a timeout.
+    /// If the call ends first, the result is dropped, which must undo the write.
+    pub(crate) async fn write_in_background<T, F>(
+        &self,
+        write: impl FnOnce(Self) -> F,
+    ) -> Result<T, Error>
+    where
+        T: Send + 'static,
+        F: Future<Output = Result<T, Error>> + Send + 'static,
+    {
+        let work = CallState::begin();
+        let writing = Box::pin(write(self.with_timeout(Timeout::Never)));
+        let running = self.shared.spawn(work.clone().scope(writing))?;
+        let call = self.accountable_call();
+        call.count_write();
+        let result = tokio::select! {
+            biased;
+            result = running => result.map_err(|_| Error::Closed.after_write())?,
+            error = self.shared.time_out(self.timeout, &work) => return Err(error.after_write()),
+        };
+        if work.effect() == Effect::None {
+            call.discount_write();
+        }
+        result
+    }
+
+    /// Undoes one write of a call that has failed with `error`. Returns the result of `undo`, or `None` if it has failed or
+    /// continues in the background. Waits only if the replicas have answered the call.
+    pub(crate) async fn undo<T: Send + 'static>(
+        &self,
+        error: &Error,
+        undo: impl Future<Output = Result<T, Error>> + Send + 'static,
+    ) -> Option<T> {
+        let closing = self.shared.closing.subscribe();
+        let running = self.shared.spawn(async move {
+            let _closing = closing;
+            undo.await.ok()
+        });
+        if matches!(error, Error::NoQuorum { .. }) {
+            return None;
+        }
+        let undone = tokio::select! {
+            undone = running.ok()? => undone.ok().flatten()?,
+            () = self.shared.sleep(UNDO_TIMEOUT) => return None,
+        };
+        CallState::current().discount_write();
+        Some(undone)
+    }
+
+    /// Notes that the call has waited for other clients until now. Only an explicit timeout counts this time.
+    pub(crate) fn note_wait(&self) {
+        if let Timeout::ExceptWaiting(_) = self.timeout {
+            calls::note_progress();
+        }
+    }
+
+    /// Returns the call whose effect the writes of this handle are. Pieces are no effect, because they disappear without their tuple.
+    fn accountable_call(&self) -> CallState {
+        match self.name.holds_pieces() {
+            true => CallState::begin(),
+            false => CallState::current(),
+        }
+    }
+
+    async fn run_write(&self, op: Op) -> Result<Outcome, Error> {
+        let call = self.accountable_call();
+        call.count_write();
+        let result = self.run(op).await;
+        let effect = match &result {
+            Ok(Outcome::None | Outcome::Declined(_)) => Effect::None,
+            // A faulty replica may keep the signed request, and so does the parent of a forked process.
+            Ok(_) | Err(Error::Refused { .. } | Error::Forked(_)) => Effect::Possible,
+            Err(error) => error.effect(),
+        };
+        if effect == Effect::None {
+            call.discount_write();
+        }
+        result
+    }
+
     async fn run(&self, op: Op) -> Result<Outcome, Error> {
+        let waits = op.waits();
         let ended = self.shared.call(op, self.timeout).ended().await;
+        if waits {
+            self.note_wait();
+        }
         self.shared.result_of(ended)
     }
 }

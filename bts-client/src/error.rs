@@ -43,15 +43,15 @@ pub enum Error {
         answers: ReplicaAnswers,
         effect: Effect,
     },
-    /// Enough replicas answered, but the operation did not finish in time: nothing matched, the replicas had not decided yet, or
-    /// the client had reached a quota or another limit. In the last case, [`ReplicaAnswers::refused`] names the limit.
-    #[error("not done within {after:?}; {answers}; {effect}")]
+    /// The call did not finish in time: nothing matched, the replicas had not decided yet, earlier steps had used most of the time,
+    /// or the client had reached a quota or another limit. In the last case, [`ReplicaAnswers::refused`] names the limit.
+    #[error("not done within {after:?}; in the last step, {answers}; {effect}")]
     Timeout {
         after: Duration,
         answers: ReplicaAnswers,
         effect: Effect,
     },
-    /// The client lacks a right that the operation needs.
+    /// The client lacks a right that the operation needs. The operation had no effect.
     #[error("permission denied: {reason}")]
     Refused { reason: String },
     /// The operators have removed the client key from the cluster. Operations that had begun may have taken effect.
@@ -120,6 +120,10 @@ pub enum Error {
         "the lease is lost: it was not renewed in time, or a process with the same client key replaced it"
     )]
     LeaseLost,
+    /// The call failed for this reason after it had sent a write, which may have taken effect, or may still do so. Errors that have
+    /// an [`Effect`] of their own are never wrapped in this one.
+    #[error("{0}; the operation may still take effect, in part or in full")]
+    Incomplete(Box<Error>),
     /// The client was closed before the operation had ended.
     #[error("the client was closed before the operation ended; {0}")]
     ClosedDuringOperation(Effect),
@@ -138,7 +142,7 @@ impl Error {
             Self::NoQuorum { effect, .. }
             | Self::Timeout { effect, .. }
             | Self::ClosedDuringOperation(effect) => *effect,
-            Self::Forgotten | Self::Excluded => Effect::Possible,
+            Self::Forgotten | Self::Excluded | Self::Incomplete(_) => Effect::Possible,
             Self::Refused { .. }
             | Self::Dropped { .. }
             | Self::Malformed(_)
@@ -159,17 +163,28 @@ impl Error {
         }
     }
 
-    /// Marks a timeout or a closed client with [`Effect::Possible`], because earlier steps of the operation may have written
-    /// something. Other errors stay unchanged.
-    pub(crate) fn after_write(mut self) -> Self {
+    /// Returns the same error with [`Effect::Possible`], for a caller whose earlier steps have written something.
+    #[must_use]
+    pub fn after_write(mut self) -> Self {
+        if self.effect() == Effect::Possible {
+            return self;
+        }
         match &mut self {
             Self::NoQuorum { effect, .. }
             | Self::Timeout { effect, .. }
             | Self::ClosedDuringOperation(effect) => *effect = Effect::Possible,
-            Self::Closed => self = Self::ClosedDuringOperation(Effect::Possible),
-            _ => {}
+            Self::Closed => return Self::ClosedDuringOperation(Effect::Possible),
+            _ => return Self::Incomplete(Box::new(self)),
         }
         self
+    }
+
+    /// Returns the error within [`Incomplete`](Self::Incomplete), or else this error.
+    pub fn reason(&self) -> &Self {
+        match self {
+            Self::Incomplete(reason) => reason,
+            other => other,
+        }
     }
 }
 
@@ -215,17 +230,17 @@ pub struct Forked {
 /// Whether an operation that failed may still take effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Effect {
-    /// The step that failed had no effect, and will have none. Earlier steps are not undone: `out_all` may have written other
-    /// tuples, and `take_and_consume` may have taken the tuple that it could not put back.
+    /// No step of the call has had an effect, and none ever will.
     None,
-    /// An `out` or a swap may still take effect. A take may still remove a tuple, which the client then puts back.
+    /// The call may have taken effect, in part or in full, or may still do so. The client puts back a tuple that the call still
+    /// takes, and releases a lease that the call still wins.
     Possible,
 }
 
 impl fmt::Display for Effect {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::None => "the failed step had no effect",
+            Self::None => "the operation had no effect",
             Self::Possible => "the operation may still take effect",
         })
     }

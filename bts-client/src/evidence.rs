@@ -79,9 +79,10 @@ impl Client {
             .filter_map(|it| it.report);
         let (reports, cluster): (Vec<_>, _) = (reports.collect(), self.cluster());
         if reports.is_empty() {
-            return Err(self
-                .shared
-                .timeout_error(within, Effect::None, BTreeMap::new()));
+            return Err(Error::NoQuorum {
+                answers: self.shared.connections.answers(Vec::new()),
+                effect: Effect::None,
+            });
         }
         let all = reports.into_iter().flat_map(|report| report.evidence);
         let valid = all.filter_map(|evidence| VerifiedEvidence::verify(evidence, &cluster, 0).ok());

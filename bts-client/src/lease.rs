@@ -2,6 +2,7 @@
 //! version with the same tuple. The replicas start the TTL when they store a version, so a version lives for at least one TTL
 //! after it is sent.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bts_core::content::NewTuple;
@@ -10,11 +11,12 @@ use bts_core::ids::{ContentHash, VersionId};
 use bts_core::key;
 use bts_core::tuple::Tuple;
 use tokio::sync::{oneshot, watch};
-use tokio::task::JoinHandle;
 
+use crate::calls::CallState;
+use crate::client::Shared;
+use crate::clock::uptime;
 use crate::config::Timeout;
-use crate::driver::clock::uptime;
-use crate::entries::Entries;
+use crate::entries::{Entries, Rights};
 use crate::error::Error;
 
 /// Number of renewals within one TTL.
@@ -38,7 +40,13 @@ pub struct Lease {
     held_until: watch::Receiver<Duration>,
     /// Ends the renewals. Sending a tuple replaces the entry. Dropping the sender removes the entry.
     release: oneshot::Sender<NewTuple>,
-    renewing: JoinHandle<Result<(), Error>>,
+    /// Receives the result of the release. The channel closes when the lease is lost.
+    released: oneshot::Receiver<Result<(), Error>>,
+    shared: Arc<Shared>,
+    /// The steps of the renewals and of the release.
+    work: CallState,
+    /// How long a caller waits for the release.
+    timeout: Duration,
 }
 
 impl Lease {
@@ -71,17 +79,24 @@ impl Lease {
     }
 
     /// Releases the lease. Success proves that the lease was held without interruption. Returns [`Error::LeaseLost`] if the lease
-    /// may have expired. If the release itself fails, the lease expires after its TTL.
+    /// may have expired. Waits for the timeout of the space, but at most for the TTL. The release then continues in the background.
     pub async fn release(self) -> Result<(), Error> {
-        drop(self.release);
-        self.renewing.await.unwrap_or(Err(Error::Closed))
+        let timeout = Timeout::Total(self.timeout);
+        CallState::begin().scope(self.end(None, timeout)).await
     }
 
-    /// Ends the renewals, and replaces the entry instead of removing it.
-    pub(crate) async fn replace_by(self, last: NewTuple) -> Result<(), Error> {
-        // If the renewals have ended, their error says why.
-        let _ = self.release.send(last);
-        self.renewing.await.unwrap_or(Err(Error::Closed))
+    /// Ends the renewals, as a step of the current call. Replaces the entry by `last`, or else removes it.
+    pub(crate) async fn end(self, last: Option<NewTuple>, timeout: Timeout) -> Result<(), Error> {
+        match last {
+            // If the renewals have ended, their result says why.
+            Some(last) => drop(self.release.send(last)),
+            None => drop(self.release),
+        }
+        tokio::select! {
+            biased;
+            released = self.released => released.unwrap_or(Err(Error::LeaseLost)),
+            error = self.shared.time_out(timeout, &self.work) => Err(error.after_write()),
+        }
     }
 
     pub(crate) fn without_token(self) -> Self {
@@ -93,20 +108,26 @@ impl Lease {
 
     /// Writes a tuple that this client holds. Also returns its id.
     pub(crate) async fn write(entries: &Entries, tuple: Tuple) -> Result<(VersionId, Self), Error> {
-        let ((entries, ttl), sent_at) = (for_leases(entries), uptime());
-        let (id, hash) = entries.write(entries.options.apply(tuple.clone())).await?;
+        entries.check_write(&entries.name, Rights::Both).await?;
+        let timeout = entries.timeout;
         let closing = entries.shared.closing.subscribe();
-        let held = Held {
-            entries,
-            ttl,
-            id: id.clone(),
-            hash,
-            tuple,
-            sent_at,
-            closing,
+        let write = |entries| async move {
+            let (entries, ttl) = for_leases(entries);
+            let sent_at = uptime();
+            let (id, hash) = entries.write(entries.options.apply(tuple.clone())).await?;
+            let held = Held {
+                entries,
+                ttl,
+                id: id.clone(),
+                hash,
+                tuple,
+                sent_at,
+                closing,
+            };
+            let lease = held.into_lease(timeout).await?.ok_or(Error::LeaseLost)?;
+            Ok((id, lease.without_token()))
         };
-        let lease = held.into_lease().await?.ok_or(Error::LeaseLost)?;
-        Ok((id, lease.without_token()))
+        entries.write_in_background(write).await
     }
 
     /// Replaces a version of a key by a tuple that this client holds. Returns `None` if another client was faster, or if the new
@@ -117,12 +138,13 @@ impl Lease {
         hash: ContentHash,
         tuple: Tuple,
     ) -> Result<Option<Self>, Error> {
-        let (holder, ttl) = for_leases(entries);
-        // If the caller drops the future, the task continues, and releases the lease if it acquires one.
+        entries.check_write(id.space(), Rights::Both).await?;
+        let timeout = entries.timeout;
         let closing = entries.shared.closing.subscribe();
-        let acquiring = entries.shared.spawn(async move {
+        let acquire = |entries| async move {
+            let (entries, ttl) = for_leases(entries);
             let mut held = Held {
-                entries: holder,
+                entries,
                 ttl,
                 id,
                 hash,
@@ -130,20 +152,18 @@ impl Lease {
                 sent_at: uptime(),
                 closing,
             };
-            let has_won = held.write_next(&held.entries.clone()).await?;
-            match has_won {
-                true => held.into_lease().await,
+            match held.write_next().await? {
+                true => held.into_lease(timeout).await,
                 false => Ok(None),
             }
-        });
-        acquiring?.await.unwrap_or(Err(Error::Closed))
+        };
+        entries.write_in_background(acquire).await
     }
 }
 
 /// Returns a handle for writing leases, and their TTL. Only this client may take the entries that the handle writes.
-fn for_leases(entries: &Entries) -> (Entries, Duration) {
+fn for_leases(mut entries: Entries) -> (Entries, Duration) {
     let ttl = entries.lease_ttl.unwrap_or(Lease::TTL_DEFAULT);
-    let mut entries = entries.clone();
     entries.options.ttl = Some(ttl);
     entries.options.access.take = Some(vec![entries.shared.public_key()]);
     (entries, ttl)
@@ -151,6 +171,7 @@ fn for_leases(entries: &Entries) -> (Entries, Duration) {
 
 /// The latest version of an entry that this client holds.
 struct Held {
+    /// Has no timeout, because the client must learn the outcome of each write to release the entry.
     entries: Entries,
     ttl: Duration,
     id: VersionId,
@@ -164,81 +185,100 @@ struct Held {
 
 impl Held {
     /// Starts the renewals. Returns `None` if writing took so long that the entry has already expired.
-    async fn into_lease(mut self) -> Result<Option<Lease>, Error> {
+    async fn into_lease(mut self, timeout: Timeout) -> Result<Option<Lease>, Error> {
         // Renewals write nothing new.
         self.entries = self.entries.even_if_sealed();
         let token = Some(self.id.version());
-        if self.until_renewal().is_zero() && !self.write_next(&self.entries.clone()).await? {
+        if self.until_renewal().is_zero() && !self.write_next().await? {
             return Ok(None);
         }
-        if uptime() >= self.held_until() {
-            // The cluster is too slow for this TTL, so another attempt would not help.
-            return Err(Error::LeaseLost);
-        }
-        let (sender, held_until) = watch::channel(self.held_until());
-        let (release, released) = oneshot::channel();
-        let renewing = self
-            .entries
-            .clone()
-            .shared
-            .spawn(self.keep(sender, released))?;
-        Ok(Some(Lease {
+        let (until_sender, held_until) = watch::channel(self.held_until());
+        let (release, release_receiver) = oneshot::channel();
+        let (released_sender, released) = oneshot::channel();
+        let lease = Lease {
             token,
             held_until,
             release,
-            renewing,
-        }))
+            released,
+            shared: Arc::clone(&self.entries.shared),
+            work: CallState::begin(),
+            timeout: timeout.duration().unwrap_or(self.ttl).min(self.ttl),
+        };
+        let keeping = self.keep(until_sender, release_receiver, released_sender);
+        lease.shared.spawn(lease.work.clone().scope(keeping))?;
+        match lease.is_held() {
+            true => Ok(Some(lease)),
+            // The cluster is too slow for this TTL, so another attempt would not help.
+            false => Err(Error::LeaseLost),
+        }
     }
 
-    /// Renews the entry until it is released or lost.
+    /// Renews the entry until it is released or lost, and then removes it.
     async fn keep(
         mut self,
         held_until: watch::Sender<Duration>,
-        mut released: oneshot::Receiver<NewTuple>,
-    ) -> Result<(), Error> {
+        mut release: oneshot::Receiver<NewTuple>,
+        released: oneshot::Sender<Result<(), Error>>,
+    ) {
         let last = loop {
             let pause = self.until_renewal().min(CLOCK_CHECK);
             tokio::select! {
                 biased;
-                last = &mut released => break last.ok(),
+                last = &mut release => break last.ok(),
                 // The program may still rely on the lease, so the closing client lets it expire instead of releasing it.
-                _ = self.closing.wait_for(|is_closing| *is_closing) => return Err(Error::Closed),
+                _ = self.closing.wait_for(|is_closing| *is_closing) => return drop(released.send(Err(Error::Closed))),
                 () = tokio::time::sleep(pause) => {}
             }
             if !self.until_renewal().is_zero() {
                 continue;
             }
-            let left = self
-                .held_until()
-                .checked_sub(uptime())
-                .ok_or(Error::LeaseLost)?;
-            let renewed = self
-                .write_next(&self.entries.with_timeout(Timeout::Total(left)))
-                .await;
-            if !matches!(renewed, Ok(true)) {
-                // The holder must learn of the loss first, because logging may block.
-                drop(held_until);
-                tracing::warn!(
-                    error = renewed.err().map(tracing::field::display),
-                    "cannot renew a lease"
-                );
-                return Err(Error::LeaseLost);
+            let deadline = self.held_until();
+            if uptime() >= deadline {
+                return;
             }
-            held_until.send_replace(self.held_until());
+            let mut renewal = Box::pin(self.write_next());
+            let in_time = tokio::select! {
+                biased;
+                () = sleep_until(deadline) => None,
+                renewed = &mut renewal => Some(renewed),
+            };
+            if let Some(Ok(true)) = in_time {
+                drop(renewal);
+                held_until.send_replace(self.held_until());
+                continue;
+            }
+            // The holder must learn of the loss first, because logging may block.
+            drop((held_until, released));
+            let error = in_time.as_ref().and_then(|it| it.as_ref().err());
+            tracing::warn!(
+                error = error.map(tracing::field::display),
+                "cannot renew a lease"
+            );
+            // A late renewal would keep others waiting for a further TTL. The holder may need the time until it drops the lease.
+            if in_time.is_none() && matches!(renewal.await, Ok(true)) {
+                let _ = tokio::time::timeout(self.ttl, release).await;
+                let _ = self.remove(None).await;
+            }
+            return;
         };
-        let last = last.or_else(|| key::deleted_tuple(&self.id, &self.tuple).map(Into::into));
-        let entries = self.entries.with_timeout(Timeout::Total(self.ttl));
-        let released = entries.compare_and_swap(&self.id, self.hash, last).await?;
-        released.map(drop).ok_or(Error::LeaseLost)
+        let _ = released.send(self.remove(last).await);
     }
 
-    /// Writes the next version, with the timeout of `entries`. Returns false if the current version was replaced or removed.
-    async fn write_next(&mut self, entries: &Entries) -> Result<bool, Error> {
-        let (sent_at, next) = (uptime(), entries.options.apply(self.tuple.clone()));
-        let Some(hash) = entries
-            .compare_and_swap(&self.id, self.hash, Some(next))
-            .await?
-        else {
+    /// Replaces the entry by `last`, or else removes it.
+    async fn remove(&self, last: Option<NewTuple>) -> Result<(), Error> {
+        let last = last.or_else(|| key::deleted_tuple(&self.id, &self.tuple).map(Into::into));
+        let removed = self.entries.compare_and_swap(&self.id, self.hash, last);
+        removed.await?.map(drop).ok_or(Error::LeaseLost)
+    }
+
+    /// Writes the next version. Returns false if the current version was replaced or removed.
+    async fn write_next(&mut self) -> Result<bool, Error> {
+        let sent_at = uptime();
+        let next = self.entries.options.apply(self.tuple.clone());
+        let swap = self
+            .entries
+            .compare_and_swap(&self.id, self.hash, Some(next));
+        let Some(hash) = swap.await? else {
             return Ok(false);
         };
         (self.id, self.hash, self.sent_at) = (self.id.next(), hash, sent_at);
@@ -251,5 +291,12 @@ impl Held {
 
     fn held_until(&self) -> Duration {
         self.sent_at + self.ttl.mul_f64(1.0 - CLOCK_DRIFT_MAX)
+    }
+}
+
+/// Sleeps until this uptime, even if the computer is suspended meanwhile.
+async fn sleep_until(deadline: Duration) {
+    while let Some(left) = deadline.checked_sub(uptime()) {
+        tokio::time::sleep(left.min(CLOCK_CHECK)).await;
     }
 }

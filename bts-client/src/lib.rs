@@ -29,14 +29,16 @@
 //! `docs/guide/` in the repository is a programming guide with more examples.
 
 // The modules form layers. Each layer uses only those before it in this list:
-// `driver`, `client`, `entries`, `watch` and `lease`, `large` and `keys`, `seal`, `space`, `tasks`.
+// `calls`, `driver`, `client`, `entries`, `watch` and `lease`, `large` and `keys`, `seal`, `space`, `tasks`.
 
 #![warn(missing_docs)]
 
 mod access;
 pub mod admin;
 pub mod backup;
+mod calls;
 mod client;
+mod clock;
 mod combining;
 mod config;
 mod driver;
@@ -64,6 +66,7 @@ pub use bts_core::ids::{BadSpaceName, PublicKey, ReplicaId, SpaceName, VersionId
 pub use bts_core::message::{
     AntiEntropyProgress, NearLimit, Problem, ReportedWaiter, StatusReport,
 };
+pub use calls::as_one_call;
 pub use client::{Client, ReplicaStatus};
 pub use config::{Config, ConfigError};
 pub use error::{ConnectError, Effect, Error, Forked, LinkState, MissingAnswer, ReplicaAnswers};

@@ -6,6 +6,7 @@ use bts_core::client::{Op, Outcome};
 use bts_core::ids::PublicKey;
 use bts_core::message::SpaceUsage;
 
+use crate::calls;
 use crate::client::Client;
 use crate::entries::unexpected;
 use crate::error::Error;
@@ -62,6 +63,7 @@ impl Client {
                 Outcome::Spaces(part, end) => {
                     all.extend(part);
                     after = end;
+                    calls::note_progress();
                 }
                 other => unexpected(&other),
             }

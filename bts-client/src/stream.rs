@@ -6,6 +6,7 @@ use std::task::{Context, Poll};
 
 use futures_util::stream::{BoxStream, Stream, StreamExt};
 
+use crate::calls;
 use crate::error::Error;
 
 /// A [`Stream`] of items or errors. Drop it to end the operation.
@@ -33,7 +34,8 @@ impl<T> Stream for ResultStream<T> {
         let Some(stream) = &mut self.0 else {
             return Poll::Ready(None);
         };
-        let item = std::task::ready!(stream.poll_next_unpin(context));
+        // Each request of a stream has the full timeout, however slowly the program reads.
+        let item = std::task::ready!(calls::outside(|| stream.poll_next_unpin(context)));
         if !matches!(
             item,
             Some(

@@ -14,7 +14,7 @@ from ._checked import Verdict, verdict_of
 from ._values import Codec, Field, Finished, Pattern, Priority, Progress, QueueInfo, State, TaskInfo, Tuple, Versioned, Worked, WorkerInfo
 from ._values import KeyInfo, LockInfo, SpaceInfo, at_least, failure, found, items
 from ._workers import Stopper, Supervisor, Threads
-from .errors import ClosedError, Error, MissedEventsError
+from .errors import ClosedError, MissedEventsError
 
 __all__ = ["Client", "Handle", "Key", "Lease", "Log", "Map", "Queue", "Space", "SealingKey", "Stream", "connect"]
 
@@ -116,7 +116,7 @@ class Space:
     def out_all(self, tuples: Iterable[Sequence[Field]]) -> None:
         """Write many tuples, several at a time. After an error, some of them may be in the space."""
         batch = [items(it) for it in tuples]
-        _write_all(self._native.out_all(batch), len(batch))
+        wait(self._native.out_all(batch))
 
     def rd(self, *template: Pattern) -> Tuple:
         """Wait for a matching tuple, and return it. It stays in the space."""
@@ -337,7 +337,7 @@ class Queue:
     ) -> list[Handle]:
         """Add many tasks like `push`, and return their handles. An id can name only one task."""
         batch, ids = items(tasks, is_ordered=False), [getattr(it, "id", it) for it in items(after, is_ordered=False)]
-        pushed = _write_all(self._native.push_all(batch, id, delay, priority, cast("list[str]", ids)), len(batch))
+        pushed = wait(self._native.push_all(batch, id, delay, priority, cast("list[str]", ids)))
         return [Handle(self, *it) for it in pushed]
 
     def map(self, inputs: Iterable[Field], *, return_exceptions: bool = False) -> Map:
@@ -657,15 +657,6 @@ class SealingKey:
     def members(self) -> list[str]:
         """Return the names or public keys of the members."""
         return cast("list[str]", wait(self._native.members()))
-
-
-def _write_all(call: _native.Call, count: int) -> Any:
-    try:
-        return wait(call)
-    except Error as error:
-        # The error is that of one write. Others may have succeeded.
-        error.may_take_effect |= count > 1
-        raise
 
 
 def _maybe(native: Any) -> Tuple | None:

@@ -26,7 +26,7 @@ impl Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let class = match error {
+        let class = match error.reason() {
             Error::NoQuorum { .. } => "NoQuorumError",
             Error::Timeout { .. }
             | Error::WaitedTooLong { .. }

@@ -12,6 +12,7 @@ use bts_core::ids::ReplicaId;
 use bts_core::message::{FoundVersion, Refused};
 use tokio::sync::{mpsc, oneshot};
 
+use crate::calls::CallState;
 use crate::config::Timeout;
 use crate::error::{ConnectError, Effect, Forked};
 
@@ -24,6 +25,8 @@ pub(crate) enum Command {
     Consumed(Handle, usize),
     /// Puts a tuple back, because the caller dropped the future before it received the tuple.
     PutBack(FoundVersion),
+    /// Asks why work in the background has not ended within this time. The work continues.
+    Explain(CallState, Duration, oneshot::Sender<Overdue>),
     /// Waits for the connections to a quorum, at most for this time.
     Ready(Duration, oneshot::Sender<Result<(), ConnectError>>),
     /// Closes the client. The driver answers when this is done.
@@ -35,6 +38,8 @@ pub(crate) struct Invocation {
     pub(crate) handle: Handle,
     pub(crate) op: Op,
     pub(crate) timeout: Timeout,
+    /// The call of which the operation is a step.
+    pub(crate) call: CallState,
     pub(crate) answer: oneshot::Sender<Ended>,
     pub(crate) events: Option<WatchEvents>,
 }
@@ -50,14 +55,20 @@ pub(crate) type WatchEvents = mpsc::UnboundedSender<WatchEvent>;
 )]
 pub(crate) enum Ended {
     Outcome(Outcome),
-    TimedOut {
-        after: Duration,
-        effect: Effect,
-        answered: BTreeMap<ReplicaId, Option<Refused>>,
-    },
+    TimedOut(Overdue, Effect),
     Closed(Effect),
     /// The process was forked after the client had been created.
     Forked(Forked),
+}
+
+/// The state of the last step of a call whose time is over.
+#[derive(Debug)]
+pub(crate) struct Overdue {
+    pub(crate) after: Duration,
+    /// The connected replicas that have answered, with their refusals.
+    pub(crate) answered: BTreeMap<ReplicaId, Option<Refused>>,
+    /// Whether the lack of a quorum is to blame.
+    pub(crate) lacks_quorum: bool,
 }
 
 /// A handle to the driver of a client. It works only in the process that created the client.
@@ -144,6 +155,7 @@ impl Call {
             handle,
             op,
             timeout,
+            call: CallState::current(),
             answer: sender,
             events,
         };

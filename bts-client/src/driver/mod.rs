@@ -3,7 +3,6 @@
 //! does not delay the protocol.
 
 pub(crate) mod call;
-pub(crate) mod clock;
 pub(crate) mod connection;
 mod network;
 pub(crate) mod process;
@@ -28,10 +27,11 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
+use crate::calls::CallState;
+use crate::clock::{Clock, uptime};
 use crate::config::Timeout;
 use crate::error::{ConnectError, Effect};
 use call::{Command, Ended, Invocation, WatchEvents};
-use clock::Clock;
 use connection::{Connections, Event, bind};
 use replicas::ConnectionTable;
 use spans::Spans;
@@ -53,6 +53,8 @@ const CLOSE_REASON: &str = "the client was closed";
 struct Waiting {
     answer: oneshot::Sender<Ended>,
     timeout: Timeout,
+    call: CallState,
+    began: Time,
     /// When to check whether the operation takes too long.
     deadline: Option<Time>,
     events: Option<WatchEvents>,
@@ -170,6 +172,9 @@ impl Driver {
                     }
                 }
             }
+            if self.has_quorum() {
+                self.table.stay_current();
+            }
             self.end_inspections();
             self.settle();
             self.flush();
@@ -194,6 +199,10 @@ impl Driver {
             }
             Command::Consumed(handle, events) => self.input(Input::Consumed(handle, events)),
             Command::PutBack(taken) => self.put_back(taken),
+            Command::Explain(work, after, answer) => {
+                let step = self.calls.iter().find(|(_, it)| it.call.is(&work));
+                let _ = answer.send(self.overdue(step.map(|(handle, _)| *handle), after));
+            }
             Command::Ready(within, waiter) => {
                 self.quorum_waiters
                     .push((self.deadline_after(within), waiter));
@@ -207,6 +216,9 @@ impl Driver {
         match event {
             Event::Connected(replica, writer) => {
                 self.writers.insert(replica, writer);
+                if self.no_quorum_since.is_some() && self.has_quorum() {
+                    self.table.confirm(uptime());
+                }
                 self.track_quorum();
                 self.input(Input::Connected(replica));
                 self.answer_quorum_waiters();
@@ -258,6 +270,7 @@ impl Driver {
             handle,
             op,
             timeout,
+            call,
             answer,
             events,
         } = invocation;
@@ -269,13 +282,22 @@ impl Driver {
             Timeout::ExceptWaiting(duration) if !op.waits() => Timeout::Total(duration),
             timeout => timeout,
         };
-        let deadline = timeout
-            .duration()
-            .map(|duration| self.deadline_after(duration));
+        let left = match timeout {
+            Timeout::Total(total) => Some(call.left_of(total)),
+            other => other.duration(),
+        };
+        if left == Some(Duration::ZERO) {
+            let overdue = self.overdue(None, timeout.duration().unwrap_or_default());
+            let _ = answer.send(Ended::TimedOut(overdue, Effect::None));
+            return;
+        }
+        let deadline = left.map(|left| self.deadline_after(left));
         self.deadlines.extend(deadline.map(|at| (at, handle)));
         let waiting = Waiting {
             answer,
             timeout,
+            call,
+            began: self.now(),
             deadline,
             events,
         };

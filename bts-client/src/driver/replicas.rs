@@ -3,22 +3,28 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use bts_core::ids::ReplicaId;
 use bts_link::cluster::Cluster;
 use tokio::sync::Notify;
 
+use crate::clock::uptime;
 use crate::error::{LinkState, MissingAnswer, ReplicaAnswers};
 use crate::mutex::lock;
 
 /// Number of consecutive refusals after which the client considers a replica's refusal persistent. A replica that is starting may
 /// refuse once.
 const PERSISTENT_REFUSALS_MIN: u32 = 2;
+/// After a sleep of this length, the connections prove nothing about the configuration. A generation lasts longer.
+const SLEEP_MIN: Duration = Duration::from_secs(3);
 
 #[derive(Debug)]
 pub(crate) struct ConnectionTable {
     /// The current configuration. It may be newer than the cluster file.
     cluster: Mutex<Arc<Cluster>>,
+    /// The uptime until which the configuration counts as current.
+    current_until: Mutex<Duration>,
     links: Mutex<Vec<Link>>,
     closing: AtomicBool,
     reconnected: Notify,
@@ -37,6 +43,7 @@ impl ConnectionTable {
         Self {
             links: Mutex::new(new_links(&cluster)),
             cluster: Mutex::new(Arc::new(cluster)),
+            current_until: Mutex::default(),
             closing: AtomicBool::new(false),
             reconnected: Notify::new(),
             received_bytes: AtomicU64::new(0),
@@ -45,6 +52,31 @@ impl ConnectionTable {
 
     pub(crate) fn cluster(&self) -> Arc<Cluster> {
         Arc::clone(&lock(&self.cluster))
+    }
+
+    /// Returns whether the client has been awake, and connected to a quorum, since replicas last confirmed its configuration.
+    pub(crate) fn is_current(&self) -> bool {
+        uptime() < *lock(&self.current_until)
+    }
+
+    /// Notes that the replicas served the configuration at this uptime, or later.
+    pub(crate) fn confirm(&self, at: Duration) {
+        let mut until = lock(&self.current_until);
+        *until = (at + SLEEP_MIN).max(*until);
+    }
+
+    /// Notes that the client is awake and connected. After a sleep, only [`confirm`](Self::confirm) makes the configuration current again.
+    pub(crate) fn stay_current(&self) {
+        let now = uptime();
+        let mut until = lock(&self.current_until);
+        if now < *until {
+            *until = now + SLEEP_MIN;
+        }
+    }
+
+    /// Notes that the client could miss the end of its configuration.
+    pub(crate) fn doubt(&self) {
+        *lock(&self.current_until) = Duration::ZERO;
     }
 
     /// Drops the state of the connections to the replicas of the old configuration.
@@ -143,7 +175,6 @@ fn new_links(cluster: &Cluster) -> Vec<Link> {
 #[cfg(test)]
 mod tests {
     use std::pin::pin;
-    use std::time::Duration;
 
     use bts_certs::{Authority, Subject, Validity};
     use bts_core::configuration::{Policy, ReplicaInfo};

@@ -89,7 +89,7 @@ impl Spans {
 fn result_of(ended: &Ended) -> Result<&'static str, &'static str> {
     match ended {
         Ended::Outcome(Outcome::Refused(_) | Outcome::Malformed(_)) => Err("refused"),
-        Ended::TimedOut { .. } => Err("timeout"),
+        Ended::TimedOut(..) => Err("timeout"),
         Ended::Outcome(Outcome::Cancelled | Outcome::Unknown)
         | Ended::Closed(_)
         | Ended::Forked(_) => Ok("cancelled"),

@@ -6,10 +6,13 @@ use bts_core::client::{Handle, Input};
 use bts_core::time::{Span, Time};
 use tokio::time::Instant;
 
-use super::call::Ended;
+use super::call::{Ended, Overdue};
 use super::{Driver, QuorumWaiter};
 use crate::config::Timeout;
 use crate::error::{ConnectError, Effect};
+
+/// The driver wakes at least this often, so that a longer gap shows that the process has slept.
+const WAKE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Driver {
     pub(super) fn on_timer(&mut self) {
@@ -28,29 +31,34 @@ impl Driver {
 
     /// Records when the client lost its connections to a quorum.
     pub(super) fn track_quorum(&mut self) {
-        self.no_quorum_since = match self.has_quorum() {
-            true => None,
-            false => self.no_quorum_since.or(Some(self.now())),
-        };
+        if self.has_quorum() {
+            self.no_quorum_since = None;
+        } else {
+            self.no_quorum_since = self.no_quorum_since.or(Some(self.now()));
+            self.table.doubt();
+        }
     }
 
     pub(super) fn has_quorum(&self) -> bool {
         self.writers.len() >= self.size.quorum()
     }
 
-    /// Extends the deadline of an operation that only waits for a match. Returns false if the timeout also limits this wait, if
-    /// no quorum has answered the operation, or if no quorum was connected for the whole timeout.
+    /// Extends the deadline of an operation whose call has made progress, or that only waits for a match. Such a wait ends if no
+    /// quorum has answered the operation, or if none was connected for the whole timeout. Returns false if the time is over.
     fn extend_deadline(&mut self, handle: Handle) -> bool {
         let is_answered = self.machine.answered(handle).len() >= self.size.quorum();
         let now = self.now();
         let Some(waiting) = self.calls.get_mut(&handle) else {
             return false;
         };
-        let Timeout::ExceptWaiting(timeout) = waiting.timeout else {
-            return false;
+        let until = match waiting.timeout {
+            Timeout::Total(total) => now + span(waiting.call.left_of(total)),
+            Timeout::ExceptWaiting(timeout) if is_answered => {
+                self.no_quorum_since.unwrap_or(now) + span(timeout)
+            }
+            Timeout::ExceptWaiting(_) | Timeout::Never => return false,
         };
-        let until = self.no_quorum_since.unwrap_or(now) + span(timeout);
-        let may_wait = is_answered && until > now;
+        let may_wait = until > now;
         if may_wait {
             waiting.deadline = Some(until);
             self.deadlines.insert((until, handle));
@@ -78,20 +86,28 @@ impl Driver {
     pub(super) fn end_now(&mut self, handle: Handle) {
         let waiting = self.calls.get(&handle);
         let after = waiting.and_then(|waiting| waiting.timeout.duration());
-        let after = after.unwrap_or_default();
-        let mut answered = self.machine.answered(handle);
-        answered.retain(|replica, _| self.writers.contains_key(replica));
+        let overdue = self.overdue(Some(handle), after.unwrap_or_default());
         let effect = match self.cancel(handle) {
             Some(Ended::Closed(effect)) => effect,
             Some(ended) => return self.answer(handle, ended),
             None => Effect::Possible,
         };
-        let ended = Ended::TimedOut {
+        self.answer(handle, Ended::TimedOut(overdue, effect));
+    }
+
+    /// Describes the step that runs, if any, when a call has used up its timeout `after`.
+    pub(super) fn overdue(&self, step: Option<Handle>, after: Duration) -> Overdue {
+        let mut answered = step.map(|it| self.machine.answered(it)).unwrap_or_default();
+        answered.retain(|replica, _| self.writers.contains_key(replica));
+        // Silence says nothing about the replicas if earlier steps have left them little time.
+        let waiting = step.and_then(|it| self.calls.get(&it));
+        let had_time = waiting.is_some_and(|it| self.now().since(it.began) >= span(after / 2));
+        let is_unanswered = had_time && answered.len() < self.size.quorum();
+        Overdue {
             after,
-            effect,
             answered,
-        };
-        self.answer(handle, ended);
+            lacks_quorum: is_unanswered || !self.has_quorum(),
+        }
     }
 
     /// Ends inspections that all connected replicas have answered.
@@ -139,7 +155,7 @@ impl Driver {
         }
     }
 
-    /// Returns when the driver has to act next, at most one minute from now.
+    /// Returns when the driver has to act next.
     pub(super) fn next_wakeup(&self) -> Instant {
         let due = self.machine.deadline().map(|(at, _)| at).into_iter();
         let due = due.chain(self.machine.batch_until());
@@ -148,7 +164,7 @@ impl Driver {
         let due = due.chain(self.closing.iter().map(|(at, _)| *at));
         let now = self.now();
         let wait_us = due.map(|at| at.since(now).as_micros()).min();
-        Instant::now() + Duration::from_micros(wait_us.unwrap_or(60_000_000).min(60_000_000))
+        Instant::now() + Duration::from_micros(wait_us.unwrap_or(u64::MAX)).min(WAKE_INTERVAL)
     }
 
     pub(super) fn deadline_after(&self, duration: Duration) -> Time {

@@ -3,6 +3,7 @@
 use super::counter::Counter;
 use super::group::KeyGroup;
 use super::key::Key;
+use crate::calls;
 use crate::entries::Entries;
 use crate::error::Error;
 
@@ -29,19 +30,26 @@ impl Barrier {
 
     /// Waits until all parties have arrived. Returns the number of the round, which starts at 0.
     ///
-    /// If the wait fails, the client withdraws its arrival, so that the caller can try again. If the withdrawal fails too, the
-    /// arrival may stay counted. A timeout or a closed client then reports [`Effect::Possible`](crate::Effect::Possible). The
-    /// arrival also stays counted if the caller drops the future, or if the process dies.
+    /// If the wait fails, the client withdraws its arrival, so that the caller can try again. If the replicas do not confirm this
+    /// within 2 seconds, the error reports [`Effect::Possible`](crate::Effect::Possible). The arrival stays counted if the caller
+    /// drops the future, or if the process dies.
     pub async fn wait(&self) -> Result<u64, Error> {
-        let round = self.rounds_of(self.arrivals.add(1).await? - 1);
-        let Err(error) = self.wait_for_end(round).await else {
-            return Ok(round);
-        };
-        match self.withdraw(round).await {
-            Ok(true) => Err(error),
-            Ok(false) => Ok(round),
-            Err(error) => Err(error.after_write()),
-        }
+        calls::run(async {
+            let round = self.rounds_of(self.arrivals.add(1).await? - 1);
+            let Err(error) = self.wait_for_end(round).await else {
+                return Ok(round);
+            };
+            let barrier = Self {
+                arrivals: self.arrivals.without_timeout(),
+                ..self.clone()
+            };
+            let withdrawal = async move { barrier.withdraw(round).await };
+            match self.keys.entries.undo(&error, withdrawal).await {
+                Some(false) => Ok(round),
+                Some(true) | None => Err(self.keys.after_waiting(error)),
+            }
+        })
+        .await
     }
 
     async fn wait_for_end(&self, round: u64) -> Result<(), Error> {

@@ -3,7 +3,9 @@
 use bts_core::client::KeyVersion;
 
 use super::key::Key;
-use crate::combining::Queue;
+use super::line::Place;
+use crate::combining::{Queue, Write};
+use crate::config::Timeout;
 use crate::entries::Entries;
 use crate::error::Error;
 
@@ -24,51 +26,69 @@ impl Counter {
     /// Adds a number, which may be negative. Returns the new count. Concurrent additions of one client share a version of the key.
     pub async fn add(&self, amount: i64) -> Result<i64, Error> {
         let Self(Key(keys)) = self;
-        let shared = &keys.entries.shared;
-        let start = |queue| shared.spawn(self.clone().combine(queue)).map(drop);
-        shared
-            .additions
-            .write(keys.queue_name()?, amount, start)
+        let combine = |queue| self.without_timeout().combine(queue);
+        keys.write_combined(&keys.entries.shared.additions, amount, combine)
             .await
+    }
+
+    pub(super) fn without_timeout(&self) -> Self {
+        let Self(Key(keys)) = self;
+        Self(Key(keys.with_timeout(Timeout::Never)))
     }
 
     /// Executes the additions of this client, until none is left.
     async fn combine(self, mut queue: Queue<i64, i64>) {
         while queue.continues() {
-            let counts = self.0.update(|current| {
-                queue.receive();
-                let counts = self.sums(current, queue.writes.iter().map(|it| it.value))?;
-                let last = counts.iter().flatten().next_back();
-                Ok((last.map(|&sum| self.0.content(sum.into())), counts))
-            });
-            match counts.await {
-                Ok(counts) => queue
-                    .writes
-                    .drain(..)
-                    .zip(counts)
-                    .for_each(|(write, count)| write.answer(count)),
-                Err(error) => queue.fail(&error),
+            if let Err(error) = self.add_all(&mut queue).await {
+                queue.fail(&error);
             }
         }
     }
 
-    /// Returns the count after each amount. An amount that overflows changes nothing.
-    fn sums(
-        &self,
-        current: &KeyVersion,
-        amounts: impl Iterator<Item = i64>,
-    ) -> Result<Vec<Result<i64, Error>>, Error> {
+    /// Executes and answers the waiting additions, with one new version.
+    async fn add_all(&self, queue: &mut Queue<i64, i64>) -> Result<(), Error> {
         let Self(Key(keys)) = self;
-        let mut count: i64 = current
-            .value()
-            .map_or(Ok(0), |it| keys.decode(it))
-            .map_err(|_| keys.bad_value("a counter must be an integer".into()))?;
+        let place = Place::last();
+        loop {
+            let current = keys.version_to_replace(place).await?;
+            let count = self.count_of(&current)?;
+            keys.check_writable(&current)?;
+            keys.check_write().await?;
+            queue.receive();
+            queue.writes.retain(Write::begin_attempt);
+            let counts = self.sums(count, queue.writes.iter().map(|it| it.value));
+            if let Some(&sum) = counts.iter().flatten().next_back()
+                && !keys.write(&current, self.0.content(sum.into())).await?
+            {
+                queue.writes.iter().for_each(Write::discount_attempt);
+                keys.on_lost();
+                continue;
+            }
+            for (write, count) in queue.writes.drain(..).zip(counts) {
+                if count.is_err() {
+                    write.discount_attempt();
+                }
+                write.answer(count);
+            }
+            return Ok(());
+        }
+    }
+
+    fn count_of(&self, current: &KeyVersion) -> Result<i64, Error> {
+        let Self(Key(keys)) = self;
+        let count = current.value().map_or(Ok(0), |it| keys.decode(it));
+        count.map_err(|_| keys.bad_value("a counter must be an integer".into()))
+    }
+
+    /// Returns the count after each amount. An amount that overflows changes nothing.
+    fn sums(&self, mut count: i64, amounts: impl Iterator<Item = i64>) -> Vec<Result<i64, Error>> {
+        let Self(Key(keys)) = self;
         let add = |amount| {
             let overflow =
                 || keys.bad_value(format!("{count} + {amount} does not fit into 64 bits"));
             count = count.checked_add(amount).ok_or_else(overflow)?;
             Ok(count)
         };
-        Ok(amounts.map(add).collect())
+        amounts.map(add).collect()
     }
 }

@@ -13,9 +13,11 @@ use bts_core::tuple::{Field, Tuple};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::combining::Settings;
-use crate::entries::Entries;
-use crate::error::Error;
+use crate::calls::{self, CallState};
+use crate::combining::{Queue, Queues};
+use crate::config::Timeout;
+use crate::entries::{Entries, Rights};
+use crate::error::{Effect, Error};
 use crate::lease::Lease;
 use crate::template::Authored;
 use crate::value::{from_field, to_field};
@@ -90,14 +92,40 @@ impl KeyGroup {
         key::template(&self.name)
     }
 
-    /// Returns the name of the queue in which this handle's writes are combined.
-    pub(super) fn queue_name(&self) -> Result<(VersionId, Settings), Error> {
+    pub(super) fn with_timeout(&self, timeout: Timeout) -> Self {
+        Self {
+            entries: self.entries.with_timeout(timeout),
+            ..self.clone()
+        }
+    }
+
+    /// Fails if this client may not write keys, before a combiner counts an attempt.
+    pub(super) async fn check_write(&self) -> Result<(), Error> {
+        let space = self.entries.name.keys();
+        self.entries.check_write(&space, Rights::Both).await
+    }
+
+    /// Lets the combiner of these keys write a value. If none runs, `combine` creates it.
+    pub(super) async fn write_combined<V, R, F>(
+        &self,
+        queues: &Queues<V, R>,
+        value: V,
+        combine: impl FnOnce(Queue<V, R>) -> F,
+    ) -> Result<R, Error>
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        let shared = &self.entries.shared;
         // After a fork, the queue may exist without its combiner.
-        self.entries.shared.check_process()?;
-        Ok((
-            self.id(0),
-            (self.entries.options.clone(), self.entries.timeout),
-        ))
+        shared.check_process()?;
+        let name = (self.id(0), self.entries.options.clone());
+        let start = |work: CallState, queue| shared.spawn(work.scope(combine(queue))).map(drop);
+        let time_out = |work| async move { shared.time_out(self.entries.timeout, &work).await };
+        let written = calls::run(queues.write(name, value, start, time_out)).await;
+        written.map_err(|error| match self.is_contended() {
+            true => self.after_competing(error),
+            false => error,
+        })
     }
 
     pub(super) async fn watch(&self) -> Result<Watch, Error> {
@@ -160,10 +188,22 @@ impl KeyGroup {
     /// Converts the timeout of a wait for other clients.
     pub(super) fn after_waiting(&self, error: Error) -> Error {
         match error {
-            Error::Timeout { after, answers, .. } if answers.refused.is_empty() => {
+            Error::Timeout {
+                after,
+                answers,
+                effect: Effect::None,
+            } if answers.refused.is_empty() => {
                 let name = self.describe();
                 Error::WaitedTooLong { name, after }
             }
+            other => other,
+        }
+    }
+
+    /// Converts the timeout of a write that has lost to other clients.
+    pub(super) fn after_competing(&self, error: Error) -> Error {
+        match self.after_waiting(error) {
+            Error::WaitedTooLong { name, after } => Error::Contended { name, after },
             other => other,
         }
     }
@@ -213,6 +253,7 @@ impl Changes {
                 Observed::Missed => true,
             };
         }
+        self.keys.entries.note_wait();
         Ok(())
     }
 }

@@ -15,6 +15,7 @@ use serde::de::DeserializeOwned;
 
 use super::group::KeyGroup;
 use super::line::Place;
+use crate::calls;
 use crate::entries::Entries;
 use crate::error::Error;
 use crate::lease::Lease;
@@ -94,24 +95,27 @@ impl Key {
         version: u64,
         value: impl Serialize,
     ) -> Result<Option<u64>, Error> {
-        let value = self.0.encode(&value)?;
-        loop {
-            let current = self.current().await?;
-            let is_new = version == 0 && current.content.is_none();
-            if current.id.version() != version && !is_new {
-                return Ok(None);
+        calls::run(async {
+            let value = self.0.encode(&value)?;
+            loop {
+                let current = self.current().await?;
+                let is_new = version == 0 && current.content.is_none();
+                if current.id.version() != version && !is_new {
+                    return Ok(None);
+                }
+                if self
+                    .0
+                    .replace(&current, self.content(value.clone()))
+                    .await?
+                {
+                    return Ok(Some(current.id.version() + 1));
+                }
+                if !is_new {
+                    return Ok(None);
+                }
             }
-            if self
-                .0
-                .replace(&current, self.content(value.clone()))
-                .await?
-            {
-                return Ok(Some(current.id.version() + 1));
-            }
-            if !is_new {
-                return Ok(None);
-            }
-        }
+        })
+        .await
     }
 
     /// Sets a permanent value, unless the key already has a permanent one. Returns the permanent value, which is the same for
@@ -144,7 +148,7 @@ impl Key {
     /// are served in the order of their arrival.
     pub async fn hold(&self, value: impl Serialize) -> Result<Lease, Error> {
         let value = self.0.encode(&value)?;
-        self.0.hold(1, &value).await
+        calls::run(self.0.hold(1, &value)).await
     }
 
     /// Returns a stream of versions in order, starting with the current one. [`KeyChange::missed`] counts skipped versions.
@@ -163,21 +167,24 @@ impl Key {
     /// # Ok(()) }
     /// ```
     pub async fn watch<T: DeserializeOwned>(&self) -> Result<ResultStream<KeyChange<T>>, Error> {
-        let watch = self.0.watch().await?;
-        let current = self.current().await?;
-        let next = current.id.version();
-        let arrived = BTreeMap::from([(next, current.value().cloned())]);
-        let versions = Versions {
-            key: self.clone(),
-            watch,
-            next,
-            has_value: false,
-            arrived,
-        };
-        Ok(ResultStream::new(stream::unfold(
-            versions,
-            |mut versions| async { Some((versions.next().await, versions)) },
-        )))
+        calls::run(async {
+            let watch = self.0.watch().await?;
+            let current = self.current().await?;
+            let next = current.id.version();
+            let arrived = BTreeMap::from([(next, current.value().cloned())]);
+            let versions = Versions {
+                key: self.clone(),
+                watch,
+                next,
+                has_value: false,
+                arrived,
+            };
+            Ok(ResultStream::new(stream::unfold(
+                versions,
+                |mut versions| async { Some((versions.next().await, versions)) },
+            )))
+        })
+        .await
     }
 
     /// Changes the key atomically. `change` returns the new content, if any, and the result. It runs once for each attempt.
@@ -185,21 +192,21 @@ impl Key {
         &self,
         mut change: impl FnMut(&KeyVersion) -> Result<(Option<NewTuple>, R), Error>,
     ) -> Result<R, Error> {
-        let place = Place::last();
-        loop {
-            let current = match self.0.is_contended() {
-                true => self.0.await_turn(place).await?,
-                false => self.current().await?,
-            };
-            let (new, result) = change(&current)?;
-            let Some(new) = new else {
-                return Ok(result);
-            };
-            if self.0.write(&current, new).await? {
-                return Ok(result);
+        calls::run(async {
+            let place = Place::last();
+            loop {
+                let current = self.0.version_to_replace(place).await?;
+                let (new, result) = change(&current)?;
+                let Some(new) = new else {
+                    return Ok(result);
+                };
+                if self.0.write(&current, new).await? {
+                    return Ok(result);
+                }
+                self.0.on_lost();
             }
-            self.0.on_lost(place)?;
-        }
+        })
+        .await
     }
 
     pub(super) fn content(&self, value: Field) -> NewTuple {

@@ -3,7 +3,7 @@
 
 use std::pin::pin;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bts_core::client::KeyVersion;
 use bts_core::content::NewTuple;
@@ -25,15 +25,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Place {
     since_us: u64,
-    began: Instant,
 }
 
 impl Place {
     pub(super) fn last() -> Self {
-        Self {
-            since_us: now_us(),
-            began: Instant::now(),
-        }
+        Self { since_us: now_us() }
     }
 }
 
@@ -55,11 +51,12 @@ impl KeyGroup {
         let offered = self
             .entries
             .turn((self.id(0), keys), template, place.since_us);
-        tokio::select! {
+        let free = tokio::select! {
             biased;
-            offered = offered => offered.map_err(|error| self.after_waiting(error)),
+            offered = offered => offered,
             unwritten = self.find_unwritten(keys) => unwritten,
-        }
+        };
+        free.map_err(|error| self.after_waiting(error))
     }
 
     /// Waits for an unwritten key, which the replicas do not offer. Each generation may forget deleted keys.
@@ -77,6 +74,7 @@ impl KeyGroup {
                 self.seen.written_until.store(generation + 1, Relaxed);
             }
             self.entries.shared.sleep(CHECK_INTERVAL).await;
+            self.entries.note_wait();
         }
     }
 
@@ -86,31 +84,33 @@ impl KeyGroup {
         self.seen.is_contended.load(Relaxed)
     }
 
-    /// Notes that another client was faster. Fails if the timeout of the operation has passed.
-    pub(super) fn on_lost(&self, place: Place) -> Result<(), Error> {
+    /// Notes that another client was faster.
+    pub(super) fn on_lost(&self) {
         self.seen.is_contended.store(true, Relaxed);
-        match self.entries.timeout.duration() {
-            Some(after) if place.began.elapsed() >= after => Err(self.contended(after)),
-            _ => Ok(()),
+    }
+
+    /// Returns the version of the first key that a writer should try to replace.
+    pub(super) async fn version_to_replace(&self, place: Place) -> Result<KeyVersion, Error> {
+        match self.is_contended() {
+            true => self.await_turn(place).await,
+            false => self.entries.get(self.id(0)).await,
         }
     }
 
     /// Waits in line to replace the first key, and returns its version. If the client may not replace it, returns it at once.
     pub(super) async fn await_turn(&self, place: Place) -> Result<KeyVersion, Error> {
         let limit = self.entries.timeout.duration();
-        let entries = self
+        let line = self.with_timeout(limit.map_or(Timeout::Never, Timeout::Total));
+        let offered = line
             .entries
-            .with_timeout(limit.map_or(Timeout::Never, Timeout::Total));
-        let offered = entries.turn((self.id(0), 1), self.template(), place.since_us);
+            .turn((self.id(0), 1), self.template(), place.since_us);
         let current = tokio::select! {
             biased;
-            offered = offered => offered.map_err(|error| match self.after_waiting(error) {
-                Error::WaitedTooLong { after, .. } => self.contended(after),
-                other => other,
-            }),
-            unwritten = self.find_unwritten(1) => unwritten,
-            protected = self.await_protected() => protected,
-        }?;
+            offered = offered => offered,
+            unwritten = line.find_unwritten(1) => unwritten,
+            protected = line.await_protected() => protected,
+        };
+        let current = current.map_err(|error| self.after_competing(error))?;
         let is_alone = current.id.version() == self.seen.written.load(Relaxed);
         let is_useless = is_alone || self.check_writable(&current).is_err();
         self.seen.is_contended.store(!is_useless, Relaxed);
@@ -135,10 +135,5 @@ impl KeyGroup {
             self.seen.written.store(current.id.version() + 1, Relaxed);
         }
         Ok(has_won)
-    }
-
-    fn contended(&self, after: Duration) -> Error {
-        let name = self.describe();
-        Error::Contended { name, after }
     }
 }

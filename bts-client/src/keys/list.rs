@@ -11,6 +11,7 @@ use bts_core::template::{Pattern, Template};
 use bts_core::tuple::Tuple;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
+use crate::calls;
 use crate::entries::Entries;
 use crate::error::Error;
 use crate::watch::while_watching;
@@ -141,6 +142,7 @@ async fn list<T: Ord>(
         .map(|id| keys.get(id))
         .buffered(READS_AT_ONCE);
     while let Some(it) = versions.try_next().await? {
+        calls::note_progress();
         let written = it.content.as_ref().zip(it.signer);
         all.extend(
             written.and_then(|(new, signer)| describe(&it.id, &new.tuple, signer, it.author())),

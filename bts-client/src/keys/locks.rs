@@ -9,6 +9,7 @@ use futures_util::future::{try_join, try_join_all};
 
 use super::group::KeyGroup;
 use super::line::Place;
+use crate::calls;
 use crate::entries::Entries;
 use crate::error::Error;
 use crate::lease::Lease;
@@ -56,33 +57,42 @@ impl RwLock {
 
     /// Waits until no writer holds the lock, and shares it with other readers.
     pub async fn read(&self) -> Result<Lease, Error> {
-        let holder = holder(&self.writer);
-        loop {
-            let entering = self.writer.hold(1, &holder).await?;
-            let lease = self.add_reader(&holder).await?;
-            match entering.release().await {
-                Ok(()) if lease.is_held() => return Ok(lease.without_token()),
-                // A writer may have entered meanwhile.
-                Ok(()) | Err(Error::LeaseLost) => {}
-                Err(error) => return Err(error),
+        calls::run(async {
+            let holder = holder(&self.writer);
+            loop {
+                let entering = self.writer.hold(1, &holder).await?;
+                let lease = self.add_reader(&holder).await?;
+                match entering.end(None, self.writer.entries.timeout).await {
+                    Ok(()) if lease.is_held() => return Ok(lease.without_token()),
+                    // A writer may have entered meanwhile.
+                    Ok(()) | Err(Error::LeaseLost) => {}
+                    Err(error) => return Err(error),
+                }
             }
-        }
+        })
+        .await
     }
 
     /// Waits until no reader or writer holds the lock, and acquires it exclusively.
     pub async fn write(&self) -> Result<Lease, Error> {
-        let (holder, place) = (holder(&self.writer), Place::last());
-        loop {
-            let free = self.writer.await_free(1, place).await?;
-            // The two steps can overlap: if this client replaces the free version, no reader has entered since it was written.
-            let acquiring = self.writer.acquire(free, &holder);
-            if let (Some(lease), reader) = try_join(acquiring, self.find_reader(0)).await? {
-                self.wait_for_readers(reader).await?;
-                if lease.is_held() {
-                    return Ok(lease);
+        calls::run(async {
+            let (holder, place) = (holder(&self.writer), Place::last());
+            loop {
+                let free = self.writer.await_free(1, place).await?;
+                // The two steps can overlap: if this client replaces the free version, no reader has entered since it was written.
+                let acquiring = self.writer.acquire(free, &holder);
+                if let (Some(lease), reader) = try_join(acquiring, self.find_reader(0)).await? {
+                    if let Err(error) = self.wait_for_readers(reader).await {
+                        self.writer.entries.undo(&error, lease.release()).await;
+                        return Err(self.writer.after_waiting(error));
+                    }
+                    if lease.is_held() {
+                        return Ok(lease);
+                    }
                 }
             }
-        }
+        })
+        .await
     }
 
     /// Holds the first key of a reader that has no value. All keys before it are written, because a writer searches no further.
@@ -141,7 +151,9 @@ impl Semaphore {
     /// Waits for a permit, behind those who already wait.
     pub async fn acquire(&self) -> Result<Lease, Error> {
         let (permits, holder) = (self.permits.into(), holder(&self.keys));
-        Ok(self.keys.hold(permits, &holder).await?.without_token())
+        Ok(calls::run(self.keys.hold(permits, &holder))
+            .await?
+            .without_token())
     }
 }
 

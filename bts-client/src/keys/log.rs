@@ -16,7 +16,9 @@ use serde::de::DeserializeOwned;
 
 use super::group::{Changes, KeyGroup};
 use super::line::Place;
-use crate::combining::Queue;
+use crate::calls;
+use crate::combining::{Queue, Write};
+use crate::config::Timeout;
 use crate::entries::Entries;
 use crate::error::Error;
 use crate::stream::ResultStream;
@@ -59,12 +61,14 @@ impl Log {
             tuple,
             attributes: Some(Attributes::PERMANENT),
         };
-        let shared = &self.keys.entries.shared;
-        let start = |queue| shared.spawn(self.clone().combine(queue)).map(drop);
-        shared
-            .appends
-            .write(self.keys.queue_name()?, new, start)
-            .await
+        let log = Self {
+            keys: self.keys.with_timeout(Timeout::Never),
+            appenders: self.appenders.with_timeout(Timeout::Never),
+            known_len: Arc::clone(&self.known_len),
+        };
+        let appends = &self.keys.entries.shared.appends;
+        let combine = |queue| log.combine(queue);
+        self.appenders.write_combined(appends, new, combine).await
     }
 
     /// Executes the appends of this client, until none is left.
@@ -97,11 +101,7 @@ impl Log {
                 .front()
                 .filter(|_| !is_done || began.elapsed() < TURN)
             {
-                let Some(result) = self
-                    .try_append(&write.value, indexes, place)
-                    .await
-                    .transpose()
-                else {
+                let Some(result) = self.try_append(write, indexes).await.transpose() else {
                     break;
                 };
                 queue
@@ -115,7 +115,7 @@ impl Log {
             if is_done {
                 break;
             }
-            line.on_lost(place)?;
+            line.on_lost();
         }
         if let Some(turn) = turn {
             let len = self.known_len.load(Ordering::Relaxed);
@@ -150,20 +150,27 @@ impl Log {
         Ok(())
     }
 
-    /// Appends a value at one of the next indexes. Returns `None` if other clients were faster.
+    /// Appends a value at one of the next indexes. Returns `None` if other clients were faster, or if the call has ended.
     async fn try_append(
         &self,
-        new: &NewTuple,
+        write: &Write<NewTuple, u64>,
         indexes: u64,
-        place: Place,
     ) -> Result<Option<u64>, Error> {
         let end = self.known_len.load(Ordering::Relaxed);
         for index in end..end + indexes {
             if index > end {
-                self.appenders.on_lost(place)?;
+                self.appenders.on_lost();
             }
             let unwritten = KeyVersion::unwritten(self.keys.log_id(index));
-            let has_won = self.keys.replace(&unwritten, new.clone()).await?;
+            self.keys.check_write().await?;
+            if !write.begin_attempt() {
+                break;
+            }
+            let replaced = self.keys.replace(&unwritten, write.value.clone()).await;
+            if let Ok(false) | Err(Error::Malformed(_)) = replaced {
+                write.discount_attempt();
+            }
+            let has_won = replaced?;
             self.known_len.fetch_max(index + 1, Ordering::Relaxed);
             if has_won {
                 return Ok(Some(index));
@@ -174,21 +181,24 @@ impl Log {
 
     /// Returns the index of the next value, which is the length of the log.
     pub async fn next_index(&self) -> Result<u64, Error> {
-        let mut len = self.known_len.load(Ordering::Relaxed);
-        // An exponential search. The upper bound stays fixed once it is past the end, so concurrent appends cannot starve the
-        // search.
-        let mut step = 1;
-        while self.has_index(len + step - 1).await? {
-            (len, step) = (len + step, step * 2);
-        }
-        while step > 1 {
-            step /= 2;
-            if self.has_index(len + step - 1).await? {
-                len += step;
+        calls::run(async {
+            let mut len = self.known_len.load(Ordering::Relaxed);
+            // An exponential search. The upper bound stays fixed once it is past the end, so concurrent appends cannot starve the
+            // search.
+            let mut step = 1;
+            while self.has_index(len + step - 1).await? {
+                (len, step) = (len + step, step * 2);
             }
-        }
-        self.known_len.fetch_max(len, Ordering::Relaxed);
-        Ok(len)
+            while step > 1 {
+                step /= 2;
+                if self.has_index(len + step - 1).await? {
+                    len += step;
+                }
+            }
+            self.known_len.fetch_max(len, Ordering::Relaxed);
+            Ok(len)
+        })
+        .await
     }
 
     /// Returns a stream of the values from this index to the current end of the log, each with its index.

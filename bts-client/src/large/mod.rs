@@ -18,6 +18,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use sha2::{Digest, Sha256};
 
 use crate::access::{Access, WriteOptions};
+use crate::calls;
 use crate::entries::{Entries, placeholder};
 use crate::error::Error;
 use crate::lease::Lease;
@@ -61,7 +62,7 @@ pub(crate) async fn upload(
         size: value.len() as u64,
         upload: rand::random(),
         author: entries.shared.public_key(),
-        hash: Sha256::digest(value).into(),
+        hash: calls::outside(|| Sha256::digest(value).into()),
     };
     let (space, name) = (pieces_of(entries), Field::Bytes(reference.upload.into()));
     let anchor = Tuple(vec!["anchor".into(), name.clone()]);
@@ -88,8 +89,11 @@ pub(crate) async fn upload(
         space.write(options.apply(piece))
     };
     let writes = stream::iter(0..value.len().div_ceil(PIECE_BYTES)).map(write);
+    let writes = writes
+        .buffer_unordered(CONCURRENT)
+        .inspect_ok(|_| calls::note_progress());
     tokio::select! {
-        written = writes.buffer_unordered(CONCURRENT).try_for_each(|_| async { Ok(()) }) => written?,
+        written = writes.try_for_each(|_| async { Ok(()) }) => written?,
         () = lease.lost() => return Err(Error::UploadStalled),
     }
     *field = reference.to_field(field);
@@ -205,6 +209,7 @@ async fn join_pieces(pieces: &Entries, reference: Reference) -> Result<Option<Ve
         let Some(piece) = piece? else {
             return Ok(None);
         };
+        calls::note_progress();
         hash.update(&piece);
         value.extend(piece);
     }
@@ -247,7 +252,7 @@ impl Upload {
             parent: Some(parent),
         };
         lease
-            .replace_by(options.apply(anchor.clone()))
+            .end(Some(options.apply(anchor.clone())), space.timeout)
             .await
             .map_err(stalled)?;
         Ok(Attached { space, anchor })

@@ -36,13 +36,14 @@ pub(crate) mod keyring;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::ids::PublicKey;
 use bts_core::{codec, key};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
+use crate::calls::{self, CallState};
 use crate::config::Timeout;
 use crate::entries::Entries;
 use crate::error::Error;
@@ -91,8 +92,12 @@ impl SealingKey {
         update_keyring(entries, &key.keyring).await?;
         key.keyring.check_member()?;
         entries.shared.sealed.set(entries.name.keys(), true);
+        let timeout = entries.timeout.duration().unwrap_or(Duration::MAX);
+        let marker_time = MARKER_TIMEOUT.min(CallState::current().left_of(timeout) / 2);
         if key.keyring.slots() != known
-            && let Err(error) = key.mark(Timeout::Total(MARKER_TIMEOUT)).await
+            && let Err(error) = CallState::begin()
+                .scope(key.mark(Timeout::Total(marker_time)))
+                .await
             && !entries.policy_seals()?
         {
             tracing::warn!(
@@ -121,18 +126,24 @@ impl SealingKey {
     /// Replaces the sealing key by a new one, and adds and removes members. Every member may do this. All writes that begin
     /// afterwards use the new sealing key. New members can also read the existing tuples.
     pub async fn replace(&self, add: &[PublicKey], remove: &[PublicKey]) -> Result<(), Error> {
-        let members = self.members().await?;
-        if let Some(unknown) = remove.iter().find(|it| !members.contains(it)) {
-            return Err(SealingKeyError::UnknownMember(*unknown).into());
-        }
-        self.append(|keyring| keyring.next_record(add, remove))
-            .await
+        calls::run(async {
+            let members = self.members().await?;
+            if let Some(unknown) = remove.iter().find(|it| !members.contains(it)) {
+                return Err(SealingKeyError::UnknownMember(*unknown).into());
+            }
+            self.append(|keyring| keyring.next_record(add, remove))
+                .await
+        })
+        .await
     }
 
     /// Returns the current members.
     pub async fn members(&self) -> Result<BTreeSet<PublicKey>, Error> {
-        update_keyring(&self.entries, &self.keyring).await?;
-        Ok(self.keyring.members())
+        calls::run(async {
+            update_keyring(&self.entries, &self.keyring).await?;
+            Ok(self.keyring.members())
+        })
+        .await
     }
 
     /// Returns how the first fields of each tuple are protected.
@@ -158,7 +169,7 @@ impl SealingKey {
     ) -> Result<(), Error> {
         // Uses a private keyring, because another operation could apply the record to the shared one first.
         let own = Self::empty(&self.entries, self.keyring.founder).keyring;
-        let (entries, began) = (&self.entries, Instant::now());
+        let entries = &self.entries;
         apply_known(entries, &own, self.keyring.slots()).await?;
         loop {
             update_keyring(entries, &own).await?;
@@ -175,14 +186,6 @@ impl SealingKey {
             {
                 return update_keyring(entries, &self.keyring).await;
             }
-            if let Some(after) = entries
-                .timeout
-                .duration()
-                .filter(|it| began.elapsed() >= *it)
-            {
-                let name = format!("the sealing key of {}", entries.name);
-                return Err(Error::Contended { name, after });
-            }
         }
     }
 }
@@ -195,6 +198,7 @@ pub(crate) async fn update_keyring(entries: &Entries, keyring: &Keyring) -> Resu
             Some(value) => keyring.apply(slot, bytes_of(value)),
             None => return Ok(()),
         };
+        calls::note_progress();
     }
 }
 
@@ -205,6 +209,7 @@ async fn apply_known(entries: &Entries, keyring: &Keyring, slots: Vec<Slot>) -> 
     let mut versions = stream::iter(slots).map(read).buffered(READ_AHEAD);
     while let Some((slot, version)) = versions.try_next().await? {
         keyring.apply(slot, version.value().map_or(&[], bytes_of));
+        calls::note_progress();
     }
     Ok(())
 }

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use bts_core::ids::VersionId;
 use bts_core::message::FoundVersion;
 use futures_util::stream::{self, FuturesUnordered};
-use futures_util::{Stream, StreamExt, TryStreamExt};
+use futures_util::{Stream, StreamExt, TryFutureExt, TryStreamExt};
 use serde::Serialize;
 
 use super::convert::read;
 use super::{Mode, Space};
+use crate::calls;
 use crate::error::Error;
 use crate::large::large_bytes;
 use crate::large::reference::{has_foreign_reference, referenced_bytes};
@@ -42,17 +43,22 @@ impl<M: Mode> Space<M> {
         &self,
         tuples: impl IntoIterator<Item = T>,
     ) -> Result<Vec<VersionId>, Error> {
-        // Otherwise each of the first writes would check this.
-        self.entries.check_not_sealed().await?;
-        let (mut ids, mut writing) = (Vec::new(), stream::FuturesOrdered::new());
-        for tuple in tuples {
-            writing.push_back(self.encode_and_write(self.entries.options.apply(to_tuple(&tuple)?)));
-            if writing.len() == CONCURRENT_WRITES {
-                ids.extend(writing.try_next().await?);
+        calls::run(async {
+            // Otherwise each of the first writes would check this.
+            self.entries.check_not_sealed().await?;
+            let (mut ids, mut writing) = (Vec::new(), stream::FuturesOrdered::new());
+            let mut tuples = tuples.into_iter();
+            while let Some(tuple) = calls::outside(|| tuples.next()) {
+                let write = self.encode_and_write(self.entries.options.apply(to_tuple(&tuple)?));
+                writing.push_back(write.inspect_ok(|_| calls::note_progress()));
+                if writing.len() == CONCURRENT_WRITES {
+                    ids.extend(writing.try_next().await?);
+                }
             }
-        }
-        ids.extend(writing.try_collect::<Vec<_>>().await?);
-        Ok(ids)
+            ids.extend(writing.try_collect::<Vec<_>>().await?);
+            Ok(ids)
+        })
+        .await
     }
 
     /// Takes up to `limit` matching tuples, without waiting for matches. Returns fewer only if nothing matched at some instant,
@@ -65,61 +71,70 @@ impl<M: Mode> Space<M> {
         limit: usize,
         query: Q,
     ) -> Result<Vec<Q::Found>, Error> {
-        let (mut taken, mut taking) = (Vec::new(), FuturesUnordered::new());
-        let (mut wanted, mut size, mut error) = (limit, 0, None);
-        loop {
-            while wanted > 0 && taking.len() < CONCURRENT_TAKES {
-                taking.push(self.take_one::<Q>(query.template(), false));
-                wanted -= 1;
-            }
-            match taking.next().await {
-                Some(Ok(Some(tuple))) => {
-                    size += tuple.large_bytes();
-                    wanted = if size > self.size_limit { 0 } else { wanted };
-                    taken.push(tuple);
+        calls::run(async {
+            let (mut taken, mut taking) = (Vec::new(), FuturesUnordered::new());
+            let (mut wanted, mut size, mut error) = (limit, 0, None);
+            loop {
+                while wanted > 0 && taking.len() < CONCURRENT_TAKES {
+                    taking.push(self.take_one::<Q>(query.template(), false));
+                    wanted -= 1;
                 }
-                Some(Ok(None)) => wanted = 0,
-                Some(Err(failed)) => (wanted, error) = (0, Some(failed)),
-                None => break,
+                match taking.next().await {
+                    Some(Ok(Some(tuple))) => {
+                        size += tuple.large_bytes();
+                        wanted = if size > self.size_limit { 0 } else { wanted };
+                        taken.push(tuple);
+                        calls::note_progress();
+                    }
+                    Some(Ok(None)) => wanted = 0,
+                    Some(Err(failed)) => (wanted, error) = (0, Some(failed)),
+                    None => break,
+                }
             }
-        }
-        match error.filter(|_| taken.is_empty()) {
-            Some(error) => Err(error),
-            None => taken.into_iter().map(|it| read::<Q>(it.keep())).collect(),
-        }
+            match error.filter(|_| taken.is_empty()) {
+                Some(error) => Err(error),
+                None => taken.into_iter().map(|it| read::<Q>(it.keep())).collect(),
+            }
+        })
+        .await
     }
 
     /// Reads all matching tuples, in no particular order. The result is not a snapshot: it may lack tuples that are written or
     /// taken during the call. If a tuple is swapped meanwhile, the result may contain both the old and the new tuple, or neither.
     pub async fn rd_all<Q: Query>(&self, query: Q) -> Result<Vec<Q::Found>, Error> {
-        let (template, mut found, mut size) = (query.template(), Vec::new(), 0);
-        let mut all = pin!(self.entries.list(self.encode_template(&template)?));
-        let mut has_skipped = false;
-        while let Some(stored) = all.try_next().await? {
-            let next = match self.decode_or_skip(stored, &template).await {
-                Err(Error::BadValue { .. }) => continue,
-                Ok(None) => {
-                    has_skipped = true;
-                    continue;
+        calls::run(async {
+            let (template, mut found, mut size) = (query.template(), Vec::new(), 0);
+            let mut all = pin!(self.entries.list(self.encode_template(&template)?));
+            let mut has_skipped = false;
+            while let Some(stored) = all.try_next().await? {
+                calls::note_progress();
+                let next = match self.decode_or_skip(stored, &template).await {
+                    Err(Error::BadValue { .. }) => continue,
+                    Ok(None) => {
+                        has_skipped = true;
+                        continue;
+                    }
+                    Ok(Some(next)) => next,
+                    Err(error) => return Err(error),
+                };
+                size += large_bytes(&next.tuple);
+                if size > self.size_limit {
+                    let reason =
+                        "the large tuples together exceed the size limit: read them as a stream"
+                            .into();
+                    return Err(Error::Unreadable {
+                        signer: next.signer,
+                        reason,
+                    });
                 }
-                Ok(Some(next)) => next,
-                Err(error) => return Err(error),
-            };
-            size += large_bytes(&next.tuple);
-            if size > self.size_limit {
-                let reason =
-                    "the large tuples together exceed the size limit: read them as a stream".into();
-                return Err(Error::Unreadable {
-                    signer: next.signer,
-                    reason,
-                });
+                found.push(next);
             }
-            found.push(next);
-        }
-        if has_skipped {
-            self.check_member().await?;
-        }
-        found.into_iter().map(read::<Q>).collect()
+            if has_skipped {
+                self.check_member().await?;
+            }
+            found.into_iter().map(read::<Q>).collect()
+        })
+        .await
     }
 
     /// Reads the same tuples as [`rd_all`](Self::rd_all), but keeps only a few hundred of them in memory. The client requests
@@ -149,42 +164,49 @@ impl<M: Mode> Space<M> {
     /// decode. The client checks each tuple, so faulty replicas can neither invent tuples nor hide those that are present
     /// throughout the call. The call therefore takes time in proportion to the count.
     pub async fn count<Q: Query>(&self, query: Q) -> Result<u64, Error> {
-        let mut all = pin!(self.entries.list(self.encode_template(&query.template())?));
-        let mut count = 0;
-        while all.try_next().await?.is_some() {
-            count += 1;
-        }
-        Ok(count)
+        calls::run(async {
+            let mut all = pin!(self.entries.list(self.encode_template(&query.template())?));
+            let mut count = 0;
+            while all.try_next().await?.is_some() {
+                count += 1;
+            }
+            Ok(count)
+        })
+        .await
     }
 
     /// Removes the matching tuples that are [unreadable](Error::Unreadable), and returns their number. Tuples that exceed the size limit
     /// stay. This reads all matching tuples.
     pub async fn purge<Q: Query>(&self, query: Q) -> Result<u64, Error> {
-        let (template, mut removed) = (query.template(), 0);
-        let mut all = pin!(self.entries.list(self.encode_template(&template)?));
-        while let Some(found) = all.try_next().await? {
-            let (id, hash) = (found.id.clone(), found.hash);
-            let is_too_large = referenced_bytes(found.tuple.fields()) > self.size_limit
-                && !has_foreign_reference(&found.tuple, &id, found.signer);
-            if is_too_large || !self.entries.may_take(&found) {
-                continue;
-            }
-            // A removal must not rely on the memory of an earlier attempt.
-            match self.decode(found, &template).await {
-                Ok(Some(_)) | Err(Error::BadValue { .. }) => {}
-                Ok(None) | Err(Error::Unreadable { .. }) => {
-                    self.check_member().await?;
-                    removed += u64::from(
-                        self.entries
-                            .compare_and_swap(&id, hash, None)
-                            .await?
-                            .is_some(),
-                    );
+        calls::run(async {
+            let (template, mut removed) = (query.template(), 0);
+            let mut all = pin!(self.entries.list(self.encode_template(&template)?));
+            while let Some(found) = all.try_next().await? {
+                calls::note_progress();
+                let (id, hash) = (found.id.clone(), found.hash);
+                let is_too_large = referenced_bytes(found.tuple.fields()) > self.size_limit
+                    && !has_foreign_reference(&found.tuple, &id, found.signer);
+                if is_too_large || !self.entries.may_take(&found) {
+                    continue;
                 }
-                Err(error) => return Err(error),
+                // A removal must not rely on the memory of an earlier attempt.
+                match self.decode(found, &template).await {
+                    Ok(Some(_)) | Err(Error::BadValue { .. }) => {}
+                    Ok(None) | Err(Error::Unreadable { .. }) => {
+                        self.check_member().await?;
+                        removed += u64::from(
+                            self.entries
+                                .compare_and_swap(&id, hash, None)
+                                .await?
+                                .is_some(),
+                        );
+                    }
+                    Err(error) => return Err(error),
+                }
             }
-        }
-        Ok(removed)
+            Ok(removed)
+        })
+        .await
     }
 
     fn list_and_decode(

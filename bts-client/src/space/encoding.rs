@@ -106,6 +106,7 @@ impl<M: Mode> Space<M> {
                     while watch.has_event() {
                         watch.next().await?;
                     }
+                    self.entries.note_wait();
                 }
             }
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use super::Space;
+use crate::calls;
 use crate::error::Error;
 use crate::keys::{
     Barrier, Counter, Election, Key, KeyInfo, LockInfo, Log, Mutex, RwLock, Semaphore, list,
@@ -21,13 +22,13 @@ impl Space {
     /// Lists the keys and counters that have a value and whose names begin with `prefix`, sorted by name. The result has all those
     /// that have a value throughout the call. The call reads all keys, logs and locks of the space.
     pub async fn keys(&self, prefix: &str) -> Result<Vec<KeyInfo>, Error> {
-        list::keys(&self.entries, prefix).await
+        calls::run(list::keys(&self.entries, prefix)).await
     }
 
     /// Lists the holders of all mutexes, read-write locks, semaphores and elections, sorted by name. It costs as much as
     /// [`keys`](Self::keys), and has the same guarantee.
     pub async fn locks(&self) -> Result<Vec<LockInfo>, Error> {
-        list::locks(&self.entries).await
+        calls::run(list::locks(&self.entries)).await
     }
 
     /// Returns the counter that the [key](Self::key) with this name stores. Use the key to watch or reset the counter.
@@ -125,6 +126,6 @@ impl Space {
                 "a held tuple cannot have large values: keep it below 64 KiB".into(),
             ));
         }
-        Ok(Lease::write(&self.entries, tuple).await?.1)
+        Ok(calls::run(Lease::write(&self.entries, tuple)).await?.1)
     }
 }

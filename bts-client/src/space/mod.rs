@@ -20,6 +20,7 @@ use serde::Serialize;
 pub use watch::Event;
 
 use crate::access::{Access, WriteOptions};
+use crate::calls;
 use crate::client::Client;
 use crate::config::Timeout;
 use crate::entries::Entries;
@@ -58,7 +59,7 @@ pub const SIZE_LIMIT: u64 = 1 << 30;
 ///
 /// **Large tuples.** Texts and bytes may have any size, but readers refuse more than 1 GiB per tuple by default. If a tuple
 /// exceeds 64 KiB, the client stores its longest fields in pieces. Templates then match these fields only by type, and the
-/// timeout applies to each piece.
+/// timeout restarts after each piece.
 ///
 /// **Unreadable tuples.** A malicious client can write tuples with missing pieces or invalid seals. Operations skip them, and those
 /// above the size limit, and log a warning. Among such tuples, `None` means that no readable one matched throughout the operation.
@@ -111,7 +112,8 @@ impl Client {
 }
 
 impl<M: Mode> Space<M> {
-    /// Returns the same space with a timeout for each operation. The timeout also limits the wait for a match.
+    /// Returns the same space with a timeout for each call, however many steps it has. The timeout also limits the wait for a
+    /// match. It restarts whenever a transfer, a listing or a call on many tuples makes progress.
     ///
     /// ```
     /// use bts_client::{Error, template};
@@ -217,7 +219,7 @@ impl<M: Mode> Space<M> {
     /// ```
     pub async fn out<T: Serialize>(&self, tuple: T) -> Result<VersionId, Error> {
         let new = self.entries.options.apply(to_tuple(&tuple)?);
-        self.encode_and_write(new).await
+        calls::run(self.encode_and_write(new)).await
     }
 
     /// Reads a matching tuple, if there is one. `None` means that at one instant during this operation nothing matched.
@@ -232,18 +234,20 @@ impl<M: Mode> Space<M> {
     /// # Ok(()) }
     /// ```
     pub async fn rdp<Q: Query>(&self, query: Q) -> Result<Option<Q::Found>, Error> {
-        let found = self.find_and_decode(query.template(), false).await?;
+        let found = calls::run(self.find_and_decode(query.template(), false)).await?;
         found.map(read::<Q>).transpose()
     }
 
     /// Reads a matching tuple, waiting for one.
     pub async fn rd<Q: Query>(&self, query: Q) -> Result<Q::Found, Error> {
-        read::<Q>(waited(self.find_and_decode(query.template(), true).await?))
+        read::<Q>(waited(
+            calls::run(self.find_and_decode(query.template(), true)).await?,
+        ))
     }
 
     /// Takes a matching tuple, if there is one. No other take gets this tuple. `None` means the same as for [`rdp`](Self::rdp).
     pub async fn inp<Q: Query>(&self, query: Q) -> Result<Option<Q::Found>, Error> {
-        let taken = self.take_one::<Q>(query.template(), false).await?;
+        let taken = calls::run(self.take_one::<Q>(query.template(), false)).await?;
         taken.map(|taken| read::<Q>(taken.keep())).transpose()
     }
 
@@ -258,7 +262,7 @@ impl<M: Mode> Space<M> {
     /// # Ok(()) }
     /// ```
     pub async fn take<Q: Query>(&self, query: Q) -> Result<Q::Found, Error> {
-        read::<Q>(waited(self.take_one::<Q>(query.template(), true).await?).keep())
+        read::<Q>(waited(calls::run(self.take_one::<Q>(query.template(), true)).await?).keep())
     }
 
     /// Replaces a matching tuple by another one in a single atomic step, waiting for a match. Returns the old tuple. For example,
@@ -287,8 +291,7 @@ impl<M: Mode> Space<M> {
         F: FnMut(Q::Found) -> P + Send + 'static,
     {
         read::<Q>(waited(
-            self.swap_one::<Q, P, F>(query.template(), true, with)
-                .await?,
+            calls::run(self.swap_one::<Q, P, F>(query.template(), true, with)).await?,
         ))
     }
 
@@ -299,9 +302,7 @@ impl<M: Mode> Space<M> {
         P: Serialize,
         F: FnMut(Q::Found) -> P + Send + 'static,
     {
-        let old = self
-            .swap_one::<Q, P, F>(query.template(), false, with)
-            .await?;
+        let old = calls::run(self.swap_one::<Q, P, F>(query.template(), false, with)).await?;
         old.map(read::<Q>).transpose()
     }
 }

@@ -12,6 +12,7 @@ use bts_core::message::FoundVersion;
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::Space;
+use crate::calls;
 use crate::entries::Entries;
 use crate::error::Error;
 use crate::large::reference::{Reference, bytes_of};
@@ -29,35 +30,38 @@ impl Space {
     /// Use this if [`Client::spaces`](crate::Client::spaces) shows that the space fills the client's quota. The call needs the rights
     /// to read and to take, and reads the whole space.
     pub async fn purge_own(&self) -> Result<u64, Error> {
-        let of = |name| self.entries.unrestricted(name).even_if_sealed();
-        let (name, me) = (&self.entries.name, self.entries.shared.public_key());
-        // The anchors come first, because the listing of tuples may lack the tuple of a later upload.
-        let (pieces, mut unused) = (of(name.pieces()), HashSet::new());
-        let mut anchors = pin!(pieces.list(Template(vec![Pattern::Any; 2])));
-        while let Some(anchor) = anchors.try_next().await? {
-            let is_finished = anchor.signer == me && !is_lease(&anchor);
-            unused.extend(is_finished.then(|| bytes_of(&anchor.tuple.0[1]).to_vec()));
-        }
-        let note_uploads = |found: &FoundVersion| {
-            // Another client must not keep an upload for good, by swapping its tuple for one that this client cannot take.
-            if found.signer == me || self.entries.may_take(found) {
-                let references = found.tuple.fields().iter().filter_map(Reference::parse);
-                for own in references.filter(|it| it.author == me) {
-                    unused.remove(&own.upload[..]);
-                }
+        calls::run(async {
+            let of = |name| self.entries.unrestricted(name).even_if_sealed();
+            let (name, me) = (&self.entries.name, self.entries.shared.public_key());
+            // The anchors come first, because the listing of tuples may lack the tuple of a later upload.
+            let (pieces, mut unused) = (of(name.pieces()), HashSet::new());
+            let mut anchors = pin!(pieces.list(Template(vec![Pattern::Any; 2])));
+            while let Some(anchor) = anchors.try_next().await? {
+                let is_finished = anchor.signer == me && !is_lease(&anchor);
+                unused.extend(is_finished.then(|| bytes_of(&anchor.tuple.0[1]).to_vec()));
             }
-            false
-        };
-        let tuples = remove_own(of(name.clone()), 0..=FIELDS_MAX, note_uploads).await?;
-        // The marker of a sealed space protects this client.
-        let is_kept = |found: &FoundVersion| {
-            key::parse(&found.tuple)
-                .is_none_or(|(name, value)| value.is_none() || name.starts_with(key::OWNED))
-        };
-        let keys = remove_own(of(name.keys()), 3..=3, is_kept).await?;
-        // Pieces disappear with their anchor, and a needed anchor with its tuple.
-        let is_needed = |anchor: &FoundVersion| !unused.contains(bytes_of(&anchor.tuple.0[1]));
-        Ok(tuples + keys + remove_own(pieces, 2..=2, is_needed).await?)
+            let note_uploads = |found: &FoundVersion| {
+                // Another client must not keep an upload for good, by swapping its tuple for one that this client cannot take.
+                if found.signer == me || self.entries.may_take(found) {
+                    let references = found.tuple.fields().iter().filter_map(Reference::parse);
+                    for own in references.filter(|it| it.author == me) {
+                        unused.remove(&own.upload[..]);
+                    }
+                }
+                false
+            };
+            let tuples = remove_own(of(name.clone()), 0..=FIELDS_MAX, note_uploads).await?;
+            // The marker of a sealed space protects this client.
+            let is_kept = |found: &FoundVersion| {
+                key::parse(&found.tuple)
+                    .is_none_or(|(name, value)| value.is_none() || name.starts_with(key::OWNED))
+            };
+            let keys = remove_own(of(name.keys()), 3..=3, is_kept).await?;
+            // Pieces disappear with their anchor, and a needed anchor with its tuple.
+            let is_needed = |anchor: &FoundVersion| !unused.contains(bytes_of(&anchor.tuple.0[1]));
+            Ok(tuples + keys + remove_own(pieces, 2..=2, is_needed).await?)
+        })
+        .await
     }
 }
 
@@ -84,10 +88,12 @@ async fn remove_own(
             .await
     };
     stream::iter(lengths)
+        .inspect(|_| calls::note_progress())
         .flat_map_unordered(LISTINGS_AT_ONCE, list)
         .try_filter(is_own)
         .map_ok(remove)
         .try_buffer_unordered(REMOVALS_AT_ONCE)
+        .inspect_ok(|_| calls::note_progress())
         .try_fold(0, |count, won| ready(Ok(count + u64::from(won.is_some()))))
         .await
 }

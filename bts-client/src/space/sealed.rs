@@ -6,6 +6,7 @@ use bts_core::ids::PublicKey;
 
 use super::encoding::Encoding;
 use super::{Sealed, Space};
+use crate::calls;
 use crate::error::Error;
 use crate::seal::{Protection, SealingKey};
 
@@ -18,14 +19,14 @@ impl Space {
         layout: &[Protection],
         members: &[PublicKey],
     ) -> Result<SealingKey, Error> {
-        SealingKey::create(&self.entries, layout, members).await
+        calls::run(SealingKey::create(&self.entries, layout, members)).await
     }
 
     /// Returns the sealing key that this founder has created for the space. Fails unless this client is a member.
     ///
     /// Any client can create a sealing key, and make you a member. So get the founder's public key from a source that you trust.
     pub async fn load_sealing_key(&self, founder: PublicKey) -> Result<SealingKey, Error> {
-        SealingKey::load(&self.entries, founder).await
+        calls::run(SealingKey::load(&self.entries, founder)).await
     }
 
     /// Returns whether the space is sealed: the policy says so, or this client key has created or loaded a sealing key here. No

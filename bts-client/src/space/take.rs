@@ -16,7 +16,7 @@
 //! | received, but not returned to the program | [`Taken`], which can seal and upload the tuple again | `Taken::put_back` |
 
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bts_core::client::TakeCallback;
 use bts_core::content::NewTuple;
@@ -26,9 +26,9 @@ use tokio::sync::watch;
 
 use super::convert::{CallbackFailure, read_tuple};
 use super::{Mode, Space};
-use crate::config::Timeout;
-use crate::entries::TakeOutcome;
-use crate::error::{Effect, Error};
+use crate::calls;
+use crate::entries::{Entries, TakeOutcome};
+use crate::error::Error;
 use crate::large::{self, large_bytes};
 use crate::mutex::lock;
 use crate::template::{Query, Template};
@@ -59,7 +59,7 @@ impl<M: Mode> Space<M> {
     /// lists and TTL, but without an author. Waits for a match if `wait` is set. Returns the result of `consume`, or `None` if
     /// nothing matches.
     ///
-    /// Putting the tuple back needs the right to insert. Without this right, the call returns [`Error::Refused`], and the tuple
+    /// Putting the tuple back needs the right to insert. Without this right, the call fails with [`Error::Incomplete`], and the tuple
     /// is lost.
     pub async fn take_and_consume<Q: Query, T, E>(
         &self,
@@ -67,16 +67,24 @@ impl<M: Mode> Space<M> {
         wait: bool,
         consume: impl FnOnce(Q::Found) -> Result<T, E>,
     ) -> Result<Option<Result<T, E>>, Error> {
-        let Some(mut taken) = self.take_one::<Q>(query.template(), wait).await? else {
-            return Ok(None);
-        };
-        let found = taken.found();
-        let consumed = consume(read_tuple::<Q>(&found.tuple, found.author())?);
-        match consumed {
-            Ok(_) => drop(taken.keep()),
-            Err(_) => self.finish_in_background(taken.put_back()).await?,
-        }
-        Ok(Some(consumed))
+        calls::run(async {
+            let Some(mut taken) = self.take_one::<Q>(query.template(), wait).await? else {
+                return Ok(None);
+            };
+            let found = taken.found();
+            let tuple = read_tuple::<Q>(&found.tuple, found.author())?;
+            let consumed = calls::outside(|| consume(tuple));
+            match consumed {
+                Ok(_) => drop(taken.keep()),
+                Err(_) => {
+                    self.entries
+                        .write_in_background(|_| taken.put_back())
+                        .await?
+                }
+            }
+            Ok(Some(consumed))
+        })
+        .await
     }
 
     /// Replaces a matching tuple like [`swap`](Self::swap), but calls `with` in the caller's task. The function may therefore
@@ -88,18 +96,22 @@ impl<M: Mode> Space<M> {
         wait: bool,
         mut with: impl FnMut(Q::Found) -> Result<P, E>,
     ) -> Result<Option<Result<Q::Found, E>>, Error> {
-        let mut attempts = self.attempts(query.template(), wait);
-        let decline = |_| TakeCallback::Check(Box::new(|_| false));
-        while let TakeOutcome::Declined(old) = attempts.next(decline).await? {
-            let new = match with(read_tuple::<Q>(&old.tuple, old.author())?) {
-                Ok(new) => self.entries.options.apply(to_tuple(&new)?),
-                Err(error) => return Ok(Some(Err(error))),
-            };
-            if Box::pin(self.swap_version(&old, new)).await? {
-                return Ok(Some(Ok(read_tuple::<Q>(&old.tuple, old.author())?)));
+        calls::run(async {
+            let mut attempts = self.attempts(query.template(), wait);
+            let decline = |_| TakeCallback::Check(Box::new(|_| false));
+            while let TakeOutcome::Declined(old) = attempts.next(decline).await? {
+                let tuple = read_tuple::<Q>(&old.tuple, old.author())?;
+                let new = match calls::outside(|| with(tuple)) {
+                    Ok(new) => self.entries.options.apply(to_tuple(&new)?),
+                    Err(error) => return Ok(Some(Err(error))),
+                };
+                if Box::pin(self.swap_version(&old, new)).await? {
+                    return Ok(Some(Ok(read_tuple::<Q>(&old.tuple, old.author())?)));
+                }
             }
-        }
-        Ok(None)
+            Ok(None)
+        })
+        .await
     }
 
     /// Takes a tuple that can be converted to the caller's type.
@@ -204,38 +216,15 @@ impl<M: Mode> Space<M> {
         // A former member of a sealed space can open an old tuple, but could not seal it again to put it back.
         self.check_member().await?;
         let space = self.clone();
-        self.finish_in_background(async move {
-            let won = space
-                .entries
-                .with_timeout(Timeout::Never)
+        let undelivered = self.entries.shared.undelivered.subscribe();
+        let take = |entries: Entries| async move {
+            let _undelivered = undelivered;
+            let won = entries
                 .compare_and_swap(&found.id, found.hash, None)
                 .await?;
             Ok(won.map(|_| Taken::new(space, found)))
-        })
-        .await
-    }
-
-    /// Runs a step that must not be interrupted, and waits for its result until the timeout. The step continues if the caller
-    /// stops waiting, and a closing client waits for it.
-    async fn finish_in_background<T: Send + 'static>(
-        &self,
-        step: impl Future<Output = Result<T, Error>> + Send + 'static,
-    ) -> Result<T, Error> {
-        let shared = &self.entries.shared;
-        let undelivered = shared.undelivered.subscribe();
-        let running = shared.spawn(async move {
-            let result = step.await;
-            drop(undelivered);
-            result
-        })?;
-        let after = self.entries.timeout.duration().unwrap_or(Duration::MAX);
-        let waiting = shared.spawn(async move { tokio::time::timeout(after, running).await })?;
-        let effect = Effect::Possible;
-        match waiting.await {
-            Ok(Ok(Ok(result))) => result,
-            Ok(Err(_)) => Err(shared.timeout_error(after, effect, [].into())),
-            Ok(Ok(Err(_))) | Err(_) => Err(Error::ClosedDuringOperation(effect)),
-        }
+        };
+        self.entries.write_in_background(take).await
     }
 }
 

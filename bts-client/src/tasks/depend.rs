@@ -18,6 +18,7 @@ use super::error::TaskError;
 use super::queue::{CONCURRENT, Queue, Stored};
 use super::task::{self, Position, Task, TaskState, WINDOW_BYTES_MAX};
 use crate::access::now_ms;
+use crate::calls;
 use crate::error::Error;
 use crate::tuple::Field;
 
@@ -62,7 +63,8 @@ impl Queue {
         };
         let found = stream::iter(ids.clone())
             .map(id_if_checked)
-            .buffer_unordered(CONCURRENT);
+            .buffer_unordered(CONCURRENT)
+            .inspect_ok(calls::progress_every(CONCURRENT));
         if let Some(id) = found
             .try_collect::<Vec<_>>()
             .await?
@@ -181,6 +183,7 @@ impl Queue {
         behind
             .map(wake)
             .buffer_unordered(CONCURRENT)
+            .inspect_ok(calls::progress_every(CONCURRENT))
             .try_collect()
             .await
     }
@@ -192,7 +195,10 @@ impl Queue {
             Ok((id, found.as_ref().and_then(Stored::of)))
         };
         let found = stream::iter(ids).map(find).buffered(CONCURRENT);
-        found.try_collect().await
+        found
+            .inspect_ok(calls::progress_every(CONCURRENT))
+            .try_collect()
+            .await
     }
 }
 

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use crate::calls::CallError;
 use crate::error::Error;
 
 /// Why an operation on a task queue failed.
@@ -63,5 +64,15 @@ impl Failed {
 impl fmt::Display for Failed {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.errors.last().map_or("no reason given", String::as_str))
+    }
+}
+
+impl CallError for TaskError {
+    fn after_write(self) -> Self {
+        match self {
+            Self::Space(error) => Self::Space(error.after_write()),
+            // These describe a task that the call has left as it was.
+            other => other,
+        }
     }
 }

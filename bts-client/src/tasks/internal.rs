@@ -5,6 +5,7 @@ use bts_core::template::{Pattern, Template};
 use super::presence::WORKER;
 use super::push::OWNER;
 use super::task::{self, FIELDS, PROPOSAL, TASK};
+use crate::calls;
 use crate::error::Error;
 use crate::space::Space;
 use crate::tuple::Field;
@@ -27,22 +28,25 @@ impl Space {
         &self,
         fields: usize,
     ) -> Result<(Vec<Template>, u64), Error> {
-        let (entries, all) = (&self.entries, Template(vec![Pattern::Any; fields]));
-        // Without tasks, the replicas need not count the user's tuples, whose first fields may all differ.
-        if fields != FIELDS || entries.find(task::template([]), false).await?.is_none() {
-            return Ok((vec![all], 0));
-        }
-        let (mut templates, mut left_out) = (Vec::new(), 0);
-        for (values, count) in entries.count(all.clone(), vec![0]).await?.groups {
-            match values.into_iter().next() {
-                Some(first) if !is_internal(&first, fields) => {
-                    let mut template = all.clone();
-                    template.0[0] = Pattern::Exact(first);
-                    templates.push(template);
-                }
-                _ => left_out += count,
+        calls::run(async {
+            let (entries, all) = (&self.entries, Template(vec![Pattern::Any; fields]));
+            // Without tasks, the replicas need not count the user's tuples, whose first fields may all differ.
+            if fields != FIELDS || entries.find(task::template([]), false).await?.is_none() {
+                return Ok((vec![all], 0));
             }
-        }
-        Ok((templates, left_out))
+            let (mut templates, mut left_out) = (Vec::new(), 0);
+            for (values, count) in entries.count(all.clone(), vec![0]).await?.groups {
+                match values.into_iter().next() {
+                    Some(first) if !is_internal(&first, fields) => {
+                        let mut template = all.clone();
+                        template.0[0] = Pattern::Exact(first);
+                        templates.push(template);
+                    }
+                    _ => left_out += count,
+                }
+            }
+            Ok((templates, left_out))
+        })
+        .await
     }
 }

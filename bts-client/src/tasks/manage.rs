@@ -15,6 +15,7 @@ use super::presence;
 use super::queue::{CONCURRENT, Queue, Stored};
 use super::results::Handle;
 use super::task::{self, CANCELLED, Phase, Position, Priority, Task, TaskState};
+use crate::calls;
 use crate::error::Error;
 use crate::large::reference::is_reference;
 use crate::space::Space;
@@ -190,41 +191,57 @@ impl<T, R> Tasks<T, R> {
 
     /// [Retries](Handle::retry) all failed tasks, and returns their number.
     pub async fn retry_failed(&self) -> Result<u64, TaskError> {
-        let queue = &self.queue;
-        // A listing could otherwise meet the same task again, after it has failed once more.
-        let failed = queue.list(queue.in_state(TaskState::Failed));
-        let is_foreign = |it: &Stored| it.task.is_checked() && !queue.has_submitted(it);
-        let failed = failed.try_filter(|it| ready(it.task.run_of().is_none() && !is_foreign(it)));
-        let ids: Vec<_> = failed.map_ok(|it| it.task.id).try_collect().await?;
-        let retry = |id: String| async move { queue.retry(&id).await };
-        let retries = futures_util::stream::iter(ids).map(retry);
-        let count = |sum, changed| ready(Ok(sum + u64::from(changed == Some(true))));
-        retries
-            .buffer_unordered(CONCURRENT)
-            .try_fold(0, count)
-            .await
+        calls::run(async {
+            let queue = &self.queue;
+            // A listing could otherwise meet the same task again, after it has failed once more.
+            let failed = queue.list(queue.in_state(TaskState::Failed));
+            let is_foreign = |it: &Stored| it.task.is_checked() && !queue.has_submitted(it);
+            let failed =
+                failed.try_filter(|it| ready(it.task.run_of().is_none() && !is_foreign(it)));
+            let ids: Vec<_> = failed.map_ok(|it| it.task.id).try_collect().await?;
+            let retry = |id: String| async move {
+                match queue.retry(&id).await {
+                    // Another client's checked task has the same id.
+                    Err(TaskError::NotSubmitter { .. }) => Ok(None),
+                    retried => retried,
+                }
+            };
+            let retries = futures_util::stream::iter(ids).map(retry);
+            let count = |sum, changed| ready(Ok(sum + u64::from(changed == Some(true))));
+            retries
+                .buffer_unordered(CONCURRENT)
+                .inspect_ok(|_| calls::note_progress())
+                .try_fold(0, count)
+                .await
+        })
+        .await
     }
 
     /// Removes all tasks that this client may take, whatever their state, and returns their number. Workers stop the running ones.
     pub async fn clear(&self) -> Result<u64, TaskError> {
-        let (entries, all) = (self.queue.entries(), self.queue.template([]));
-        let mut removed = 0;
-        // A listing can miss a task that is being swapped.
-        while self.queue.may_take_any(all.clone()).await? {
-            let own = entries
-                .list(all.clone())
-                .try_filter(|it| ready(entries.may_take(it)));
-            let removals = own.map(|found| async move {
-                let found = found?;
-                entries.compare_and_swap(&found.id, found.hash, None).await
-            });
-            let count = |sum, won: Option<_>| ready(Ok::<_, Error>(sum + u64::from(won.is_some())));
-            removed += removals
-                .buffer_unordered(2 * CONCURRENT)
-                .try_fold(0, count)
-                .await?;
-        }
-        Ok(removed)
+        calls::run(async {
+            let (entries, all) = (self.queue.entries(), self.queue.template([]));
+            let mut removed = 0;
+            // A listing can miss a task that is being swapped.
+            while self.queue.may_take_any(all.clone()).await? {
+                let own = entries
+                    .list(all.clone())
+                    .try_filter(|it| ready(entries.may_take(it)));
+                let removals = own.map(|found| async move {
+                    let found = found?;
+                    entries.compare_and_swap(&found.id, found.hash, None).await
+                });
+                let count =
+                    |sum, won: Option<_>| ready(Ok::<_, Error>(sum + u64::from(won.is_some())));
+                removed += removals
+                    .buffer_unordered(2 * CONCURRENT)
+                    .inspect_ok(|_| calls::note_progress())
+                    .try_fold(0, count)
+                    .await?;
+            }
+            Ok(removed)
+        })
+        .await
     }
 }
 
@@ -232,45 +249,57 @@ impl<T, R> Tasks<T, R> {
 impl<R> Handle<R> {
     /// Returns what is known about the task.
     pub async fn info(&self) -> Result<TaskInfo, TaskError> {
-        let info = match self.queue.look_up(self.id()).await? {
-            Some(found) => self.queue.describe(found, true).await?,
-            None => None,
-        };
-        self.or_gone(info).await
+        calls::run(async {
+            let info = match self.queue.look_up(self.id()).await? {
+                Some(found) => self.queue.describe(found, true).await?,
+                None => None,
+            };
+            self.or_gone(info).await
+        })
+        .await
     }
 
     /// Makes the task fail, unless it has finished. Returns whether it did. A worker stops a running task when it next renews its
     /// claim.
     pub async fn cancel(&self) -> Result<bool, TaskError> {
-        let cancelled = |task: Task| Some(task.abandoned(CANCELLED));
-        let changed = (self.queue).change(self.id(), |state| !state.is_finished(), cancelled);
-        let changed = changed.await?;
-        self.queue.wake_behind(self.id(), None).await?;
-        self.or_gone(changed).await
+        calls::run(async {
+            let cancelled = |task: Task| Some(task.abandoned(CANCELLED));
+            let changed = (self.queue).change(self.id(), |state| !state.is_finished(), cancelled);
+            let changed = changed.await?;
+            self.queue.wake_behind(self.id(), None).await?;
+            self.or_gone(changed).await
+        })
+        .await
     }
 
     /// Returns the task to the queue with all its attempts, if it has failed. Returns whether it did. All owners run a checked
     /// task again, with a new deadline.
     pub async fn retry(&self) -> Result<bool, TaskError> {
-        let changed = self.queue.retry(self.id()).await?;
-        self.or_gone(changed).await
+        calls::run(async {
+            let changed = self.queue.retry(self.id()).await?;
+            self.or_gone(changed).await
+        })
+        .await
     }
 
     /// Returns what one owner has delivered for a [checked](Tasks::checked) task, so that you can compare differing results. Fails
     /// with [`TaskError::Invalid`] if there is no such answer.
     pub async fn output_of(&self, owner: PublicKey) -> Result<Field, TaskError> {
-        let found = self.queue.look_up(self.id()).await?;
-        let found = self.or_gone(found).await?;
-        self.queue.check_submitter(&found)?;
-        let output = match found.task.is_checked() {
-            true => self.queue.output_of(found, owner).await?,
-            false => Err("the task is not checked".into()),
-        };
-        let (what, name) = ("owner", self.queue.name_of(owner));
-        output.map_err(|why| TaskError::Invalid {
-            what,
-            reason: format!("cannot read the result of {name}: {why}"),
+        calls::run(async {
+            let found = self.queue.look_up(self.id()).await?;
+            let found = self.or_gone(found).await?;
+            self.queue.check_submitter(&found)?;
+            let output = match found.task.is_checked() {
+                true => self.queue.output_of(found, owner).await?,
+                false => Err("the task is not checked".into()),
+            };
+            let (what, name) = ("owner", self.queue.name_of(owner));
+            output.map_err(|why| TaskError::Invalid {
+                what,
+                reason: format!("cannot read the result of {name}: {why}"),
+            })
         })
+        .await
     }
 
     async fn or_gone<V>(&self, value: Option<V>) -> Result<V, TaskError> {

@@ -10,6 +10,7 @@ use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 
 use super::batch;
 use super::queue::Queue;
+use crate::calls;
 use crate::error::Error;
 use crate::large::reference::{bytes_of, is_reference, referenced_bytes};
 use crate::large::{self, Attached};
@@ -103,6 +104,7 @@ impl Parts {
             let (room, total) = measuring.await?;
             let room = Arc::clone(room).acquire_many_owned(kib(input.new_bytes).min(*total));
             input.room = room.await.ok();
+            calls::note_progress();
         }
         let parts = &input.parts;
         let storing = stream::iter(0..parts.len()).map(|index| parts[index].store(queue, lease));

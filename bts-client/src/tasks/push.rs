@@ -18,6 +18,7 @@ use super::task::{
     self, CHECKED, INPUT_BYTES_MAX, Owner, PROPOSAL, Position, Priority, Spec, Task, Timer,
 };
 use crate::access::{millis, now_ms};
+use crate::calls;
 use crate::error::Error;
 use crate::large;
 use crate::lease::Lease;
@@ -108,7 +109,7 @@ impl<T: Serialize, R> Tasks<T, R> {
     pub async fn push_all_with(
         &self,
         tasks: impl IntoIterator<Item = T>,
-        mut options: Push,
+        options: Push,
     ) -> Result<Vec<Handle<R>>, TaskError> {
         let invalid = |what, reason| TaskError::Invalid { what, reason };
         task::check_queue(self.name())?;
@@ -119,6 +120,15 @@ impl<T: Serialize, R> Tasks<T, R> {
         let inputs = tasks.into_iter().map(|task| to_field(&task));
         let inputs = inputs.collect::<Result<Vec<_>, _>>();
         let inputs = inputs.map_err(|reason| invalid("task", reason))?;
+        calls::run(self.push_inputs(inputs, options)).await
+    }
+
+    async fn push_inputs(
+        &self,
+        inputs: Vec<Field>,
+        mut options: Push,
+    ) -> Result<Vec<Handle<R>>, TaskError> {
+        let invalid = |what, reason| TaskError::Invalid { what, reason };
         if let Some(id) = &options.id {
             task::check_id(id)?;
             if inputs.len() > 1 {
@@ -131,7 +141,11 @@ impl<T: Serialize, R> Tasks<T, R> {
         }
         options.after = Box::pin(self.queue.unfinished(options.after)).await?;
         let pushing = stream::iter(inputs).map(|input| self.push_one(input, &options));
-        pushing.buffered(CONCURRENT).try_collect().await
+        let pushed = pushing.buffered(CONCURRENT);
+        pushed
+            .inspect_ok(|_| calls::note_progress())
+            .try_collect()
+            .await
     }
 }
 
@@ -147,8 +161,11 @@ impl<T, R> Tasks<T, R> {
             .unrestricted(self.queue.entries().name.clone());
         entries.lease_ttl.get_or_insert(OWNER_TTL);
         let token = rand::random::<u64>();
-        let (entry, lease) =
-            Lease::write(&entries, Tuple(vec![OWNER.into(), token.into()])).await?;
+        let (entry, lease) = calls::run(Lease::write(
+            &entries,
+            Tuple(vec![OWNER.into(), token.into()]),
+        ))
+        .await?;
         let owner = Owner { entry, token };
         Ok(Self {
             owner: Some(Arc::new(OwnerLease {
@@ -181,7 +198,7 @@ impl<T, R> Tasks<T, R> {
         // This happens before the first poll, so that many pushes in progress do not hold many copies of a part.
         let owner = self.owner.as_ref().filter(|_| self.check.is_none());
         let shared = owner.map(|it| (it.parts.share(parts), Arc::clone(it)));
-        async move {
+        let pushing = async move {
             task::check_queue(&queue.name)?;
             let (mut input, owner) = shared.ok_or_else(|| TaskError::Invalid {
                 what: "task",
@@ -199,7 +216,9 @@ impl<T, R> Tasks<T, R> {
             queue.write(task, false).await?;
             handle.parts = Some(Arc::new(input));
             Ok(handle)
-        }
+        };
+        // The timeout begins with the first poll.
+        async { calls::run(pushing).await }
     }
 
     /// Returns a new task with the settings of this handle.

@@ -18,6 +18,7 @@ use super::error::{Failed, TaskError};
 use super::parts::Input;
 use super::queue::{Queue, Stored, readable};
 use super::task::{Phase, Position, Task, TaskState};
+use crate::calls::{self, CallState};
 use crate::config::Timeout;
 use crate::error::Error;
 use crate::stream::ResultStream;
@@ -28,7 +29,7 @@ use crate::watch::{Observed, Watch, WatchOptions};
 /// Shortest and longest time after which a waiting client checks that the task still exists.
 pub(super) const RECHECKS: (Duration, Duration) = (Duration::from_secs(1), Duration::from_secs(16));
 /// The least time that [`Handle::wait`] gives the replicas to answer.
-const READ_TIME: Duration = Duration::from_secs(5);
+const READ_TIME: Duration = Duration::from_secs(1);
 /// [`Tasks::follow`] spends about this part of its time on looking at checked tasks.
 const SETTLING_DIVISOR: u32 = 10;
 /// Number of results that [`Tasks::follow`] remembers, to skip them if it has to list all results again.
@@ -93,8 +94,8 @@ impl<R> Handle<R> {
     /// Waits until the task has finished, and returns its result. The result stays in the queue.
     ///
     /// Fails with [`TaskError::Failed`] if the task has failed, with [`TaskError::Gone`] if its result was dropped, and with
-    /// [`TaskError::Unfinished`] after the time that [`with_timeout`](crate::Space::with_timeout) has set. For the checked task
-    /// of another client, it fails with [`TaskError::NotSubmitter`].
+    /// [`TaskError::Unfinished`] after the time that [`with_timeout`](crate::Space::with_timeout) has set. Without that, it also
+    /// waits through outages. For the checked task of another client, it fails with [`TaskError::NotSubmitter`].
     pub async fn wait(&self) -> Result<R, TaskError>
     where
         R: DeserializeOwned,
@@ -108,11 +109,19 @@ impl<R> Handle<R> {
     where
         R: DeserializeOwned,
     {
-        let (id, mut queue) = (self.id.clone(), self.queue.clone());
+        calls::run(self.wait_for_end()).await
+    }
+
+    async fn wait_for_end(&self) -> Result<Ended<R>, TaskError>
+    where
+        R: DeserializeOwned,
+    {
+        let id = self.id.clone();
+        let mut queue = self.queue.for_waiting();
         let mut after = Duration::MAX;
         if let Timeout::Total(total) = queue.entries().timeout {
-            // Even a short timeout leaves time for one read.
-            queue.space.entries.timeout = Timeout::ExceptWaiting(total.max(READ_TIME));
+            // Even a short timeout leaves time for one read, so that a program can poll.
+            queue.space.entries.timeout = Timeout::Total(total.max(READ_TIME));
             after = total;
         }
         let unfinished = |_| TaskError::Unfinished {
@@ -126,7 +135,9 @@ impl<R> Handle<R> {
         found.iter().try_for_each(|it| queue.check_submitter(it))?;
         let finished = match found {
             Some(open) if !open.task.state.is_finished() => {
-                let finished = tokio::time::timeout(after, queue.until_ended(&open.task));
+                let left = CallState::current().left_of(after);
+                let patient = queue.without_timeout();
+                let finished = tokio::time::timeout(left, patient.until_ended(&open.task));
                 finished.await.map_err(unfinished)??
             }
             found => found,
@@ -153,7 +164,7 @@ impl<R> Handle<R> {
         qualifies: impl Fn(TaskState) -> bool,
     ) -> Result<bool, TaskError> {
         let removed = (self.queue).change(&self.id, qualifies, |_| None);
-        Ok(removed.await? == Some(true))
+        Ok(calls::run(removed).await? == Some(true))
     }
 }
 
@@ -191,13 +202,17 @@ where
                 .map(move |it| queue.list(it));
             Ok::<_, Error>(stream::iter(listings).flatten())
         });
-        self.decoded(listed.try_flatten().map_ok(Reported::from))
+        Self::decoded(
+            self.queue.clone(),
+            listed.try_flatten().map_ok(Reported::from),
+        )
     }
 
     /// Returns the finished tasks like [`results`](Self::results), and then all that finish later. The stream skips only results
     /// that are dropped or removed while it lags behind. A task that is retried appears again.
     pub async fn follow(&self) -> Result<ResultStream<Finished<T, R>>, TaskError> {
-        let start = |template| Follower::start(self.queue.clone(), template);
+        let queue = self.queue.for_waiting();
+        let start = |template| Follower::start(queue.clone(), template);
         let followers = try_join_all(self.queue.result_templates().into_iter().map(start)).await?;
         let follow = |it: Follower| {
             stream::unfold(it, |mut it| async { Some((it.next().await, it)) }).boxed()
@@ -205,7 +220,7 @@ where
         let followed = stream::select_all(followers.into_iter().map(follow));
         // Nobody else can end the checked tasks of this client. This stream yields only errors.
         let settling = stream::unfold(
-            (self.queue.clone(), Duration::ZERO),
+            (queue.clone(), Duration::ZERO),
             |(queue, pause)| async move {
                 tokio::time::sleep(pause).await;
                 let (began, settled) = (Instant::now(), queue.settle_all().await);
@@ -213,14 +228,16 @@ where
                 Some((stream::iter(settled.err().map(Err)), (queue, pause)))
             },
         );
-        Ok(self.decoded(stream::select(followed, settling.flatten())))
+        Ok(Self::decoded(
+            queue,
+            stream::select(followed, settling.flatten()),
+        ))
     }
 
     fn decoded(
-        &self,
+        queue: Queue,
         tasks: impl Stream<Item = Result<Reported, Error>> + Send + 'static,
     ) -> ResultStream<Finished<T, R>> {
-        let queue = self.queue.clone();
         ResultStream::new(tasks.try_filter_map(move |reported| {
             let queue = queue.clone();
             async move { queue.finished(reported).await }
@@ -229,6 +246,14 @@ where
 }
 
 impl Queue {
+    /// Returns a handle that waits through outages, unless the program has set a timeout.
+    fn for_waiting(&self) -> Self {
+        match self.entries().timeout {
+            Timeout::ExceptWaiting(_) | Timeout::Never => self.without_timeout(),
+            Timeout::Total(_) => self.clone(),
+        }
+    }
+
     /// Waits until an ordinary task, or a checked one of this client, has finished. Returns `None` if the task is gone.
     pub(super) async fn until_ended(&self, task: &Task) -> Result<Option<Stored>, Error> {
         let id = task.id.as_str();

@@ -209,7 +209,7 @@ impl Shared {
         let running = client.spawn(async move { (step.await, closing).0 });
         async move {
             let ended = running.map_err(Error::from)?.await;
-            ended.unwrap_or(Err(Error::Closed.into()))
+            ended.unwrap_or(Err(Error::Closed.after_write().into()))
         }
     }
 

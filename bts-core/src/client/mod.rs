@@ -276,7 +276,6 @@ impl Client {
 
     fn on_connected(&mut self, replica: ReplicaId, out: &mut Outputs) {
         self.accepted_by.insert(replica);
-        self.shared.connected_in = Some(self.shared.options.configuration.generation().number);
         self.shared.rtt.on_connected(replica);
         let messages = self.shared.requests.on_connected(replica);
         self.shared.post(messages, out);

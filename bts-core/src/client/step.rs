@@ -43,8 +43,6 @@ pub(super) struct Shared {
     /// Operations to begin in the background.
     pub(super) background: Vec<Op>,
     pub(super) batcher: Batcher,
-    /// The latest generation in which a replica was connected. Messages of later generations have not left the client.
-    pub(super) connected_in: Option<u64>,
     /// The counter of the next entry.
     next_seq: Seq,
 }
@@ -59,7 +57,6 @@ impl Shared {
         };
         Self {
             me,
-            connected_in: None,
             next_seq: options.configuration.generation().first_seq(),
             signer,
             verifier: Verifier::sharing(Arc::clone(&options.configuration), options.roots.clone()),
@@ -81,8 +78,8 @@ impl Shared {
         options.configuration = next;
         let old = std::mem::replace(self, Self::new(options));
         // The state of the session survives the change.
-        (self.takes, self.taken_versions, self.connected_in) =
-            (old.takes, old.taken_versions, old.connected_in);
+        self.takes = old.takes;
+        self.taken_versions = old.taken_versions;
         self.next_seq = self.next_seq.max(old.next_seq);
         (self.background, self.batcher) = (old.background, old.batcher);
         self.requests = Requests::after(&old.requests);

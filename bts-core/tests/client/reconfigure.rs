@@ -118,16 +118,3 @@ fn reconfigure_r98_old_requests_end_with_an_unknown_outcome() {
     enter(&mut harness, 2);
     assert_eq!(harness.done(), vec![Outcome::Refused(Refused::TooOld); 2]);
 }
-
-#[test]
-fn reconfigure_r98_entry_that_never_left_the_client_is_signed_anew() {
-    let mut harness = Harness::of_four();
-    enter(&mut harness, 1);
-    harness.out(tuple(1));
-    enter(&mut harness, 7);
-    harness.sent();
-    harness.input(Input::Connected(ReplicaId(0)));
-    let request = harness.sent().remove(0).request;
-    harness.replies(0..3, request, &ReplyBody::Ack);
-    assert!(matches!(harness.outcome(), Outcome::Written(id, _) if Generation::of(id.seq()) == 7));
-}

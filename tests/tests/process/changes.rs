@@ -158,8 +158,11 @@ async fn restrict_and_exclude_a_client(cluster: &Cluster) {
         drop(it.policy.spaces.insert(name.clone(), rights.clone()))
     })
     .await;
-    let refused = locked.inp(template![?u64]).await;
-    assert!(matches!(refused, Err(Error::Refused { .. })), "{refused:?}");
+    let refused = locked.inp(template![?u64]).await.expect_err("no right");
+    assert!(
+        matches!(refused.reason(), Error::Refused { .. }),
+        "{refused:?}"
+    );
 
     brief.out(("brief", 1u64)).await.expect("a quorum");
     let waiting = stolen.clone();

@@ -280,10 +280,8 @@ async fn lease_that_expires_on_its_way_is_not_returned() {
         .space("tools")
         .expect("a valid name")
         .with_lease_ttl(Duration::from_secs(2));
-    assert!(matches!(
-        space.hold(("worker",)).await,
-        Err(Error::LeaseLost)
-    ));
+    let error = space.hold(("worker",)).await.expect_err("it has expired");
+    assert!(matches!(error.reason(), Error::LeaseLost), "{error}");
 }
 
 /// Uses `amount` of a resource for a moment, and checks that all holders together stay within its capacity.

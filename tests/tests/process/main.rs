@@ -1,6 +1,7 @@
 //! Clusters of real processes, which communicate over QUIC on loopback or in network namespaces. Correct clients work during
 //! faults, and their history is checked.
 
+mod calls;
 mod changes;
 mod clients;
 mod crash;

@@ -46,7 +46,7 @@ pub(crate) struct Args {
     /// The space to use [default: `default`, or a new space for `bench`]
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) space: Option<String>,
-    /// Time limit for each operation, in seconds, or `none`. Without this option, `rd`, `in`, `swap` and `tasks wait` wait
+    /// Time limit for each call, in seconds, or `none`. Without this option, `rd`, `in`, `swap` and `tasks wait` wait
     /// indefinitely. `tasks work` and `tasks map` ignore this limit
     #[arg(long, global = true, value_name = "SECONDS", value_parser = timeout)]
     timeout: Option<Timeout>,
@@ -254,6 +254,28 @@ pub(crate) struct Read {
 }
 
 impl Command {
+    /// Returns whether connecting and all steps share one timeout. Other commands make a call for each input or request.
+    pub(crate) fn is_one_call(&self) -> bool {
+        match self {
+            Self::Tuples(TupleCommand::Out { tuples, file, .. }) => {
+                tuples.len() == 1 && file.is_none()
+            }
+            Self::Tuples(TupleCommand::Load { .. } | TupleCommand::Dump { .. }) => false,
+            Self::Tasks(command) => matches!(
+                command,
+                tasks::Command::Wait { .. } | tasks::Command::Show { .. }
+            ),
+            Self::Status { .. }
+            | Self::Evidence(_)
+            | Self::Console(_)
+            | Self::Serve(_)
+            | Self::DemoWorker(_)
+            | Self::Admin(_)
+            | Self::Backup(_) => false,
+            _ => true,
+        }
+    }
+
     /// Returns whether the command handles Ctrl-C and SIGTERM itself.
     pub(crate) fn handles_interruption(&self) -> bool {
         match self {

@@ -134,7 +134,7 @@ impl From<AdminError> for Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let exit = match error {
+        let exit = match error.reason() {
             Error::NoQuorum { .. } => Exit::NoQuorum,
             Error::Timeout { .. } | Error::Contended { .. } | Error::WaitedTooLong { .. } => {
                 Exit::Timeout
@@ -164,5 +164,13 @@ impl From<Error> for Failure {
             _ => Exit::Failed,
         };
         Self::new(exit, error)
+    }
+}
+
+/// Returns the error of a command that had already written this many items.
+pub(crate) fn after_writes(written: usize, error: Error) -> Error {
+    match written {
+        0 => error,
+        _ => error.after_write(),
     }
 }

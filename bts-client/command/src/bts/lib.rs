@@ -121,7 +121,11 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     }
     let config = Config::load(&args.config).map_err(Failure::of_config)?;
     let config = args.apply_timeout()(config);
-    let done = runtime.block_on(connect_and_execute(&args, config, output));
+    let running = Box::pin(connect_and_execute(&args, config, output));
+    let done = match args.command.is_one_call() {
+        true => runtime.block_on(bts_client::as_one_call(running)),
+        false => runtime.block_on(running),
+    };
     // A thread may still wait for a slow reader of stdout.
     runtime.shutdown_background();
     done

@@ -7,7 +7,7 @@ use bts_client::text::{parse_tuple, parse_tuples};
 use bts_client::{Mode, Space, Tuple};
 use indicatif::{ProgressBar, ProgressStyle};
 
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, after_writes};
 use crate::output::Output;
 
 /// Number of tuples between two updates of the progress bar.
@@ -71,7 +71,8 @@ async fn write<M: Mode>(
     let bar = ProgressBar::new(tuples.len() as u64)
         .with_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
     for batch in tuples.chunks(BATCH) {
-        *loaded += space.out_all(batch).await?.len();
+        let written = space.out_all(batch).await;
+        *loaded += written.map_err(|error| after_writes(*loaded, error))?.len();
         bar.set_position(*loaded as u64);
     }
     bar.finish_and_clear();

@@ -6,7 +6,7 @@ use bts_client::{Authored, Client, Field, Mode, Query, Space, Tuple};
 
 use crate::args::{Read, Swap, TupleCommand};
 use crate::authors::ShowAuthors;
-use crate::exit::{Exit, Failure};
+use crate::exit::{Exit, Failure, after_writes};
 use crate::output::Output;
 use crate::{dump, load, watch};
 
@@ -27,9 +27,12 @@ pub(crate) async fn run<M: Mode>(
                 ttl.apply(space),
                 file.as_deref().map(load::read).transpose()?,
             );
-            for mut tuple in tuples.iter().cloned() {
+            for (written, mut tuple) in tuples.iter().cloned().enumerate() {
                 tuple.0.extend(last.clone().map(Field::Bytes));
-                space.out(tuple).await?;
+                space
+                    .out(tuple)
+                    .await
+                    .map_err(|error| after_writes(written, error))?;
             }
             Ok(Exit::Done)
         }

@@ -49,3 +49,14 @@ fn admin_changes_need_a_majority_of_the_operators() {
     let later = "ann admin show > next.toml && mv next.toml cluster.toml && ann rdp '(1)'";
     site.expect(later, 0, "(1)");
 }
+
+/// R-9.8: the client signs its write only when it knows the current generation.
+#[test]
+fn admin_changes_during_a_sleep_do_not_fail_the_next_write() {
+    let site = Site::with_processes(1, "", "");
+    let script = "mkfifo lines; bts tasks push q <lines >ids & exec 3>lines
+        echo before >&3; until [ -s ids ]; do sleep 0.1; done
+        kill -STOP $!; ann admin change --remove bob; ann admin change --remove eve
+        echo after >&3; exec 3>&-; kill -CONT $!; wait $! && echo pushed $(wc -l <ids)";
+    site.expect(script, 0, "pushed 2");
+}

@@ -52,7 +52,7 @@ fn shell_commands_return_tuples_and_exit_codes() {
     assert!(stderr(&beyond).contains("the new tuple refers to $1, but the old one has 1 fields"));
     let late = site.bts(&["in", r#"("task", _)"#, "--timeout", "2.5"]);
     expect(&late, 3, "");
-    assert!(stderr(&late).contains("bts: not done within 2.5s; 3 replicas are required"));
+    assert!(stderr(&late).contains("bts: not done within 2.5s; in the last step, 3 replicas"));
     expect(&site.bts(&["out", "(1)", "--space", ""]), 2, "");
 }
 

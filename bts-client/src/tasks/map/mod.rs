@@ -25,6 +25,7 @@ use super::error::{Failed, TaskError};
 use super::queue::CONCURRENT;
 use super::task::{self, CANCELLED, INPUT_BYTES_MAX, Priority, Task, TaskState};
 use super::{Tasks, batch};
+use crate::calls::CallError;
 use crate::error::Error;
 use crate::mutex::lock;
 use crate::tuple::Field;
@@ -126,7 +127,7 @@ impl<T: Serialize, R> Tasks<T, R> {
                 _ = closing.wait_for(|it| *it) => Err(Error::Closed.into()),
             };
             let _ = tokio::time::timeout(CLEAN_UP_TIMEOUT, mapper.clean_up()).await;
-            ended
+            ended.map_err(CallError::after_write)
         });
         Ok(Map {
             outputs,
@@ -432,7 +433,7 @@ impl Mapper {
             .sort_by_key(|(position, _)| *position);
         self.tasks = loop {
             match self.tasks.owned().await {
-                Err(TaskError::Space(Error::LeaseLost)) => {}
+                Err(TaskError::Space(error)) if matches!(error.reason(), Error::LeaseLost) => {}
                 owned => break owned?,
             }
         };

@@ -5,10 +5,8 @@ use super::{Cancelled, Operation};
 use crate::client::op::Outcome;
 use crate::client::replies::Refusals;
 use crate::client::step::Step;
-use crate::codec;
-use crate::content::{EntryPayload, NewTuple};
+use crate::content::NewTuple;
 use crate::crypto::sign::{Kind, SignedBytes};
-use crate::generation::Generation;
 use crate::ids::{ContentHash, ReplicaId, ReplicaSet, SpaceName, VersionId};
 use crate::invalid::Malformed;
 use crate::message::{ClientBody, Reply, ReplyBody};
@@ -70,24 +68,8 @@ impl Operation for Out {
         }
     }
 
-    /// An entry that has never left the client is signed anew. This happens if the client starts with an old cluster file.
     fn abandon_if_old(&mut self, step: &mut Step<'_>) -> bool {
-        if !step.generation().is_old_tuple(&self.id) {
-            return false;
-        }
-        let is_unsent = step.shared.connected_in < Some(Generation::of(self.id.seq()));
-        let unsent = self.signed.take().filter(|_| is_unsent);
-        let entry = unsent.and_then(|(it, _)| codec::decode_payload(&it.payload).ok());
-        let renewed = entry.and_then(
-            |EntryPayload {
-                 id,
-                 tuple,
-                 attributes,
-             }| {
-                Self::begin(step, id.space().clone(), NewTuple { tuple, attributes }).ok()
-            },
-        );
-        renewed.map(|renewed| *self = renewed).is_none()
+        step.generation().is_old_tuple(&self.id)
     }
 
     fn cancel(&mut self, _: &mut Step<'_>) -> Cancelled {

@@ -8,7 +8,7 @@ use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use bts_client::text::json::{field_value, tuple_values};
 use bts_client::text::{parse_replacement, parse_template, parse_tuple};
-use bts_client::{Authored, Event, Field, Query, Space, Tuple, WatchOptions};
+use bts_client::{Authored, Error, Event, Field, Query, Space, Tuple, WatchOptions, as_one_call};
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
 use serde_json::value::RawValue;
@@ -133,8 +133,7 @@ async fn out(State(server): Shared, Path(space): Path<String>, body: Bytes) -> A
         timeout,
     } = parse(&body)?;
     let (space, tuple) = (server.space(&space, timeout, ttl)?, parse_tuple(&tuple.0)?);
-    notice_seal(&space).await?;
-    space.out(tuple).await?;
+    unless_sealed(&space, space.out(tuple)).await?;
     answer(json!({}))
 }
 
@@ -172,11 +171,10 @@ async fn swap(State(server): Shared, Path(space): Path<String>, body: Bytes, wai
     let (template, new) = (parse_template(&template.0)?, parse_replacement(&tuple.0)?);
     new.check(template.arity())
         .map_err(|error| Kind::Invalid.because(error))?;
-    notice_seal(&space).await?;
     let fill = move |old: Authored<Tuple>| new.fill(&old.value).expect("the fields were checked");
     let old = match wait {
-        true => Some(space.swap(template.with_author(), fill).await?),
-        false => space.swapp(template.with_author(), fill).await?,
+        true => Some(unless_sealed(&space, space.swap(template.with_author(), fill)).await?),
+        false => unless_sealed(&space, space.swapp(template.with_author(), fill)).await?,
     };
     answer(found(&server, old))
 }
@@ -230,12 +228,11 @@ async fn set_key(
         timeout,
     } = parse(&body)?;
     let (space, value) = (server.space(&space, timeout, ttl)?, field_of(&value)?);
-    notice_seal(&space).await?;
     let key = space.key(&key);
     let Some(version) = if_version else {
-        return answer(json!({ "version": key.set(value).await? }));
+        return answer(json!({ "version": unless_sealed(&space, key.set(value)).await? }));
     };
-    match key.compare_and_set(version, value).await? {
+    match unless_sealed(&space, key.compare_and_set(version, value)).await? {
         Some(version) => answer(json!({ "version": version })),
         None => Err(Kind::Conflict.because(format!(
             "the key does not have version {version}: read it again"
@@ -253,9 +250,17 @@ async fn delete_key(
     answer(json!({ "deleted": key.delete().await? }))
 }
 
-/// The server may run for long, and another process may have sealed the space since its first write.
-pub(super) async fn notice_seal(space: &Space) -> Result<(), Problem> {
-    Ok(space.is_sealed().await.map(drop)?)
+/// Runs a write. The server may run for long, and another process may have sealed the space since its first write.
+pub(super) async fn unless_sealed<T, E: From<Error>>(
+    space: &Space,
+    write: impl Future<Output = Result<T, E>>,
+) -> Result<T, E> {
+    let write = Box::pin(write);
+    as_one_call(async {
+        space.is_sealed().await?;
+        write.await
+    })
+    .await
 }
 
 fn found(server: &Server, found: Option<Authored<Tuple>>) -> Value {

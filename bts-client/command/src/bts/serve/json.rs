@@ -164,7 +164,7 @@ impl IntoResponse for Problem {
 
 impl From<Error> for Problem {
     fn from(error: Error) -> Self {
-        let kind = match error {
+        let kind = match error.reason() {
             Error::NoQuorum { .. } => Kind::NoQuorum,
             Error::Timeout { .. }
             | Error::Contended { .. }

@@ -19,7 +19,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use super::data::notice_seal;
+use super::data::unless_sealed;
 use super::json::{
     Answer, Empty, Kind, Problem, Seconds, SecondsOrZero, answer, answer_lines, field_of, parse,
 };
@@ -171,8 +171,7 @@ async fn push(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> A
         options = options.id(id);
     }
     let task = field_of(&push.task)?;
-    notice_seal(&space).await?;
-    let task = queue.push_with(task, options).await?;
+    let task = unless_sealed(&space, queue.push_with(task, options)).await?;
     answer(json!({ "id": task.id(), "is_new": task.is_new() }))
 }
 
@@ -188,9 +187,9 @@ async fn map(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> An
     let queue = server.checked(queue, map.workers, map.agree, map.deadline)?;
     let inputs = map.tasks.iter().map(|it| field_of(it));
     let inputs = inputs.collect::<Result<Vec<_>, _>>()?;
-    notice_seal(&space).await?;
     let all = async {
-        let (mut running, mut results) = (queue.map(inputs).await?, Vec::new());
+        let mut running = unless_sealed(&space, queue.map(inputs)).await?;
+        let mut results = Vec::new();
         while let Some(result) = running.next().await? {
             results.push(with_result(json!({}), &result, running.verdict()));
         }

@@ -38,6 +38,10 @@ impl Change {
                     output.message(&gone.to_string());
                     is_any_gone = true;
                 }
+                // The changes of other tasks run at the same time.
+                Err(TaskError::Space(error)) if ids.len() > 1 => {
+                    return Err(error.after_write().into());
+                }
                 Err(error) => return Err(error.into()),
             }
         }

@@ -1,13 +1,13 @@
 //! `bts tasks push`: adds a task for each non-empty line, and prints the task's id.
 
 use bts_client::tasks::{Push, TaskError};
-use bts_client::{Client, Space};
+use bts_client::{Client, Effect, Space};
 use futures_util::{StreamExt, stream};
 use serde_json::json;
 
 use super::args::PushOptions;
-use super::{lines, print_hint};
-use crate::exit::{Exit, Failure};
+use super::{Queue, lines, print_hint};
+use crate::exit::{Exit, Failure, after_writes};
 use crate::output::Output;
 
 /// Maximum number of lines that are pushed before their ids are printed.
@@ -21,8 +21,18 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     let queue = (options.limits).queue(space, &options.queue, options.keep.keep_results);
     let (queue, push) = (options.checking.apply(client, queue)?, push_of(options)?);
+    let pushing = push_lines(&queue, push, options, output);
+    let ((), pushed) = tokio::join!(biased; print_hint(&queue, output), pushing);
+    pushed
+}
+
+async fn push_lines(
+    queue: &Queue,
+    push: Push,
+    options: &PushOptions,
+    output: &Output,
+) -> Result<Exit, Failure> {
     let (mut lines, reading) = lines::read(options.null, output);
-    print_hint(&queue, output).await;
     if options.id.is_some() {
         let first: Vec<_> = lines.take(2).collect().await;
         reading.check()?;
@@ -64,10 +74,14 @@ fn push_of(options: &PushOptions) -> Result<Push, Failure> {
 
 /// Adds to an error how many tasks are in the queue nevertheless.
 fn with_count(error: TaskError, pushed: usize) -> Failure {
-    let more = match error {
-        TaskError::Space(_) => ", and perhaps some more",
+    let more = match &error {
+        TaskError::Space(error) if error.effect() == Effect::Possible => ", and perhaps some more",
         _ if pushed == 0 => return error.into(),
         _ => "",
+    };
+    let error = match error {
+        TaskError::Space(error) => after_writes(pushed, error).into(),
+        other => other,
     };
     let Failure { exit, message } = error.into();
     let message = format!("{message}\n{pushed} tasks were added before that{more}");

@@ -95,7 +95,12 @@ pub(super) async fn list(queue: &Queue, follow: bool, output: &Output) -> Result
         true => queue.follow().await?,
         false => queue.results(),
     };
-    if queue.info().await?.total() == 0 {
+    let is_empty = match queue.info().await {
+        // A follower waits through outages.
+        Err(_) if follow => false,
+        info => info?.total() == 0,
+    };
+    if is_empty {
         print_hint(queue, output).await;
     }
     let mut exit = Exit::Done;

@@ -1,0 +1,130 @@
+//! The deadline and the possible effect of a *call*: one use of a public method, which may take many operations, its *steps*.
+//!
+//! All steps of a call share one [`CallState`]. It is local to the future of the call, so the handles that a call returns and the
+//! tasks that it spawns do not inherit it. An operation outside any call is a call by itself.
+
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use futures_util::TryFutureExt;
+
+use crate::clock::uptime;
+use crate::error::{Effect, Error};
+use crate::mutex::lock;
+
+tokio::task_local! {
+    static CURRENT: Option<CallState>;
+}
+
+/// Makes all calls within a future one call. Their timeouts count from now, and after one of them has written, the errors of the
+/// others report [`Effect::Possible`].
+pub fn as_one_call<F: Future>(calls: F) -> impl Future<Output = F::Output> {
+    CallState::current().scope(calls)
+}
+
+/// Runs the steps of a call. Within another call, they become steps of that one.
+pub(crate) fn run<T, E: CallError>(
+    steps: impl Future<Output = Result<T, E>>,
+) -> impl Future<Output = Result<T, E>> {
+    let call = CallState::current();
+    let steps = call.clone().scope(steps);
+    steps.map_err(move |error| match call.effect() {
+        Effect::None => error,
+        Effect::Possible => error.after_write(),
+    })
+}
+
+/// Restarts the timeout of the current call, because it has finished one part of a transfer, a listing or a batch.
+pub(crate) fn note_progress() {
+    lock(&CallState::current().0).since = uptime();
+}
+
+/// Returns a function that notes progress after every `count` items. So a few items do not prolong the later steps of their call.
+pub(crate) fn progress_every<T>(count: usize) -> impl FnMut(&T) {
+    let mut done = 0;
+    move |_| {
+        done += 1;
+        if done % count == 0 {
+            note_progress();
+        }
+    }
+}
+
+/// Runs a function whose time does not count, such as one of the program. It may block, and make calls of its own.
+pub(crate) fn outside<T>(function: impl FnOnce() -> T) -> T {
+    let began = uptime();
+    let result = CURRENT.sync_scope(None, function);
+    lock(&CallState::current().0).since += uptime().saturating_sub(began);
+    result
+}
+
+/// An error that a call can return.
+pub(crate) trait CallError {
+    /// Returns the same error with [`Effect::Possible`].
+    fn after_write(self) -> Self;
+}
+
+impl CallError for Error {
+    fn after_write(self) -> Self {
+        Self::after_write(self)
+    }
+}
+
+/// The state that the steps of one call share.
+#[derive(Clone, Debug)]
+pub(crate) struct CallState(Arc<Mutex<State>>);
+
+#[derive(Debug)]
+struct State {
+    /// The uptime from which the timeout counts.
+    since: Duration,
+    /// Number of writes that have taken effect, or may still do so.
+    writes: usize,
+}
+
+impl CallState {
+    /// Begins a call that is independent of the current one.
+    pub(crate) fn begin() -> Self {
+        let since = uptime();
+        Self(Arc::new(Mutex::new(State { since, writes: 0 })))
+    }
+
+    /// Returns the state of the current call, or else begins a call.
+    pub(crate) fn current() -> Self {
+        let current = CURRENT.try_with(Clone::clone).unwrap_or_default();
+        current.unwrap_or_else(Self::begin)
+    }
+
+    /// Makes the operations of a future steps of this call.
+    pub(crate) fn scope<F: Future>(self, steps: F) -> impl Future<Output = F::Output> {
+        CURRENT.scope(Some(self), steps)
+    }
+
+    pub(crate) fn is(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
+    /// Returns how much of this timeout the call has not used yet.
+    pub(crate) fn left_of(&self, timeout: Duration) -> Duration {
+        let used = uptime().saturating_sub(lock(&self.0).since);
+        timeout.saturating_sub(used)
+    }
+
+    /// Counts a write before it is sent. So the write also counts if its step is dropped.
+    pub(crate) fn count_write(&self) {
+        lock(&self.0).writes += 1;
+    }
+
+    /// Stops counting a write, because it can never take effect, or was undone.
+    pub(crate) fn discount_write(&self) {
+        let mut state = lock(&self.0);
+        state.writes = state.writes.saturating_sub(1);
+    }
+
+    pub(crate) fn effect(&self) -> Effect {
+        match lock(&self.0).writes {
+            0 => Effect::None,
+            _ => Effect::Possible,
+        }
+    }
+}

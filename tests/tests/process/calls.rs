@@ -1,0 +1,214 @@
+//! Calls of several steps that fail, or are cancelled, at any step: their timeouts, and what their errors say.
+
+use std::time::Duration;
+
+use bts_client::admin::Operator;
+use bts_client::tasks::{Push, TaskError};
+use bts_client::{Client, Config, Effect, Error, Space, SpaceName, Tuple, template};
+use bts_core::configuration::{Allow, SpacePolicy};
+use bts_tests::process::{Cluster, Deployment, NetworkConditions, Proxies, TIMEOUT, until};
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use crate::NODE;
+
+type Outcome = Result<(), Box<dyn std::error::Error>>;
+
+/// No round trip of the far client is shorter, however fast the machine is.
+const ROUND_TRIP: Duration = Duration::from_millis(400);
+/// Longer than any test, so that only a release frees a lease.
+const TTL: Duration = Duration::from_secs(600);
+
+/// One space, as seen by a client behind a slow network and by one beside the replicas.
+struct Sites {
+    far: Space,
+    near: Space,
+    _proxies: Proxies,
+    _cluster: Cluster,
+}
+
+impl Sites {
+    async fn start() -> Result<Self, Box<dyn std::error::Error>> {
+        let cluster = Cluster::start(NODE, Deployment::new(4, 1, 2), &[]).await;
+        let proxies = Proxies::start(cluster.deployment()).await;
+        let config = Config::new(proxies.cluster.clone(), cluster.deployment().client(0))?;
+        let client = Client::connect(config.with_connect_timeout(TIMEOUT)).await?;
+        let far = client.space("jobs")?.with_lease_ttl(TTL);
+        far.is_sealed().await?;
+        let slow = NetworkConditions {
+            latency_ms: ROUND_TRIP.as_millis() as u64 / 2,
+            ..NetworkConditions::default()
+        };
+        proxies.set(0..4, slow);
+        let near = cluster.space(1, "jobs").await.with_timeout(TIMEOUT);
+        Ok(Self {
+            far,
+            near,
+            _proxies: proxies,
+            _cluster: cluster,
+        })
+    }
+
+    /// Returns the far space with a timeout that ends during this round trip, counted from 0.
+    fn failing_in(&self, round_trip: u32) -> Space {
+        self.far
+            .with_timeout(ROUND_TRIP * round_trip + ROUND_TRIP * 3 / 4)
+    }
+}
+
+#[tokio::test]
+async fn calls_share_one_timeout_among_their_steps() -> Outcome {
+    let sites = Sites::start().await?;
+    // Each call has at least two steps, and each step would fit.
+    let space = sites.failing_in(1);
+    assert!(space.key("key").set(1).await.is_err());
+    assert!(space.key("other").compare_and_set(0, 1).await.is_err());
+    assert!(space.counter("counter").add(1).await.is_err());
+    assert!(space.log("log").append(1).await.is_err());
+    assert!(space.mutex("lock").lock().await.is_err());
+    Ok(())
+}
+
+#[tokio::test]
+async fn calls_that_make_progress_outlast_their_timeout() -> Outcome {
+    let sites = Sites::start().await?;
+    // These writes need at least 14 round trips.
+    let tuples = (0..14 * 128).map(|number| (number,));
+    sites.failing_in(12).out_all(tuples).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn calls_that_deny_an_effect_have_none() -> Outcome {
+    let sites = Sites::start().await?;
+    let check = async |step: u32| {
+        let far = sites.failing_in(step);
+        let name = format!("n{step}");
+        let id = Push::default().id(&name);
+        let pushed = far.tasks::<u64, u64>("q").push_with(1, id.clone()).await;
+        if matches!(pushed, Err(TaskError::Space(it)) if it.effect() == Effect::None) {
+            let again = sites.near.tasks::<u64, u64>("q").push_with(2, id).await?;
+            assert!(again.is_new(), "a push that failed in step {step}");
+        }
+        // Later writes of the same client queue behind the failed ones.
+        let added = far.counter(&name).add(1).await;
+        if added.is_err_and(|it| it.effect() == Effect::None) {
+            assert_eq!(sites.far.counter(&name).add(2).await?, 2);
+        }
+        let appended = far.log(&name).append(1).await;
+        if appended.is_err_and(|it| it.effect() == Effect::None) {
+            assert_eq!(sites.far.log(&name).append(2).await?, 0);
+        }
+        Outcome::Ok(())
+    };
+    join_all((0..5).map(check)).await.into_iter().collect()
+}
+
+#[tokio::test]
+async fn calls_on_many_tuples_admit_their_first_writes() -> Outcome {
+    let sites = Sites::start().await?;
+    let lengths = [1; 200].into_iter().chain([1000]);
+    let tuples = lengths.map(|length| Tuple(vec![true.into(); length]));
+    let written = sites.near.out_all(tuples).await;
+    let error = written.expect_err("the last tuple has too many fields");
+    assert_eq!(error.effect(), Effect::Possible, "{error}");
+    Ok(())
+}
+
+#[tokio::test]
+async fn calls_that_fail_release_what_they_win() -> Outcome {
+    let sites = Sites::start().await?;
+    let fail = async |step: u32| {
+        let far = sites.failing_in(step);
+        drop(far.mutex(&format!("mutex {step}")).lock().await);
+        drop(far.rw_lock(&format!("shared {step}")).read().await);
+        drop(far.semaphore(&format!("{step}"), 1).acquire().await);
+        drop(far.election(&format!("{step}")).campaign(1).await);
+        drop(far.hold(("held", step)).await);
+    };
+    join_all((0..4).map(fail)).await;
+    drop(timeout(ROUND_TRIP / 2, sites.far.hold(("held", 9))).await);
+    // This write follows all others.
+    sites.far.out(("last",)).await?;
+    until("all leases are released", async || {
+        let locks = sites.near.locks().await.ok()?;
+        let held = sites.near.count(template!["held", _]).await.ok()?;
+        (locks.is_empty() && held == 0).then_some(())
+    })
+    .await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn calls_that_are_cancelled_return_their_claims() -> Outcome {
+    let sites = Sites::start().await?;
+    let cancel = async |step: u32| {
+        let name = format!("q{step}");
+        let near = sites.near.tasks::<u64, u64>(&name);
+        near.push(1).await?;
+        let worker = sites.far.tasks::<u64, u64>(&name).worker().claim_ttl(TTL);
+        drop(timeout(ROUND_TRIP * step + ROUND_TRIP * 3 / 4, worker.claim()).await);
+        drop(timeout(TIMEOUT, near.worker().claim()).await??);
+        Outcome::Ok(())
+    };
+    join_all((0..3).map(cancel)).await.into_iter().collect()
+}
+
+#[tokio::test]
+async fn calls_that_wait_for_results_outlast_an_outage() -> Outcome {
+    let mut cluster = Cluster::start(NODE, Deployment::new(1, 0, 1).durable(), &[]).await;
+    let queue = cluster.space(0, "jobs").await.tasks::<u64, u64>("q");
+    let id = queue.push(1).await?.id().to_owned();
+    let path = cluster.deployment().path().join("c0.toml");
+    let settings = std::fs::read_to_string(&path)? + "\n[timeouts]\noperation_ms = 1\n";
+    std::fs::write(&path, settings)?;
+    let client = Client::connect(Config::load(path)?.with_connect_timeout(TIMEOUT)).await?;
+    let reader = client.space("jobs")?.tasks::<u64, u64>("q");
+    cluster.stop(0).await;
+    let task = reader.task(id);
+    let follow = async { reader.follow().await.ok()?.next().await?.ok()?.result.ok() };
+    let work = async {
+        cluster.restart(0);
+        tokio::spawn(queue.worker().run(|number| async move { number + 1 }));
+    };
+    let (waited, followed, ()) = tokio::join!(task.wait(), follow, work);
+    assert_eq!((waited?, followed), (2, Some(2)));
+    Ok(())
+}
+
+/// a faulty replica could keep a signed request until the right is granted. So only an unsigned one has no effect.
+#[tokio::test]
+async fn calls_without_the_right_sign_nothing() -> Outcome {
+    let cluster = Cluster::start(NODE, Deployment::new(1, 0, 1).durable(), &[]).await;
+    let config = cluster.deployment().config(0);
+    let mut operator = Operator::connect(&config).await?;
+    let mut change = operator.cluster().unchanged();
+    let rights = SpacePolicy {
+        insert: Allow::Keys([].into()),
+        ..SpacePolicy::default()
+    };
+    change.policy.spaces.insert(SpaceName::new("pay")?, rights);
+    operator.approve(change).await?;
+    let client = cluster.client(0).await;
+    let pay = client.space("pay")?;
+    let before = client.space("open")?.out((1,)).await?;
+    for refused in [
+        pay.out((1,)).await.err(),
+        pay.key("key").set(1).await.err(),
+        pay.counter("counter").add(1).await.err(),
+        pay.log("log").append(1).await.err(),
+        pay.mutex("lock").lock().await.err(),
+    ] {
+        assert!(
+            matches!(refused, Some(Error::Refused { .. })),
+            "{refused:?}"
+        );
+    }
+    let after = client.space("open")?.out((2,)).await?;
+    assert_eq!(after.seq().0, before.seq().0 + 1, "no entry in between");
+    let mut change = operator.cluster().unchanged();
+    change.policy.spaces.clear();
+    operator.approve(change).await?;
+    pay.out((1,)).await?;
+    Ok(())
+}
