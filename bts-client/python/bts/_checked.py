@@ -3,9 +3,12 @@
 import json
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 from . import _native
+
+if TYPE_CHECKING:
+    from ._values import Field
 
 
 @dataclass(frozen=True)
@@ -45,15 +48,15 @@ def verdict_of(native: str | None) -> Verdict | None:
     return Verdict(**fields | {"votes": [Vote(**vote) for vote in fields["votes"]], "receipt": receipt})
 
 
-def verify(receipt: str | bytes, *, workers: Mapping[str, str], agree: int | None = None, task: str | bytes, output: str | bytes, **scope: str) -> list[str]:
+def verify(receipt: str | bytes, *, workers: Mapping[str, str], agree: int | None = None, task: "Field", output: "Field", **scope: str) -> list[str]:
     """Check that enough owners vouch that `task` has this `output`, and return their names. This needs no cluster.
 
     workers: the name and the public key of each owner, in hexadecimal.
     agree: how many of them must have signed. The default and the minimum is a majority.
     scope: the `queue`, `id`, `submitter`, `space` or `cluster` from which the receipt must come. Owners may run other programs for other queues.
 
-    Give numbers as their text. Raise `ReceiptError` if the receipt does not prove the output.
+    The types count too: 7, "7" and b"7" differ. Raise `ReceiptError` if the receipt does not prove the output.
     """
-    receipt, task, output = (it.encode() if isinstance(it, str) else it for it in (receipt, task, output))
+    receipt = receipt.encode() if isinstance(receipt, str) else receipt
     signers = _native.verify(receipt, list(workers.values()), agree, task, output, json.dumps(scope))
     return [name for name, key in workers.items() if key in signers]

@@ -222,8 +222,8 @@ pub(crate) fn verify(
     receipt: &[u8],
     owners: Vec<String>,
     agree: Option<usize>,
-    task: &[u8],
-    output: &[u8],
+    task: Value,
+    output: Value,
     scope: &str,
 ) -> Result<Vec<String>, Failure> {
     let key_of = |text: &String| {
@@ -232,7 +232,8 @@ pub(crate) fn verify(
         bts_link::from_hex(text).map(PublicKey).ok_or_else(invalid)
     };
     let keys = owners.iter().map(key_of).collect::<PyResult<Vec<_>>>()?;
-    let verified = Receipt::from_json(receipt).and_then(|it| it.verify(&keys, agree, task, output));
+    let verified =
+        Receipt::from_json(receipt).and_then(|it| it.verify(&keys, agree, &task.0, &output.0));
     let scope = serde_json::from_str(scope).map_err(|it| PyValueError::new_err(it.to_string()))?;
     let verified = verified.and_then(|it| it.within(&scope));
     let verified = verified.map_err(|error| Failure::new("ReceiptError", error, Effect::None))?;

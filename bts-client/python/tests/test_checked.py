@@ -33,7 +33,9 @@ def test_receipt_is_verified_by_securesystemslib(space, owners):
     eventually(lambda: task.info().verdict.names("differed") == ["worker-3"])
     verdict = task.info().verdict
     workers = {vote.name: vote.key for vote in verdict.votes}
-    assert bts.verify(verdict.receipt, workers=workers, task="hello", output=b"HELLO") == OWNERS[:2]
+    assert bts.verify(verdict.receipt, workers=workers, task="hello", output="HELLO") == OWNERS[:2]
+    with pytest.raises(bts.ReceiptError, match="its type is text, but you gave bytes"):
+        bts.verify(verdict.receipt, workers=workers, task=b"hello", output="HELLO")
     with pytest.raises(bts.ReceiptError, match="another output"):
         bts.verify(verdict.receipt, workers=workers, task="hello", output="Hello")
     with pytest.raises(bts.ReceiptError, match="another queue"):

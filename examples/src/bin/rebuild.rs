@@ -120,12 +120,7 @@ async fn rebuild() -> Result {
     drop((workers, cluster));
 
     let receipt = Receipt::from_json(&fs::read("rebuild/login.json")?)?;
-    let verified = receipt.verify(
-        &owners,
-        Some(AGREE),
-        SOURCE.as_bytes(),
-        &fs::read("rebuild/login")?,
-    )?;
+    let verified = receipt.verify(&owners, Some(AGREE), SOURCE, &fs::read("rebuild/login")?)?;
     println!(
         "the cluster has stopped; {} owners have signed the receipt of rebuild/login",
         verified.signers.len()

@@ -6,13 +6,14 @@ use std::fs::File;
 use std::io::Read;
 use std::path::{Path, PathBuf};
 
-use bts_client::PublicKey;
 use bts_client::tasks::{Receipt, ReceiptError, Scope};
+use bts_client::{Field, PublicKey};
 use serde_json::json;
 
 use crate::exit::{Exit, Failure};
 use crate::load::read;
 use crate::output::Output;
+use crate::value;
 
 pub(crate) const EXAMPLE: &str = r#"Example:
   bts verify hello.json --workers owners.toml --agree 3 --task hello.tar.gz --output hello.deb --queue builds
@@ -39,6 +40,12 @@ pub(crate) struct Verify {
     /// The file with the result (- is stdin)
     #[arg(long, value_name = "FILE")]
     output: PathBuf,
+    /// The type of the task, if a program has pushed it [default: text if it is UTF-8, or else bytes]
+    #[arg(long, value_name = "TYPE")]
+    task_type: Option<Type>,
+    /// The type of the result [default: text if it is UTF-8, or else bytes]
+    #[arg(long, value_name = "TYPE")]
+    output_type: Option<Type>,
     /// Refuse a receipt from another queue, where the owners may run another program
     #[arg(long, value_name = "NAME")]
     queue: Option<String>,
@@ -53,19 +60,27 @@ pub(crate) struct Verify {
     cluster: Option<String>,
 }
 
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Type {
+    Text,
+    Bytes,
+    Int,
+    Float,
+    Bool,
+}
+
 impl Verify {
     pub(crate) fn run(&self, space: Option<String>, output: &Output) -> Result<Exit, Failure> {
-        let (owners, result) = (read_owners(&self.workers)?, read(&self.output)?);
+        let owners = read_owners(&self.workers)?;
+        let task = typed("task", self.task.as_encoded_bytes().into(), self.task_type)?;
+        let result = typed("output", read(&self.output)?, self.output_type)?;
         let mut json = Vec::new();
         let file = File::open(&self.receipt).map(|it| it.take(Receipt::BYTES_MAX as u64 + 1));
         let was_read = file.and_then(|mut it| it.read_to_end(&mut json));
         was_read.map_err(|error| Failure::cannot("read", &self.receipt, error))?;
-        let (keys, task) = (
-            Vec::from_iter(owners.values().copied()),
-            self.task.as_encoded_bytes(),
-        );
+        let keys = Vec::from_iter(owners.values().copied());
         let verified =
-            Receipt::from_json(&json).and_then(|it| it.verify(&keys, self.agree, task, &result));
+            Receipt::from_json(&json).and_then(|it| it.verify(&keys, self.agree, &task, &result));
         let scope = Scope {
             cluster: self.cluster.clone(),
             space,
@@ -80,6 +95,12 @@ impl Verify {
                 ReceiptError::Mismatch { what: "task", .. } => Failure::new(
                     Exit::NotFound,
                     format!("refused: {error}\n--task is the line that was pushed, not the id"),
+                ),
+                ReceiptError::OtherType { what, signed, .. } => Failure::new(
+                    Exit::NotFound,
+                    format!(
+                        "refused: {error}\nif you expect this type, give --{what}-type {signed}"
+                    ),
                 ),
                 _ => Failure::new(Exit::NotFound, format!("refused: {error}")),
             })?;
@@ -105,6 +126,23 @@ impl Verify {
             output.message("the owners may run other programs for other queues: check the queue above, or give --queue");
         }
         Ok(Exit::Done)
+    }
+}
+
+/// Returns the value that the option `what` stands for. The receipt must not choose the type, because its sender may be lying.
+fn typed(what: &str, bytes: Vec<u8>, wanted: Option<Type>) -> Result<Field, Failure> {
+    let invalid = || Failure::new(Exit::Usage, format!("--{what} does not fit --{what}-type"));
+    match (wanted, String::from_utf8(bytes)) {
+        (None | Some(Type::Text), Ok(text)) => Ok(text.into()),
+        (None | Some(Type::Bytes), Err(error)) => Ok(error.into_bytes().into()),
+        (Some(Type::Bytes), Ok(text)) => Ok(text.into_bytes().into()),
+        (Some(wanted), Ok(text)) => match (wanted, value::parse(text.trim_end())) {
+            (Type::Int, Ok(field @ Field::Int(_)))
+            | (Type::Float, Ok(field @ Field::Float(_)))
+            | (Type::Bool, Ok(field @ Field::Bool(_))) => Ok(field),
+            _ => Err(invalid()),
+        },
+        (Some(_), Err(_)) => Err(invalid()),
     }
 }
 

@@ -146,7 +146,7 @@ impl<T, R> Tasks<T, R> {
     /// assert_eq!(ended.result?, 49);
     ///
     /// let receipt = ended.verdict.and_then(|it| it.receipt).expect("the task has succeeded");
-    /// receipt.verify(&owners, None, b"7", b"49")?;
+    /// receipt.verify(&owners, None, &7, &49)?;
     /// # Ok(()) }
     /// ```
     pub fn checked(self, check: Check) -> Result<Self, TaskError> {

@@ -15,6 +15,7 @@ use crate::large::reference::bytes_of;
 use crate::tasks::queue::Queue;
 use crate::text::show_tuple;
 use crate::tuple::{Field, Tuple};
+use crate::value::to_field;
 
 const PAYLOAD_TYPE: &str = "application/vnd.in-toto+json";
 const STATEMENT_TYPE: &str = "https://in-toto.io/Statement/v1";
@@ -74,7 +75,7 @@ pub struct Scope {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReceiptError {
-    /// The caller's list of owners or threshold is not allowed.
+    /// The caller's list of owners, threshold, task or output is not allowed.
     #[error("{0}")]
     InvalidCheck(String),
     /// The receipt is damaged, truncated or padded, or is no receipt at all.
@@ -98,6 +99,13 @@ pub enum ReceiptError {
         what: &'static str,
         signed: String,
         given: String,
+    },
+    /// The "task" or the "output" has the right bytes, but another type. The number 7 and the text "7" may have different results.
+    #[error("the receipt is for another {what}: its type is {signed}, but you gave {given}")]
+    OtherType {
+        what: &'static str,
+        signed: &'static str,
+        given: &'static str,
     },
 }
 
@@ -183,14 +191,14 @@ impl Receipt {
     }
 
     /// Checks that at least `agree` of these owners, by default a majority, vouch that this task has this output. Every signature
-    /// must be valid, and come from another one of the owners. Numbers and booleans count as their text. Also
+    /// must be valid, and come from another one of the owners. The types count too: `7` is not `"7"`. Also
     /// [check the queue](Verified::within), which says what the owners have done with the task.
     pub fn verify(
         &self,
         owners: &[PublicKey],
         agree: Option<usize>,
-        task: &[u8],
-        output: &[u8],
+        task: &(impl Serialize + ?Sized),
+        output: &(impl Serialize + ?Sized),
     ) -> Result<Verified, ReceiptError> {
         let agree = threshold(owners, agree).map_err(ReceiptError::InvalidCheck)?;
         let (statement, mut signers) = (self.statement()?, Vec::new());
@@ -212,19 +220,8 @@ impl Receipt {
             return Err(ReceiptError::TooFew { signed, agree });
         }
         let ([subject], predicate) = (statement.subject, statement.predicate);
-        for (what, digest, bytes) in [
-            ("task", predicate.input, task),
-            ("output", subject.digest, output),
-        ] {
-            let (signed, given) = (digest.sha256, hex(&Sha256::digest(bytes)));
-            if signed != given {
-                return Err(ReceiptError::Mismatch {
-                    what,
-                    signed,
-                    given,
-                });
-            }
-        }
+        check_value("task", task, predicate.input_type, predicate.input)?;
+        check_value("output", output, predicate.output_type, subject.digest)?;
         Ok(Verified {
             signers,
             cluster: predicate.cluster,
@@ -290,6 +287,12 @@ impl Fingerprint {
     }
 }
 
+impl Kind {
+    fn name(self) -> &'static str {
+        ["text", "bytes", "int", "float", "bool"][self as usize]
+    }
+}
+
 impl Statement {
     pub(super) fn new(
         queue: &Queue,
@@ -342,6 +345,32 @@ impl Statement {
         let head = format!("DSSEv1 {} {kind} {} ", kind.len(), payload.len());
         [head.as_bytes(), &payload].concat()
     }
+}
+
+/// Fails unless a value has the type and the hash that the owners have signed.
+fn check_value(
+    what: &'static str,
+    value: &(impl Serialize + ?Sized),
+    kind: Kind,
+    digest: Digests,
+) -> Result<(), ReceiptError> {
+    let invalid = |why| ReceiptError::InvalidCheck(format!("invalid {what}: {why}"));
+    let given = Fingerprint::of(&to_field(value).map_err(invalid)?);
+    if hex(&given.sha256) != digest.sha256 {
+        return Err(ReceiptError::Mismatch {
+            what,
+            signed: digest.sha256,
+            given: hex(&given.sha256),
+        });
+    }
+    if given.kind != kind {
+        return Err(ReceiptError::OtherType {
+            what,
+            signed: kind.name(),
+            given: given.kind.name(),
+        });
+    }
+    Ok(())
 }
 
 fn malformed(why: impl ToString) -> ReceiptError {

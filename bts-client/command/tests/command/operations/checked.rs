@@ -1,6 +1,8 @@
 //! Checked tasks and `bts verify` from the shell.
 
-use crate::site::Site;
+use bts_client::tasks::{Check, Push};
+
+use crate::site::{Outcome, Site};
 
 #[test]
 fn checked_task_is_outvoted_shown_and_verified_without_a_cluster() {
@@ -104,4 +106,26 @@ fn checked_options_handle_ordinary_tasks_deadlines_and_map() {
         1,
         "disputed: 2 of 2 must agree",
     );
+}
+
+#[tokio::test]
+async fn verify_tells_a_number_from_its_text() -> Outcome {
+    let site = Site::with_processes(1, "", "");
+    let alice = site.client("alice").await;
+    let queue = alice.space("default")?.tasks::<u8, u8>("q");
+    let queue = queue.checked(Check::by([alice.public_key()]))?;
+    queue.push_with(7, Push::default().id("a")).await?;
+    queue.worker().until_empty().run(async |it| 2 * it).await?;
+    site.expect("alice tasks wait q a --receipt a.json > a.txt", 0, "");
+    site.expect(r#"grep -E '^"?alice"? =' cluster.toml > owners"#, 0, "");
+    for (types, code, text) in [
+        ("--output-type int", 1, "give --task-type int"),
+        ("--task-type int", 1, "another output"),
+        ("--task-type bool", 2, "does not fit"),
+        ("--task-type int --output-type int", 0, "verified"),
+    ] {
+        let verify = "bts verify a.json --workers owners --task 7 --output a.txt";
+        site.expect(&format!("{verify} {types}"), code, text);
+    }
+    Ok(())
 }

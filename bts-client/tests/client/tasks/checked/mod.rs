@@ -257,12 +257,7 @@ async fn map_outvotes_a_cheat_and_has_a_receipt_for_each_input() -> Outcome {
             .verdict()
             .and_then(|it| it.receipt.as_ref())
             .ok_or("a receipt")?;
-        receipt.verify(
-            &owners,
-            None,
-            input.to_string().as_bytes(),
-            square.to_string().as_bytes(),
-        )?;
+        receipt.verify(&owners, None, &input, &square)?;
     }
     map.close().await;
     until(async || total(&queue).await == 0).await;
@@ -289,8 +284,9 @@ async fn output_of_many_mb_and_a_large_input_are_checked() -> Outcome {
     }
     let ended = task.ended().await?;
     let receipt = ended.verdict.and_then(|it| it.receipt).ok_or("a receipt")?;
+    let output = Field::from(output);
     receipt.verify(&[paris.key, oslo.key], None, &input, &output)?;
-    assert!(ended.result? == output.into());
+    assert!(ended.result? == output);
     Ok(())
 }
 

@@ -2,7 +2,8 @@
 
 use bts_client::PublicKey;
 use bts_client::tasks::ReceiptError::{
-    BadSignature, InvalidCheck, Malformed, Mismatch, RepeatedSigner, TooFew, UnknownSigner,
+    BadSignature, InvalidCheck, Malformed, Mismatch, OtherType, RepeatedSigner, TooFew,
+    UnknownSigner,
 };
 use bts_client::tasks::{Push, Receipt};
 use data_encoding::BASE64;
@@ -24,34 +25,43 @@ async fn receipt_is_refused_unless_it_is_intact_and_about_this_output() -> Outco
         owner.answer(text("out")).await;
     }
     let receipt = verdict(&task).await.receipt.ok_or("a receipt")?;
-    let verified = receipt.verify(&owners, None, b"in", b"out")?;
+    let verified = receipt.verify(&owners, None, "in", "out")?;
     assert_eq!(
         (&verified.signers[..], verified.id.as_str()),
         (&owners[..2], "a")
     );
     assert_eq!(verified.submitter, bts_link::hex(&alice.key.0));
-    let refusal = |owners: &[_], agree, task: &[u8], output: &[u8]| {
+    let refusal = |owners: &[_], agree, task: &str, output: &str| {
         receipt.verify(owners, agree, task, output).err()
     };
     assert!(matches!(
-        refusal(&owners, None, b"in", b"out\n"),
+        refusal(&owners, None, "in", "out\n"),
         Some(Mismatch { what: "output", .. })
     ));
     assert!(matches!(
-        refusal(&owners, None, b"a", b"out"),
+        refusal(&owners, None, "a", "out"),
         Some(Mismatch { what: "task", .. })
     ));
     assert!(matches!(
-        refusal(&owners, Some(3), b"in", b"out"),
+        refusal(&owners, Some(3), "in", "out"),
         Some(TooFew { .. })
     ));
     assert!(matches!(
-        refusal(&owners, Some(1), b"in", b"out"),
+        refusal(&owners, Some(1), "in", "out"),
         Some(InvalidCheck(_))
     ));
     assert!(matches!(
-        refusal(&[paris.key, kyoto.key], None, b"in", b"out"),
+        refusal(&[paris.key, kyoto.key], None, "in", "out"),
         Some(UnknownSigner(_))
+    ));
+
+    assert!(matches!(
+        receipt.verify(&owners, None, b"in", "out"),
+        Err(OtherType { what: "task", .. })
+    ));
+    assert!(matches!(
+        receipt.verify(&owners, None, "in", b"out"),
+        Err(OtherType { what: "output", .. })
     ));
 
     let other = json!(verdict(&other).await.receipt);
@@ -60,7 +70,7 @@ async fn receipt_is_refused_unless_it_is_intact_and_about_this_output() -> Outco
 
 /// `other` is the receipt of another task with the same input and output.
 fn check_changed_copies(genuine: &Value, other: &Value, owners: &[PublicKey]) -> Outcome {
-    let check = |json: &[u8]| Receipt::from_json(json)?.verify(owners, None, b"in", b"out");
+    let check = |json: &[u8]| Receipt::from_json(json)?.verify(owners, None, "in", "out");
     let changed = |change: &dyn Fn(&mut Value)| {
         let mut json = genuine.clone();
         change(&mut json);
