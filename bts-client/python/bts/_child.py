@@ -40,9 +40,12 @@ class Job:
     """The same in every attempt, so it can make side effects idempotent. The inputs of a batch of `map` share an id."""
     attempt: int
     """The number of this attempt, beginning with 1."""
+    is_checked: bool
+    """Whether the task is checked, so that other owners must deliver the same bytes."""
 
-    def __init__(self, id: str, attempt: int, connection: socket.socket) -> None:
+    def __init__(self, id: str, attempt: int, is_checked: bool, connection: socket.socket) -> None:
         self.id, self.attempt = id, attempt
+        self.is_checked = is_checked
         self._connection: socket.socket | None = connection
         self._lock = threading.Lock()
 
@@ -140,9 +143,9 @@ class _Child:
             with contextlib.suppress(ConnectionError, EOFError):
                 self._connection.sendall(b"\0")
                 while True:
-                    id, attempt, inputs = _native.unpack_request(self._read(int.from_bytes(self._read(8), "little")))
+                    id, attempt, is_checked, inputs = _native.unpack_request(self._read(int.from_bytes(self._read(8), "little")))
                     # Coroutines inherit the variable, also in the event loop of another thread.
-                    _job.set(job := Job(id, attempt, self._connection))
+                    _job.set(job := Job(id, attempt, is_checked, self._connection))
                     reply = self._run(inputs)
                     job._end()
                     _flush()

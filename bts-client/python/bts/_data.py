@@ -37,6 +37,16 @@ def loads(text: Any) -> Any:
     return value
 
 
+def with_sorted_dicts(value: Any) -> Any:
+    """Return an equal value whose dicts are sorted by the JSON text of their keys."""
+    kind = type(value)
+    if kind is dict:
+        return {key: with_sorted_dicts(value[key]) for key in sorted(value, key=dumps)}
+    if kind is list or kind is tuple:
+        return kind(map(with_sorted_dicts, value))
+    return value
+
+
 def _to_json(value: Any) -> Any:
     # `isinstance` would let subclasses pass, which would arrive as their base type.
     kind = type(value)

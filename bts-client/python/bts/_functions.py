@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from . import _data
+from ._child import current_job
 from ._values import Codec
 
 # The members of a task, with their types.
@@ -50,11 +51,16 @@ class Runner:
         result = self.find(task["function"])(*task.get("args", ()), **task.get("kwargs", {}))
         if type(result) not in _data.TYPES and inspect.isawaitable(result):
             return _finish(result)
-        return _data.dumps(result)
+        return _dumps_result(result)
 
 
 async def _finish(result: Awaitable[Any]) -> str:
-    return _data.dumps(await result)
+    return _dumps_result(await result)
+
+
+def _dumps_result(result: Any) -> str:
+    # Equal dicts may differ in their order, for example if their keys come from a set.
+    return _data.dumps(_data.with_sorted_dicts(result) if current_job().is_checked else result)
 
 
 def _read_task(field: Any) -> dict[str, Any]:

@@ -31,8 +31,8 @@ const GUARD_INTERVAL: Duration = Duration::from_millis(200);
 const HARMLESS_BYTES_MAX: usize = 1 << 20;
 const LENGTH_BYTES: usize = 8;
 
-/// The id of a task, the number of its attempt, and its inputs.
-type Request<V> = (String, u32, Vec<V>);
+/// The id of a task, the number of its attempt, whether it is checked, and its inputs.
+type Request<V> = (String, u32, bool, Vec<V>);
 
 #[derive(Serialize, Deserialize)]
 enum Reply {
@@ -88,7 +88,7 @@ impl Child {
         inputs: &[Field],
         job: &Job,
     ) -> io::Result<Vec<Outcome<Field>>> {
-        let request = framed(&(job.id(), job.attempt(), inputs))?;
+        let request = framed(&(job.id(), job.attempt(), job.is_checked(), inputs))?;
         let replied = async {
             self.socket.write_all(&request).await?;
             self.socket.read_u64_le().await
@@ -146,9 +146,15 @@ impl Child {
 /// Reads a message of the worker, without its length.
 #[pyfunction]
 pub(crate) fn unpack_request(message: &[u8]) -> PyResult<Request<Value>> {
-    let ((id, attempt, inputs), _): (Request<Field>, _) = decode_from_slice(message, standard())
-        .map_err(|error| PyValueError::new_err(error.to_string()))?;
-    Ok((id, attempt, inputs.into_iter().map(Value).collect()))
+    let ((id, attempt, is_checked, inputs), _): (Request<Field>, _) =
+        decode_from_slice(message, standard())
+            .map_err(|error| PyValueError::new_err(error.to_string()))?;
+    Ok((
+        id,
+        attempt,
+        is_checked,
+        inputs.into_iter().map(Value).collect(),
+    ))
 }
 
 #[pyfunction]

@@ -130,13 +130,8 @@ impl Held {
     pub(super) fn new(worker: &Arc<Shared>, mut claimed: Stored) -> Self {
         // The time that the take needed would make `map` take short tasks for long ones.
         claimed.task.notes.started = Some(now_ms());
-        let task = &claimed.task;
-        let (id, failures) = (
-            task.run_of().unwrap_or(&task.id).into(),
-            task.notes.failures,
-        );
         let state = Arc::new(HeldState {
-            job: Job::new(id, failures.saturating_add(1), worker.stopper.clone()),
+            job: Job::new(&claimed.task, worker.stopper.clone()),
             input: OnceLock::new(),
             latest: Mutex::new(Some(claimed.clone())),
             counts: AtomicBool::new(claimed.task.lost < LOST_BEFORE_ALONE),

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::watch;
 
 use super::stopper::Stopper;
+use super::task::Task;
 use crate::mutex::lock;
 
 /// A batch should end after this time, so that other workers can share its remaining inputs.
@@ -19,6 +20,7 @@ pub struct Job(Arc<State>);
 struct State {
     id: String,
     attempt: u32,
+    is_checked: bool,
     claimed: Instant,
     report: Mutex<String>,
     is_stopped: watch::Sender<bool>,
@@ -26,10 +28,11 @@ struct State {
 }
 
 impl Job {
-    pub(super) fn new(id: String, attempt: u32, worker: Stopper) -> Self {
+    pub(super) fn new(task: &Task, worker: Stopper) -> Self {
         Self(Arc::new(State {
-            id,
-            attempt,
+            id: task.run_of().unwrap_or(&task.id).into(),
+            attempt: task.notes.failures.saturating_add(1),
+            is_checked: task.run_of().is_some(),
             claimed: Instant::now(),
             report: Mutex::default(),
             is_stopped: watch::Sender::new(false),
@@ -46,6 +49,11 @@ impl Job {
     /// Returns the number of this attempt, beginning with 1.
     pub fn attempt(&self) -> u32 {
         self.0.attempt
+    }
+
+    /// Returns whether the task is [checked](super::Tasks::checked), so that other owners must deliver the same bytes.
+    pub fn is_checked(&self) -> bool {
+        self.0.is_checked
     }
 
     /// Sets a text for people, such as the progress or the end of a log. While the task runs, they see its last line, with a delay

@@ -2,22 +2,24 @@
 //!
 //! A value that can be a field is stored as that field: text, numbers, booleans, bytes. Any other value is stored as JSON text. So
 //! programs in other languages and the command `bts` can read and write tasks of all types. A value that would not arrive
-//! unchanged is an error.
+//! unchanged is an error. Equal maps and sets are stored as equal bytes.
 
 mod lossless;
+mod sorted;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::tuple::{Field, ToTupleError, Tuple, from_tuple, to_tuple};
+use sorted::Sorted;
 
 const AMBIGUOUS: &str = "the value may be text or JSON, and its type accepts both: use a struct, a map, a list or a string";
 
 pub(crate) fn to_field<T: Serialize + ?Sized>(value: &T) -> Result<Field, String> {
-    match to_tuple(&(value,)) {
+    match to_tuple(&(Sorted(value),)) {
         Ok(Tuple(mut fields)) => fields.pop().ok_or_else(|| "it has no value".into()),
         Err(ToTupleError::Field { .. }) => lossless::check(value)
-            .and_then(|()| serde_json::to_string(value))
+            .and_then(|()| serde_json::to_string(&Sorted(value)))
             .map(Field::Text)
             .map_err(|error| error.to_string()),
         Err(error) => Err(error.to_string()),
@@ -70,7 +72,7 @@ pub(crate) fn shortened(text: &str, bytes_max: usize) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
     use std::fmt::Debug;
 
     use proptest::prelude::*;
@@ -111,6 +113,36 @@ mod tests {
         );
         is_stored_as(BTreeMap::from([("a".to_string(), 1)]), r#"{"a":1}"#);
         is_stored_as(Vec::<u32>::new(), Field::Bytes(Vec::new()));
+    }
+
+    #[test]
+    fn value_with_hash_maps_and_sets_has_one_encoding() {
+        #[derive(Serialize)]
+        struct Report<M, S> {
+            nested: Vec<Option<M>>,
+            json: serde_json::Value,
+            set: S,
+            #[serde(flatten)]
+            rest: M,
+        }
+        fn report<M: FromIterator<(u32, S)> + Serialize, S: FromIterator<u8>>() -> Report<M, S> {
+            let map = || M::from_iter((10..99).map(|key| (key, S::from_iter(10..99))));
+            let counts = HashMap::<u32, u32>::from_iter((10..99).zip(0..));
+            Report {
+                nested: vec![Some(map())],
+                json: serde_json::json!(counts),
+                set: S::from_iter(10..99),
+                rest: map(),
+            }
+        }
+        let hashed = to_field(&report::<HashMap<_, _>, HashSet<_>>());
+        assert!(hashed.is_ok() && hashed == to_field(&report::<BTreeMap<_, _>, BTreeSet<_>>()));
+        is_stored_as(HashSet::<u8>::from_iter(10..99), Vec::from_iter(10..99u8));
+        let list: Box<[_]> = [HashSet::from([2]), HashSet::from([1])].into();
+        is_stored_as(list, "[[2],[1]]");
+        let max = u128::MAX;
+        is_stored_as(HashMap::from([(max, max)]), format!(r#"{{"{max}":{max}}}"#));
+        assert!(to_field(&HashMap::from([((1, 2), 3)])).is_err());
     }
 
     #[test]

@@ -3,6 +3,7 @@
 mod attacks;
 mod receipts;
 
+use std::collections::HashMap;
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -321,5 +322,22 @@ async fn cancelling_a_task_stops_its_running_runs() -> Outcome {
     assert_eq!(claim.job().id(), task.id());
     assert!(task.cancel().await?);
     tokio::time::timeout(PATIENCE, claim.job().stopped()).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn owners_agree_on_equal_hash_maps() -> Outcome {
+    let [alice, paris, oslo, ..] = parties("hash-maps").await;
+    let squares = |end: u32| HashMap::<_, _>::from_iter((0..end).map(|it| (it, it * it)));
+    let task = alice.checked_by(&[&paris, &oslo]).push(99.into()).await?;
+    for owner in [&paris, &oslo] {
+        let queue = owner.space.tasks::<u32, HashMap<u32, u32>>("q");
+        let worker = queue.worker().until_empty();
+        worker
+            .run(move |end| std::future::ready(squares(end)))
+            .await?;
+    }
+    let receipt = verdict(&task).await.receipt.ok_or("they agree")?;
+    receipt.verify(&[paris.key, oslo.key], None, &99, &squares(99))?;
     Ok(())
 }
