@@ -355,9 +355,10 @@ class Queue:
         self, tasks: Iterable[Field], *, id: str | None = None, delay: float = 0, priority: Priority = "normal", after: Iterable[str | Handle] = ()
     ) -> list[Handle]:
         """Add many tasks like `push`, and return their handles. An id can name only one task."""
-        batch, ids = items(tasks, is_ordered=False), [getattr(it, "id", it) for it in items(after, is_ordered=False)]
-        pushed = await wait_async(self._native.push_all(batch, id, delay, priority, cast("list[str]", ids)))
-        return [Handle(self, *it) for it in pushed]
+        batch = items(tasks, is_ordered=False)
+        dependencies = [getattr(it, "_native", None) or self._native.task(cast(str, getattr(it, "id", it))) for it in items(after, is_ordered=False)]
+        pushed = await wait_async(self._native.push_all(batch, id, delay, priority, dependencies))
+        return [Handle(self, it) for it in pushed]
 
     def map(self, inputs: Iterable[Field], *, return_exceptions: bool = False) -> Map:
         """Run a task for each input, and iterate over the results in the order of the inputs.
@@ -368,7 +369,7 @@ class Queue:
 
     def task(self, id: str) -> Handle:
         """Return the handle of the task with this id, without checking that it exists."""
-        return Handle(self, id, False)
+        return Handle(self, self._native.task(id))
 
     async def owned(self) -> Queue:
         """Return a queue whose tasks belong to this process. `results` omits them.
@@ -437,16 +438,23 @@ class Queue:
 
 
 class Handle:
-    """A task in a queue. `result`, `info`, `cancel` and `retry` raise `TaskGoneError` if the queue does not have the task."""
+    """A task in a queue. `result`, `info`, `cancel` and `retry` raise `TaskGoneError` if the queue does not have the task.
+
+    The handle of a new task belongs to its push. If another push has taken over the id, the task counts as gone.
+    """
 
     id: str
     """With this id, any process can get another handle from `Queue.task`."""
     is_new: bool
     """Whether the push that returned this handle added the task. Otherwise a task with this id existed already."""
 
-    def __init__(self, queue: Queue, id: str, is_new: bool) -> None:
-        self.id, self.is_new = id, is_new
-        self._native, self._codec = queue._native, queue._codec
+    def __init__(self, queue: Queue, native: _native.Handle) -> None:
+        self.id = native.id()
+        self.is_new = native.is_new()
+        self._native = native
+        self._codec = queue._codec
+        # The tasks of an owned queue end with it.
+        self._queue = queue
 
     async def result(self, timeout: float | None = None) -> Any:
         """Wait until the task has finished, and return its result, which stays in the queue.
@@ -454,23 +462,23 @@ class Handle:
         Raise `TaskError` if the task has failed or is disputed, and `UnfinishedError` after `timeout` seconds. For a checked task,
         `info` then has the verdict and the receipt.
         """
-        return self._codec.finished(self.id, None, *await wait_async(self._native.result(self.id, timeout))).result()
+        return self._codec.finished(self.id, None, *await wait_async(self._native.result(timeout))).result()
 
     async def info(self) -> TaskInfo:
         """Return the state of the task, its attempts, its worker and its errors."""
-        return self._codec.info(await wait_async(self._native.info(self.id)))
+        return self._codec.info(await wait_async(self._native.info()))
 
     async def cancel(self) -> bool:
         """Make the task fail, unless it has finished. Return whether it did. Its worker stops it within a few seconds."""
-        return cast(bool, await wait_async(self._native.cancel(self.id)))
+        return cast(bool, await wait_async(self._native.cancel()))
 
     async def retry(self) -> bool:
         """Return the task to the queue with all its attempts, if it has failed. Return whether it did."""
-        return cast(bool, await wait_async(self._native.retry(self.id)))
+        return cast(bool, await wait_async(self._native.retry()))
 
     async def remove(self) -> bool:
         """Remove the task if it has finished, which frees its id. Return whether it did."""
-        return cast(bool, await wait_async(self._native.remove(self.id)))
+        return cast(bool, await wait_async(self._native.remove()))
 
     def __await__(self) -> Generator[Any, None, Any]:  # asyncio only
         return self.result().__await__()  # asyncio only

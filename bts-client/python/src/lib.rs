@@ -31,7 +31,7 @@ mod _native {
         processors,
         sent::Sent,
         space::{Client, SealingKey, Space, connect},
-        tasks::{Queue, verify},
+        tasks::{Handle, Queue, verify},
     };
 }
 

@@ -1,7 +1,7 @@
-//! Task queues. Python's handles consist of a queue and an id.
+//! Task queues, and the handles of their tasks.
 
 use bts_client::tasks::{
-    Check, Finished, Push, QueueInfo, Receipt, TaskError, TaskInfo, TaskState, Tasks, Verdict,
+    self, Check, Finished, Push, QueueInfo, Receipt, TaskError, TaskInfo, TaskState, Tasks, Verdict,
 };
 use bts_client::{Effect, Field, PublicKey};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -24,10 +24,17 @@ pub(crate) struct Queue {
     pub(crate) tasks: Tasks<Field, Field>,
 }
 
+#[pyclass(frozen, module = "bts._native")]
+#[derive(Clone)]
+pub(crate) struct Handle {
+    client: Client,
+    task: tasks::Handle<Field>,
+}
+
 /// The result of a task or `None`, and the errors of a task that has failed.
 pub(crate) type Ended = (Option<Value>, Vec<String>);
 
-/// Returns a call that runs `$body` with a clone of the queue.
+/// Returns a call that runs `$body` with a clone of the queue or the handle.
 macro_rules! call {
     ($self:ident, |$queue:ident| $body:expr) => {{
         let $queue = $self.clone();
@@ -37,14 +44,14 @@ macro_rules! call {
 
 #[pymethods]
 impl Queue {
-    /// The call returns the id of each task, and whether the task is new.
+    /// The call returns the handle of each task.
     fn push_all(
         &self,
         values: Vec<Value>,
         id: Option<String>,
         delay: Seconds,
         priority: &str,
-        after: Vec<String>,
+        after: Vec<PyRef<'_, Handle>>,
     ) -> PyResult<Call> {
         let Ok(priority) = serde_json::from_value(priority.into()) else {
             return Err(PyValueError::new_err(format!(
@@ -55,12 +62,11 @@ impl Queue {
         if let Some(id) = id {
             options = options.id(id);
         }
+        let options = options.after(after.iter().map(|it| &it.task));
         let values: Vec<_> = values.into_iter().map(|it| it.0).collect();
         Ok(call!(self, |queue| {
-            let handles = queue.tasks.push_all_with(values, options.after(after));
-            let handles = handles.await?.into_iter();
-            let ids = handles.map(|it| (it.id().to_owned(), it.is_new()));
-            ids.collect::<Vec<_>>()
+            let tasks = queue.tasks.push_all_with(values, options).await?;
+            Vec::from_iter(tasks.into_iter().map(|task| queue.handle(task)))
         }))
     }
 
@@ -185,34 +191,51 @@ impl Queue {
         call!(self, |queue| queue.tasks.clear().await?)
     }
 
-    fn result(&self, id: String, timeout: Option<Seconds>) -> Call {
-        let tasks = self.tasks.clone();
-        let handle = timeout
-            .into_iter()
-            .fold(tasks, |tasks, it| tasks.with_timeout(it.0))
-            .task(id);
-        self.client
-            .runtime
-            .call(async move { ended(handle.wait().await) })
+    fn task(&self, id: String) -> Handle {
+        self.handle(self.tasks.task(id))
+    }
+}
+
+impl Queue {
+    fn handle(&self, task: tasks::Handle<Field>) -> Handle {
+        let client = self.client.clone();
+        Handle { client, task }
+    }
+}
+
+#[pymethods]
+impl Handle {
+    fn id(&self) -> &str {
+        self.task.id()
     }
 
-    fn info(&self, id: String) -> Call {
-        call!(self, |queue| {
-            let info = queue.tasks.task(id).info().await?;
-            describe(&queue.client, info)
-        })
+    fn is_new(&self) -> bool {
+        self.task.is_new()
     }
 
-    fn cancel(&self, id: String) -> Call {
-        call!(self, |queue| queue.tasks.task(id).cancel().await?)
+    fn result(&self, timeout: Option<Seconds>) -> Call {
+        let mut task = self.task.clone();
+        if let Some(timeout) = timeout {
+            task = task.with_timeout(timeout.0);
+        }
+        let waiting = async move { ended(task.wait().await) };
+        self.client.runtime.call(waiting)
     }
 
-    fn retry(&self, id: String) -> Call {
-        call!(self, |queue| queue.tasks.task(id).retry().await?)
+    fn info(&self) -> Call {
+        call!(self, |it| describe(&it.client, it.task.info().await?))
     }
 
-    fn remove(&self, id: String) -> Call {
-        call!(self, |queue| queue.tasks.task(id).remove().await?)
+    fn cancel(&self) -> Call {
+        call!(self, |it| it.task.cancel().await?)
+    }
+
+    fn retry(&self) -> Call {
+        call!(self, |it| it.task.retry().await?)
+    }
+
+    fn remove(&self) -> Call {
+        call!(self, |it| it.task.remove().await?)
     }
 }
 

@@ -70,6 +70,27 @@ def test_functions_are_checked_and_sets_have_one_encoding(client, config, name):
     assert _data._to_json({0, 8, 16}) == _data._to_json({16, 8, 0})
 
 
+def test_equal_dicts_are_equal_results_of_checked_tasks_and_others_keep_their_order(client, config, name):
+    tasks = bts.Tasks("q", space=name)
+    tasks.register(list)
+    values = [({"b": {2: 0, 1: 0}, "a": 0},)], [({"a": 0, "b": {1: 0, 2: 0}},)]
+    checked = [tasks.options(workers=["alice"]).push(client, list, it) for it in values]
+    ordinary = tasks.push(client, list, values[0])
+    tasks.work(config, 0, until_empty=True)
+    assert len({it.info().verdict.votes[0].sha256 for it in checked}) == 1
+    assert checked[0].result() == values[0] and repr(ordinary.result()) == repr(values[0])
+
+
+def test_http_push_names_who_may_finish_its_dependencies(bts_command, config, name, space, owners):
+    space.queue("q").push("test", id="test").result()
+    with Server(bts_command, config, TOKEN, "--grace", "0") as server:
+        for id, trust in ("good", OWNERS), ("bad", []):
+            server.ok(f"spaces/{name}/queues/q/push", task="1", id=id, after=["test"], trust=trust)
+    assert space.queue("q").task("good").result() == "1"
+    with pytest.raises(bts.TaskError, match="lacks the signatures"):
+        space.queue("q").task("bad").result()
+
+
 def test_http_has_the_same_options(bts_command, config, name, owners):
     queue = f"spaces/{name}/queues/q"
     with Server(bts_command, config, TOKEN, "--grace", "0") as server:

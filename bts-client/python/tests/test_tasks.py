@@ -35,6 +35,20 @@ def tasks(name):
     return tasks
 
 
+def test_handle_belongs_to_its_push(space):
+    queue = space.queue("q", trust=[])
+    queue.push("old", id="a")
+    queue.work(str.upper, until_empty=True)
+    template = "task", *[...] * 11
+    old = tuple(space.rd(*template))
+    queue.clear()
+    handle = queue.push("new", id="a")
+    space.swap(template, lambda _: old)
+    for call in handle.result, handle.info, lambda: queue.push("next", after=[handle]):
+        with pytest.raises(bts.TaskGoneError):
+            call()
+
+
 def test_handle_shows_cancels_retries_and_removes_its_task(space):
     queue = space.queue("hashes", attempts=1)
     handle = queue.push(b"x", id="a", priority="high")

@@ -15,6 +15,7 @@ use super::job::Job;
 use super::queue::Stored;
 use super::shared::{Shared, Turn};
 use super::task::{LOST_BEFORE_ALONE, Limits, OUTPUT_BYTES_MAX, Task};
+use super::trust::Signed;
 use crate::access::now_ms;
 use crate::error::Error;
 use crate::tuple::Field;
@@ -363,13 +364,14 @@ impl HeldState {
             Err(error) => return Err(error.into()),
         };
         // Another client may have changed the input in a later version, so the signature covers the one that has run.
-        // Another client may also have made this worker drop the output, and could then keep the signature of its stand-in.
-        let signature =
-            answer.or_else(|| is_kept.then(|| queue.sign(&self.claimed.task, Some(&output))));
+        // Another client could keep the signature of the stand-in for a dropped output.
+        let sign = || queue.sign_work(&self.claimed.task, Signed::Result(&output));
+        let signature = answer.or_else(|| is_kept.then(sign));
         let done = |mut task: Task| {
             task.notes.signature = signature.clone().unwrap_or_default();
-            // `map` needs the settings of the worker for the inputs that have failed.
-            task.spec.limits = task.spec.batch.map_or(task.spec.limits, |_| limits);
+            if task.spec.batch.is_some() {
+                task.notes.limits = self.worker.settings.limits;
+            }
             task.done(output.clone(), &report, limits)
         };
         let delivered = self.apply(true, done).await;

@@ -8,15 +8,22 @@
 //! Each check changes the checked task. In a chain, it would cause a check of all later tasks. So a task whose dependency is blocked
 //! itself does not wait for a change. The worker that ends this block first lets the task wait for the end of its claim, so its
 //! crash delays nothing. A timer covers a task that arrives just then, and a dependency that a client removes.
+//!
+//! Any client can change the window. So a worker that verifies signatures signs the window that it leaves. If it finds one without
+//! a signature that the submitter would accept, it begins again with the list that the submitter has signed.
 
+use std::collections::HashMap;
 use std::time::Duration;
 
-use bts_core::ids::VersionId;
+use bts_core::ids::{PublicKey, VersionId};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use serde::{Deserialize, Serialize};
 
 use super::error::TaskError;
 use super::queue::{CONCURRENT, Queue, Stored};
+use super::results::Handle;
 use super::task::{self, Position, Task, TaskState, WINDOW_BYTES_MAX};
+use super::trust::Signed;
 use crate::access::now_ms;
 use crate::calls;
 use crate::error::Error;
@@ -28,13 +35,63 @@ const PAUSE_MAX: Duration = Duration::from_secs(30);
 /// If no client wakes it, a task stays behind a blocked dependency for a part of its age, within these limits.
 const BEHIND_DIVISOR: u64 = 4;
 const BEHIND: (Duration, Duration) = (Duration::from_secs(30), Duration::from_secs(600));
+const UNREADABLE: &str = "its dependencies cannot be read";
+
+/// A task for [`Push::after`](super::Push::after). An id names the task that has it now. A [`Handle`] names the task of its push.
+#[derive(Clone, Debug)]
+pub struct Dependency {
+    id: String,
+    nonce: Option<u64>,
+}
+
+/// The contents of [`Task::after`].
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Dependencies {
+    /// The id and the nonce of each task that was not done at the time of the push.
+    tasks: Vec<(String, u64)>,
+    /// The clients that the submitter trusts. The workers of a queue need not trust each other.
+    trusted: Option<Vec<PublicKey>>,
+}
+
+impl<S: Into<String>> From<S> for Dependency {
+    fn from(id: S) -> Self {
+        Self {
+            id: id.into(),
+            nonce: None,
+        }
+    }
+}
+
+impl<R> From<&Handle<R>> for Dependency {
+    fn from(handle: &Handle<R>) -> Self {
+        Self {
+            id: handle.id().into(),
+            nonce: handle.queue.only_push,
+        }
+    }
+}
 
 impl Task {
-    pub(super) fn depend_on(&mut self, ids: &[String]) {
-        let rest = &ids[self.fill_window(ids.iter().map(String::as_str))..];
-        if !rest.is_empty() {
-            (self.after, self.notes.unseen) = (rest.join("\n").into(), rest.len());
+    pub(super) fn depend_on(&mut self, all: &Dependencies) {
+        if !all.tasks.is_empty() {
+            self.after = serde_json::to_string(all).expect("it has no maps").into();
+            self.reset_window(all);
         }
+    }
+
+    fn reset_window(&mut self, all: &Dependencies) {
+        self.notes.window.clear();
+        self.notes.unseen = all.tasks.len();
+        self.advance_window(all);
+    }
+
+    /// Moves unseen dependencies into the window, and returns their number.
+    fn advance_window(&mut self, all: &Dependencies) -> usize {
+        let seen = all.tasks.len().saturating_sub(self.notes.unseen);
+        let ids = all.tasks[seen..].iter().map(|(id, _)| id.as_str());
+        let added = self.fill_window(ids.take_while(|id| task::check_id(id).is_ok()));
+        self.notes.unseen -= added;
+        added
     }
 
     /// Adds ids to the window while they fit, and returns their number.
@@ -52,7 +109,8 @@ impl Task {
 
 impl Queue {
     /// Returns those of these tasks that are not done. Fails if one does not exist, or is checked.
-    pub(super) async fn unfinished(&self, ids: Vec<String>) -> Result<Vec<String>, TaskError> {
+    pub(super) async fn unfinished(&self, after: &[Dependency]) -> Result<Dependencies, TaskError> {
+        let ids = Vec::from_iter(after.iter().map(|it| it.id.clone()));
         ids.iter().try_for_each(|id| task::check_id(id))?;
         let id_if_checked = |id: String| async move {
             let found = self
@@ -61,7 +119,7 @@ impl Queue {
                 .await?;
             Ok::<_, Error>(found.map(|_| id))
         };
-        let found = stream::iter(ids.clone())
+        let found = stream::iter(ids)
             .map(id_if_checked)
             .buffer_unordered(CONCURRENT)
             .inspect_ok(calls::progress_every(CONCURRENT));
@@ -80,33 +138,70 @@ impl Queue {
                 reason,
             });
         }
-        let mut unfinished = Vec::new();
-        for part in ids.chunks(16 * CONCURRENT) {
-            for (id, found) in self.find_all(part.to_vec()).await? {
-                match found.map(|it| it.task.state) {
-                    None => return Err(self.gone(&id).await),
-                    Some(TaskState::Done) => {}
-                    Some(_) => unfinished.push(id),
+        let mut tasks = Vec::new();
+        for part in after.chunks(16 * CONCURRENT) {
+            let ids = Vec::from_iter(part.iter().map(|it| it.id.clone()));
+            for ((id, found), wanted) in self.find_all(ids).await?.into_iter().zip(part) {
+                let is_wanted = |it: &Task| wanted.nonce.is_none_or(|nonce| nonce == it.spec.nonce);
+                let Some(task) = found.map(|it| it.task).filter(is_wanted) else {
+                    return Err(self.gone(&id).await);
+                };
+                if task.state != TaskState::Done || self.check_result(&task).is_err() {
+                    tasks.push((id, task.spec.nonce));
                 }
             }
         }
-        Ok(unfinished)
+        let trusted = self.trusted.as_deref().map(Vec::from);
+        Ok(Dependencies { tasks, trusted })
     }
 
-    /// Checks the dependencies of a claimed task, and returns its next version.
-    pub(super) async fn check_dependencies(&self, mut task: Task) -> Result<Task, Error> {
-        let mut rest = None;
+    /// Checks the dependencies of a claimed task, and returns its next version. Returns `None` if there is nothing left to check.
+    pub(super) async fn check_dependencies(&self, task: &Task) -> Result<Option<Task>, Error> {
+        let has_list = task.after != false.into() && task.run_of().is_none();
+        let must_verify = has_list && self.trusted.is_some();
+        if !must_verify && !task.has_dependencies() {
+            return Ok(None);
+        }
+        let mut task = task.clone();
+        let all = match self.download(&task.after).await? {
+            Ok(Field::Text(json)) => serde_json::from_str::<Dependencies>(&json).ok(),
+            _ => None,
+        };
+        let Some(all) = all else {
+            return Ok(Some(task.released().abandoned(UNREADABLE)));
+        };
+        let mut as_submitter = self.clone();
+        if must_verify {
+            as_submitter.trusted = all.trusted.as_deref().map(Into::into);
+            let signer = self.worker_of(&task, Signed::progress(&task));
+            if !signer.is_some_and(|it| it == self.me() || as_submitter.check_trusted(it).is_ok()) {
+                task.reset_window(&all);
+            } else if !task.has_dependencies() && task.notes.unseen == 0 {
+                return Ok(None);
+            }
+        }
+        let mut next = as_submitter.check_window(task, &all).await?;
+        next.notes.signature = self.sign_work(&next, Signed::progress(&next));
+        Ok(Some(next))
+    }
+
+    /// Replaces the dependencies in the window that are done, and returns the next version of the task.
+    async fn check_window(&self, mut task: Task, all: &Dependencies) -> Result<Task, Error> {
+        let nonces: HashMap<_, _> = all.tasks.iter().cloned().collect();
         task.output = false.into();
         loop {
             let mut open = Vec::new();
             for (id, found) in self.find_all(task.notes.window.clone()).await? {
-                let problem = match found {
+                let is_same_push = |it: &Stored| nonces.get(&id) == Some(&it.task.spec.nonce);
+                let problem = match found.filter(|it| self.trusted.is_none() || is_same_push(it)) {
                     None => "is gone: its result was dropped or removed, so it may have failed",
                     Some(found) if found.task.state == TaskState::Failed => "has failed",
-                    Some(found) => {
-                        open.extend((found.task.state != TaskState::Done).then_some(found));
+                    Some(found) if found.task.state != TaskState::Done => {
+                        open.push(found);
                         continue;
                     }
+                    Some(done) if self.check_result(&done.task).is_ok() => continue,
+                    Some(_) => "lacks the signatures of clients that the submitter trusts",
                 };
                 return Ok(task
                     .released()
@@ -117,23 +212,10 @@ impl Queue {
             if task.notes.unseen == 0 || !is_half_empty {
                 return Ok(wait_for(task, open));
             }
-            if rest.is_none() {
-                rest = Some(self.download(&task.after).await?);
-            }
-            let ids: Vec<_> = match &rest {
-                Some(Ok(Field::Text(text))) => text.lines().rev().take(task.notes.unseen).collect(),
-                _ => Vec::new(),
-            };
-            let valid = ids
-                .into_iter()
-                .rev()
-                .take_while(|id| task::check_id(id).is_ok());
-            match task.fill_window(valid) {
-                0 if open.is_empty() => {
-                    return Ok(task.released().abandoned("its dependencies cannot be read"));
-                }
+            match task.advance_window(all) {
+                0 if open.is_empty() => return Ok(task.released().abandoned(UNREADABLE)),
                 0 => return Ok(wait_for(task, open)),
-                added => task.notes.unseen -= added,
+                _ => {}
             }
         }
     }

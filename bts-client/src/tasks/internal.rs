@@ -3,8 +3,7 @@
 use bts_core::template::{Pattern, Template};
 
 use super::presence::WORKER;
-use super::push::OWNER;
-use super::task::{self, FIELDS, PROPOSAL, TASK};
+use super::task::{self, FIELDS, OWNER, PROPOSAL, TASK};
 use crate::calls;
 use crate::error::Error;
 use crate::space::Space;

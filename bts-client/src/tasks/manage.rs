@@ -273,7 +273,7 @@ impl<R> Handle<R> {
     }
 
     /// Returns the task to the queue with all its attempts, if it has failed. Returns whether it did. All owners run a checked
-    /// task again, with a new deadline.
+    /// task again, with a new deadline. The delay of the push still applies.
     pub async fn retry(&self) -> Result<bool, TaskError> {
         calls::run(async {
             let changed = self.queue.retry(self.id()).await?;

@@ -71,6 +71,7 @@ use crate::space::Space;
 
 pub use checked::{Check, Receipt, ReceiptError, Scope, Stance, Verdict, Verified, Vote};
 pub use claim::{Claim, Outcome};
+pub use depend::Dependency;
 pub use error::{Failed, TaskError};
 pub use internal::is_internal;
 pub use job::Job;

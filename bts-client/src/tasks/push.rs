@@ -10,12 +10,14 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 
 use super::Tasks;
+use super::depend::{Dependencies, Dependency};
 use super::error::TaskError;
 use super::parts::Parts;
 use super::queue::{CONCURRENT, Queue, Stored};
 use super::results::Handle;
 use super::task::{
-    self, CHECKED, INPUT_BYTES_MAX, Owner, PROPOSAL, Position, Priority, Spec, Task, Timer,
+    self, AFTER_BYTES_MAX, CHECKED, INPUT_BYTES_MAX, OWNER, Owner, PROPOSAL, Position, Priority,
+    Spec, Task, Timer,
 };
 use crate::access::{millis, now_ms};
 use crate::calls;
@@ -25,8 +27,6 @@ use crate::lease::Lease;
 use crate::tuple::{Field, Tuple};
 use crate::value::to_field;
 
-/// The first field of the lease of an owner.
-pub(super) const OWNER: &str = "task owner";
 /// How long the tasks of a dead owner stay, unless its space has a TTL for leases.
 const OWNER_TTL: Duration = Duration::from_secs(60);
 /// How long the proposal of a dead submitter stays.
@@ -38,7 +38,7 @@ pub struct Push {
     id: Option<String>,
     priority: Priority,
     delay: Duration,
-    after: Vec<String>,
+    after: Vec<Dependency>,
 }
 
 #[derive(Debug)]
@@ -51,7 +51,8 @@ pub(super) struct OwnerLease {
 impl Push {
     /// Chooses the id of the task. While the queue has a task with this id, even a finished one, a push adds nothing. This also
     /// holds for pushes on several hosts at once. Such a push takes five round trips instead of one. It fails if the
-    /// tasks are [checked](Tasks::checked), and differ in their input, owners or threshold.
+    /// tasks are [checked](Tasks::checked), and differ in their input, owners or threshold. With [`Tasks::trusting`], it fails
+    /// unless the older task has the same input and a trusted signature.
     ///
     /// An id begins with a letter or digit, and has at most 200 ASCII letters, digits and `._-:@+=,`.
     #[must_use]
@@ -74,9 +75,11 @@ impl Push {
 
     /// Lets the task wait until these tasks of the same queue are done. The push fails with [`TaskError::Gone`] if the queue lacks
     /// one of them. The task fails if one of them fails, or disappears before a worker has seen its result.
+    ///
+    /// Name the tasks by their ids, or by references to their handles.
     #[must_use]
-    pub fn after<I: Into<String>>(mut self, ids: impl IntoIterator<Item = I>) -> Self {
-        self.after.extend(ids.into_iter().map(Into::into));
+    pub fn after<D: Into<Dependency>>(mut self, tasks: impl IntoIterator<Item = D>) -> Self {
+        self.after.extend(tasks.into_iter().map(Into::into));
         self
     }
 }
@@ -135,12 +138,17 @@ impl<T: Serialize, R> Tasks<T, R> {
                 return Err(invalid("id", format!("{id:?} can name only one task")));
             }
             // A repeated push must succeed even if the results of its dependencies are gone.
-            if !options.after.is_empty() && self.queue.find(id).await?.is_some() {
-                return Ok(vec![Handle::new(&self.queue, id.clone(), false)]);
+            if let [input] = &inputs[..]
+                && !options.after.is_empty()
+                && self.queue.find(id).await?.is_some()
+            {
+                let mut task = self.new_task(input.clone(), options.priority);
+                task.id = id.clone();
+                return Ok(vec![Box::pin(self.older_than(&task)).await?]);
             }
         }
-        options.after = Box::pin(self.queue.unfinished(options.after)).await?;
-        let pushing = stream::iter(inputs).map(|input| self.push_one(input, &options));
+        let after = Box::pin(self.queue.unfinished(&options.after)).await?;
+        let pushing = stream::iter(inputs).map(|input| self.push_one(input, &options, &after));
         let pushed = pushing.buffered(CONCURRENT);
         pushed
             .inspect_ok(|_| calls::note_progress())
@@ -212,7 +220,7 @@ impl<T, R> Tasks<T, R> {
                 .store(&mut input, &queue, &owner.owner.entry)
                 .await?;
             task.spec.has_parts = true;
-            let mut handle = Handle::new(&queue, task.id.clone(), true);
+            let mut handle = Handle::of_push(&queue, &task);
             queue.write(task, false).await?;
             handle.parts = Some(Arc::new(input));
             Ok(handle)
@@ -235,26 +243,53 @@ impl<T, R> Tasks<T, R> {
         task
     }
 
-    async fn push_one(&self, input: Field, options: &Push) -> Result<Handle<R>, TaskError> {
+    async fn push_one(
+        &self,
+        input: Field,
+        options: &Push,
+        after: &Dependencies,
+    ) -> Result<Handle<R>, TaskError> {
         if self.owner.is_some() && !self.is_owned() {
             return Err(Error::LeaseLost.into());
         }
         let mut task = self.new_task(input, options.priority);
         if !options.delay.is_zero() {
-            task.notes.due = Some(now_ms().saturating_add(millis(options.delay)));
+            task.spec.not_before = Some(now_ms().saturating_add(millis(options.delay)));
+            task.notes.due = task.spec.not_before;
         }
-        task.depend_on(&options.after);
+        task.depend_on(after);
         task.id = options.id.clone().unwrap_or(task.id);
-        let mut handle = Handle::new(&self.queue, task.id.clone(), true);
-        let terms = (task.id.clone(), task.output.clone());
-        match (&options.id, &self.check) {
-            (None, None) => drop(self.queue.write(task.queued(), false).await?),
-            _ => handle.is_new = Box::pin(self.queue.push_once(task)).await?,
+        let handle = Handle::of_push(&self.queue, &task);
+        if options.id.is_none() && self.check.is_none() {
+            self.queue.write(task.queued(), false).await?;
+        } else if !Box::pin(self.queue.push_once(task.clone())).await? {
+            return Box::pin(self.older_than(&task)).await;
         }
-        if self.check.is_some() && !handle.is_new {
-            self.queue.check_same(&terms.0, &terms.1).await?;
+        Ok(handle)
+    }
+
+    /// Returns the handle of the task that has kept `new` from using its id. If this handle verifies results, the two tasks must be
+    /// alike, because any client can bring back an old task with its result.
+    async fn older_than(&self, new: &Task) -> Result<Handle<R>, TaskError> {
+        let mut handle = self.task(&new.id);
+        let older = if new.is_checked() {
+            self.queue.find_own_checked(&new.id).await?
+        } else if self.queue.trusted.is_some() {
+            self.queue.find(&new.id).await?
+        } else {
+            return Ok(handle);
+        };
+        if let Some(older) = &older
+            && let Err(why) = self.queue.check_same(&older.task, new).await?
+        {
+            let reason = format!(
+                "{} is in use, and {why}: remove it, or choose another id",
+                new.id
+            );
+            return Err(TaskError::Invalid { what: "id", reason });
         }
-        handle.may_be_checked = self.check.is_some() || !handle.is_new;
+        // If the older task is gone already, the handle must not see a later one.
+        handle.queue.only_push = Some(older.map_or(new.spec.nonce, |it| it.task.spec.nonce));
         Ok(handle)
     }
 }
@@ -273,8 +308,10 @@ impl Queue {
         let input = self
             .upload(&mut task.input, INPUT_BYTES_MAX, access)
             .await?;
-        let after = self.upload(&mut task.after, 500, access).await?;
-        task.spec.signature = self.sign(&task, None);
+        let after = self
+            .upload(&mut task.after, AFTER_BYTES_MAX, access)
+            .await?;
+        self.sign_task(&mut task, access);
         let mut content = task.content(access);
         if is_proposal {
             content.tuple.0[Position::Kind as usize] = PROPOSAL.into();
@@ -302,7 +339,7 @@ impl Queue {
         let (id, is_checked) = (task.id.clone(), task.is_checked());
         let is_rival = |it: &FoundVersion| {
             let has_marker = it.tuple.0[Position::After as usize] == CHECKED.into();
-            ready(has_marker == is_checked && (!is_checked || it.author() == Some(self.me())))
+            ready(has_marker == is_checked && (!is_checked || self.is_submitted_by(it, self.me())))
         };
         let kind = (Position::Kind, PROPOSAL.into());
         let proposals = self.template([kind, (Position::Id, id.as_str().into())]);
@@ -344,13 +381,32 @@ impl Queue {
         let is_own = proposal.author == Some(self.me());
         let task = match proposal.task.clone() {
             _ if !is_free => None,
-            task if task.is_checked() => Some(self.with_runs(&proposal, task).await?),
+            task if task.is_checked() => {
+                let mut task = self.with_runs(&proposal, task).await?;
+                self.sign_task(&mut task, &proposal.access);
+                Some(task)
+            }
             task => Some(task.queued()),
         };
         let task = task.map(|it| it.content(&proposal.access));
         let task = task.map(|it| if is_own { it } else { it.anonymous() });
         let swap = entries.compare_and_swap(&proposal.version, proposal.hash, task);
         Ok(swap.await?.is_some() && is_free)
+    }
+
+    /// Compares a stored task with one that this client wanted to push. The inner error says how they differ.
+    async fn check_same(&self, older: &Task, new: &Task) -> Result<Result<(), String>, Error> {
+        if new.is_checked() {
+            return Ok(older.check_same_roster(new));
+        }
+        if let Err(why) = self.check_task(older) {
+            return Ok(Err(why));
+        }
+        Ok(match self.download(&older.input).await? {
+            Ok(input) if input == new.input => Ok(()),
+            Ok(_) => Err("the task has another input".into()),
+            Err(why) => Err(format!("the task cannot be read ({why})")),
+        })
     }
 
     /// Returns the version of the task that keeps this one from using its id.

@@ -33,6 +33,8 @@ pub(super) struct Queue {
     pub(super) trusted: Option<Arc<[PublicKey]>>,
     /// Whether readers see only the checked tasks of this client.
     pub(super) is_only_checked: bool,
+    /// The nonce of the only push that a [`Handle`](super::Handle) sees. With `None`, it sees any task that has its id.
+    pub(super) only_push: Option<u64>,
 }
 
 /// One version of a task.
@@ -95,6 +97,7 @@ impl Queue {
             name,
             trusted: None,
             is_only_checked: false,
+            only_push: None,
         }
     }
 
@@ -156,10 +159,16 @@ impl Queue {
         let Some(found) = checked.or(any).as_ref().map(readable).transpose()? else {
             return Ok(None);
         };
-        match self.has_submitted(&found) {
-            true => Ok(Box::pin(self.settle(found)).await?.map(|it| it.stored)),
-            false => Ok(Some(found)),
-        }
+        let found = match self.has_submitted(&found) {
+            true => Box::pin(self.settle(found)).await?.map(|it| it.stored),
+            false => Some(found),
+        };
+        Ok(found.filter(|it| self.sees(it)))
+    }
+
+    /// Returns false if a task comes from another push than this handle.
+    pub(super) fn sees(&self, stored: &Stored) -> bool {
+        self.only_push.is_none_or(|it| it == stored.task.spec.nonce)
     }
 
     /// Returns whether there is a match that this client may take.
@@ -204,10 +213,13 @@ impl Queue {
     pub(super) async fn replace(
         &self,
         stored: &mut Stored,
-        next: Option<Task>,
+        mut next: Option<Task>,
     ) -> Result<bool, Error> {
-        let content = next.as_ref().map(|next| match self.has_submitted(stored) {
-            true => next.content(&stored.access),
+        let content = next.as_mut().map(|next| match self.has_submitted(stored) {
+            true => {
+                self.sign_task(next, &stored.access);
+                next.content(&stored.access)
+            }
             false => stored.next_content(next),
         });
         let swap = (self.entries()).compare_and_swap(&stored.version, stored.hash, content);

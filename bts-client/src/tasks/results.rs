@@ -36,13 +36,15 @@ const SETTLING_DIVISOR: u32 = 10;
 const SEEN_MAX: usize = 200_000;
 
 /// A task in a queue. Dropping the handle does not affect the task.
+///
+/// The handle of a [new](Self::is_new) task belongs to its push. If another push has taken over the id, the task counts as gone.
 #[derive(Debug)]
 pub struct Handle<R> {
     pub(super) queue: Queue,
     id: String,
-    pub(super) is_new: bool,
+    is_new: bool,
     /// False if this handle has pushed the task as an ordinary one.
-    pub(super) may_be_checked: bool,
+    may_be_checked: bool,
     pub(super) parts: Option<Arc<Input>>,
     result: PhantomData<fn() -> R>,
 }
@@ -79,6 +81,21 @@ impl<R> Handle<R> {
             parts: None,
             result: PhantomData,
         }
+    }
+
+    /// Returns the handle of a task that this client is about to push.
+    pub(super) fn of_push(queue: &Queue, task: &Task) -> Self {
+        let mut handle = Self::new(queue, task.id.clone(), true);
+        handle.queue.only_push = Some(task.spec.nonce);
+        handle.may_be_checked = task.is_checked();
+        handle
+    }
+
+    /// Sets the timeout of this handle, like [`Tasks::with_timeout`].
+    #[must_use]
+    pub fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.queue.space = self.queue.space.with_timeout(timeout);
+        self
     }
 
     /// Returns the id, with which any process can get [another handle](Tasks::task).
@@ -130,7 +147,7 @@ impl<R> Handle<R> {
         };
         let found = match self.may_be_checked {
             true => queue.look_up(&id).await?,
-            false => queue.find(&id).await?,
+            false => queue.find(&id).await?.filter(|it| queue.sees(it)),
         };
         found.iter().try_for_each(|it| queue.check_submitter(it))?;
         let finished = match found {
@@ -142,7 +159,7 @@ impl<R> Handle<R> {
             }
             found => found,
         };
-        let ended = match finished {
+        let ended = match finished.filter(|it| queue.sees(it)) {
             Some(finished) => queue.end_of(finished).await?,
             None => None,
         };

@@ -140,7 +140,7 @@ impl<T: DeserializeOwned, R: Serialize> Worker<T, R> {
             };
             let task = &held.state.claimed.task;
             let ended = match shared.prepare(&held.state).await? {
-                Err(next) if task.has_dependencies() => {
+                Err(next) if task.has_dependencies() || next.has_dependencies() => {
                     let (queue, checked) = (shared.queue(), next.clone());
                     let ended = held.end_by(move |_| next.clone());
                     let checking = async move {
@@ -195,16 +195,18 @@ impl Shared {
         held: &HeldState,
     ) -> Result<Result<Vec<T>, Task>, Error> {
         let (queue, claimed, task) = (self.queue(), &held.claimed, &held.claimed.task);
-        let checked = match task.run_of() {
-            None => queue.check_task(task),
+        let wanted = match task.run_of() {
+            None => Ok(()),
             Some(id) => match Box::pin(queue.wants_run(id, claimed)).await? {
                 Wanted::Yes => Ok(()),
                 Wanted::No => return Ok(Err(task.clone().released().abandoned(CANCELLED))),
                 Wanted::NotHere(why) => Err(why),
             },
         };
-        if checked.is_ok() && task.has_dependencies() {
-            let next = Box::pin(queue.check_dependencies(task.clone())).await?;
+        let checked = wanted.and_then(|()| queue.check_claimed(claimed));
+        if checked.is_ok()
+            && let Some(next) = Box::pin(queue.check_dependencies(task)).await?
+        {
             if !next.has_dependencies() {
                 Box::pin(queue.wake_behind(&task.id, Some(&claimed.version))).await?;
             }
@@ -214,6 +216,8 @@ impl Shared {
             Err(why)
         } else if Box::pin(queue.is_orphan(task, &self.owners)).await? {
             return Ok(Err(task.clone().abandoned("its owner has ended")));
+        } else if let Some(scheduled) = queue.check_delay(task) {
+            return Ok(Err(scheduled));
         } else if Box::pin(self.leaves_to_others(claimed)).await? {
             Err("this worker has failed it, and others have not tried it".into())
         } else {

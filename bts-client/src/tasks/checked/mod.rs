@@ -4,7 +4,8 @@
 //! owner: an ordinary task that only this owner can take, and that ends with the entry of the checked task.
 //!
 //! Any client can write tuples that look like these, and a malicious owner can swap its run for anything. So fields only serve to
-//! find tuples. A task counts only if the submitter is its author, and a run only if the roster has the id of its entry.
+//! find tuples. A task counts only if the submitter is its author and has signed it with its roster. A run counts only if the
+//! submitter has signed it, and the roster has the id of its entry.
 //!
 //! Only the submitter can decrypt the answers. Each client with its key copies new answers into the roster when it looks at the
 //! task, and ends the task in the same swap. So an owner cannot change an answer that has counted, and the end is final.
@@ -168,11 +169,7 @@ impl<T, R> Tasks<T, R> {
 
 impl Roster {
     fn of(task: &Task) -> Option<Self> {
-        Self::parse(&task.output)
-    }
-
-    fn parse(field: &Field) -> Option<Self> {
-        let roster: Self = codec::decode_payload(bytes_of(field)).ok()?;
+        let roster: Self = codec::decode_payload(bytes_of(&task.output)).ok()?;
         let is_valid = threshold(&roster.owners, Some(roster.agree)).is_ok();
         (is_valid && roster.runs.len() <= roster.owners.len()).then_some(roster)
     }
@@ -188,6 +185,17 @@ impl Roster {
     }
 }
 
+impl Task {
+    /// Fails if this checked task has another input than `new`, or needs other owners to agree.
+    pub(super) fn check_same_roster(&self, new: &Self) -> Result<(), String> {
+        let terms = |it: Roster| (it.input, it.agree, BTreeSet::from_iter(it.owners));
+        match Roster::of(self).map(terms) == Roster::of(new).map(terms) {
+            true => Ok(()),
+            false => Err("the task has another input, other owners or another threshold".into()),
+        }
+    }
+}
+
 impl Queue {
     /// Reads the checked task with this id. Prefers that of `submitter`. If that one is being swapped, the task of another client
     /// can hide it, so only `None` proves anything.
@@ -196,7 +204,7 @@ impl Queue {
         id: &str,
         submitter: PublicKey,
     ) -> Result<Option<FoundVersion>, Error> {
-        let is_genuine = |found: &FoundVersion| found.author() == Some(submitter);
+        let is_genuine = |found: &FoundVersion| self.is_submitted_by(found, submitter);
         self.find_preferring(self.checked_with_id(id), is_genuine)
             .await
     }
@@ -212,31 +220,30 @@ impl Queue {
         Ok(found.filter(|it| self.has_submitted(it)))
     }
 
-    /// Returns whether this client key has written this version of a checked task.
+    /// Returns whether this client key has written and signed this version of a checked task.
     pub(super) fn has_submitted(&self, stored: &Stored) -> bool {
-        stored.task.is_checked() && stored.author == Some(self.me())
+        self.checked_submitter(stored) == Some(self.me())
     }
 
-    /// Fails if this client's checked task with this id has another input than the roster `new`, or needs other owners to agree.
-    pub(super) async fn check_same(&self, id: &str, new: &Field) -> Result<(), TaskError> {
-        let terms = |field: &Field| {
-            Roster::parse(field).map(|it| (it.input, it.agree, BTreeSet::from_iter(it.owners)))
-        };
-        match self.find_own_checked(id).await? {
-            Some(old) if terms(&old.task.output) != terms(new) => Err(TaskError::Invalid {
-                what: "id",
-                reason: format!(
-                    "task {id} has another input, other owners or another threshold: remove it, or choose another id"
-                ),
-            }),
-            _ => Ok(()),
-        }
+    /// Returns whether `submitter` has written and signed this version of a checked task.
+    pub(super) fn is_submitted_by(&self, found: &FoundVersion, submitter: PublicKey) -> bool {
+        // The first test saves verifying the imitations of other clients.
+        found.author() == Some(submitter)
+            && Stored::of(found).is_some_and(|it| self.checked_submitter(&it).is_some())
+    }
+
+    fn checked_submitter(&self, stored: &Stored) -> Option<PublicKey> {
+        let author = stored.author.filter(|_| stored.task.is_checked())?;
+        self.submitter_of(&stored.task).filter(|it| *it == author)
     }
 
     /// Fails if this is the checked task of another client.
     pub(super) fn check_submitter(&self, stored: &Stored) -> Result<(), TaskError> {
         if !stored.task.is_checked() || self.has_submitted(stored) {
             return Ok(());
+        }
+        if stored.author == Some(self.me()) {
+            return Err(stored.malformed().into());
         }
         let (id, submitter) = (stored.task.id.clone(), self.name_of(stored.signer));
         Err(TaskError::NotSubmitter { id, submitter })
@@ -250,6 +257,7 @@ impl Queue {
             let spec = Spec {
                 priority: task.spec.priority,
                 limits: task.spec.limits,
+                not_before: task.spec.not_before,
                 owner: Some(Owner {
                     entry: current.version.at(0),
                     token: 0,
@@ -258,11 +266,12 @@ impl Queue {
             };
             let mut run = Task::new(&self.name, task.input.clone(), spec);
             (run.after, run.notes.due) = (Task::run_marker(&task.id), task.notes.due);
-            let run = run.blocked(current.version.clone(), delay);
+            let mut run = run.blocked(current.version.clone(), delay);
             let access = Access {
                 read: current.access.read.clone(),
                 take: Some(vec![*owner]),
             };
+            self.sign_task(&mut run, &access);
             let (entry, _) = self.entries().write(run.content(&access)).await?;
             Ok::<_, Error>((entry, run.id))
         };
@@ -290,11 +299,19 @@ impl Queue {
         if let Err(why) = self.check_trusted(submitter) {
             return Ok(Wanted::NotHere(format!("the task {why}")));
         }
+        // Even a worker that serves all clients checks this, because its answer names the submitter.
+        if self.submitter_of(&run.task) != Some(submitter) {
+            return Ok(Wanted::No);
+        }
         let Some(found) = self.find_checked(id, submitter).await? else {
             return Ok(Wanted::No);
         };
         if found.author() != Some(submitter) {
             return Ok(Wanted::NotHere("its checked task was not found".into()));
+        }
+        let parent = run.task.spec.owner.as_ref().map(|it| &it.entry);
+        if parent != Some(&found.id.at(0)) || !self.is_submitted_by(&found, submitter) {
+            return Ok(Wanted::No);
         }
         let is_cancelled = |it: &Task| it.notes.errors.last().is_some_and(|it| it == CANCELLED);
         let task = Task::parse(&found.tuple).filter(|it| !is_cancelled(it));

@@ -396,7 +396,7 @@ impl Mapper {
             };
             let mut single = self.tasks.new_task(input, Priority::Normal);
             single.notes.worker = notes.worker.clone();
-            let single = single.failed(&error, "", task.spec.limits);
+            let single = single.failed(&error, "", self.tasks.limits.on(notes.limits));
             match single.state {
                 TaskState::Failed => {
                     self.finish(position, Some(&single.input), Err(single.failure()))

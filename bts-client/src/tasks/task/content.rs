@@ -29,6 +29,8 @@ pub(in crate::tasks) const FIELDS: usize = 12;
 pub(in crate::tasks) const INPUT_BYTES_MAX: usize = 20 * 1024;
 pub(in crate::tasks) const OUTPUT_BYTES_MAX: usize = 16 * 1024;
 pub(in crate::tasks) const WINDOW_BYTES_MAX: usize = 6 * 1024;
+pub(in crate::tasks) const AFTER_BYTES_MAX: usize = 1024;
+const SPEC_BYTES_MAX: usize = 1536;
 const SHORT_BYTES_MAX: usize = 1024;
 /// The parts that change from state to state are padded to this length. So the steps of a task with a short result do not lengthen
 /// it, and a queue can be emptied even if quotas or disks are full. An expiry drops the patch, so the claim that follows it
@@ -54,7 +56,7 @@ pub(in crate::tasks) enum Position {
     Lost,
     /// The result. A task that is blocked behind another blocked task has the id of that task here.
     Output = 8,
-    /// Further dependencies. Checked tasks and their runs have none, and are marked here.
+    /// The dependencies. Checked tasks and their runs have none, and are marked here.
     After,
 }
 
@@ -129,7 +131,8 @@ impl Task {
             && *phase == task.phase().into()
             && encoded_len(input) <= INPUT_BYTES_MAX
             && encoded_len(output) <= OUTPUT_BYTES_MAX
-            && encoded_len(after).max(spec.len()) <= SHORT_BYTES_MAX
+            && encoded_len(after) <= AFTER_BYTES_MAX
+            && spec.len() <= SPEC_BYTES_MAX
             && task.notes.is_bounded()
             && task.fits_its_marker();
         is_well_formed.then_some(task)

@@ -18,8 +18,8 @@ use crate::tuple::Field;
 use crate::value::shortened;
 
 pub(super) use content::{
-    CHECKED, DECLINED_TIER, FIELDS, INPUT_BYTES_MAX, OUTPUT_BYTES_MAX, PROPOSAL, Phase, Position,
-    TASK, WINDOW_BYTES_MAX, template,
+    AFTER_BYTES_MAX, CHECKED, DECLINED_TIER, FIELDS, INPUT_BYTES_MAX, OUTPUT_BYTES_MAX, PROPOSAL,
+    Phase, Position, TASK, WINDOW_BYTES_MAX, template,
 };
 
 pub use state::{Priority, TaskState};
@@ -48,6 +48,8 @@ pub(super) const TRIED_MAX: usize = 16;
 const PLACES_PER_MS: u64 = 32;
 const ID_BYTES_MAX: usize = 200;
 const QUEUE_BYTES_MAX: usize = 200;
+/// The first field of the lease of an owner.
+pub(super) const OWNER: &str = "task owner";
 /// The error of a cancelled task.
 pub(super) const CANCELLED: &str = "cancelled";
 
@@ -60,7 +62,7 @@ pub(super) struct Task {
     pub(super) lost: u32,
     pub(super) input: Field,
     pub(super) output: Field,
-    /// A reference to the ids of the dependencies that did not fit into [`Notes::window`], one per line.
+    /// All dependencies as JSON, or the marker of a checked task or of a run.
     pub(super) after: Field,
     pub(super) spec: Spec,
     pub(super) notes: Notes,
@@ -91,7 +93,7 @@ pub(super) struct Limits {
     pub(super) keep_ms: Option<u64>,
 }
 
-/// What the submitter has decided. Stored as JSON.
+/// What the submitter has decided and signed. Stored as JSON. No step may change it, except that a retry renews the place.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(super) struct Spec {
@@ -99,6 +101,14 @@ pub(super) struct Spec {
     pub(super) priority: Priority,
     /// The time of the push, as a [`place`].
     pub(super) place: u64,
+    /// A random number that tells this push from others with the same id.
+    pub(super) nonce: u64,
+    /// The end of the delay, in Unix milliseconds.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) not_before: Option<u64>,
+    /// The hash of the access lists, if the task has any.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) access: Option<String>,
     #[serde(skip_serializing_if = "is_default")]
     pub(super) limits: Limits,
     #[serde(skip_serializing_if = "is_default")]
@@ -109,7 +119,7 @@ pub(super) struct Spec {
     /// Whether the input is a list of parts.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) has_parts: bool,
-    /// The submitter's signature of the input.
+    /// The submitter's signature of the task.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) signature: String,
     /// Whether the submitter accepts only the results of some clients.
@@ -156,10 +166,13 @@ pub(super) struct Notes {
     /// Dependencies that had not finished at the last check. Empty only if all have finished.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) window: Vec<String>,
-    /// Number of lines of [`Task::after`] that have not been in the window yet.
+    /// Number of dependencies in [`Task::after`] that have not been in the window yet.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) unseen: usize,
-    /// The worker's signature of the result.
+    /// The settings of the worker that has run a batch. `map` needs them for the inputs that have failed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) limits: Limits,
+    /// The worker's signature of the result. Before that, its signature of `window` and `unseen`.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) signature: String,
 }
@@ -178,6 +191,11 @@ impl Limits {
             time_limit_ms: time_limits.min(),
             keep_ms: self.keep_ms.or(worker.keep_ms),
         }
+    }
+
+    /// Returns how long a failed or checked task stays.
+    fn keep_failed_ms(self) -> u64 {
+        self.keep_ms.filter(|it| *it > 0).unwrap_or(KEEP_MS)
     }
 }
 
@@ -204,6 +222,7 @@ impl Task {
             after: false.into(),
             spec: Spec {
                 place: place(),
+                nonce: rand::random(),
                 ..spec
             },
             notes: Notes::default(),
@@ -266,11 +285,11 @@ impl Task {
         self.note_tried();
         self.notes.failures = self.notes.failures.saturating_add(1);
         let has_attempts = self.notes.failures < limits.attempts.unwrap_or(ATTEMPTS);
-        if !has_attempts || self.spec.batch.is_some() {
-            self.spec.limits = limits;
-            return self.abandoned(error);
-        }
         self.note_error(error);
+        if !has_attempts || self.spec.batch.is_some() {
+            let keep = Duration::from_millis(limits.keep_failed_ms());
+            return self.enter(TaskState::Failed, keep);
+        }
         let first = Duration::from_millis(limits.backoff_ms.unwrap_or(BACKOFF_MS));
         let delay = doubled(first, self.notes.failures - 1, BACKOFF_MAX.max(first));
         let jitter = rand::random_range(0..=millis(delay) / 2);
@@ -287,7 +306,7 @@ impl Task {
     /// Returns the task in a final state.
     pub(super) fn decided(mut self, state: TaskState) -> Self {
         self.notes.ended.get_or_insert_with(now_ms);
-        let keep = Duration::from_millis(self.keep_ms());
+        let keep = Duration::from_millis(self.spec.limits.keep_failed_ms());
         self.enter(state, keep)
     }
 
@@ -295,7 +314,8 @@ impl Task {
     /// ended at its deadline.
     pub(super) fn undecided(self, deadline_ms: u64) -> Self {
         let left_ms = deadline_ms.saturating_sub(now_ms());
-        let time = Duration::from_millis(left_ms.saturating_add(self.keep_ms()));
+        let keep_ms = self.spec.limits.keep_failed_ms();
+        let time = Duration::from_millis(left_ms.saturating_add(keep_ms));
         match self.spec.owner {
             Some(_) => self.enter_without_timer(TaskState::Blocked),
             None => self.enter(TaskState::Blocked, time),
@@ -318,9 +338,11 @@ impl Task {
         self.enter_without_timer(TaskState::Waiting)
     }
 
-    /// Returns a failed task as a waiting one, with all its attempts.
+    /// Returns a failed task with all its attempts. Its delay and its dependencies still apply.
     pub(super) fn retried(mut self) -> Self {
         self.notes = Notes {
+            due: self.pending_delay(),
+            signature: self.notes.signature,
             window: self.notes.window,
             unseen: self.notes.unseen,
             ..Notes::default()
@@ -345,6 +367,11 @@ impl Task {
         self.released().enter(TaskState::Blocked, pause)
     }
 
+    /// Returns the end of the submitter's delay, unless it has passed.
+    pub(super) fn pending_delay(&self) -> Option<u64> {
+        self.spec.not_before.filter(|end| *end > now_ms())
+    }
+
     /// Returns whether the task still waits for dependencies.
     pub(super) fn has_dependencies(&self) -> bool {
         !self.notes.window.is_empty() && !self.state.is_finished()
@@ -362,10 +389,6 @@ impl Task {
 
     pub(super) fn pushed_ms(&self) -> u64 {
         self.spec.place / PLACES_PER_MS
-    }
-
-    fn keep_ms(&self) -> u64 {
-        (self.spec.limits.keep_ms.filter(|it| *it > 0)).unwrap_or(KEEP_MS)
     }
 
     fn enter(self, state: TaskState, time: Duration) -> Self {

@@ -103,7 +103,8 @@ fn steps_of_a_task_with_a_short_result_do_not_lengthen_it() {
 fn longest_task_fits_into_a_tuple_and_stays_well_formed() {
     let (long, id) = ("\u{1}".repeat(99_999), "i".repeat(ID_BYTES_MAX));
     let mut task = Task::new(&id, "x".repeat(INPUT_BYTES_MAX - 9).into(), Spec::default());
-    task.depend_on(&vec![id.clone(); 99]);
+    task.notes.window = vec![id.clone(); WINDOW_BYTES_MAX / (ID_BYTES_MAX + 3)];
+    task.spec.signature = "s".repeat(1400);
     (task.id, task.after) = (id, "a".repeat(1000).into());
     task.spec.limits.attempts = Some(99);
     for worker in 0..30 {

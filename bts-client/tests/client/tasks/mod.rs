@@ -3,6 +3,7 @@
 mod checked;
 mod map;
 mod producers;
+mod terms;
 mod trust;
 mod workers;
 
@@ -25,6 +26,8 @@ const ID: usize = 4;
 const SIZE: usize = 5;
 const INPUT: usize = 7;
 const OUTPUT: usize = 8;
+const AFTER: usize = 9;
+const SPEC: usize = 10;
 const NOTES: usize = 11;
 
 async fn connect(space: &str) -> (Client, Space) {

@@ -396,6 +396,7 @@ components:
               priority: { $ref: '#/components/schemas/Priority' }
               delay: { type: [number, 'null'], minimum: 0, maximum: 1000000000, description: 'Seconds until the task may start.' }
               after: { type: array, items: { type: string }, description: Ids of tasks of the same queue that must be done first. }
+              trust: { type: [array, 'null'], items: { type: string }, description: 'Only these clients, or this one, may finish the tasks of `after`. All workers then need `from`.' }
               attempts: { $ref: '#/components/schemas/Attempts' }
               backoff: { $ref: '#/components/schemas/Backoff' }
               time_limit: { $ref: '#/components/schemas/TimeLimit' }

@@ -48,6 +48,7 @@ struct Push {
     delay: Option<SecondsOrZero>,
     #[serde(default)]
     after: Vec<String>,
+    trust: Option<Vec<String>>,
     attempts: Option<NonZeroU32>,
     backoff: Option<SecondsOrZero>,
     time_limit: Option<Seconds>,
@@ -162,7 +163,10 @@ async fn push(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> A
         time_limit: push.time_limit.map(|it| it.0),
     };
     let queue = limits.queue(&space, &names.1, push.keep_results.map(|it| it.0));
-    let queue = server.checked(queue, push.workers, push.agree, push.deadline)?;
+    let mut queue = server.checked(queue, push.workers, push.agree, push.deadline)?;
+    if let Some(clients) = &push.trust {
+        queue = queue.trusting(server.keys_of(clients)?);
+    }
     let mut options = tasks::Push::default()
         .priority(push.priority)
         .delay(push.delay.map_or(Duration::ZERO, |it| it.0))

@@ -196,6 +196,9 @@ pub(crate) struct PushOptions {
     /// Like --after, for all ids in a file that has one on each line, as `push` prints them
     #[arg(long, value_name = "FILE")]
     pub(super) after_file: Option<PathBuf>,
+    /// Let only these clients, or this one, finish the tasks of --after. All workers then need --from
+    #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
+    pub(super) trust: Vec<String>,
     /// Tasks end with a NUL byte instead of a line feed, as `find -print0` writes them
     #[arg(long, short = '0')]
     pub(super) null: bool,

@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::args::PushOptions;
 use super::{Queue, lines, print_hint};
+use crate::authors;
 use crate::exit::{Exit, Failure, after_writes};
 use crate::output::Output;
 
@@ -19,7 +20,10 @@ pub(super) async fn run(
     options: &PushOptions,
     output: &Output,
 ) -> Result<Exit, Failure> {
-    let queue = (options.limits).queue(space, &options.queue, options.keep.keep_results);
+    let mut queue = (options.limits).queue(space, &options.queue, options.keep.keep_results);
+    if !options.trust.is_empty() {
+        queue = queue.trusting(authors::resolve_all(client, &options.trust)?);
+    }
     let (queue, push) = (options.checking.apply(client, queue)?, push_of(options)?);
     let pushing = push_lines(&queue, push, options, output);
     let ((), pushed) = tokio::join!(biased; print_hint(&queue, output), pushing);

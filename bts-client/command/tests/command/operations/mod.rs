@@ -3,6 +3,7 @@
 
 mod checked;
 mod misbehaved;
+mod signed;
 
 use std::time::{Duration, SystemTime};
 

@@ -328,3 +328,42 @@ async fn failed_imitation_of_a_run_is_no_answer() -> Outcome {
     assert_eq!(stances(&task).await, [Stance::Silent]);
     Ok(())
 }
+
+/// The run is in the roster, as if the submitter had loaded a roster that names a tuple which others can swap.
+#[tokio::test]
+async fn run_with_an_input_that_the_submitter_has_not_signed_is_not_executed() -> Outcome {
+    let [alice, paris, oslo, ..] = parties("unsigned-run").await;
+    for (id, owner, queue) in [
+        ("a", &paris, paris.queue.clone().trusting([alice.key])),
+        ("b", &oslo, oslo.queue.clone()),
+    ] {
+        alice.submit(id, &[owner]).await?;
+        let forgery = [as_waiting(), vec![(INPUT, text("evil"))]].concat();
+        owner.swap_run(id, forgery).await;
+        let worker = queue.worker().until_empty();
+        assert_eq!(worker.run(async |input| input).await?.finished, 0);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn client_does_not_submit_a_checked_task_by_writing_its_tuple() -> Outcome {
+    let [alice, paris, _, _, _, eve] = parties("loaded").await;
+    let checked = template!["task", _, _, _, _, _, _, _, _, "checked task", _, _].template();
+    eve.submit("a", &[&paris]).await?.cancel().await?;
+    let foreign = eve.space.take(&checked).await?;
+    alice.submit("a", &[&alice]).await?.cancel().await?;
+    let own = alice.space.take(&checked).await?;
+    let with_other_owners = with(own, vec![(OUTPUT, foreign.0[OUTPUT].clone())]);
+    for forged in [&foreign, &with_other_owners] {
+        alice.space.out(forged).await?;
+        assert_eq!(alice.queue.retry_failed().await?, 0);
+        assert!(alice.queue.task("a").retry().await.is_err());
+        assert!(alice.queue.results().try_next().await?.is_none());
+        alice.space.take(&checked).await?;
+    }
+    let proposal = vec![(0, text("task proposal")), (INPUT, text("evil"))];
+    alice.space.out(with(foreign, proposal)).await?;
+    assert!(alice.submit("a", &[&paris]).await?.is_new());
+    Ok(())
+}
