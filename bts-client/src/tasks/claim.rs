@@ -19,7 +19,7 @@ use super::trust::Signed;
 use crate::access::now_ms;
 use crate::error::Error;
 use crate::tuple::Field;
-use crate::value::{shortened, to_field};
+use crate::value::{shortened, to_task_field};
 
 /// Number of renewals within the TTL of a claim.
 const RENEWALS: u32 = 4;
@@ -97,8 +97,9 @@ impl<T, R: Serialize> Claim<T, R> {
         self,
         outcomes: Vec<Outcome<R>>,
     ) -> impl Future<Output = Result<(), TaskError>> + Send + use<T, R> {
+        let is_checked = self.job().is_checked();
         let stored = outcomes.into_iter().map(|outcome| match outcome {
-            Outcome::Done(result) => match to_field(&result) {
+            Outcome::Done(result) => match to_task_field(&result, is_checked) {
                 Ok(field) => Outcome::Done(field),
                 Err(reason) => Outcome::Failed(format!("the result cannot be stored: {reason}")),
             },

@@ -38,6 +38,7 @@ const BEHIND: (Duration, Duration) = (Duration::from_secs(30), Duration::from_se
 const UNREADABLE: &str = "its dependencies cannot be read";
 
 /// A task for [`Push::after`](super::Push::after). An id names the task that has it now. A [`Handle`] names the task of its push.
+/// Only [trusting](super::Tasks::trusting) submitters and workers refuse a later task that takes over the id.
 #[derive(Clone, Debug)]
 pub struct Dependency {
     id: String,

@@ -25,7 +25,7 @@ use crate::error::Error;
 use crate::large;
 use crate::lease::Lease;
 use crate::tuple::{Field, Tuple};
-use crate::value::to_field;
+use crate::value::{is_same_value, to_task_field};
 
 /// How long the tasks of a dead owner stay, unless its space has a TTL for leases.
 const OWNER_TTL: Duration = Duration::from_secs(60);
@@ -120,7 +120,9 @@ impl<T: Serialize, R> Tasks<T, R> {
             let reason = "a checked task has no dependencies, and its result must be kept";
             return Err(invalid("option", reason.into()));
         }
-        let inputs = tasks.into_iter().map(|task| to_field(&task));
+        let inputs = tasks
+            .into_iter()
+            .map(|task| to_task_field(&task, self.check.is_some()));
         let inputs = inputs.collect::<Result<Vec<_>, _>>();
         let inputs = inputs.map_err(|reason| invalid("task", reason))?;
         calls::run(self.push_inputs(inputs, options)).await
@@ -403,7 +405,7 @@ impl Queue {
             return Ok(Err(why));
         }
         Ok(match self.download(&older.input).await? {
-            Ok(input) if input == new.input => Ok(()),
+            Ok(input) if is_same_value(&input, &new.input) => Ok(()),
             Ok(_) => Err("the task has another input".into()),
             Err(why) => Err(format!("the task cannot be read ({why})")),
         })

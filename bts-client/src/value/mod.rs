@@ -2,7 +2,7 @@
 //!
 //! A value that can be a field is stored as that field: text, numbers, booleans, bytes. Any other value is stored as JSON text. So
 //! programs in other languages and the command `bts` can read and write tasks of all types. A value that would not arrive
-//! unchanged is an error. Equal maps and sets are stored as equal bytes.
+//! unchanged is an error.
 
 mod lossless;
 mod sorted;
@@ -16,14 +16,39 @@ use sorted::Sorted;
 const AMBIGUOUS: &str = "the value may be text or JSON, and its type accepts both: use a struct, a map, a list or a string";
 
 pub(crate) fn to_field<T: Serialize + ?Sized>(value: &T) -> Result<Field, String> {
-    match to_tuple(&(Sorted(value),)) {
+    match to_tuple(&(value,)) {
         Ok(Tuple(mut fields)) => fields.pop().ok_or_else(|| "it has no value".into()),
         Err(ToTupleError::Field { .. }) => lossless::check(value)
-            .and_then(|()| serde_json::to_string(&Sorted(value)))
+            .and_then(|()| serde_json::to_string(value))
             .map(Field::Text)
             .map_err(|error| error.to_string()),
         Err(error) => Err(error.to_string()),
     }
+}
+
+/// Stores the input or the result of a task. Only for a checked task, equal maps and sets must become equal bytes. Other tasks may
+/// rely on the order of a map.
+pub(crate) fn to_task_field<T: Serialize + ?Sized>(
+    value: &T,
+    is_checked: bool,
+) -> Result<Field, String> {
+    // Sorting would hide what this rejects.
+    let unsorted = to_field(value)?;
+    match is_checked {
+        true => to_field(&Sorted(value)),
+        false => Ok(unsorted),
+    }
+}
+
+/// Returns whether two fields are equal, except for the order of maps.
+pub(crate) fn is_same_value(one: &Field, other: &Field) -> bool {
+    let parse = |field: &Field| match field {
+        Field::Text(text) if text.contains('{') => {
+            serde_json::from_str::<serde_json::Value>(text).ok()
+        }
+        _ => None,
+    };
+    one == other || parse(one).is_some_and(|it| Some(it) == parse(other))
 }
 
 pub(crate) fn from_field<T: DeserializeOwned>(field: &Field) -> Result<T, String> {
@@ -135,13 +160,30 @@ mod tests {
                 rest: map(),
             }
         }
-        let hashed = to_field(&report::<HashMap<_, _>, HashSet<_>>());
-        assert!(hashed.is_ok() && hashed == to_field(&report::<BTreeMap<_, _>, BTreeSet<_>>()));
-        is_stored_as(HashSet::<u8>::from_iter(10..99), Vec::from_iter(10..99u8));
+        fn sorted(value: impl Serialize) -> Field {
+            to_task_field(&value, true).expect("it is JSON")
+        }
+        assert_eq!(
+            sorted(report::<HashMap<_, _>, HashSet<_>>()),
+            sorted(report::<BTreeMap<_, _>, BTreeSet<_>>())
+        );
+        assert_eq!(
+            sorted(HashSet::<u8>::from_iter(10..99)),
+            Field::Bytes((10..99).collect())
+        );
         let list: Box<[_]> = [HashSet::from([2]), HashSet::from([1])].into();
-        is_stored_as(list, "[[2],[1]]");
+        assert_eq!(sorted(list), "[[2],[1]]".into());
         let max = u128::MAX;
-        is_stored_as(HashMap::from([(max, max)]), format!(r#"{{"{max}":{max}}}"#));
+        assert_eq!(
+            sorted(HashMap::from([(max, max)])),
+            format!(r#"{{"{max}":{max}}}"#).into()
+        );
+        let ordered = BTreeMap::from([(9, 0), (10, 0)]);
+        assert!(is_same_value(
+            &sorted(&ordered),
+            &r#"{"9":0,"10":0}"#.into()
+        ));
+        is_stored_as(ordered, r#"{"9":0,"10":0}"#);
         assert!(to_field(&HashMap::from([((1, 2), 3)])).is_err());
     }
 

@@ -103,7 +103,17 @@ impl Queue {
             is_valid.then_some(Answer::Signed(output, signature))
         };
         let invalid = || Answer::Failed("its answer has no valid signature for this task".into());
+        let is_admitted = self
+            .entries()
+            .shared
+            .cluster()
+            .configuration()
+            .policy()
+            .admits(owner);
         match run.task.state {
+            TaskState::Done if !is_admitted => Some(Answer::Failed(
+                "the cluster does not admit this owner".into(),
+            )),
             TaskState::Done => Some(signed().unwrap_or_else(invalid)),
             TaskState::Failed => Some(Answer::Failed(shortened(
                 &run.task.failure().to_string(),

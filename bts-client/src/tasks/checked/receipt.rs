@@ -15,7 +15,7 @@ use crate::large::reference::bytes_of;
 use crate::tasks::queue::Queue;
 use crate::text::show_tuple;
 use crate::tuple::{Field, Tuple};
-use crate::value::to_field;
+use crate::value::to_task_field;
 
 const PAYLOAD_TYPE: &str = "application/vnd.in-toto+json";
 const STATEMENT_TYPE: &str = "https://in-toto.io/Statement/v1";
@@ -355,7 +355,7 @@ fn check_value(
     digest: Digests,
 ) -> Result<(), ReceiptError> {
     let invalid = |why| ReceiptError::InvalidCheck(format!("invalid {what}: {why}"));
-    let given = Fingerprint::of(&to_field(value).map_err(invalid)?);
+    let given = Fingerprint::of(&to_task_field(value, true).map_err(invalid)?);
     if hex(&given.sha256) != digest.sha256 {
         return Err(ReceiptError::Mismatch {
             what,

@@ -29,7 +29,7 @@ use crate::calls::CallError;
 use crate::error::Error;
 use crate::mutex::lock;
 use crate::tuple::Field;
-use crate::value::{from_field, to_field};
+use crate::value::{from_field, to_task_field};
 use requests::{run_once, slots_of};
 
 /// The time that a batch should take: several round trips between distant sites.
@@ -112,8 +112,9 @@ impl<T: Serialize, R> Tasks<T, R> {
         tasks = tasks.owned().await?;
         tasks.queue = tasks.queue.without_timeout();
         let closing = tasks.queue.entries().shared.closing.subscribe();
+        let is_checked = self.check.is_some();
         let inputs = inputs
-            .map(|input| to_field(&input))
+            .map(move |input| to_task_field(&input, is_checked))
             .ready_chunks(CHUNK)
             .boxed();
         let ((sender, outputs), (stop, stopped)) = (mpsc::channel(CHUNK), oneshot::channel());

@@ -148,7 +148,8 @@ pub(crate) struct WorkOptions {
     /// Number of tasks to run at the same time [default: the number of processors]
     #[arg(long, short, value_name = "NUMBER")]
     pub(super) jobs: Option<NonZeroUsize>,
-    /// Run only the tasks that these clients, or this one, have pushed. Each is a name, a public key or a certificate file
+    /// Run only the tasks that these clients, or this one, have pushed. Each is a name, a public key or a certificate file.
+    /// To protect dependencies too, push with --trust
     #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
     pub(super) from: Vec<String>,
     /// Exit when all tasks of the queue have finished, except for the runs of other owners

@@ -18,6 +18,13 @@ async fn signatures_of_an_excluded_client_count_for_nothing() -> Outcome {
     let answered = queue.push(1).await?;
     let claim = of_eve.worker().claim().await?;
     claim.finish(vec![tasks::Outcome::Done(1)]).await?;
+    let voted = queue
+        .clone()
+        .checked(Check::by([eve.public_key()]))?
+        .push(4)
+        .await?;
+    let claim = of_eve.worker().claim().await?;
+    claim.finish(vec![tasks::Outcome::Done(4)]).await?;
     of_eve.push_with(2, Push::default().id("plain")).await?;
     let checked = of_eve.checked(Check::by([alice.public_key()]))?;
     checked.push_with(3, Push::default().id("checked")).await?;
@@ -35,6 +42,7 @@ async fn signatures_of_an_excluded_client_count_for_nothing() -> Outcome {
             declined = tokio::time::timeout(Duration::from_secs(120), declined) => declined?,
         }
     }
+    assert!(voted.wait().await.is_err());
     let error = answered.wait().await.expect_err("eve has signed it");
     assert!(error.to_string().contains("does not admit"), "{error}");
     Ok(())
