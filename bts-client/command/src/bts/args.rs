@@ -233,6 +233,8 @@ pub(crate) enum TupleCommand {
     Load { file: PathBuf },
     /// Print all tuples of the space, or all that match. `load` can read the output. Tuples that are written, taken or
     /// swapped meanwhile may be missing
+    ///
+    /// A dump has only the fields of tuples. To save keys, logs, tasks, TTLs and access lists, use `backup`.
     Dump {
         #[arg(value_parser = template)]
         template: Option<Template>,
@@ -361,7 +363,8 @@ impl Args {
 
     /// Refuses `--space` for commands that always cover all spaces.
     pub(crate) fn check_space(&self) -> Result<(), Failure> {
-        let why = "a backup has all spaces: for a single one, use `bts dump` and `bts load`";
+        let why =
+            "a backup has all spaces: omit --space. `bts dump` prints only the tuples of one space";
         match self.space.is_some()
             && matches!(self.command, Command::Backup(_) | Command::Restore(_))
         {

@@ -10,6 +10,9 @@ use crate::output::Output;
 
 /// Maximum number of concurrent listings.
 const CONCURRENT: usize = 8;
+/// Every dump says this, because a client cannot see all that its dump lacks.
+const OMITTED: &str = "a dump has only the fields of the tuples that this client may read. It omits keys, counters, logs, locks, \
+    authors, access lists, TTLs, and the timers and large values of tasks. `bts backup` saves everything";
 
 pub(crate) async fn run<M: Mode>(
     space: &Space<M>,
@@ -41,6 +44,7 @@ pub(crate) async fn run<M: Mode>(
     tuples.sort_unstable();
     tuples.iter().try_for_each(|tuple| list.add(tuple))?;
     list.end()?;
+    output.message(OMITTED);
     Ok(exit)
 }
 

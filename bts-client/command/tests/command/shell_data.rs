@@ -109,6 +109,17 @@ fn shell_large_values_batches_and_authors() {
 }
 
 #[test]
+fn shell_dump_says_what_it_omits() {
+    let site = Site::start();
+    site.expect("bts key set k 1; bts out --ttl 600 '(1)'", 0, "");
+    for options in ["", "--json", "--raw", "'(_)'"] {
+        let script = format!("bts dump {options} > saved");
+        site.expect(&script, 0, "omits keys, counters, logs");
+        site.expect("bts --space new load saved", 0, "1 tuples loaded");
+    }
+}
+
+#[test]
 fn shell_sealed_space_follows_its_members() {
     let bob = "bob --sealed alice.crt";
     expect_script(&[
