@@ -11,7 +11,7 @@ use tokio::process::Command;
 
 use crate::exit::{Exit, Failure};
 use crate::interrupted;
-use crate::process_tree::ProcessTree;
+use crate::process_tree::{Placement, ProcessTree};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(25);
 const TTL_SECONDS: RangeInclusive<u64> = Lease::TTL_MIN.as_secs()..=Lease::TTL_MAX.as_secs();
@@ -32,8 +32,8 @@ pub(crate) struct Program {
     /// Time after which the lease expires if this process dies, in whole seconds
     #[arg(long, value_name = "SECONDS", default_value_t = Lease::TTL_DEFAULT.as_secs(), value_parser = value_parser!(u64).range(TTL_SECONDS))]
     lease_ttl: u64,
-    /// The program and its arguments, after `--`. The program is killed if the lease is lost. With an exclusive lock, an election
-    /// or a key, the program gets the fencing token in BTS_FENCING_TOKEN
+    /// The program and its arguments, after `--`. The program is killed if the lease is lost, or if bts dies. With an exclusive
+    /// lock, an election or a key, the program gets the fencing token in BTS_FENCING_TOKEN
     #[arg(last = true, required = true, value_name = "PROGRAM")]
     words: Vec<String>,
 }
@@ -70,15 +70,17 @@ impl Program {
                 .token()
                 .map(|token| ("BTS_FENCING_TOKEN", token.to_string())),
         );
-        let mut tree = ProcessTree::start(&mut command)
+        let mut tree = ProcessTree::start(&mut command, Placement::Foreground)
             .map_err(|error| Failure::new(Exit::Usage, format!("cannot start {name}: {error}")))?;
         let code = tokio::select! {
             code = tree.wait(interrupted) => code.map_err(|error| Failure::new(Exit::Failed, error))?,
             () = until_lost(&lease) => {
-                tree.kill();
+                drop(tree);
                 return Err(Failure::new(Exit::Failed, format!("killed {name}: {}", Error::LeaseLost)));
             }
         };
+        // Descendants that have ignored a signal must end before the next holder begins.
+        drop(tree);
         // A failed release is harmless if the lease was held until the program ended, because the lease expires.
         let was_held = lease.is_held();
         lease

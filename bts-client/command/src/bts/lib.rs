@@ -60,6 +60,10 @@ pub fn main(arguments: Vec<OsString>) -> ExitCode {
     match arguments.get(1).and_then(|it| it.to_str()) {
         Some("replica") => return bts_replica::command::main("bts replica", rest),
         Some("certs") => return bts_certs::command::main("bts certs", rest),
+        #[cfg(unix)]
+        Some(process_tree::watchdog::SUBCOMMAND) => {
+            return process_tree::watchdog::main(rest.skip(1));
+        }
         _ => {}
     }
     let matches = help::command().try_get_matches_from(arguments);

@@ -154,6 +154,30 @@ fn shell_worker_ends_a_program_with_all_its_children() {
 }
 
 #[test]
+fn shell_program_never_outlives_bts() {
+    let site = Site::start();
+    // The program has an orphan in another process group, and a child in another session without environment variables.
+    let program = r#"sh -c '(timeout 100 sleep 100 & echo $! > pids)
+        env -i setsid sleep 100 & echo $$ $! >> pids; kill -9 $PPID; wait'"#;
+    step(&site, "echo x | push work", "");
+    for (command, input) in [
+        ("lock a", "in"),
+        ("lock terminal", "/dev/ptmx"),
+        ("semaphore a 1", "in"),
+        ("elect a me", "in"),
+        ("hold key a 1", "in"),
+        ("hold tuple '(1)'", "in"),
+        ("tasks work work", "in"),
+        ("tasks map map", "in"),
+    ] {
+        let script = format!(
+            "echo x > in; bts {command} -- {program} < {input} > log 2>&1 || echo $?; eventually 'dead pids'"
+        );
+        step(&site, &script, "137\n");
+    }
+}
+
+#[test]
 fn shell_worker_survives_its_programs() {
     let site = Site::start();
     // Each task is longer than the buffer of a pipe, and no program reads it.

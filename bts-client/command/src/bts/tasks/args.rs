@@ -43,7 +43,7 @@ pub(crate) enum Command {
     ///
     /// After the first Ctrl-C or SIGTERM, running tasks may finish within --grace. After that time or a second signal, they
     /// return to the queue. To stop a program, the worker sends SIGTERM to it and its children, and SIGKILL 3 seconds later. If
-    /// the worker dies, even by SIGKILL, the process groups of its programs are killed too. This needs /bin/sh.
+    /// the worker dies, even by SIGKILL, its programs and their children are killed too. This needs /bin/sh.
     ///
     /// The settings of a task take precedence over --attempts, --backoff and --keep-results. Of two time limits, the shorter one
     /// applies.

@@ -17,7 +17,7 @@ use super::{field, terminal};
 use crate::exit::{Exit, Failure};
 use crate::output::for_terminal;
 use crate::pipe::{self, Readable};
-use crate::process_tree::ProcessTree;
+use crate::process_tree::{Placement, ProcessTree};
 use crate::value;
 
 const PLACEHOLDER: &[u8] = b"{}";
@@ -153,7 +153,7 @@ impl Program {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped());
         // Ctrl-C must reach only the worker, which lets the program finish.
-        ProcessTree::start_isolated(&mut command)
+        ProcessTree::start(&mut command, Placement::Isolated)
     }
 
     async fn read_output(&self, mut pipe: Reader<ChildStdout>) -> io::Result<Vec<u8>> {

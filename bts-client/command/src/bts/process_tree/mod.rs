@@ -1,17 +1,28 @@
-//! A program with its descendants. Signals must reach all of them, because the program is often only a shell script.
+//! Supervises the programs of workers, locks, elections and `hold`, so that none outlives `bts`. Signals must reach the
+//! descendants of a program too, because the program is often only a shell script.
+
+#[cfg(unix)]
+pub(crate) mod watchdog;
 
 #[cfg(not(unix))]
 pub(crate) use other::ProcessTree;
 #[cfg(unix)]
 pub(crate) use unix::ProcessTree;
 
+/// How a program runs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Placement {
+    /// The program may use the terminal. If it exits by itself, its background jobs continue.
+    Foreground,
+    /// The program gets no signals from the terminal, and its process group ends with it.
+    Isolated,
+}
+
 #[cfg(unix)]
 mod unix {
-    use std::fs::{self, File};
-    use std::io::{self, IsTerminal, Write};
-    use std::os::unix::process::{CommandExt, ExitStatusExt};
-    use std::process::{ChildStdin, Stdio};
-    use std::sync::LazyLock;
+    use std::fs::File;
+    use std::io::{self, IsTerminal};
+    use std::os::unix::process::ExitStatusExt;
     use std::time::{Duration, Instant};
 
     use rustix::process::{
@@ -19,6 +30,9 @@ mod unix {
     };
     use tokio::process::{Child, Command};
     use tokio::signal::unix::signal;
+
+    use super::Placement;
+    use super::watchdog::{Watch, children};
 
     /// How long descendants may clean up after a signal has ended the program.
     const GRACE: Duration = Duration::from_secs(10);
@@ -29,47 +43,48 @@ mod unix {
         root: Pid,
         /// The processes and groups that got a signal. After the program has exited, they cannot be found through their parent.
         signalled: Vec<Pid>,
-        kill_on_drop: bool,
+        was_signalled: bool,
+        placement: Placement,
+        watch: Watch,
     }
 
     impl Drop for ProcessTree {
         fn drop(&mut self) {
-            if self.kill_on_drop {
-                for group in self.signalled.iter().chain([&self.root]) {
-                    // Fails if all processes have already exited.
-                    let _ = kill_process_group(*group, Signal::KILL);
-                }
-                tell_watchdog('-', self.root);
+            let is_running = self.child.id().is_some();
+            if is_running {
+                self.signalled.push(self.root);
+            }
+            if is_running || self.was_signalled {
+                self.watch.kill(&self.signalled);
+            }
+            if self.placement == Placement::Isolated {
+                // Fails if all processes have already exited.
+                let _ = kill_process_group(self.root, Signal::KILL);
             }
         }
     }
 
     impl ProcessTree {
-        pub(crate) fn start(command: &mut Command) -> io::Result<Self> {
+        /// Starts a program. It is killed with its descendants when the tree is dropped or this process dies.
+        pub(crate) fn start(command: &mut Command, placement: Placement) -> io::Result<Self> {
             // A signal to a process group also reaches orphans. On a terminal, however, the program must stay in the foreground
             // group to read input and receive Ctrl-Z.
-            if !io::stdin().is_terminal() && File::open("/dev/tty").is_err() {
+            let has_terminal = || io::stdin().is_terminal() || File::open("/dev/tty").is_ok();
+            if placement == Placement::Isolated || !has_terminal() {
                 command.process_group(0);
             }
-            Self::spawn(command, false)
-        }
-
-        /// Starts a program in its own process group. The group is killed when the tree is dropped or this process dies.
-        pub(crate) fn start_isolated(command: &mut Command) -> io::Result<Self> {
-            LazyLock::force(&WATCHDOG);
-            let tree = Self::spawn(command.process_group(0), true)?;
-            tell_watchdog('+', tree.root);
-            Ok(tree)
-        }
-
-        fn spawn(command: &mut Command, kill_on_drop: bool) -> io::Result<Self> {
-            let child = command.kill_on_drop(kill_on_drop).spawn()?;
+            let mut watch = Watch::begin(command);
+            let child = command.spawn()?;
             let root = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+            let root = root.expect("a new process has an id");
+            watch.started(root);
             Ok(Self {
                 child,
-                root: root.expect("a new process has an id"),
+                root,
                 signalled: Vec::new(),
-                kill_on_drop,
+                was_signalled: false,
+                placement,
+                watch,
             })
         }
 
@@ -78,8 +93,7 @@ mod unix {
         }
 
         /// Waits for the program, and returns the exit code that a shell would show. Forwards SIGHUP and SIGQUIT, and sends
-        /// SIGTERM when `interrupted` completes. After such a signal, also waits up to `GRACE` for the descendants, and then
-        /// kills them.
+        /// SIGTERM when `interrupted` completes. After such a signal, also waits up to `GRACE` for the descendants.
         pub(crate) async fn wait(
             &mut self,
             mut interrupted: impl Future + Unpin,
@@ -101,7 +115,6 @@ mod unix {
             while self.has_survivors() && ended.elapsed() < GRACE {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            self.kill();
             let code = status.code().or_else(|| Some(128 + status.signal()?));
             Ok(code
                 .and_then(|code| code.try_into().ok())
@@ -118,6 +131,7 @@ mod unix {
             }
             all.retain(|pid| kill_process_group(*pid, Signal::TERM).is_ok());
             self.signalled = all;
+            self.was_signalled = true;
             let exited = async {
                 let _ = self.child.wait().await;
                 while self.has_survivors() {
@@ -125,17 +139,6 @@ mod unix {
                 }
             };
             let _ = tokio::time::timeout(within, exited).await;
-        }
-
-        /// Kills the program if it still runs, its descendants, and the processes that have survived an earlier signal.
-        pub(crate) fn kill(&mut self) {
-            let running = self.child.id().map(|_| self.root);
-            for pid in running
-                .into_iter()
-                .chain(std::mem::take(&mut self.signalled))
-            {
-                self.signal(pid, Signal::KILL);
-            }
         }
 
         fn has_survivors(&mut self) -> bool {
@@ -150,6 +153,7 @@ mod unix {
         /// Sends a signal to the group that a process leads, or else to the process and its descendants.
         fn signal(&mut self, pid: Pid, signal: Signal) {
             self.signalled.push(pid);
+            self.was_signalled = true;
             if kill_process_group(pid, signal).is_ok() {
                 return;
             }
@@ -160,53 +164,6 @@ mod unix {
             }
             let _ = kill_process(pid, signal);
             let _ = kill_process(pid, Signal::CONT);
-        }
-    }
-
-    fn children(parent: Pid) -> Vec<Pid> {
-        let parent = parent.as_raw_nonzero().to_string();
-        let of_threads = || {
-            let threads = fs::read_dir(format!("/proc/{parent}/task"))?;
-            let read = |thread: io::Result<fs::DirEntry>| {
-                fs::read_to_string(thread?.path().join("children"))
-            };
-            threads.map(read).collect::<io::Result<String>>()
-        };
-        let pids = of_threads().or_else(|_| {
-            let mut pgrep = std::process::Command::new("pgrep");
-            let found = pgrep.args(["-P", &parent]).output();
-            found.map(|it| String::from_utf8_lossy(&it.stdout).into_owned())
-        });
-        let pids = pids.unwrap_or_default();
-        let pids = pids.split_whitespace().flat_map(str::parse);
-        pids.filter_map(Pid::from_raw).collect()
-    }
-
-    /// The input of a shell that keeps a list of process groups. The shell kills them when its input closes, which happens even if
-    /// `bts` gets SIGKILL. `None` on a system without a shell, which must still be able to run programs.
-    ///
-    /// `PR_SET_PDEATHSIG` would need `unsafe` code, and would not reach the descendants of a program.
-    static WATCHDOG: LazyLock<Option<ChildStdin>> = LazyLock::new(|| {
-        let script = r#"trap '' HUP INT QUIT TERM
-            all=
-            while read -r change group; do
-                case $change in
-                +) all="$all -$group " ;;
-                -) all="${all%%" -$group "*}${all#*" -$group "}" ;;
-                esac
-            done
-            for group in $all; do kill -s KILL -- "$group"; done"#;
-        let mut shell = std::process::Command::new("/bin/sh");
-        shell.args(["-c", script]).process_group(0);
-        shell.stdin(Stdio::piped()).stdout(Stdio::null());
-        shell.stderr(Stdio::null()).spawn().ok()?.stdin
-    });
-
-    /// Adds a group to the watchdog's list with `+`, or removes it with `-`.
-    fn tell_watchdog(change: char, group: Pid) {
-        if let Some(mut input) = WATCHDOG.as_ref() {
-            // A single write, so that the shell never reads a part of a number.
-            let _ = input.write_all(format!("{change} {}\n", group.as_raw_nonzero()).as_bytes());
         }
     }
 }
@@ -221,12 +178,8 @@ mod other {
     pub(crate) struct ProcessTree(Child);
 
     impl ProcessTree {
-        pub(crate) fn start(command: &mut Command) -> io::Result<Self> {
-            command.spawn().map(Self)
-        }
-
-        pub(crate) fn start_isolated(command: &mut Command) -> io::Result<Self> {
-            Self::start(command.kill_on_drop(true))
+        pub(crate) fn start(command: &mut Command, _: super::Placement) -> io::Result<Self> {
+            command.kill_on_drop(true).spawn().map(Self)
         }
 
         pub(crate) fn child(&mut self) -> &mut Child {
@@ -241,10 +194,6 @@ mod other {
         }
 
         pub(crate) async fn terminate(&mut self, _within: std::time::Duration) {
-            self.kill();
-        }
-
-        pub(crate) fn kill(&mut self) {
             let _ = self.0.start_kill();
         }
     }
