@@ -20,6 +20,7 @@ pub struct Job(Arc<State>);
 struct State {
     id: String,
     attempt: u32,
+    is_line: bool,
     is_checked: bool,
     claimed: Instant,
     report: Mutex<String>,
@@ -32,6 +33,7 @@ impl Job {
         Self(Arc::new(State {
             id: task.run_of().unwrap_or(&task.id).into(),
             attempt: task.notes.failures.saturating_add(1),
+            is_line: task.spec.is_line,
             is_checked: task.run_of().is_some(),
             claimed: Instant::now(),
             report: Mutex::default(),
@@ -51,7 +53,12 @@ impl Job {
         self.0.attempt
     }
 
-    /// Returns whether the task is [checked](super::Tasks::checked), so that other owners must deliver the same bytes.
+    /// Returns whether the inputs were pushed as [lines](super::Tasks::lines).
+    pub fn is_line(&self) -> bool {
+        self.0.is_line
+    }
+
+    /// Returns whether the task is [checked](super::Tasks::checked). Its result must then depend only on its input.
     pub fn is_checked(&self) -> bool {
         self.0.is_checked
     }

@@ -151,6 +151,14 @@ impl<T, R> Tasks<T, R> {
         self
     }
 
+    /// Marks new tasks as lines without their line feeds. `bts tasks work` adds the line feed when it writes such a task to the
+    /// standard input of its program. Other workers get the task unchanged.
+    #[must_use]
+    pub fn lines(mut self) -> Self {
+        self.queue.pushes_lines = true;
+        self
+    }
+
     /// Sets the timeout of this handle, like [`Space::with_timeout`].
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {

@@ -237,6 +237,7 @@ impl<T, R> Tasks<T, R> {
             priority,
             limits: self.limits,
             owner: self.owner.as_ref().map(|it| it.owner.clone()),
+            is_line: self.queue.pushes_lines,
             is_trusting: self.queue.trusted.is_some(),
             ..Spec::default()
         };

@@ -35,6 +35,8 @@ pub(super) struct Queue {
     pub(super) is_only_checked: bool,
     /// The nonce of the only push that a [`Handle`](super::Handle) sees. With `None`, it sees any task that has its id.
     pub(super) only_push: Option<u64>,
+    /// Whether the inputs of new tasks are lines.
+    pub(super) pushes_lines: bool,
 }
 
 /// One version of a task.
@@ -98,6 +100,7 @@ impl Queue {
             trusted: None,
             is_only_checked: false,
             only_push: None,
+            pushes_lines: false,
         }
     }
 

@@ -66,7 +66,7 @@ code 1
     step(&site, script, printed);
     let script = r#"seq 3 > in; input=in; start map remote; eventually 'grep "has no worker" log'
         work remote -- cat > worked; wait $w; cat out; bts tasks map empty < /dev/null"#;
-    step(&site, script, "123");
+    step(&site, script, "1\n2\n3\n");
     // On a terminal, the progress has a total, and no task can send control characters.
     let script = r#"printf 'a\033[31m\nb\n' > in
         TERM=xterm script -qec "stty cols 80; bts tasks map tty -- sh -c 'echo \$0; echo \$0 >&2;
@@ -74,6 +74,20 @@ code 1
         grep -cF 'a\u{1b}[31m' screen"#;
     step(&site, script, "2\n");
     step(&site, "bts tasks ls 2>&1", NO_QUEUES);
+}
+
+#[test]
+fn shell_line_arrives_as_a_line() {
+    let site = Site::start();
+    let script = r#"loop='while read -r line; do echo "$line"; done'
+        printf 'a\n\377\nlast' > in; { cat in; echo; } > lines
+        push q < in; work q -- sh -c "$loop" > out; bts tasks wait q $(cat ids) | cmp - lines
+        seq 100 >> lines; bts tasks map m -- sh -c "$loop" < lines | cmp - lines
+        printf 'a\0b\0' | bts tasks map m -0 -- cat; echo c | bts tasks map m -- printf %s {}"#;
+    step(&site, script, "abc");
+    let script = r#"checked() { bts tasks map c --workers alice --attempts 1 "$@" -- wc -c; }
+        echo a | checked; printf a | checked -0; printf '\377' | checked -0; printf '\377\n' | code checked"#;
+    step(&site, script, "2\n2\n1\ncode 1\n");
 }
 
 const NO_QUEUES: &str = "bts: the space default has no tasks and no workers\n";
@@ -264,7 +278,8 @@ bts: task a exists already, so nothing was added
 code 2
 code 2
 code 2
-first{"id":"a","result":"first"}
+first
+{"id":"a","result":"first\n"}
 "#;
     step(&site, script, printed);
     // A task of another queue is no dependency.
@@ -328,8 +343,8 @@ fn shell_results_stay_in_the_queue() {
     let script = r#"echo 1 | push read --id a; work read -- cat > worked; bts tasks results read | true
         start results read --follow; eventually 'test -s out'; echo 2 | push read --id b; work read -- cat > worked
         eventually 'grep 2 out'; bts tasks results read | cmp - out; cat out; bts tasks results read -f | head -n 0"#;
-    let printed = r#"{"id":"a","task":"1","result":"1"}
-{"id":"b","task":"2","result":"2"}
+    let printed = r#"{"id":"a","task":"1","result":"1\n"}
+{"id":"b","task":"2","result":"2\n"}
 "#;
     step(&site, script, printed);
     let script = "echo x | push none --keep-results 0; work none -- cat > out; code bts tasks wait none $(cat ids)

@@ -58,7 +58,8 @@ async fn tasks_and_results_keep_their_bytes(site: &Site, client: &Client) -> Out
     run(site, "tasks push q", &lines.join(&b'\n'));
     run(site, "tasks work q --until-empty -- cat", b"");
     let mapped = run(site, "tasks map m -- cat", &lines.join(&b'\n'));
-    assert_eq!(mapped, lines.concat());
+    let ended = |line: &Vec<u8>| [line, &b"\n"[..]].concat();
+    assert_eq!(mapped, Vec::from_iter(lines.iter().flat_map(ended)));
 
     let mut back = Vec::new();
     for line in str::from_utf8(&run(site, "tasks results q", b""))?.lines() {
@@ -72,8 +73,8 @@ async fn tasks_and_results_keep_their_bytes(site: &Site, client: &Client) -> Out
     }
     let mut expected: Vec<_> = sent
         .into_iter()
-        .chain(lines)
         .map(|it| (it.clone(), it))
+        .chain(lines.iter().map(|it| (it.clone(), ended(it))))
         .collect();
     back.sort();
     read.sort();

@@ -258,6 +258,7 @@ impl Queue {
                 priority: task.spec.priority,
                 limits: task.spec.limits,
                 not_before: task.spec.not_before,
+                is_line: task.spec.is_line,
                 owner: Some(Owner {
                     entry: current.version.at(0),
                     token: 0,

@@ -119,6 +119,9 @@ pub(super) struct Spec {
     /// Whether the input is a list of parts.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) has_parts: bool,
+    /// Whether each input is a line without its line feed.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) is_line: bool,
     /// The submitter's signature of the task.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) signature: String,

@@ -32,8 +32,8 @@ pub(crate) enum Command {
     /// Example: bts tasks work hashes -- sha256sum {}
     ///
     /// The task replaces each {} in the arguments. No shell sees it, but the program may take a task that begins with - for an
-    /// option. Without {}, the program reads the task from its standard input. Its standard output is the result. Both arrive
-    /// byte for byte: no line feed is added or removed.
+    /// option. Without {}, the program reads the task from its standard input: with a line feed if the task was pushed as a line,
+    /// and otherwise byte for byte. Its standard output is the result, byte for byte.
     ///
     /// An attempt fails if the program's exit code is not 0, or if its output exceeds --size-limit. The worker passes the
     /// program's standard error on, and stores its end with the task.
@@ -50,7 +50,8 @@ pub(crate) enum Command {
     Work(WorkOptions),
     /// Add a task for each line of the standard input, and print the ids of the tasks
     ///
-    /// A task has all bytes of its line, except for the line feed. Empty lines are skipped.
+    /// A task has all bytes of its line, except for the line feed. A program that reads the task from its standard input gets the
+    /// line feed too. Empty lines are skipped.
     ///
     /// With --workers, the task is checked: each of these owners runs it, and it succeeds when enough of them deliver equal bytes.
     /// Example: echo hello.tar.gz | bts tasks push builds --id hello --workers paris,oslo,lima,kyoto --agree 3

@@ -64,7 +64,7 @@ impl Program {
     pub(super) async fn run_all(&self, inputs: &[Field], job: &Job) -> Vec<Outcome<Field>> {
         let (mut outcomes, mut bytes) = (Vec::new(), 0);
         for input in inputs {
-            let outcome = match self.run(&bytes_of(input), job).await {
+            let outcome = match self.run(input, job).await {
                 _ if job.is_stopped() => break,
                 Ok(output) => {
                     bytes += output.len() as u64;
@@ -82,8 +82,12 @@ impl Program {
     }
 
     /// Returns the output of the program, or else the outcome that says why there is none.
-    async fn run(&self, task: &[u8], job: &Job) -> Result<Vec<u8>, Outcome<Field>> {
-        let mut tree = self.start(task, job).map_err(|error| {
+    async fn run(&self, input: &Field, job: &Job) -> Result<Vec<u8>, Outcome<Field>> {
+        let mut task = bytes_of(input);
+        if self.reads_task && is_line(input, job).map_err(Outcome::Failed)? {
+            task.push(b'\n');
+        }
+        let mut tree = self.start(&task, job).map_err(|error| {
             let message = format!("cannot start {}: {error}", self.name.display());
             match error.kind() {
                 // No worker could pass this task as an argument.
@@ -121,7 +125,7 @@ impl Program {
             Ok(status)
         };
         let ended = tokio::try_join!(
-            write(input, task, &has_exited),
+            write(input, &task, &has_exited),
             self.read_output(Reader::new(output, &has_exited)),
             self.pass_errors_on(Reader::new(errors, &has_exited), job),
             exit,
@@ -295,6 +299,21 @@ fn bytes_of(task: &Field) -> Vec<u8> {
         Field::Text(text) => text.as_str().into(),
         Field::Bytes(bytes) => bytes.clone(),
         other => value::json(other).into_bytes(),
+    }
+}
+
+/// Returns whether a task needs a line feed on the standard input.
+fn is_line(task: &Field, job: &Job) -> Result<bool, String> {
+    if !job.is_checked() {
+        return Ok(job.is_line());
+    }
+    // A receipt names only the input. The submitter must not get a receipt for another output by pushing it in another way.
+    match task {
+        Field::Text(text) if !text.contains('\n') => Ok(true),
+        _ if job.is_line() => {
+            Err("a checked line must be UTF-8: push other bytes with --null".into())
+        }
+        _ => Ok(false),
     }
 }
 
