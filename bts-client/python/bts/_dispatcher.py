@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import logging
 import multiprocessing.util
+import secrets
 import sys
 import threading
 import time
@@ -90,6 +91,7 @@ class Dispatcher:
         self._place, self._calls, self._children = place, calls, children
         self._processes = self._slots = processes
         self._calls_per_child = calls_per_child
+        self._token = secrets.randbits(64)
         self._clients = [_blocking.connect(place.config)]
         # This checks the names.
         place.queue(self._clients[0])
@@ -152,7 +154,7 @@ class Dispatcher:
     def _start(self) -> threading.Thread:
         with contextlib.ExitStack() as stack:
             if self._processes:
-                worker = self._place.queue(self._clients[0]).work(self._processes, False, None, None, None, self._calls_per_child)
+                worker = self._queue().work(self._processes, False, None, None, None, self._calls_per_child)
                 supervisor = Supervisor(worker, self._children)
                 # A fork in another thread could copy a lock that this thread holds.
                 supervisor.start_children()
@@ -168,6 +170,9 @@ class Dispatcher:
             thread.start()
             ending.push(stack.pop_all())
         return thread
+
+    def _queue(self) -> _native.Queue:
+        return self._place.queue(self._clients[-1]).with_local_workers(self._token)
 
     def _exit(self) -> None:
         self.finish() if threading.main_thread().is_alive() else self.abort("the program was interrupted")
@@ -287,7 +292,7 @@ class Dispatcher:
                     self._clients.append(_blocking.Client(self._place.config, _waits=False)._start())
                 is_stale = True
                 with contextlib.suppress(errors.LeaseLostError, errors.ClosedError):
-                    self._owned = await wait_async(self._place.queue(self._clients[-1]).owned())
+                    self._owned = await wait_async(self._queue().owned())
             return self._owned
 
     async def _count_slots(self) -> None:

@@ -28,7 +28,7 @@ class Executor(concurrent.futures.Executor):
 
     config: the path of the client's settings, by default ``$BTS_CONFIG``.
     queue, space: where workers on other hosts get the calls: ``python -m bts worker QUEUE --trust SUBMITTER``.
-        With a queue, `max_workers` is 0 by default.
+        With a queue, `max_workers` is 0 by default. These processes run only the calls of this executor.
     trust: the clients of these workers, as names or public keys. Their results can run any code in this process.
 
     Calls, results and exceptions are pickled with cloudpickle. Functions of ``__main__`` travel with a copy of the globals that

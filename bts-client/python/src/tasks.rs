@@ -84,6 +84,13 @@ impl Queue {
         })
     }
 
+    fn with_local_workers(&self, token: u64) -> Self {
+        Self {
+            tasks: self.tasks.clone().with_local_workers(token),
+            ..self.clone()
+        }
+    }
+
     fn owned(&self) -> Call {
         call!(self, |queue| Self {
             tasks: queue.tasks.owned().await?,

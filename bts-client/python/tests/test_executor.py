@@ -176,7 +176,7 @@ def test_wrong_worker_causes_a_clear_error(worker, bts_command, name):
     assert worker("--trust", "nobody").wait() == 2
 
 
-def test_foreign_pickles_are_never_loaded(other, name, tmp_path):
+def test_foreign_pickles_are_never_loaded(config, other, worker, name, tmp_path):
     call = b"".join(_pickles.Calls(None, (), False).dumps((print, (Evil(tmp_path / "call"),), {})))
     with bts.connect(other) as mallory:
         queue = mallory.space(name).queue("q")
@@ -185,10 +185,18 @@ def test_foreign_pickles_are_never_loaded(other, name, tmp_path):
             eventually(lambda: queue.info().waiting)
             queue.work(lambda task: b"V" + pickle.dumps(Evil(tmp_path / "result")), until_empty=True)
             assert "no valid signature" in str(future.exception())
-        with bts.Executor(1, queue="q", space=name) as executor:
-            foreign = queue.push(call)
-            executor.submit(abs, 1).result()
-            eventually(lambda: "has not named this client" in foreign.info().report)
+        foreign = queue.push(call)
+        worker("--config", config)
+        eventually(lambda: "has not named this client" in foreign.info().report)
+    assert not os.listdir(tmp_path)
+
+
+def test_local_processes_run_only_the_calls_of_their_executor(client, other, name, tmp_path):
+    call = b"".join(_pickles.Calls(None, (), False).dumps((os.mkdir, (tmp_path / "ran",), {})))
+    with bts.connect(other) as producer, bts.Executor(1, queue="q", space=name, trust=["producer"]) as executor:
+        foreign = [it.space(name).queue("q").push(call, priority="high") for it in (client, producer)]
+        assert executor.submit(abs, -1).result() == 1
+        assert not any(it.info().worker for it in foreign)
     assert not os.listdir(tmp_path)
 
 

@@ -47,6 +47,7 @@ mod depend;
 mod error;
 mod internal;
 mod job;
+mod local;
 mod manage;
 mod map;
 mod parts;

@@ -41,6 +41,16 @@ pub struct WorkerInfo {
     pub finished: u64,
     /// How many of its attempts have failed.
     pub failed: u64,
+    /// The token of the only owner that it serves, if it is [local](super::Tasks::with_local_workers).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(super) local_token: Option<u64>,
+}
+
+impl WorkerInfo {
+    /// Returns whether the worker claims the tasks that have this token of an owner.
+    pub(super) fn serves(&self, token: Option<u64>) -> bool {
+        self.local_token.is_none() || self.local_token == token
+    }
 }
 
 impl Space {

@@ -37,6 +37,8 @@ pub(super) struct Queue {
     pub(super) only_push: Option<u64>,
     /// Whether the inputs of new tasks are lines.
     pub(super) pushes_lines: bool,
+    /// The token of the only owner that the workers serve, if they are local.
+    pub(super) local_token: Option<u64>,
 }
 
 /// One version of a task.
@@ -101,6 +103,7 @@ impl Queue {
             is_only_checked: false,
             only_push: None,
             pushes_lines: false,
+            local_token: None,
         }
     }
 

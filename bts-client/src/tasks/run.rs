@@ -158,7 +158,8 @@ async fn pace(worker: &Shared) -> Result<(), TaskError> {
                 pause = EMPTY_PAUSES.0;
             } else {
                 let queue = worker.queue();
-                if !queue.may_take_any(queue.in_phase(Phase::Open)).await? {
+                let open = queue.claimable(queue.in_phase(Phase::Open));
+                if !queue.may_take_any(open).await? {
                     return Ok::<_, TaskError>(());
                 }
                 pause = EMPTY_PAUSES.1.min(2 * pause);

@@ -125,6 +125,7 @@ impl Shared {
             slots: self.settings.slots,
             finished: worked.finished,
             failed: worked.failed,
+            local_token: self.queue.local_token,
         }
     }
 
@@ -234,7 +235,7 @@ impl Shared {
         Ok(all
             > workers
                 .iter()
-                .filter(|it| task.was_tried_by(&it.name))
+                .filter(|it| task.was_tried_by(&it.name) || !it.serves(task.owner_token()))
                 .count() as u64)
     }
 

@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use super::checked::{Fingerprint, Wanted};
 use super::claim::{Claim, Held, HeldState};
 use super::error::TaskError;
+use super::local::IMITATED;
 use super::queue::{Queue, Stored};
 use super::shared::{Settings, Shared};
 use super::stopper::Stopper;
@@ -57,7 +58,7 @@ impl<T, R> Tasks<T, R> {
             results_max: RESULTS_MAX,
         };
         Worker {
-            queue: self.queue.without_timeout(),
+            queue: self.queue.for_worker(),
             settings,
             stopper: Stopper::new(),
             shared: OnceLock::new(),
@@ -204,6 +205,9 @@ impl Shared {
             },
         };
         let checked = wanted.and_then(|()| queue.check_claimed(claimed));
+        if queue.is_imitation(claimed, &checked) {
+            return Ok(Err(task.clone().abandoned(IMITATED)));
+        }
         if checked.is_ok()
             && let Some(next) = Box::pin(queue.check_dependencies(task)).await?
         {
@@ -243,7 +247,7 @@ impl Shared {
     async fn take(self: &Arc<Self>) -> Result<Option<Held>, Error> {
         let _permit = self.may_take().await;
         let (queue, attempt) = (self.queue(), Attempt::new(self));
-        let waiting = queue.in_state(TaskState::Waiting);
+        let waiting = queue.claimable(queue.in_state(TaskState::Waiting));
         let taken = queue
             .entries()
             .take(waiting, true, attempt.callback())

@@ -90,6 +90,16 @@ fn shell_line_arrives_as_a_line() {
     step(&site, script, "2\n2\n1\ncode 1\n");
 }
 
+#[test]
+fn shell_map_runs_only_its_own_inputs() {
+    let site = Site::start();
+    let script = r#"echo secret | push q --priority high --id bob --config ../bob.toml
+        echo other | push q --priority high --id alice
+        for options in '' '--workers alice'; do echo own | bts tasks map q -j 1 $options -- sh -c 'echo $0 >> ran' {}; done
+        cat ran; code has q bob 'worker.*@'; code has q alice 'worker.*@'"#;
+    step(&site, script, "own\nown\ncode 1\ncode 1\n");
+}
+
 const NO_QUEUES: &str = "bts: the space default has no tasks and no workers\n";
 
 #[test]

@@ -261,7 +261,7 @@ impl Queue {
                 is_line: task.spec.is_line,
                 owner: Some(Owner {
                     entry: current.version.at(0),
-                    token: 0,
+                    token: task.owner_token().unwrap_or(0),
                 }),
                 ..Spec::default()
             };

@@ -59,7 +59,8 @@ pub(super) fn slots_of(queue: Queue) -> BoxStream<'static, Result<(usize, u64), 
                     .entries()
                     .count(presence::template(Some(&queue.name)), Vec::new()),
             )?;
-            let slots = workers.iter().map(|it| it.slots.min(WINDOW.1)).sum();
+            let serving = workers.iter().filter(|it| it.serves(queue.local_token));
+            let slots = serving.map(|it| it.slots.min(WINDOW.1)).sum();
             Ok(Some(((slots, counts.quota_bytes), COUNT_SLOTS_EVERY)))
         }
     });

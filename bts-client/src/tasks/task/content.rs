@@ -36,6 +36,8 @@ const SHORT_BYTES_MAX: usize = 1024;
 /// it, and a queue can be emptied even if quotas or disks are full. An expiry drops the patch, so the claim that follows it
 /// needs about 200 free bytes.
 const PADDED_BYTES: usize = 544;
+/// Further room in an owned task, for the token.
+const OWNED_PADDING_BYTES: usize = 8;
 /// The bytes of a quota that a finished task uses besides its fields: the overhead of a content, and the decision that wrote it.
 const OVERHEAD_BYTES: u64 = 3 * 1024;
 
@@ -52,6 +54,7 @@ pub(in crate::tasks) enum Position {
     State,
     Id,
     /// About the bytes that a finished task uses. There are few different values, so that replicas can count by them.
+    /// An owned task has no size, and has the [token](token_field) of its owner here.
     Size,
     Lost,
     /// The result. A task that is blocked behind another blocked task has the id of that task here.
@@ -92,6 +95,11 @@ pub(in crate::tasks) fn template(fields: impl IntoIterator<Item = (Position, Fie
         patterns[position as usize] = Pattern::Exact(field);
     }
     Template(patterns)
+}
+
+/// Returns the field by which a local worker finds the tasks of its owner. It differs from all sizes.
+pub(in crate::tasks) fn token_field(token: u64) -> Field {
+    Field::Bytes(token.to_be_bytes().into())
 }
 
 impl Task {
@@ -172,12 +180,16 @@ impl Task {
         let attributes = self.attributes(access);
         let (phase, state) = (Field::from(self.phase()), Field::from(self.state.name()));
         let mut notes = json(&self.notes);
-        let size = Field::from(self.size(notes.len()));
+        let size = match self.owner_token() {
+            Some(token) => token_field(token),
+            None => self.size(notes.len()).into(),
+        };
         let timers = (&attributes.expiry, &attributes.patch, attributes.rank);
         let used = encoded_len(&(&phase, &state, &size, &self.output, timers))
             + notes.len()
             + patch_overhead(&attributes);
-        let padded = PADDED_BYTES + encoded_len(&self.end_with_owner());
+        let for_owner = self.spec.owner.as_ref().map_or(0, |_| OWNED_PADDING_BYTES);
+        let padded = PADDED_BYTES + for_owner + encoded_len(&self.end_with_owner());
         // The notes of a task without a worker are so long that their length takes the most bytes, so no step adds to these.
         notes.extend(std::iter::repeat_n(' ', padded.saturating_sub(used)));
         let tuple = Tuple(vec![

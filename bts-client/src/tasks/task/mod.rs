@@ -19,7 +19,7 @@ use crate::value::shortened;
 
 pub(super) use content::{
     AFTER_BYTES_MAX, CHECKED, DECLINED_TIER, FIELDS, INPUT_BYTES_MAX, OUTPUT_BYTES_MAX, PROPOSAL,
-    Phase, Position, TASK, WINDOW_BYTES_MAX, template,
+    Phase, Position, TASK, WINDOW_BYTES_MAX, template, token_field,
 };
 
 pub use state::{Priority, TaskState};
@@ -134,7 +134,7 @@ pub(super) struct Spec {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) struct Owner {
     pub(super) entry: VersionId,
-    /// The second field of the lease's tuple.
+    /// The second field of the lease's tuple. A run has the token of its checked task, or 0.
     pub(super) token: u64,
 }
 
@@ -388,6 +388,10 @@ impl Task {
     pub(super) fn failure(&self) -> Failed {
         let errors = self.notes.errors.clone();
         Failed { errors }
+    }
+
+    pub(super) fn owner_token(&self) -> Option<u64> {
+        self.spec.owner.as_ref().map(|it| it.token)
     }
 
     pub(super) fn pushed_ms(&self) -> u64 {

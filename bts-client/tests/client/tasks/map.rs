@@ -5,6 +5,7 @@ use std::future::pending;
 use std::sync::{Arc, Mutex};
 
 use bts_client::tasks::{Outcome, Push};
+use bts_client::{Query, template};
 
 use super::*;
 
@@ -59,6 +60,35 @@ async fn map_blames_a_failed_batch_on_the_right_input() {
         let result = map.next().await.expect("no error").expect("a result");
         assert_eq!(result.ok(), Some(number).filter(|it| *it != 300));
     }
+}
+
+#[tokio::test]
+async fn local_worker_runs_no_imitation() {
+    let (_, bob) = connect_as("bob", "map-local").await;
+    let tasks = queue::<u64, u64>("map-local").await;
+    let local = tasks.clone().with_local_workers(7);
+    let with_input = |input: u64| template!["task", _, _, _, _, _, _, input, _, _, _, _].template();
+    let mut map = local.map([1, 2]).await.expect("a map");
+    let genuine = bob.rd(with_input(1)).await.expect("a task");
+    // Bob changes an input, redirects a task of Alice's other map, and signs a task with her token.
+    let changed = bob.swap(with_input(2), |it| with(it, vec![(INPUT, 20.into())]));
+    changed.await.expect("a swap");
+    let _other = tasks.map([30]).await.expect("a map");
+    let redirected = bob.swap(with_input(30), move |it| {
+        with(it, vec![(SIZE, genuine.0[SIZE].clone())])
+    });
+    redirected.await.expect("a swap");
+    let of_bob = bob.tasks::<u64, u64>("q").with_local_workers(7);
+    let of_bob = of_bob.owned().await.expect("a lease");
+    of_bob.push(40).await.expect("a task");
+    let unrelated = tasks.push(50).await.expect("a task");
+
+    let worked = local.worker().until_empty().run(async |it| it).await;
+    assert_eq!(worked.expect("no error").finished, 1);
+    assert_eq!(map.next().await.expect("no error"), Some(Ok(1)));
+    let second = map.next().await.expect("no error").expect("a result");
+    assert!(second.is_err_and(|it| it.to_string().contains("forged or changed")));
+    assert_eq!(state(&unrelated).await, TaskState::Waiting);
 }
 
 #[tokio::test]

@@ -813,6 +813,7 @@ components:
         slots: { type: integer }
         finished: { type: integer }
         failed: { type: integer }
+        local_token: { type: integer, description: 'Present if the worker runs only the tasks of one map or executor.' }
     Outcome:
       description: A `result`, or the last `error` of a failed task.
       type: object

@@ -21,8 +21,10 @@ pub(crate) enum Command {
     ///
     /// Example: find . -type f | bts tasks map hashes -- sha256sum {} > sums
     ///
-    /// The workers of the queue run the tasks. With a PROGRAM, this command is also a worker of the queue (see `work`), so give
-    /// each program a queue of its own. Empty lines are skipped. Outputs reach a file or pipe byte for byte.
+    /// The workers of the queue run the tasks. With a PROGRAM, this command also runs its own inputs as `work` does, but no
+    /// other tasks of the queue. Give each program a queue of its own.
+    ///
+    /// Empty lines are skipped. Outputs reach a file or pipe byte for byte.
     ///
     /// Inputs that fail are reported on stderr, and the exit code is then 1. The tasks leave the queue when the command ends,
     /// even if it is interrupted. With --json, each line is {"task", "result"} or {"task", "error"}.

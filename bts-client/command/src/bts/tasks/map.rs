@@ -158,11 +158,8 @@ async fn note_absent_owners(
 fn queue_of(client: &Client, space: &Space, options: &MapOptions) -> Result<Queue, Failure> {
     let queue = options.limits.queue(space, &options.queue, None);
     let queue = if options.null { queue } else { queue.lines() };
-    match options.checking.workers.is_empty() {
-        true => Ok(queue),
-        // Otherwise an owner could let the worker of this command compute the result for it.
-        false => options.checking.apply(client, queue.trusting([])),
-    }
+    let queue = queue.with_local_workers(rand::random());
+    options.checking.apply(client, queue)
 }
 
 impl Printer {
