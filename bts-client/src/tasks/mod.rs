@@ -160,6 +160,14 @@ impl<T, R> Tasks<T, R> {
         self
     }
 
+    /// Names the command that the workers of this handle run. Its `map` [reports](Map::unexpected_worker) a worker that names
+    /// another command, or none. Other clients see only a short hash. This detects mistakes, but a malicious worker can lie.
+    #[must_use]
+    pub fn command(mut self, command: impl AsRef<[u8]>) -> Self {
+        self.queue.command = Some(task::hash_of(command));
+        self
+    }
+
     /// Sets the timeout of this handle, like [`Space::with_timeout`].
     #[must_use]
     pub fn with_timeout(mut self, timeout: Duration) -> Self {

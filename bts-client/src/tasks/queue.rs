@@ -39,6 +39,8 @@ pub(super) struct Queue {
     pub(super) pushes_lines: bool,
     /// The token of the only owner that the workers serve, if they are local.
     pub(super) local_token: Option<u64>,
+    /// The hash of the command that the workers run, and that `map` expects.
+    pub(super) command: Option<u32>,
 }
 
 /// One version of a task.
@@ -104,6 +106,7 @@ impl Queue {
             only_push: None,
             pushes_lines: false,
             local_token: None,
+            command: None,
         }
     }
 

@@ -277,9 +277,12 @@ impl Attempt {
     fn callback(&self) -> TakeCallback {
         let (proposed, ttl) = (Arc::clone(&self.proposed), self.worker.settings.claim_ttl);
         let (queue, name) = (self.worker.queue().name, self.worker.name.clone());
+        let command = self.worker.queue().command;
         TakeCallback::Swap(Box::new(move |found: &FoundVersion| {
             let task = match Task::parse(&found.tuple) {
-                Some(task) => task.claimed(&name, rand::random(), ttl),
+                Some(task) => task
+                    .with_command(command)
+                    .claimed(&name, rand::random(), ttl),
                 None => Task::new(&queue, false.into(), Spec::default()).abandoned(&format!(
                     "client {} has stored a malformed task",
                     found.signer

@@ -100,6 +100,26 @@ fn shell_map_runs_only_its_own_inputs() {
     step(&site, script, "own\nown\ncode 1\ncode 1\n");
 }
 
+#[test]
+fn shell_map_warns_of_a_worker_with_another_command() {
+    let site = Site::start();
+    for (options, argument, warnings) in [
+        ("", "same", "0\n"),
+        ("", "other", "1\n"),
+        ("--workers bob", "same", "0\n"),
+        ("--workers bob", "other", "1\n"),
+    ] {
+        // The local worker cannot finish before the other one has got an input.
+        let script = format!(
+            r#"echo '[ -z "$HELPS" ] || touch go; until [ -e go ]; do sleep 0.05; done' > job
+            HELPS=1 bts --config ../bob.toml tasks work q -- sh job {argument} > out & w=$!
+            seq 3 | bts tasks map q -j 1 {options} -- sh job same 2> log; kill $w; wait $w
+            grep -c 'bob@.*another command' log || :"#
+        );
+        step(&site, &script, warnings);
+    }
+}
+
 const NO_QUEUES: &str = "bts: the space default has no tasks and no workers\n";
 
 #[test]

@@ -8,7 +8,7 @@ mod requests;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::marker::PhantomData;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
 use bts_core::codec::encoded_len;
@@ -58,6 +58,7 @@ pub struct Map<R> {
     outputs: mpsc::Receiver<(Output, Option<Verdict>)>,
     verdict: Option<Verdict>,
     progress: Arc<Mutex<MapProgress>>,
+    unexpected_worker: Arc<OnceLock<String>>,
     running: Option<JoinHandle<Result<(), TaskError>>>,
     /// Stops the map when dropped.
     stop: oneshot::Sender<()>,
@@ -120,6 +121,7 @@ impl<T: Serialize, R> Tasks<T, R> {
         let ((sender, outputs), (stop, stopped)) = (mpsc::channel(CHUNK), oneshot::channel());
         let mut mapper = Mapper::new(tasks);
         let progress = Arc::clone(&mapper.progress);
+        let unexpected_worker = Arc::clone(&mapper.unexpected_worker);
         let running = tokio::spawn(async move {
             let mut closing = closing;
             let ended = tokio::select! {
@@ -134,6 +136,7 @@ impl<T: Serialize, R> Tasks<T, R> {
             outputs,
             verdict: None,
             progress,
+            unexpected_worker,
             running: Some(running),
             stop,
             result: PhantomData,
@@ -172,6 +175,11 @@ impl<R: DeserializeOwned> Map<R> {
         *lock(&self.progress)
     }
 
+    /// Returns the name of the first worker that has finished an input with another [command](Tasks::command).
+    pub fn unexpected_worker(&self) -> Option<&str> {
+        self.unexpected_worker.get().map(String::as_str)
+    }
+
     /// Stops the map, and waits a few seconds until its tasks are removed.
     pub async fn close(self) {
         drop(self.stop);
@@ -194,6 +202,7 @@ type Ended = (String, Option<Task>, Option<Verdict>);
 struct Mapper {
     tasks: Tasks<Field, Field>,
     progress: Arc<Mutex<MapProgress>>,
+    unexpected_worker: Arc<OnceLock<String>>,
     /// The numbers of inputs that were read, and of results that were passed on.
     read: u64,
     passed: u64,
@@ -218,6 +227,7 @@ impl Mapper {
         Self {
             tasks,
             progress: Arc::default(),
+            unexpected_worker: Arc::default(),
             read: 0,
             passed: 0,
             held_bytes: 0,
@@ -331,7 +341,8 @@ impl Mapper {
         let (queue, id) = (self.tasks.queue.clone(), task.id.clone());
         self.sent_bytes += stored_bytes(&inputs);
         self.sent.insert(id, (inputs, is_single));
-        self.running.push(run_once(queue, task).boxed());
+        let unexpected = Arc::clone(&self.unexpected_worker);
+        self.running.push(run_once(queue, task, unexpected).boxed());
     }
 
     fn on_ended(&mut self, (id, task, verdict): Ended) {
@@ -397,6 +408,7 @@ impl Mapper {
             };
             let mut single = self.tasks.new_task(input, Priority::Normal);
             single.notes.worker = notes.worker.clone();
+            single.notes.command = notes.command;
             let single = single.failed(&error, "", self.tasks.limits.on(notes.limits));
             match single.state {
                 TaskState::Failed => {

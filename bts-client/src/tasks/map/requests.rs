@@ -1,21 +1,26 @@
 //! The requests that `map` runs in the background.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use futures_util::StreamExt;
 use futures_util::stream::{self, BoxStream};
+use futures_util::{StreamExt, TryStreamExt};
 
 use super::{Ended, WINDOW};
 use crate::error::Error;
 use crate::tasks::presence;
 use crate::tasks::queue::Queue;
-use crate::tasks::task::{Task, TaskState};
+use crate::tasks::task::{Position, Task, TaskState};
 
 /// How often `map` counts the slots of the workers.
 const COUNT_SLOTS_EVERY: Duration = Duration::from_secs(2);
 
-/// Pushes a task, waits for it, and removes it.
-pub(super) async fn run_once(queue: Queue, task: Task) -> Result<Ended, Error> {
+/// Pushes a task, waits for it, and removes it. Notes a worker with another command in `unexpected`.
+pub(super) async fn run_once(
+    queue: Queue,
+    task: Task,
+    unexpected: Arc<OnceLock<String>>,
+) -> Result<Ended, Error> {
     match task.is_checked() {
         true => drop(Box::pin(queue.push_once(task.clone())).await?),
         false => drop(queue.write(task.clone(), false).await?),
@@ -24,6 +29,11 @@ pub(super) async fn run_once(queue: Queue, task: Task) -> Result<Ended, Error> {
     let Some(mut finished) = queue.until_ended(&task).await? else {
         return Ok((id, None, None));
     };
+    if unexpected.get().is_none()
+        && let Some(worker) = unexpected_worker(&queue, &finished.task).await?
+    {
+        unexpected.get_or_init(|| worker);
+    }
     let (mut task, mut verdict) = (finished.task.clone(), None);
     let unreadable = |why| format!("cannot read the result: {why}");
     let output = match queue.check_result(&task) {
@@ -65,4 +75,26 @@ pub(super) fn slots_of(queue: Queue) -> BoxStream<'static, Result<(usize, u64), 
         }
     });
     counts.boxed()
+}
+
+/// Returns a worker that has finished this task, or one of its runs, with another command than the expected one.
+async fn unexpected_worker(queue: &Queue, task: &Task) -> Result<Option<String>, Error> {
+    if queue.command.is_none() {
+        return Ok(None);
+    }
+    let worker_of = |task: &Task| {
+        let has_run = task.state == TaskState::Done || task.notes.failures > 0;
+        (has_run && task.notes.command != queue.command).then(|| task.notes.worker.clone())
+    };
+    if !task.is_checked() {
+        return Ok(worker_of(task));
+    }
+    let runs = queue.template([(Position::After, Task::run_marker(&task.id))]);
+    let mut runs = queue.list(runs).boxed();
+    while let Some(run) = runs.try_next().await? {
+        if let Some(worker) = worker_of(&run.task) {
+            return Ok(Some(worker));
+        }
+    }
+    Ok(None)
 }

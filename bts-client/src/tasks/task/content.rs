@@ -36,8 +36,8 @@ const SHORT_BYTES_MAX: usize = 1024;
 /// it, and a queue can be emptied even if quotas or disks are full. An expiry drops the patch, so the claim that follows it
 /// needs about 200 free bytes.
 const PADDED_BYTES: usize = 544;
-/// Further room in an owned task, for the token.
-const OWNED_PADDING_BYTES: usize = 8;
+/// Further room in an owned task, for the token and the command.
+const OWNED_PADDING_BYTES: usize = 32;
 /// The bytes of a quota that a finished task uses besides its fields: the overhead of a content, and the decision that wrote it.
 const OVERHEAD_BYTES: u64 = 3 * 1024;
 

@@ -145,6 +145,9 @@ pub(super) struct Notes {
     /// The latest worker.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) worker: String,
+    /// The hash of the latest worker's command, if the task is owned.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(super) command: Option<u32>,
     /// Identifies the latest claim, until a client ends it. An expiry leaves it.
     #[serde(skip_serializing_if = "is_default")]
     pub(super) claim: Option<u64>,
@@ -255,6 +258,12 @@ impl Task {
         let notes = &mut self.notes;
         (notes.worker, notes.started, notes.ended) = (worker.into(), Some(now_ms()), None);
         self.renewed(claim, ttl, !is_suspect, "")
+    }
+
+    /// Returns the task with the command of the worker that claims it. Only an owner compares commands.
+    pub(super) fn with_command(mut self, command: Option<u32>) -> Self {
+        self.notes.command = command.filter(|_| self.spec.owner.is_some());
+        self
     }
 
     /// Returns the task with a fresh claim. `counts` says whether the claim's expiry is held against the task.
@@ -457,9 +466,9 @@ pub(super) fn check_queue(name: &str) -> Result<(), TaskError> {
     }
 }
 
-/// Returns the number by which [`Notes::tried`] names a worker.
-fn hash_of(worker: &str) -> u32 {
-    let hash = Sha256::digest(worker);
+/// Returns the number by which [`Notes::tried`] names a worker, and [`Notes::command`] a command.
+pub(super) fn hash_of(name: impl AsRef<[u8]>) -> u32 {
+    let hash = Sha256::digest(name);
     u32::from_be_bytes([hash[0], hash[1], hash[2], hash[3]])
 }
 

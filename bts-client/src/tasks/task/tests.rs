@@ -87,6 +87,7 @@ fn steps_of_a_task_with_a_short_result_do_not_lengthen_it() {
         let mut task = new();
         task.spec.owner = owner;
         let running = task.clone().claimed(&"w".repeat(100), u64::MAX, TTL);
+        let running = running.with_command(Some(u32::MAX));
         let renewed = running
             .clone()
             .renewed(u64::MAX, TTL, true, &"r".repeat(999));

@@ -22,7 +22,8 @@ pub(crate) enum Command {
     /// Example: find . -type f | bts tasks map hashes -- sha256sum {} > sums
     ///
     /// The workers of the queue run the tasks. With a PROGRAM, this command also runs its own inputs as `work` does, but no
-    /// other tasks of the queue. Give each program a queue of its own.
+    /// other tasks of the queue. It warns if a worker with another command delivers a result, so give each program a queue of
+    /// its own.
     ///
     /// Empty lines are skipped. Outputs reach a file or pipe byte for byte.
     ///

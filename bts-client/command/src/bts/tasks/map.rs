@@ -43,6 +43,7 @@ struct Printer {
     silent: BTreeMap<String, u64>,
     /// Whether the user has been told that the queue has no worker.
     has_warned: bool,
+    has_warned_of_command: bool,
     has_own_worker: bool,
     updated: Instant,
 }
@@ -87,6 +88,7 @@ pub(super) async fn run(
         failed: 0,
         silent: BTreeMap::new(),
         has_warned: false,
+        has_warned_of_command: false,
         has_own_worker,
         updated: Instant::now(),
     };
@@ -159,6 +161,7 @@ fn queue_of(client: &Client, space: &Space, options: &MapOptions) -> Result<Queu
     let queue = options.limits.queue(space, &options.queue, None);
     let queue = if options.null { queue } else { queue.lines() };
     let queue = queue.with_local_workers(rand::random());
+    let queue = super::with_command(queue, &options.program);
     options.checking.apply(client, queue)
 }
 
@@ -198,6 +201,7 @@ impl Printer {
     /// Returns the bytes for stdout. Reports a failure on stderr.
     fn format(&mut self, result: &Result<Field, Failed>) -> Vec<u8> {
         let input = self.inputs.try_recv().expect("each result has an input");
+        self.warn_of_command();
         if let Err(failed) = result {
             self.failed += 1;
             let (input, error) = (
@@ -222,6 +226,18 @@ impl Printer {
             above(&self.bar, || self.output.message(&message));
         }
         results::printed(&self.output, ("task", &input), result, verdict)
+    }
+
+    fn warn_of_command(&mut self) {
+        if !self.has_warned_of_command
+            && let Some(worker) = self.map.unexpected_worker()
+        {
+            let warning = format!(
+                "warning: some results come from worker {worker:?}, which runs another command; give each program a queue of its own"
+            );
+            above(&self.bar, || self.output.message(&warning));
+            self.has_warned_of_command = true;
+        }
     }
 
     async fn update(&mut self) {

@@ -13,6 +13,8 @@ mod show;
 mod terminal;
 mod work;
 
+use std::ffi::OsString;
+
 use bts_client::tasks::{TaskError, Tasks};
 use bts_client::{Client, Field, Space};
 
@@ -103,6 +105,14 @@ async fn no_worker_note(queue: &Queue) -> String {
     let start = || "waiting until one starts (see `bts tasks work --help`)".into();
     let advice = queue.hint().await.unwrap_or_else(start);
     format!("queue {:?} has no worker; {advice}", queue.name())
+}
+
+/// Returns the queue with the command line of a program, unless there is none.
+fn with_command(queue: Queue, words: &[OsString]) -> Queue {
+    match words {
+        [] => queue,
+        words => queue.command(words.join("\0".as_ref()).as_encoded_bytes()),
+    }
 }
 
 /// Converts a line or the output of a program to a field. All bytes stay.

@@ -43,6 +43,7 @@ pub(super) async fn run(
 ) -> Result<Exit, Failure> {
     let mut signals = Signals::listen();
     let mut queue = (options.limits).queue(space, &options.queue, options.keep.keep_results);
+    queue = super::with_command(queue, &options.program);
     if !options.from.is_empty() {
         queue = queue.trusting(authors::resolve_all(client, &options.from)?);
     }
