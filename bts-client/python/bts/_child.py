@@ -33,6 +33,10 @@ class Declined(Exception):
     """Raise this in a task that this worker cannot run. That counts as no attempt, and other workers get the task."""
 
 
+class Outdated(Exception):
+    """This process has loaded old code. The task returns to the queue, and the worker replaces the process."""
+
+
 class Job:
     """One attempt of a task, as its function sees it. Get it from `current_job`."""
 
@@ -184,6 +188,8 @@ class _Child:
                 result = function(field)
                 if type(result) is not str and inspect.isawaitable(result):
                     result = self._wait(result)
+            except Outdated:
+                break
             except Declined as declined:
                 if self._declined != (reason := _storable(str(declined))):
                     _log.warning("leaving a task to other workers: %s", reason)

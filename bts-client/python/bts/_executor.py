@@ -1,6 +1,7 @@
 """An executor that runs its calls as tasks."""
 
 import concurrent.futures
+import functools
 import itertools
 import multiprocessing
 import secrets
@@ -32,7 +33,8 @@ class Executor(concurrent.futures.Executor):
     trust: the clients of these workers, as names or public keys. Their results can run any code in this process.
 
     Calls, results and exceptions are pickled with cloudpickle. Functions of ``__main__`` travel with a copy of the globals that
-    they use, except those that the initializer uses. Workers import other modules themselves.
+    they use, except those that the initializer uses. Workers import other modules themselves, and decline a call if their
+    versions differ from the submitter's.
 
     A call runs again if its process dies, so it may run more than once. Its future raises `BrokenProcessPool` after three deaths,
     if it cannot be unpickled, or if no worker accepts it. The executor continues with other calls.
@@ -69,7 +71,7 @@ class Executor(concurrent.futures.Executor):
             raise ValueError("trust needs a queue on which these clients work")
         calls = _pickles.Calls(initializer, tuple(initargs), is_remote=bool(queue))
         self._mp_context = mp_context or multiprocessing.get_context()
-        children = Processes(_pickles.run, self._mp_context, calls.initializer)
+        children = Processes(_pickles.run, self._mp_context, functools.partial(_pickles.start_local_process, calls.initializer))
         place = Place(config, space, queue or f"executor-{secrets.token_hex(8)}", trusted, is_shared=bool(queue))
         self._dispatcher = Dispatcher(place, calls, children, max_workers, max_tasks_per_child)
         weakref.finalize(self, self._dispatcher.finish).atexit = False

@@ -1,7 +1,8 @@
 """The calls of an executor and their outcomes, as pickles. Only bytes whose signature the Rust library has checked may get here.
 
-A call is a line of JSON, the pickle of the initializer, and several pickles that share a memo. The last one is the call itself.
-The others are its arguments, so that an argument has the same bytes in each call, and the cluster can store it once.
+A call is a header and the versions of modules as two lines of JSON, the pickle of the initializer, and several pickles that share
+a memo. The last one is the call itself. The others are its arguments, so that an argument has the same bytes in each call, and the
+cluster can store it once.
 """
 
 import functools
@@ -11,6 +12,7 @@ import pickle
 import secrets
 import socket
 import sys
+import time
 from collections import ChainMap
 from collections.abc import Callable, Iterator
 from concurrent.futures.process import BrokenProcessPool, _RemoteTraceback
@@ -20,6 +22,7 @@ from typing import Any
 
 import cloudpickle  # type: ignore[import-untyped, unused-ignore]
 
+from . import _modules
 from ._child import Declined, Stopped, traceback_of
 
 Call = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
@@ -50,7 +53,10 @@ class Calls:
     """Pickles the calls of one executor. If it `is_remote`, each call carries the initializer."""
 
     def __init__(self, initializer: Callable[..., object] | None, initargs: tuple[Any, ...], is_remote: bool) -> None:
-        self._id = secrets.token_hex(16) if initializer else None
+        # Forked processes inherit the versions with the modules.
+        _modules.note_imports()
+        self._token = secrets.token_hex(16)
+        self._id = self._token if initializer else None
         self._remote = _dumps((initializer, initargs)) if initializer and is_remote else b""
         self.initializer: Callable[[], object] | None = None
         """Initializes a local process. It inherits the arguments, which may be locks and queues."""
@@ -66,13 +72,16 @@ class Calls:
         values, parts = list({id(it): it for it in _values_of(call)}.values()), _Parts()
         name = getattr(values[0], "__qualname__", type(values[0]).__name__) if values else ""
         header = {"function": str(name)[:100], "python": _PYTHON, "executor": self._id, "initializer": len(self._remote), "arguments": len(values)}
+        versions = _modules.versions(_functions_of(call))
+        parts.write(json.dumps([self._token, versions]).encode() + b"\n")
+        parts.end_part()
         parts.write(self._remote)
         pickler = _pickler(parts, shares_globals=bool(self._id))
         for value in *values, call:
             parts.end_part()
             pickler.dump(value)
         parts.end_part()
-        return [json.dumps(header).encode() + b"\n", *map(bytes, parts.parts)]
+        return [json.dumps({**header, "time": time.time()}).encode() + b"\n", *map(bytes, parts.parts)]
 
 
 def run(task: Any) -> bytes:
@@ -81,10 +90,23 @@ def run(task: Any) -> bytes:
     try:
         header = json.loads(file.readline())
         python = header["python"]
+        executor, versions = json.loads(file.readline())
     except (ValueError, LookupError, TypeError):
         raise Declined("the task is not a call of a bts.Executor") from None
     if python != _PYTHON:
         raise Declined(f"the call needs {python}, but the worker on {socket.gethostname()} runs {_PYTHON}: use the same version of Python")
+    with _modules.required(versions, executor, header["time"]):
+        return _call(header, versions, file)
+
+
+def start_local_process(initializer: Callable[[], object] | None) -> None:
+    """Prepare a process of the executor itself, which may have modules before its first call."""
+    if initializer:
+        initializer()
+    _modules.note_start()
+
+
+def _call(header: dict[str, Any], versions: dict[str, str], file: io.BytesIO) -> bytes:
     try:
         function, args, kwargs = _load_call(header, file)
     except Stopped:
@@ -92,6 +114,7 @@ def run(task: Any) -> bytes:
     except BaseException as error:
         broken = BrokenProcessPool(f"the worker on {socket.gethostname()} cannot unpickle or initialize the call: {error!r}")
         return _dumps_exception(broken, traceback_of(error))
+    _modules.check(versions)
     try:
         return _VALUE + bytes(cloudpickle.dumps(function(*args, **kwargs), pickle.HIGHEST_PROTOCOL))
     except Stopped:
@@ -140,6 +163,18 @@ class _Parts:
             self.parts[-1] += part
         elif part:
             self.parts.append(part)
+
+
+def _functions_of(call: Call) -> Iterator[object]:
+    function, args, _ = call
+    if function is Batch.__call__:
+        function = args[0]
+    while type(function) is functools.partial:
+        function = function.func
+    if type(function) is Batch:
+        yield from (it for inner in function.calls for it in _functions_of(inner))
+    else:
+        yield function
 
 
 def _values_of(call: Call) -> Iterator[Any]:

@@ -267,7 +267,11 @@ impl Pool {
                 let end = self.end(child).await;
                 return drop(reply.send(Err(format!("the process that ran the task {end}"))));
             };
-            calls_left -= outcomes.len().min(calls_left);
+            calls_left = match outcomes.len() {
+                // The child has died, or asks to be replaced.
+                0 => 0,
+                calls => calls_left.saturating_sub(calls),
+            };
             let _ = reply.send(Ok(outcomes));
         }
         self.end(child).await;

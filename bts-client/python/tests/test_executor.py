@@ -176,6 +176,77 @@ def test_wrong_worker_causes_a_clear_error(worker, bts_command, name):
     assert worker("--trust", "nobody").wait() == 2
 
 
+@pytest.fixture
+def submit(worker, name, tmp_path, monkeypatch):
+    """Starts a worker that imports from `tmp_path`. Returns a function that runs a submitter, and returns its output."""
+    (tmp_path / "site-packages").mkdir()
+    monkeypatch.setenv("PYTHONPATH", f"{tmp_path}:{tmp_path}/site-packages")
+    monkeypatch.setenv("PYTHONDONTWRITEBYTECODE", "1")
+    worker("--trust", "alice")
+
+    def run(function, before="", cwd=tmp_path):
+        program = f"""if True:
+            import bts, model, pathlib; {before}
+            with bts.Executor(queue="q", space={name!r}, trust=["producer"]) as executor:
+                future = executor.submit({function})
+                print(future.exception() or future.result(), end="")
+        """
+        return subprocess.check_output([sys.executable, "-c", program], text=True, cwd=cwd)
+
+    return run
+
+
+@pytest.mark.parametrize("case", range(4))
+def test_standing_worker_runs_edited_modules(submit, tmp_path, case):
+    edited, model, function = [
+        ("model.py", None, "model.score"),
+        ("site-packages/model.py", None, "model.score"),
+        ("helper.py", "from helper import VALUE", "lambda: model.VALUE"),
+        ("helper.py", "def score(): import helper; return helper.VALUE", "model.score"),
+    ][case]
+    if model:
+        (tmp_path / "model.py").write_text(model)
+    for value in "old", "new":
+        (tmp_path / edited).write_text(f"VALUE = {value!r}\ndef score(): return VALUE")
+        assert submit(function) == value
+
+
+def test_worker_declines_other_versions_of_modules(submit, tmp_path):
+    old = "def score(): return 'old'"
+    new = "def score(): return 'new'"
+    (tmp_path / "model.py").write_text(old)
+    (laptop := tmp_path / "laptop").mkdir()
+    (laptop / "model.py").write_text(new)
+    reason = "another version of the module 'model'"
+    assert reason in submit("lambda: __import__('model').score()", cwd=laptop)
+    assert reason in submit("model.score", cwd=laptop)
+    # The submitter has imported the module before the edit.
+    assert reason in submit("model.score", before=f"pathlib.Path('model.py').write_text({new!r})")
+    assert submit("model.score", cwd=laptop) == "new"
+
+
+@pytest.mark.parametrize("start", ["fork", "spawn"])
+def test_local_processes_follow_reloaded_modules(script, tmp_path, start):
+    (tmp_path / "model.py").write_text("def score(): return 'old'")
+    process = script("""
+        import bts, importlib, model, multiprocessing, pathlib, sys
+        if __name__ == "__main__":
+            with bts.Executor(1, multiprocessing.get_context(sys.argv[1])) as executor:
+                print(executor.submit(model.score).result())
+                pathlib.Path("model.py").write_text("def score(): return 'corrected'")
+                print(executor.submit(model.score).result())
+                importlib.reload(model)
+                print(executor.submit(model.score).result())
+            # Two of these processes have had no call before the edit.
+            with bts.Executor(3, multiprocessing.get_context(sys.argv[1])) as executor:
+                executor.submit(model.score).result()
+                pathlib.Path("model.py").write_text("def score(): return 'final'")
+                importlib.reload(model)
+                print(*{executor.submit(model.score).result() for _ in range(3)})
+    """, start)
+    assert process.communicate()[0] == "old\nold\ncorrected\nfinal\n"
+
+
 def test_foreign_pickles_are_never_loaded(config, other, worker, name, tmp_path):
     call = b"".join(_pickles.Calls(None, (), False).dumps((print, (Evil(tmp_path / "call"),), {})))
     with bts.connect(other) as mallory:

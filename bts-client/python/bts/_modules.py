@@ -1,0 +1,159 @@
+"""The versions of loaded modules. A pickle names a function only by its module, so a worker must compare versions itself.
+
+A call names the versions of the modules of its functions, and of all of the submitter's own modules, which these may use.
+Installed packages are not the submitter's own. The standard library and BTS have no versions here.
+"""
+
+import contextlib
+import hashlib
+import math
+import os
+import socket
+import sys
+import time
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from pathlib import Path
+from types import CodeType, FunctionType, ModuleType
+from typing import Any
+
+import cloudpickle  # type: ignore[import-untyped, unused-ignore]
+
+from ._child import Declined, Outdated
+
+_STANDARD_LIBRARY = os.path.dirname(os.__file__) + os.sep
+# The functions of the main script travel as byte code.
+_IGNORED = {"__main__", "__mp_main__", "bts"}
+
+
+@dataclass
+class _Loaded:
+    """A module as this process first saw it. Its file may have changed since."""
+
+    spec: ModuleSpec
+    """Reloading the module replaces this object."""
+    path: str
+    version: str
+    """The hash of the file, with a prefix if the module is older than this file."""
+
+
+_seen: set[str] = set()
+_loaded: dict[str, _Loaded] = {}
+_own: set[str] = set()
+# Replacing this process can help only the calls that were made after this time. For others, it could repeat forever.
+_replaceable_after = math.inf
+# The executor and the versions of the latest call that has run. Reading the files again for each such call would be slow.
+_accepted: tuple[str, dict[str, str]] | None = None
+
+
+def note_start() -> None:
+    """Record the modules with which a process begins on the submitter's host."""
+    global _replaceable_after
+    note_imports()
+    _replaceable_after = time.time()
+
+
+def note_imports() -> None:
+    """Record the versions of new modules, before the user can edit their files."""
+    for name in set(sys.modules) - _seen:
+        _find(name)
+        _seen.add(name)
+
+
+def versions(functions: Iterable[object]) -> dict[str, str]:
+    """Return the versions that a call of these functions needs."""
+    note_imports()
+    names = _own | {str(getattr(it, "__module__", "")) for it in functions}
+    by_value = tuple(f"{it}." for it in cloudpickle.list_registry_pickle_by_value())
+    return {name: it.version for name in sorted(names) if not f"{name}.".startswith(by_value) and (it := _find(name))}
+
+
+@contextlib.contextmanager
+def required(wanted: dict[str, str], executor: str, called_at: float) -> Iterator[None]:
+    """Guard a call. Raise `Outdated` if it needs a new process, and `Declined` if a module has another version."""
+    global _accepted, _replaceable_after
+    if _accepted != (executor, wanted) and called_at > _replaceable_after and _is_outdated(wanted):
+        raise Outdated
+    _replaceable_after = -math.inf
+    _accepted = None
+    check(wanted)
+    yield
+    # The function may have imported further modules.
+    check(wanted)
+    _accepted = executor, wanted
+
+
+def check(wanted: dict[str, str]) -> None:
+    """Raise `Declined` if this process has loaded another version of one of these modules."""
+    note_imports()
+    for name, version in wanted.items():
+        if (loaded := _find(name)) and loaded.version != version:
+            raise Declined(
+                f"the worker on {socket.gethostname()} has another version of the module {name!r} than the submitter: "
+                f"update {loaded.path} there, or restart the submitter if it has imported an older one"
+            )
+
+
+def _is_outdated(wanted: dict[str, str]) -> bool:
+    """Return whether a new process would load other code, apart from modules that already have the wanted version."""
+    # A function may import a module that the submitter has never loaded.
+    for name in _own | wanted.keys():
+        if (loaded := _find(name)) and loaded.version != wanted.get(name) and loaded.version != _hash(loaded.path):
+            return True
+    return False
+
+
+def _find(name: str) -> _Loaded | None:
+    module = sys.modules.get(name)
+    if not issubclass(type(module), ModuleType) or name.partition(".")[0] in _IGNORED:
+        return None
+    # An ordinary access would load a lazy module.
+    variables = object.__getattribute__(module, "__dict__")
+    spec = variables.get("__spec__")
+    if name in _loaded and _loaded[name].spec is spec:
+        return _loaded[name]
+    path = getattr(spec, "origin", None)
+    if type(path) is not str or not path.endswith(".py"):
+        return None
+    is_installed = "/site-packages/" in path or "/dist-packages/" in path
+    if path.startswith(_STANDARD_LIBRARY) and not is_installed:
+        return None
+    version = _hash(path)
+    if not is_installed:
+        _own.add(name)
+        if _was_edited(spec, variables):
+            version = f"before {version}"
+    _loaded[name] = _Loaded(spec, path, version)
+    return _loaded[name]
+
+
+def _hash(path: str) -> str:
+    try:
+        return hashlib.sha256(Path(path).read_bytes()).hexdigest()[:16]
+    except OSError:
+        return "unreadable"
+
+
+def _was_edited(spec: ModuleSpec, variables: dict[str, Any]) -> bool:
+    """Return whether the functions of a module differ from those in its file. Python does not keep the source that it has run."""
+    # Other loaders may rewrite the code.
+    if type(spec.loader) is not SourceFileLoader:
+        return False
+    try:
+        in_file = set(_nested_code(spec.loader.get_code(spec.loader.name)))
+    except (ImportError, OSError, SyntaxError, ValueError):
+        return True
+    values = list(variables.values())
+    values += [member for it in values if issubclass(type(it), type) for member in list(vars(it).values())]
+    loaded = {it.__code__ for it in values if type(it) is FunctionType and it.__code__.co_filename == spec.origin}
+    # A reloaded module keeps the functions that its file has lost.
+    names = {it.co_name for it in in_file}
+    return any(it.co_name in names for it in loaded - in_file)
+
+
+def _nested_code(value: object) -> Iterator[CodeType]:
+    if type(value) is CodeType:
+        yield value
+        for constant in value.co_consts:
+            yield from _nested_code(constant)
