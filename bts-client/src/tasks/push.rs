@@ -131,7 +131,7 @@ impl<T: Serialize, R> Tasks<T, R> {
     async fn push_inputs(
         &self,
         inputs: Vec<Field>,
-        mut options: Push,
+        options: Push,
     ) -> Result<Vec<Handle<R>>, TaskError> {
         let invalid = |what, reason| TaskError::Invalid { what, reason };
         if let Some(id) = &options.id {

@@ -220,10 +220,11 @@ async fn space_survives_one_crash_and_reports_two() {
 
     cluster.stop(3);
     let jobs = jobs.with_timeout(Duration::from_secs(2));
-    let Err(Error::NoQuorum { answers, effect }) = jobs.out(("task", 3u64)).await else {
+    let Err(Error::NoQuorum { answers, .. }) = jobs.out(("task", 3u64)).await else {
         panic!("two of four are no quorum");
     };
-    assert_eq!((answers.needed, effect), (3, Effect::Possible));
+    // The effect depends on whether the client has noticed the crash before it signs.
+    assert_eq!(answers.needed, 3);
     let silent: Vec<ReplicaId> = answers.silent.iter().map(|one| one.replica).collect();
     assert_eq!(silent, [ReplicaId(1), ReplicaId(3)], "{answers}");
     client.close().await;

@@ -329,6 +329,10 @@ impl Run {
         self.final_clients += 1;
         let client = self.world.add_client_of(key, Session(1));
         self.connect_new_client(client);
+        // Like the library, the client signs nothing before it has learned the generation.
+        self.require("a new client learns the configuration", move |world| {
+            world.clients[client].configuration.hash() == world.configuration.hash()
+        });
         client
     }
 
