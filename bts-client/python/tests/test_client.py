@@ -118,6 +118,9 @@ def test_errors_say_what_to_do(client, config, space, name, tmp_path):
         space.out(*range(65))
     with pytest.raises(bts.MalformedError) as raised:
         space.out_all([[1], range(65)])
+    assert not raised.value.may_take_effect and space.rdp(1) is None
+    with pytest.raises(bts.MalformedError) as raised:
+        space.out_all([*[["early"]] * 1000, range(65)])
     assert raised.value.may_take_effect
     with pytest.raises(ValueError):
         client.space(name, timeout=float("nan"))
