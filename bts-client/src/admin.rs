@@ -26,7 +26,7 @@ use bts_core::crypto::sign::Signer;
 use bts_core::hash::Digest;
 use bts_core::ids::PublicKey;
 use bts_core::quorum::{ClusterSize, reached_by};
-use bts_core::reconfiguration::{Cause, ChangeReply, ChangeRequest, InvalidChange, SignedChange};
+use bts_core::reconfiguration::{ChangeReply, ChangeRequest, InvalidChange, SignedChange};
 use bts_core::verified::Verifier;
 use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::toml_file::FileError;
@@ -89,7 +89,7 @@ pub enum AdminError {
     #[error("start the replicas of the new configuration first: {0}")]
     NotStarted(Unanswered),
     /// Other programs have filled the disks of the replicas. Nothing was approved.
-    #[error("these replicas lack the disk space for a change, which would stop the cluster: {0}")]
+    #[error("these replicas lack the disk space for a change: {0}")]
     LackOfResources(String),
     /// The approval may have arrived, and the replicas may still complete the change.
     #[error(
@@ -148,11 +148,6 @@ impl Operator {
         });
         operator.lacking_resources = replies.into_keys().collect();
         Ok(operator)
-    }
-
-    /// Lets [`approve`](Self::approve) continue even if replicas report too little disk space for a change.
-    pub fn ignore_lack_of_resources(&mut self) {
-        self.lacking_resources.clear();
     }
 
     /// Returns the latest configuration that this operator knows.
@@ -324,7 +319,7 @@ impl Operator {
         loop {
             let current = self.cluster.configuration().id();
             let request = approved.map_or(ChangeRequest::Status(current), |approved| {
-                ChangeRequest::Approve(current, Box::new(Cause::Change(approved.clone())))
+                ChangeRequest::Approve(current, Box::new(approved.clone()))
             });
             let polled = self.poll_generation(to, request, timeout, enough);
             if let Some(polled) = polled.await? {
@@ -425,7 +420,12 @@ impl Unanswered {
                 has_capacity: false,
                 ..
             }) => "it lacks disk space".into(),
-            Ok(ChangeReply::Serving { .. }) => "it still serves clients".into(),
+            Ok(ChangeReply::Approved(Some(obstacle))) => {
+                format!("it serves clients, and will try the change later, because {obstacle}")
+            }
+            Ok(ChangeReply::Serving { .. } | ChangeReply::Approved(None)) => {
+                "it still serves clients".into()
+            }
             Ok(_) => "unexpected reply".into(),
             Err(why) => why,
         };

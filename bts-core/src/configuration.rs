@@ -263,14 +263,16 @@ impl Configuration {
         self.genesis
     }
 
-    /// Returns the configuration for which stopped replicas sign their votes. It has another hash, so these votes cannot
-    /// be confused with votes about versions.
-    pub fn for_agreement(&self) -> Self {
-        let hasher = Hasher::new(Domain::Reconfiguration).part(b"agreement");
-        let mut agreement = self.clone();
-        agreement.context.configuration = hasher.part(&self.hash().0).finish();
-        agreement.genesis = None;
-        agreement
+    /// Returns the configuration for which replicas sign their wishes, snapshots and votes in the stop with this number.
+    /// It has a hash of its own, so these signatures count neither in another stop, nor as votes about versions.
+    pub fn for_stop(&self, stop: u64) -> Self {
+        let hasher = Hasher::new(Domain::Reconfiguration)
+            .part(b"stop")
+            .number(stop);
+        let mut of_stop = self.clone();
+        of_stop.context.configuration = hasher.part(&self.hash().0).finish();
+        of_stop.genesis = None;
+        of_stop
     }
 
     pub fn size(&self) -> ClusterSize {

@@ -105,7 +105,7 @@ impl Evidence {
             }
             Kind::Promise => self.conflict_of(|it: PromisePayload| (it.id, it.ballot)),
             Kind::Entry => self.conflict_of(|entry: EntryPayload| (entry.id, Ballot::ZERO)),
-            Kind::Take | Kind::Snapshot | Kind::Inherited | Kind::Approval | Kind::Renewal => None,
+            Kind::Take | Kind::Snapshot | Kind::Inherited | Kind::Approval | Kind::Wish => None,
         }
     }
 

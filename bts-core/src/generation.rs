@@ -9,7 +9,7 @@ use crate::ids::{EntryKind, KeyId, Seq, VersionId};
 /// The generation of an entry is the high part of its counter. These low bits count the entries of a session within a generation.
 const COUNTER_BITS: u32 = 40;
 
-/// The time between two stops of the replicas. A cluster begins in generation 0.
+/// The time between two changes or renewals. A cluster begins in generation 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation {
     pub number: u64,

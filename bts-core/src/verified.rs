@@ -170,9 +170,9 @@ impl Verifier {
         self.of_replica(Kind::Snapshot, signed)
     }
 
-    /// Verifies a replica's wish for a renewal, and returns the replica.
-    pub fn renewal(&self, signed: SignedBytes) -> Result<ReplicaId, InvalidMessage> {
-        Ok(self.of_replica::<()>(Kind::Renewal, signed)?.0)
+    /// Verifies a replica's wish for a stop, and returns the replica.
+    pub fn wish(&self, signed: SignedBytes) -> Result<ReplicaId, InvalidMessage> {
+        Ok(self.of_replica::<()>(Kind::Wish, signed)?.0)
     }
 
     fn of_replica<T: codec::Payload>(

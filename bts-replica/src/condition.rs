@@ -6,40 +6,38 @@ use bts_core::reconfiguration::Condition;
 use crate::monitor::Monitor;
 use crate::reconfiguration::History;
 use crate::shared::Shared;
-use crate::store::Sizes;
 
 /// A renewal is due when it would free this part of a quota, long before a client is locked out.
 const QUOTA_FRACTION: u64 = 8;
+/// This smaller part suffices while a client is near its quota, because its live data may leave no room for more.
+const QUOTA_FRACTION_NEAR_LIMIT: u64 = 128;
 /// It is also due when it would free more than the length of the log, and at least this much. So its cost is amortized.
 const FORGETTABLE_BYTES_MIN: u64 = 8 << 20;
 
-pub(crate) fn condition(history: &History, running: &Shared, monitor: &Monitor) -> Condition {
-    let (sizes, capacity) = {
+pub(crate) fn condition(
+    history: &History,
+    is_young: bool,
+    running: &Shared,
+    monitor: &Monitor,
+) -> Condition {
+    let (sizes, capacity, lacks_capacity) = {
         let host = monitor.host.borrow();
-        (host.sizes, host.capacity)
+        (host.sizes, host.capacity, host.lacks_room_for_change)
     };
-    let lacks_capacity = sizes.is_some_and(Sizes::lacks_room_for_change);
+    let fraction = match monitor.is_a_client_near_its_quota() {
+        true => QUOTA_FRACTION_NEAR_LIMIT,
+        false => QUOTA_FRACTION,
+    };
     let is_due = sizes.zip(capacity).is_some_and(|(sizes, capacity)| {
-        is_worthwhile(
-            monitor.forgettable_bytes(),
-            sizes.used,
-            capacity.quota_bytes,
-        )
+        let amortized = sizes.used.max(FORGETTABLE_BYTES_MIN);
+        monitor.forgettable_bytes() >= amortized.min(capacity.quota_bytes / fraction)
     });
-    let (age, age_min) = (running.started.elapsed(), history.settings.generation);
-    let generation = history.settings.cluster.configuration().generation();
-    let can_renew = !lacks_capacity && !generation.is_last();
+    let settings = &history.settings;
+    let is_last = settings.cluster.configuration().generation().is_last();
     Condition {
         has_lost_records: *running.wal_verdict.borrow() == WalVerdict::Rejected,
         lacks_capacity,
-        wants_renewal: is_due && age >= age_min && can_renew,
-        allows_renewal: can_renew,
+        wants_renewal: is_due && running.started.elapsed() >= settings.generation,
+        allows_stop: !is_young && !is_last,
     }
-}
-
-fn is_worthwhile(forgettable_bytes: u64, log_bytes: u64, quota_bytes: u64) -> bool {
-    forgettable_bytes
-        >= log_bytes
-            .max(FORGETTABLE_BYTES_MIN)
-            .min(quota_bytes / QUOTA_FRACTION)
 }

@@ -63,7 +63,8 @@ impl ServerState {
     }
 
     pub(crate) fn condition(&self, monitor: &Monitor) -> Condition {
-        let of = |running: &Arc<Shared>| condition(&self.history, running, monitor);
+        let of =
+            |running: &Arc<Shared>| condition(&self.history, self.is_young(), running, monitor);
         self.running.as_ref().map(of).unwrap_or_default()
     }
 }
@@ -203,6 +204,7 @@ impl Endpoint {
         let about = match request {
             ChangeRequest::Status(of)
             | ChangeRequest::Approve(of, _)
+            | ChangeRequest::Wish(of, _)
             | ChangeRequest::Renew(of) => Some(of),
             ChangeRequest::Fetch { .. } => None,
         };
@@ -210,18 +212,11 @@ impl Endpoint {
             |state: &ServerState| state.history.transitions.after(about?.generation).cloned();
         let mut state = self.state.clone();
         let condition = state.borrow().condition(&self.monitor);
-        let is_early = matches!(request, ChangeRequest::Approve(..)) && state.borrow().is_young();
-        let reply = async {
-            match is_early {
-                true => Some(ChangeReply::Waiting),
-                false => handle.ask(from, request, condition).await,
-            }
-        };
         let ended = async { ending(&*state.wait_for(|it| ending(it).is_some()).await.ok()?) };
         tokio::select! {
             biased;
             Some(transition) = ended => Some(ChangeReply::Ended(Box::new(transition))),
-            reply = reply => reply,
+            reply = handle.ask(from, request, condition) => reply,
         }
     }
 }

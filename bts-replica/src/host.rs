@@ -15,8 +15,8 @@ use crate::settings::{CLIENT_BYTES_MIN, Durability, Settings};
 use crate::store::{LockedDir, Sizes, headroom_of};
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// The default for `stored_bytes_per_client` is the disk space of the store divided by this.
-const CLIENT_FRACTION: u64 = 4;
+/// With its reserve and its copy quota, a client stores less than this many quotas at one replica.
+const QUOTAS_PER_CLIENT: u64 = 3;
 /// A file system is filling if less than a tenth of it is free, and less than this.
 const FILE_SYSTEM_FREE_MIN: u64 = 1 << 30;
 
@@ -31,6 +31,7 @@ pub(crate) struct Host {
     /// `None` while there is no store on disk.
     pub(crate) capacity: Option<Capacity>,
     pub(crate) sizes: Option<Sizes>,
+    pub(crate) lacks_room_for_change: bool,
     pub(crate) is_disk_filling: bool,
     pub(crate) is_disk_failing: bool,
     /// Since when the thread has been waiting for the disk.
@@ -49,7 +50,10 @@ impl Capacity {
         // Only the highest eight bits count, so that the limits do not change with each file of another program.
         let low_bits = (u64::BITS - disk_space.leading_zeros()).saturating_sub(8);
         let disk_space = disk_space >> low_bits << low_bits;
-        let default = (disk_space / CLIENT_FRACTION).max(CLIENT_BYTES_MIN);
+        // A client may store other data at each replica. The merge of `n-f` snapshots must still leave a quota for others.
+        let merged = settings.cluster.configuration().size().all_but_f() as u64;
+        let usable = disk_space.saturating_sub(headroom_of(disk_space));
+        let default = (usable / (merged * QUOTAS_PER_CLIENT + 1)).max(CLIENT_BYTES_MIN);
         Self {
             quota_bytes: settings.storage.stored_bytes_per_client.unwrap_or(default),
             // The rest is for the headroom with its margin, and for obsolete records.
@@ -66,6 +70,7 @@ impl Host {
             renewal_error: None,
             capacity: None,
             sizes: None,
+            lacks_room_for_change: false,
             is_disk_filling: false,
             is_disk_failing: false,
             busy_since: None,
@@ -86,12 +91,13 @@ impl Host {
             self.is_disk_failing = LockedDir::probe(dir).is_err_and(|error| !is_full(&error));
         }
         let sizes = history.sizes();
-        let limit = history
-            .dir()
-            .map(|it| it.store_limit(settings.store_bytes()));
+        let limit = history.dir().map(|it| it.store_limit(settings));
         let total =
             |it: Sizes| limit.map_or(0, |limit| limit.with(it.used.saturating_add(it.free)));
         self.sizes = sizes;
+        self.lacks_room_for_change = sizes
+            .zip(limit)
+            .is_some_and(|(it, limit)| it.lacks_room_for_change(limit.archived));
         self.capacity = sizes.map(|it| Capacity::of(total(it), settings));
         self.is_disk_filling = sizes.is_some_and(|it| is_filling(it, total(it)));
     }

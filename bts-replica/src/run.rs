@@ -57,7 +57,8 @@ pub async fn run<M: StateMachine>(
     let (mut reconfiguration, history) = match settings.durability.clone() {
         Durability::Memory => (None, History::new(settings)),
         Durability::Sync(dir) => {
-            let (reconfiguration, history) = Reconfiguration::start(settings, DataDir(dir))?;
+            let (reconfiguration, history) =
+                Reconfiguration::start(settings, DataDir(dir), monitor.stops.clone())?;
             (Some(reconfiguration), history)
         }
     };
@@ -286,7 +287,7 @@ fn open_store(settings: &mut Settings) -> Result<Opened, StoreError> {
         .expect("only a replica of the configuration runs");
     let (mut store, found) = DiskStore::open(&dir, &owner)?;
     log_state_at_open(&dir, &store, &found);
-    let limit = data_dir.store_limit(settings.store_bytes());
+    let limit = data_dir.store_limit(settings);
     let capacity = Capacity::of(store.limit_disk_space(limit)?, settings);
     settings.limits.stored_bytes_per_client = capacity.quota_bytes;
     settings.limits.store_bytes = capacity.store_bytes;

@@ -44,8 +44,8 @@ pub(crate) const CLIENT_BYTES_MIN: u64 = 1 << 20;
 ///
 /// [limits]                                  # optional, like each setting below
 /// waiting_bytes_per_client = 16777216       # memory for the waiters and absence checks of one client key
-/// store_bytes = 8589934592                  # default: a third of the memory; at most a third of the disk
-/// stored_bytes_per_client = 2147483648      # quota of a client key in a zone; default: a quarter of store_bytes
+/// store_bytes = 8589934592                  # default: a third of the memory; at most the disk divided by n+4
+/// stored_bytes_per_client = 2147483648      # quota of a client key in a zone; default: about a tenth of store_bytes
 /// sessions = 4096                           # connected client sessions
 /// sessions_per_client = 256                 # connected sessions of one client key
 ///

@@ -118,6 +118,8 @@ impl Files for Backup {
 
     /// A backup never changes.
     fn write(&self, _: FileId, _: &[u8]) {}
+
+    fn delete(&self, _: FileId) {}
 }
 
 /// Returns each part with the offset of its bytes. There are none in a file of another format.

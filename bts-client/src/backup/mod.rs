@@ -11,7 +11,8 @@ use std::time::{Duration, Instant};
 
 use bts_core::hash::FileId;
 use bts_core::reconfiguration::{
-    ChangeReply, ChangeRequest, Download, DownloadProgress, Files, Manifest, RestoreError, restore,
+    ChangeReply, ChangeRequest, Download, DownloadProgress, Files, Manifest, PartLength,
+    RestoreError, restore,
 };
 use bts_core::time::Span;
 use bts_link::Poller;
@@ -27,6 +28,8 @@ use crate::admin::{AdminError, Operator};
 
 /// A replica that fails to deliver a file counts as this much slower than it was.
 const FAILURE_PENALTY: Duration = Duration::from_secs(10);
+/// The length of a part follows the speed of the link, so only a silent or faulty replica takes this long.
+const PART_TIMEOUT: Duration = Duration::from_secs(15);
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 /// The clock of a restore may be this far behind that of the backup.
 const CLOCK_SKEW_MS: u64 = 60_000;
@@ -95,15 +98,22 @@ impl Sources {
 
 /// Returns a file, if this replica delivers bytes with its hash.
 async fn fetch_from(replica: &mut Poller, file: FileId) -> Option<Vec<u8>> {
-    let mut download = Download::new(file);
+    let (mut download, mut length) = (Download::new(file), PartLength::default());
     loop {
-        let (file, offset) = (file.hash, download.offset());
-        let reply = replica
-            .request(&ChangeRequest::Fetch { file, offset })
-            .await;
-        let Ok(ChangeReply::Part { bytes, .. }) = reply else {
+        let request = ChangeRequest::Fetch {
+            file: file.hash,
+            offset: download.offset(),
+            length: length.0,
+        };
+        let began = Instant::now();
+        let reply = tokio::time::timeout(PART_TIMEOUT, replica.request(&request)).await;
+        let Ok(Ok(ChangeReply::Part { bytes, .. })) = reply else {
             return None;
         };
+        length.adapt(
+            bytes.len(),
+            Span::from_micros(began.elapsed().as_micros() as u64),
+        );
         match download.with_part(&bytes) {
             DownloadProgress::Incomplete(rest) => download = rest,
             DownloadProgress::Complete(bytes) => return Some(bytes),

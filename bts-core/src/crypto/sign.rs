@@ -13,7 +13,7 @@ use crate::ids::{ClusterId, PublicKey};
 use crate::limits::MERKLE_PATH_MAX;
 
 /// Version of the protocol. Signatures cover it, and both sides of a connection compare it.
-pub const PROTOCOL_VERSION: u16 = 12;
+pub const PROTOCOL_VERSION: u16 = 13;
 
 /// The kinds of signed messages. Every signature covers the kind, so a message of one kind cannot pass for another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -23,8 +23,8 @@ pub enum Kind {
     Entry = 0,
     /// A take request, by its client.
     Take = 1,
-    /// The wish of a replica to begin the next generation.
-    Renewal = 2,
+    /// The wish of a replica to stop, for a change or a renewal.
+    Wish = 2,
     /// A first vote, by a replica.
     First = 3,
     /// A prepare vote of a higher ballot, by a replica.
@@ -67,7 +67,7 @@ impl SigningContext {
             | Kind::Commit
             | Kind::Promise
             | Kind::Snapshot
-            | Kind::Renewal => self.configuration.0,
+            | Kind::Wish => self.configuration.0,
         };
         Hasher::new(Domain::Leaf)
             .part(&[kind as u8])

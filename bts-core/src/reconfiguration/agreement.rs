@@ -1,4 +1,4 @@
-//! Runs the [`Instance`] in which stopped replicas decide the next configuration. There is no ballot 0, and only a prepared
+//! Runs the [`Instance`] in which stopped replicas decide how their stop ends. There is no ballot 0, and only a prepared
 //! certificate restricts the proposer. Replicas poll each other's [`Ballots`] instead of sending messages.
 
 use std::collections::BTreeMap;
@@ -7,9 +7,9 @@ use std::sync::Arc;
 use ed25519_dalek::SigningKey;
 use serde::{Deserialize, Serialize};
 
-use super::change::{Successor, Transition};
+use super::change::StopOutcome;
 use crate::codec;
-use crate::configuration::{Configuration, Genesis};
+use crate::configuration::Configuration;
 use crate::consensus::acceptor::Acceptor;
 use crate::consensus::certificate::{QuorumCertificate, SignedVote, Statement, VoteKind};
 use crate::consensus::choose::Choice;
@@ -34,19 +34,19 @@ const DOUBLINGS_MAX: u32 = 20;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ballots {
     /// The promise for the current ballot, and the value of the prepared certificate in it.
-    pub promise: Option<(SignedBytes, Option<Successor>)>,
+    pub promise: Option<(SignedBytes, Option<StopOutcome>)>,
     /// The replica's own proposal for the current ballot.
-    pub proposal: Option<SuccessorProposal>,
+    pub proposal: Option<StopProposal>,
     /// The last prepare vote.
     pub prepare: Option<SignedVote>,
     /// The last commit vote, the prepared certificate behind it, and its value.
-    pub commit: Option<(SignedVote, QuorumCertificate, Successor)>,
+    pub commit: Option<(SignedVote, QuorumCertificate, StopOutcome)>,
 }
 
 /// A proposed value, with the `P` promises that justify it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SuccessorProposal {
-    pub successor: Successor,
+pub struct StopProposal {
+    pub outcome: StopOutcome,
     #[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")]
     pub promises: Vec<SignedBytes>,
 }
@@ -54,19 +54,19 @@ pub struct SuccessorProposal {
 /// Provides and checks the values of the instance.
 pub trait Values {
     /// Returns a value to propose, if there is one yet.
-    fn propose(&mut self) -> Option<Successor>;
+    fn propose(&mut self) -> Option<StopOutcome>;
     /// Returns an estimate of how long it takes to fetch and check a value.
     fn merge_time(&self) -> Span;
     /// Returns whether the replica may vote for a value.
-    fn accept(&mut self, successor: &Successor) -> bool;
+    fn accept(&mut self, outcome: &StopOutcome) -> bool;
 }
 
 /// One replica's part in the instance.
 #[derive(Debug)]
 pub struct Agreement {
     me: ReplicaId,
-    /// The genesis of the generation that ends.
-    ending: Option<Genesis>,
+    /// Determines the first proposer.
+    turn: u64,
     signer: Signer,
     verifier: Verifier,
     acceptor: Acceptor,
@@ -77,14 +77,14 @@ pub struct Agreement {
     /// The replicas that have shown their ballots, so they have stopped too.
     stopped: ReplicaSet,
     /// The first justified proposal of the current ballot, and whether a prepared certificate forces its value.
-    proposed: Option<(Successor, bool)>,
-    instance: Instance<Successor>,
+    proposed: Option<(StopOutcome, bool)>,
+    instance: Instance<StopOutcome>,
     /// The value of each replica's last commit vote.
-    committed: BTreeMap<ReplicaId, Successor>,
+    committed: BTreeMap<ReplicaId, StopOutcome>,
 }
 
-impl Value for Successor {
-    /// A promise is signed before the snapshots arrive, so it cannot name a successor.
+impl Value for StopOutcome {
+    /// A promise is signed before the snapshots arrive, so it cannot name an outcome.
     const IS_NAMED: bool = false;
 
     fn is_for(&self, id: &VersionId) -> bool {
@@ -102,21 +102,27 @@ impl Value for Successor {
 
 impl Agreement {
     /// Returns the id that the votes name. No such version needs to exist. The votes cannot pass for votes about a version, because
-    /// they are signed for [`Configuration::for_agreement`].
+    /// they are signed for [`Configuration::for_stop`].
     pub fn id() -> VersionId {
         let space = SpaceName::new("cluster").expect("a legal name");
         key::id(&space, "successor", 0)
     }
 
     /// Begins the instance, or continues it after a restart.
-    pub fn new(ending: &Configuration, me: ReplicaId, key: SigningKey, own: Ballots) -> Self {
-        let configuration = Arc::new(ending.for_agreement());
+    pub fn new(
+        ending: &Configuration,
+        stop: u64,
+        me: ReplicaId,
+        key: SigningKey,
+        own: Ballots,
+    ) -> Self {
+        let configuration = Arc::new(ending.for_stop(stop));
         let signer = Signer::new(key, *configuration.signing_context());
         let verifier = Verifier::new(configuration);
         let acceptor = restore(&verifier, &own);
         let mut agreement = Self {
             me,
-            ending: ending.genesis(),
+            turn: ending.generation().number.wrapping_add(stop),
             signer,
             verifier,
             acceptor: acceptor.expect("the replica has signed its stored promise and votes"),
@@ -157,26 +163,31 @@ impl Agreement {
         }
     }
 
-    /// Takes all steps that are possible now. Returns the transition once it is decided.
-    pub fn advance(&mut self, now: Time, values: &mut impl Values) -> Option<Transition> {
+    /// Takes all steps that are possible now. Returns the value and its votes once it is decided.
+    pub fn advance(
+        &mut self,
+        now: Time,
+        values: &mut impl Values,
+    ) -> Option<(StopOutcome, QuorumCertificate)> {
         self.change_ballot(now, values.merge_time());
         self.propose(values);
         self.prepare(values);
         self.commit();
         let certificate = self.instance.votes.decision(self.size())?;
         let mut committed = self.committed.values();
-        let successor = committed.find(|value| value.hash() == certificate.statement().hash)?;
-        Some(Transition {
-            ended: self.ending,
-            successor: successor.clone(),
-            certificate: certificate.certificate().clone(),
-        })
+        let outcome = committed.find(|value| value.hash() == certificate.statement().hash)?;
+        Some((outcome.clone(), certificate.certificate().clone()))
+    }
+
+    /// Returns whether `n-f` replicas have entered the current ballot.
+    pub(super) fn is_reached(&self) -> bool {
+        self.reached_at.is_some()
     }
 
     /// Returns the proposed value if `replica` is the proposer and no prepared certificate forces the value.
-    pub(super) fn proposed_by(&self, replica: ReplicaId) -> Option<&Successor> {
-        let (successor, is_forced) = self.proposed.as_ref()?;
-        (replica == self.proposer() && !is_forced).then_some(successor)
+    pub(super) fn proposed_by(&self, replica: ReplicaId) -> Option<&StopOutcome> {
+        let (outcome, is_forced) = self.proposed.as_ref()?;
+        (replica == self.proposer() && !is_forced).then_some(outcome)
     }
 
     /// Returns how many times the ballot timeout has doubled: once every `f+1` ballots.
@@ -186,26 +197,26 @@ impl Agreement {
     }
 
     /// Keeps a valid promise, with the value of its prepared certificate. A proposer may have to propose this value.
-    fn on_promise(&mut self, signed: SignedBytes, value: Option<Successor>) {
+    fn on_promise(&mut self, signed: SignedBytes, value: Option<StopOutcome>) {
         let signed = self.verifier.signed_promise(signed).ok();
         let signed = signed.filter(|it| it.promise.id == Self::id());
         let check = |signed| ValidPromise::new(&self.verifier, signed, |_| None, |_| true).ok();
         if let Some(promise) = signed.and_then(check)
             && promise.prepared().map(|it| it.statement().hash)
-                == value.as_ref().map(Successor::hash)
+                == value.as_ref().map(StopOutcome::hash)
         {
             self.instance.add_promise(promise, Vec::from_iter(value));
         }
     }
 
     /// Verifies the promises of a proposal. Returns its value, and whether a prepared certificate forces that value.
-    fn justify(&self, proposal: SuccessorProposal) -> Option<(Successor, bool)> {
-        let (statement, none) = (self.statement(&proposal.successor), BTreeMap::new());
+    fn justify(&self, proposal: StopProposal) -> Option<(StopOutcome, bool)> {
+        let (statement, none) = (self.statement(&proposal.outcome), BTreeMap::new());
         let justified = justify(&self.verifier, statement, &proposal.promises, &none, |_| {
             true
         });
-        let (_, choice): (_, Choice<Successor>) = justified.ok()?;
-        Some((proposal.successor, matches!(choice, Choice::Forced(_))))
+        let (_, choice): (_, Choice<StopOutcome>) = justified.ok()?;
+        Some((proposal.outcome, matches!(choice, Choice::Forced(_))))
     }
 
     /// Only a proposer that has stopped gets the time for a merge. Often a change replaces a replica that is down.
@@ -245,40 +256,40 @@ impl Agreement {
         else {
             return;
         };
-        let successor = match choice {
+        let outcome = match choice {
             Choice::Forced(hash) => self.instance.value(&hash).cloned(),
             Choice::Free(_) => values.propose(),
         };
-        self.own.proposal = successor.map(|successor| SuccessorProposal {
-            successor,
+        self.own.proposal = outcome.map(|outcome| StopProposal {
+            outcome,
             promises: promises.iter().map(|it| it.signed().clone()).collect(),
         });
         self.count_own();
     }
 
     fn prepare(&mut self, values: &mut impl Values) {
-        let Some((successor, is_forced)) = &self.proposed else {
+        let Some((outcome, is_forced)) = &self.proposed else {
             return;
         };
         let has_voted = self
             .acceptor
             .voted()
             .is_some_and(|(ballot, _)| ballot == self.ballot());
-        if !has_voted && (*is_forced || values.accept(successor)) {
-            self.acceptor.prepare_vote(self.ballot(), successor.hash());
-            self.own.prepare = Some(self.sign_vote(VoteKind::Prepare, successor));
+        if !has_voted && (*is_forced || values.accept(outcome)) {
+            self.acceptor.prepare_vote(self.ballot(), outcome.hash());
+            self.own.prepare = Some(self.sign_vote(VoteKind::Prepare, outcome));
             self.count_own();
         }
     }
 
     fn commit(&mut self) {
         let prepared = self.instance.next_prepared(self.size(), &self.acceptor, 0);
-        if let (Some(prepared), Some((successor, _))) = (prepared, &self.proposed)
-            && *prepared.statement() == self.statement(successor)
+        if let (Some(prepared), Some((outcome, _))) = (prepared, &self.proposed)
+            && *prepared.statement() == self.statement(outcome)
         {
             self.acceptor.commit_vote(prepared.clone());
-            let vote = self.sign_vote(VoteKind::Commit, successor);
-            self.own.commit = Some((vote, prepared.certificate().clone(), successor.clone()));
+            let vote = self.sign_vote(VoteKind::Commit, outcome);
+            self.own.commit = Some((vote, prepared.certificate().clone(), outcome.clone()));
             self.count_own();
         }
     }
@@ -288,15 +299,15 @@ impl Agreement {
         self.on_ballots(self.me, self.own.clone());
     }
 
-    fn sign_vote(&self, kind: VoteKind, successor: &Successor) -> SignedVote {
-        SignedVote::new(&self.signer, self.me, kind, &self.statement(successor))
+    fn sign_vote(&self, kind: VoteKind, outcome: &StopOutcome) -> SignedVote {
+        SignedVote::new(&self.signer, self.me, kind, &self.statement(outcome))
     }
 
-    fn statement(&self, successor: &Successor) -> Statement {
+    fn statement(&self, outcome: &StopOutcome) -> Statement {
         Statement {
             id: Self::id(),
             ballot: self.ballot(),
-            hash: successor.hash(),
+            hash: outcome.hash(),
         }
     }
 
@@ -304,16 +315,15 @@ impl Agreement {
         self.acceptor.promised()
     }
 
-    /// Returns the proposer of a ballot. The first proposer rotates with the generation, so that a
+    /// Returns the proposer of a ballot. The first proposer rotates with generations and stops, so that a
     /// crashed replica does not delay every change.
-    pub fn proposer_of(generation: u64, size: ClusterSize, ballot: Ballot) -> ReplicaId {
-        let turn = generation.wrapping_add(ballot.0.into());
+    pub fn proposer_of(turn: u64, size: ClusterSize, ballot: Ballot) -> ReplicaId {
+        let turn = turn.wrapping_add(ballot.0.into());
         ReplicaId((turn % size.replicas() as u64) as u16)
     }
 
     fn proposer(&self) -> ReplicaId {
-        let generation = self.ending.map_or(0, |it| it.generation.number);
-        Self::proposer_of(generation, self.size(), self.ballot())
+        Self::proposer_of(self.turn, self.size(), self.ballot())
     }
 
     fn size(&self) -> ClusterSize {

@@ -1,69 +1,54 @@
-//! Collects the approvals of operators and the wishes of replicas, until they suffice to stop. A restart loses
-//! them, and their senders repeat them.
+//! Collects the approvals of operators until they suffice for a change. A restart loses them, and their senders repeat them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::change::{Cause, InvalidChange, SignedChange};
+use super::change::{InvalidChange, SignedChange};
 use crate::crypto::sign::SignedBytes;
 use crate::hash::Digest;
-use crate::ids::{PublicKey, ReplicaId};
+use crate::ids::PublicKey;
 use crate::verified::Verifier;
 
+/// The approvals for one configuration. They outlast renewals, and stops that are given up.
 #[derive(Debug, Default)]
 pub(super) struct Approvals {
-    /// The last approval of each operator, with the hash of its change. It outlasts renewals.
+    /// The last approval of each operator, with the hash of its change.
     of_operators: BTreeMap<PublicKey, (Digest, SignedBytes)>,
-    /// The wishes in the current generation.
-    wishes: BTreeMap<ReplicaId, SignedBytes>,
-    /// Whether an operator has asked for a renewal of the current generation.
-    pub(super) is_renewal_requested: bool,
+    /// The hashes of all changes that have had enough approvals.
+    known: BTreeSet<Digest>,
+    /// The one of them that this replica proposes.
+    pub(super) approved: Option<SignedChange>,
 }
 
 /// The result of a count.
 pub(super) enum Count {
     TooFew(usize),
-    Enough(Box<Cause>),
+    /// The change has enough approvals for the first time.
+    New,
+    Known,
 }
 
 impl Approvals {
-    pub(super) fn on_next_generation(&mut self) {
-        self.wishes.clear();
-        self.is_renewal_requested = false;
-    }
-
     /// Adds what an operator or a replica has sent.
     pub(super) fn count(
         &mut self,
         current: &Verifier,
         from: PublicKey,
-        received: Cause,
+        received: SignedChange,
     ) -> Result<Count, InvalidChange> {
-        let configuration = current.configuration();
-        let policy = configuration.policy();
-        if !policy.operators.contains(&from) && configuration.replica_of(&from).is_none() {
-            return Err(InvalidChange::NotAnOperator(from));
-        }
-        if configuration.generation().is_last() {
+        let policy = current.configuration().policy();
+        if current.configuration().generation().is_last() {
             return Err(InvalidChange::LastGeneration);
         }
-        let (cause, given, needed) = match received {
-            Cause::Change(received) => {
-                let all = self.add_approvals(current, from, received)?;
-                let given = all.approvals.len();
-                (Cause::Change(all), given, policy.approvals_needed())
-            }
-            Cause::Renewal(wishes) => {
-                for wish in wishes {
-                    self.wishes.insert(current.renewal(wish.clone())?, wish);
-                }
-                let all = Cause::Renewal(self.wishes.values().cloned().collect());
-                (all, self.wishes.len(), configuration.size().all_but_f())
-            }
-        };
-        Ok(match given >= needed {
-            true => Count::Enough(Box::new(cause)),
-            false => Count::TooFew(given),
-        })
+        let all = self.add_approvals(current, from, received)?;
+        if all.approvals.len() < policy.approvals_needed() {
+            return Ok(Count::TooFew(all.approvals.len()));
+        }
+        let is_new = self.known.insert(all.change.hash());
+        // Otherwise a faulty replica could displace a change by repeating an earlier one that cannot finish.
+        if is_new || policy.operators.contains(&from) {
+            self.approved = Some(all);
+        }
+        Ok(if is_new { Count::New } else { Count::Known })
     }
 
     /// Returns the change with all its known approvals.

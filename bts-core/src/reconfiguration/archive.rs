@@ -5,6 +5,7 @@
 //! low-bandwidth network file system", 2001). So archives that differ in a few items share most of their chunks, and a replica
 //! stores and fetches each chunk once.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 
 use serde::{Deserialize, Serialize};
@@ -104,20 +105,20 @@ impl Manifest {
         })
     }
 
-    /// Returns the length of a list in bytes. Short chunks count as if they had the minimum length, and a chunk that is too long
-    /// makes the list endless. So a limit on this length also bounds the number of files, and the memory for one of them.
-    pub(super) fn length(&self, list: List) -> u64 {
-        Self::length_of(self.chunks(list))
+    /// Returns whether a correct replica could have written these chunks: none is repeated or too long, and only the last one of
+    /// each list is short. So a limit on bytes also bounds the number of files, and the memory for one of them.
+    pub(super) fn is_well_formed(&self) -> bool {
+        let distinct: BTreeSet<_> = self.all().map(|it| it.hash).collect();
+        let short = self.all().filter(|it| it.length < CHUNK_BYTES_MIN);
+        distinct.len() == self.0.len()
+            && short.count() <= List::ALL.len()
+            && self.all().all(|it| it.length <= 2 * CHUNK_BYTES_MAX)
     }
+}
 
-    /// Returns the [length](Self::length) of a list with these chunks.
-    pub(super) fn length_of(chunks: impl Iterator<Item = FileId>) -> u64 {
-        let length = |chunk: FileId| match chunk.length > 2 * CHUNK_BYTES_MAX {
-            true => u64::MAX,
-            false => chunk.length.max(CHUNK_BYTES_MIN),
-        };
-        chunks.map(length).fold(0, u64::saturating_add)
-    }
+/// Returns the length of these chunks together.
+pub(super) fn length_of(chunks: impl Iterator<Item = FileId>) -> u64 {
+    chunks.map(|it| it.length).fold(0, u64::saturating_add)
 }
 
 /// Writes an archive. The result depends only on the items of each list, and on their order.
@@ -271,15 +272,37 @@ impl Fetch {
     }
 }
 
-/// Returns the operation that deletes all archives except this one, if its manifest has arrived.
-pub(super) fn keep_only(archive: FileId, files: &dyn Files) -> Option<FileOp> {
-    let manifest = Manifest::read(archive, files).ok()?;
-    let kept = manifest.all().chain([archive]);
-    Some(FileOp::KeepOnly(kept.map(|it| it.hash).collect()))
+/// Returns the operation that deletes all files except those of these archives, if their manifests can be read.
+pub(super) fn keep_only(
+    archives: impl IntoIterator<Item = FileId>,
+    files: &dyn Files,
+) -> Option<FileOp> {
+    let mut kept = BTreeSet::new();
+    for archive in archives {
+        let manifest = Manifest::read(archive, files).ok()?;
+        // A faulty replica could name other files with a false length.
+        let stored = manifest.all().filter(|it| files.has(*it));
+        kept.extend(stored.chain([archive]).map(|it| it.hash));
+    }
+    Some(FileOp::KeepOnly(kept))
+}
+
+/// Converts all items in a file. Returns `None` if one is truncated, or if `convert` refuses it.
+pub(super) fn all_items<T>(
+    file: &[u8],
+    mut convert: impl FnMut(Range<usize>) -> Option<T>,
+) -> Option<Vec<T>> {
+    let mut end = 0;
+    let mut items = Vec::new();
+    for item in ranges_in(file) {
+        end = item.end;
+        items.push(convert(item)?);
+    }
+    (end == file.len()).then_some(items)
 }
 
 /// Returns the items in a file, up to the first one that cannot be decoded.
-pub(super) fn items_in<T: Payload>(file: &[u8]) -> impl Iterator<Item = T> {
+fn items_in<T: Payload>(file: &[u8]) -> impl Iterator<Item = T> {
     ranges_in(file).map_while(|item| codec::decode_peer(&file[item]).ok())
 }
 

@@ -42,19 +42,20 @@ pub struct SignedChange {
     pub approvals: Vec<SignedBytes>,
 }
 
-/// The reason why replicas stop, with its proof. The proof has not been verified.
+/// The value on which stopped replicas agree.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[allow(clippy::large_enum_variant)] // A replica holds only a few causes.
-pub enum Cause {
-    Change(SignedChange),
-    /// Only the generation changes. These are the wishes of replicas.
-    Renewal(#[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")] Vec<SignedBytes>),
+pub enum StopOutcome {
+    /// The generation ends.
+    Successor(Box<Successor>),
+    /// The replicas give up, and continue the generation.
+    Resume,
 }
 
-/// The value on which stopped replicas agree: the next configuration, and the state with which it begins.
+/// The next configuration, and the state with which it begins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Successor {
-    pub cause: Cause,
+    /// `None` for a renewal, in which only the generation changes.
+    pub change: Option<SignedChange>,
     /// The signed headers of the snapshots whose merge gives `genesis`.
     #[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")]
     pub snapshots: Vec<SignedBytes>,
@@ -66,8 +67,18 @@ pub struct Successor {
 pub struct Transition {
     /// The genesis of the generation that ended. With it, a process can skip the renewals before this transition.
     pub ended: Option<Genesis>,
+    /// The number of the stop within that generation, from 0.
+    pub stop: u64,
     pub successor: Successor,
     /// Commit votes of `q` replicas of the configuration that ended.
+    pub certificate: QuorumCertificate,
+}
+
+/// The proof that the replicas have given up a stop of their generation, and therefore all earlier ones.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Resumption {
+    pub stop: u64,
+    /// Commit votes of `q` replicas.
     pub certificate: QuorumCertificate,
 }
 
@@ -92,8 +103,6 @@ pub enum InvalidChange {
     WrongApproval,
     #[error("the change has {given} of {needed} approvals")]
     TooFewApprovals { given: usize, needed: usize },
-    #[error("too few replicas wish for a renewal")]
-    TooFewWishes,
     #[error("the cluster has reached its last generation: move its data to a new cluster")]
     LastGeneration,
     #[error("the votes are for another change")]
@@ -199,34 +208,40 @@ impl SignedChange {
     }
 }
 
-impl Cause {
-    /// Verifies that enough operators have approved the change, or that `n-f` replicas wish for the renewal.
-    pub fn verify(&self, ending: &Verifier) -> Result<(), InvalidChange> {
-        if ending.configuration().generation().is_last() {
-            return Err(InvalidChange::LastGeneration);
-        }
-        let wishes = match self {
-            Self::Change(approved) => return approved.verify(ending),
-            Self::Renewal(wishes) => wishes.iter().cloned(),
-        };
-        let replicas = wishes.map(|wish| ending.renewal(wish));
-        let replicas: BTreeSet<_> = replicas.collect::<Result<_, _>>()?;
-        match replicas.len() >= ending.configuration().size().all_but_f() {
-            true => Ok(()),
-            false => Err(InvalidChange::TooFewWishes),
-        }
-    }
-
-    /// Returns the change, or `None` for a renewal.
-    pub fn change(&self) -> Option<&ConfigurationChange> {
+impl StopOutcome {
+    /// Returns the hash by which votes name this value.
+    pub fn hash(&self) -> TakeHash {
         match self {
-            Self::Change(approved) => Some(&approved.change),
-            Self::Renewal(_) => None,
+            Self::Successor(successor) => successor.hash(),
+            Self::Resume => TakeHash(
+                Hasher::new(Domain::Reconfiguration)
+                    .part(b"resume")
+                    .finish(),
+            ),
         }
     }
 }
 
+impl Resumption {
+    /// Verifies that the replicas of this configuration have decided to resume.
+    pub fn verify(&self, current: &Configuration) -> Result<(), InvalidChange> {
+        verify_votes(
+            current.for_stop(self.stop),
+            &self.certificate,
+            StopOutcome::Resume.hash(),
+        )
+    }
+}
+
 impl Successor {
+    /// Verifies that the generation may end, and that enough operators have approved the change, if there is one.
+    pub fn verify(&self, ending: &Verifier) -> Result<(), InvalidChange> {
+        if ending.configuration().generation().is_last() {
+            return Err(InvalidChange::LastGeneration);
+        }
+        self.change.iter().try_for_each(|it| it.verify(ending))
+    }
+
     /// Returns the hash by which votes name this value.
     pub fn hash(&self) -> TakeHash {
         let hasher = Hasher::new(Domain::Reconfiguration).part(b"successor");
@@ -237,7 +252,7 @@ impl Successor {
 impl Transition {
     /// Returns the change, or `None` for a renewal.
     pub fn change(&self) -> Option<&ConfigurationChange> {
-        self.successor.cause.change()
+        self.successor.change.as_ref().map(|it| &it.change)
     }
 
     /// Returns the number of the generation that begins.
@@ -251,14 +266,12 @@ impl Transition {
         if *ending != *known && ending.generation().number <= known.generation().number {
             return Err(InvalidChange::OtherConfiguration);
         }
-        self.successor
-            .cause
-            .verify(&Verifier::new(Arc::clone(&ending)))?;
-        let verifier = Verifier::new(Arc::new(ending.for_agreement()));
-        let votes = verifier.decision_certificate(self.certificate.clone())?;
-        if votes.statement().hash != self.successor.hash() {
-            return Err(InvalidChange::WrongVotes);
-        }
+        self.successor.verify(&Verifier::new(Arc::clone(&ending)))?;
+        verify_votes(
+            ending.for_stop(self.stop),
+            &self.certificate,
+            self.successor.hash(),
+        )?;
         Ok(self.configuration(known)?)
     }
 
@@ -291,5 +304,18 @@ impl Transitions {
     /// Returns the transition that leads on from this generation, if it has ended.
     pub fn after(&self, generation: u64) -> Option<&Transition> {
         self.0.iter().find(|it| it.generation() > generation)
+    }
+}
+
+/// Verifies that the votes of a stop decide the value with this hash.
+fn verify_votes(
+    of_stop: Configuration,
+    votes: &QuorumCertificate,
+    hash: TakeHash,
+) -> Result<(), InvalidChange> {
+    let votes = Verifier::new(Arc::new(of_stop)).decision_certificate(votes.clone())?;
+    match votes.statement().hash == hash {
+        true => Ok(()),
+        false => Err(InvalidChange::WrongVotes),
     }
 }

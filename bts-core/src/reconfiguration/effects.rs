@@ -3,29 +3,76 @@
 //! Replicas and operators poll. Each request has one reply, and the sender may repeat any request. So a lost or duplicated message
 //! is harmless.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
+use thiserror::Error;
 
 use super::agreement::Ballots;
-use super::change::{Cause, Transition};
+use super::change::{Resumption, SignedChange, Transition};
 use super::files::FileOp;
 use crate::codec;
 use crate::configuration::ConfigurationId;
 use crate::crypto::sign::SignedBytes;
 use crate::hash::{Digest, FileId};
 use crate::ids::PublicKey;
-use crate::limits::SIGNED_CHANGE_BYTES_MAX;
+use crate::limits::{REPLICAS_MAX, SIGNED_CHANGE_BYTES_MAX};
 
 /// A request to a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ChangeRequest {
     /// Asks whether the replica serves this configuration, has stopped, or has moved on.
     Status(ConfigurationId),
-    /// Sends approvals of a change, or wishes for a renewal. The replica replies as it does to `Status`.
-    Approve(ConfigurationId, Box<Cause>),
-    /// Requests a part of a manifest or of a chunk. The replica replies `Part`. Only replicas and operators may send this.
-    Fetch { file: Digest, offset: u64 },
+    /// An operator sends approvals of a change. The replica replies `Approved`, or as it does to `Status`.
+    Approve(ConfigurationId, Box<SignedChange>),
+    /// Requests up to `length` bytes of a manifest or of a chunk. The replica replies `Part`. Only replicas and operators may send
+    /// this.
+    Fetch {
+        file: Digest,
+        offset: u64,
+        length: u64,
+    },
     /// An operator asks the replica to wish for a renewal, for a backup. The replica replies as it does to `Status`.
     Renew(ConfigurationId),
+    /// A replica wishes for a stop, or has stopped. The receiver replies `Resumed`, or as it does to `Status`.
+    Wish(ConfigurationId, Box<Wishes>),
+}
+
+/// Wishes for one stop. Nothing in them has been verified.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Wishes {
+    /// The end of the previous stop of this generation, if there was one.
+    pub after: Option<Resumption>,
+    #[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")]
+    pub signed: Vec<SignedBytes>,
+    /// The approved change that the sender would propose.
+    pub change: Option<SignedChange>,
+}
+
+/// Why a replica cannot complete a change or a renewal.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
+pub enum Obstacle {
+    #[error("the disk has no room for the snapshots: free up disk space")]
+    NoRoom,
+    #[error(
+        "the data of all replicas together exceeds the store: exclude the clients that have filled their quotas and drop their data, or raise `store_bytes`"
+    )]
+    TooLarge,
+    #[error(
+        "the replicas could not merge their snapshots in time: check the links, and the warnings of the peers"
+    )]
+    OutOfTime,
+    #[error("the replica has restarted several times meanwhile: check its memory")]
+    Restarts,
+}
+
+/// What operators should know about past stops. A restart loses it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StopReport {
+    /// Why the replicas gave up their last stop, if they did.
+    pub given_up: Option<Obstacle>,
+    /// The replicas that signed an invalid snapshot, or two snapshots. They are faulty.
+    pub discarded: BTreeSet<PublicKey>,
 }
 
 /// The reply to a [`ChangeRequest`].
@@ -53,15 +100,23 @@ pub enum ChangeReply {
     },
     /// The replica refuses the request for this reason.
     Refused(String),
+    /// The change has enough approvals, but the replica still serves. It names what has prevented the change so far.
+    Approved(Option<Obstacle>),
+    /// The replicas have given up the stop.
+    Resumed(Resumption),
 }
 
 /// Everything that a stopped replica tells its peers. The replica stores it before it sends it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoppedStatus {
     /// Why the replica has stopped.
-    pub cause: Cause,
-    /// The signed header of its snapshot.
-    pub snapshot: SignedBytes,
+    pub wishes: Wishes,
+    /// The signed header of its snapshot, unless its disk had no room.
+    pub snapshot: Option<SignedBytes>,
+    /// The limit of its store, from which its limits in this stop follow.
+    pub store_bytes: u64,
+    /// How many processes of the replica have taken part in this stop.
+    pub starts: u8,
     pub ballots: Ballots,
 }
 
@@ -75,13 +130,13 @@ impl StoppedStatus {
             ..
         } = &self.ballots;
         let promised = promise.iter().flat_map(|(_, value)| value);
-        let proposed = proposal.iter().map(|proposal| &proposal.successor);
+        let proposed = proposal.iter().map(|proposal| &proposal.outcome);
         let values = promised
             .chain(proposed)
             .chain(commit.iter().map(|(.., value)| value));
         let mut lengths = values
             .map(codec::encoded_len)
-            .chain([codec::encoded_len(&self.cause)]);
+            .chain([codec::encoded_len(&self.wishes)]);
         lengths.all(|length| length <= SIGNED_CHANGE_BYTES_MAX)
     }
 }
@@ -93,8 +148,13 @@ pub enum Input {
     Request(PublicKey, ChangeRequest),
     /// A reply of the replica with this public key.
     Reply(PublicKey, ChangeReply),
-    /// The answer to [`Action::Stop`]: the snapshot that the driver has [stored](super::write_snapshot).
-    Stopped(FileId),
+    /// The answer to [`Action::Stop`].
+    Stopped {
+        /// The snapshot that the driver has [stored](super::write_snapshot), or `None` if this has failed.
+        snapshot: Option<FileId>,
+        /// The limit of the store.
+        store_bytes: u64,
+    },
     /// The driver reports the condition of the running replica.
     Condition(Condition),
     /// Only time has passed: the deadline is reached.
@@ -107,12 +167,12 @@ pub struct Condition {
     /// Its peers have rejected its write-ahead log. It then takes no part in a change, because its snapshot could lack
     /// votes that it has given.
     pub has_lost_records: bool,
-    /// The replica lacks disk space for a change. This only warns operators. The replica still takes part.
+    /// The replica lacks disk space for a change. It wishes for no stop, but obeys the wishes of others.
     pub lacks_capacity: bool,
     /// The generation has lasted long enough, and a renewal would free enough bytes.
     pub wants_renewal: bool,
-    /// The replica can make a renewal that an operator asks for.
-    pub allows_renewal: bool,
+    /// The replica runs, and operations of the previous generation have had time to end.
+    pub allows_stop: bool,
 }
 
 /// A task for the driver. The driver completes each before it passes the next input.
@@ -121,10 +181,11 @@ pub enum Action {
     /// Sends a request to the replica with this public key, which may be this replica.
     Send(PublicKey, ChangeRequest),
     Reply(ChangeReply),
-    /// Replies with up to [`PART_BYTES`](super::PART_BYTES) of a stored file.
+    /// Replies with up to `length` bytes of a stored file.
     ReplyPart {
         file: Digest,
         offset: u64,
+        length: u64,
     },
     /// Stops the replica, stores its snapshot, and passes [`Input::Stopped`].
     Stop,
@@ -133,6 +194,8 @@ pub enum Action {
     /// Creates a write-ahead log for the current configuration from its [initial state](super::read_initial_state), and starts
     /// the replica.
     Start,
+    /// Starts the stopped replica again, with its write-ahead log.
+    Resume,
 }
 
 /// The effects of an input.

@@ -7,9 +7,13 @@ use std::fmt;
 use thiserror::Error;
 
 use crate::hash::{Digest, FileId};
+use crate::time::Span;
 
-/// Length of each part in which a file is fetched, except the last one.
-pub const PART_BYTES: u64 = 1 << 20;
+/// The least and the greatest length of a part in which a file is fetched. The last part may be shorter.
+pub(super) const PART_BYTES_MIN: u64 = 16 << 10;
+pub(super) const PART_BYTES_MAX: u64 = 1 << 20;
+/// A part should take about this long, because votes wait behind it.
+const PART_TIME: Span = Span::from_millis(500);
 
 /// A file that a replica stores. Its text form is a legal file name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,6 +22,8 @@ pub enum FileName {
     Transition(u64),
     /// The replica's own [`StoppedStatus`](super::StoppedStatus).
     Status,
+    /// The last [`Resumption`](super::Resumption).
+    Resumption,
     /// A manifest or a chunk with this hash.
     Records(Digest),
 }
@@ -38,8 +44,10 @@ pub trait Files {
     /// Returns the bytes of a file, if they have its hash. A damaged file is deleted, so that the replica fetches it again.
     fn read(&self, file: FileId) -> Result<Vec<u8>, Unreadable>;
 
-    /// Stores a file. No later [`FileOp`] may take effect unless this file is durable.
+    /// Stores a file durably, if the disk has room. Afterwards [`has`](Self::has) tells whether it had.
     fn write(&self, file: FileId, bytes: &[u8]);
+
+    fn delete(&self, file: FileId);
 }
 
 /// A file is missing or damaged.
@@ -64,6 +72,29 @@ pub enum DownloadProgress {
     Failed,
 }
 
+/// The length of the parts to request from one replica. It follows the speed of the link.
+#[derive(Clone, Copy, Debug)]
+pub struct PartLength(pub u64);
+
+impl Default for PartLength {
+    fn default() -> Self {
+        Self(4 * PART_BYTES_MIN)
+    }
+}
+
+impl PartLength {
+    /// Notes that a part of this length has arrived after this time.
+    pub fn adapt(&mut self, length: usize, took: Span) {
+        let fitting = length as u64 * PART_TIME.as_micros() / took.as_micros().max(1);
+        // A short part mostly measures the round trip.
+        let next = match took < PART_TIME {
+            true => fitting.max(self.0),
+            false => fitting,
+        };
+        self.0 = next.clamp(PART_BYTES_MIN, PART_BYTES_MAX);
+    }
+}
+
 impl Download {
     pub fn new(file: FileId) -> Self {
         let bytes = Vec::new();
@@ -76,7 +107,8 @@ impl Download {
     }
 
     pub fn with_part(mut self, part: &[u8]) -> DownloadProgress {
-        if part.len() as u64 != PART_BYTES.min(self.file.length - self.offset()) {
+        let rest = self.file.length - self.offset();
+        if !(PART_BYTES_MIN.min(rest)..=rest).contains(&(part.len() as u64)) {
             return DownloadProgress::Failed;
         }
         self.bytes.extend_from_slice(part);
@@ -93,6 +125,7 @@ impl fmt::Display for FileName {
         match self {
             Self::Transition(number) => write!(f, "transition-{number}"),
             Self::Status => f.write_str("status"),
+            Self::Resumption => f.write_str("resumption"),
             Self::Records(hash) => {
                 f.write_str("records-")?;
                 hash.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))

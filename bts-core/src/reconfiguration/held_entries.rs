@@ -8,13 +8,14 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 
-use super::archive::{List, ranges_in};
-use super::files::{Files, Unreadable};
+use super::archive::{List, all_items};
+use super::files::Files;
+use super::merge_error::MergeError;
 use super::snapshot::Snapshot;
 use crate::codec;
 use crate::content::EntryPayload;
 use crate::hash::{Digest, FileId};
-use crate::ids::VersionId;
+use crate::ids::{ReplicaId, VersionId};
 use crate::verified::{Verified, Verifier};
 
 /// Yields each valid content of version 0 in the snapshots once, in the order of ids and hashes.
@@ -29,6 +30,7 @@ pub(super) struct HeldEntries<'a> {
 
 /// A position in the entries of one snapshot.
 struct Cursor {
+    replica: ReplicaId,
     /// The next item. Its index may be at the end of its chunk.
     next: Option<Item>,
     later: VecDeque<FileId>,
@@ -44,6 +46,8 @@ struct Chunk {
 /// An encoded entry in a chunk.
 #[derive(Clone)]
 pub(super) struct Item {
+    /// The replica whose snapshot lists it.
+    of: ReplicaId,
     chunk: Rc<Chunk>,
     index: usize,
 }
@@ -81,6 +85,7 @@ impl Cursor {
 impl<'a> HeldEntries<'a> {
     pub(super) fn new(ending: &'a Verifier, snapshots: &[&Snapshot], files: &'a dyn Files) -> Self {
         let cursor = |snapshot: &&Snapshot| Cursor {
+            replica: snapshot.replica,
             next: None,
             later: snapshot.manifest.chunks(List::Entries).collect(),
         };
@@ -94,38 +99,34 @@ impl<'a> HeldEntries<'a> {
     }
 
     /// Returns the next content, and the number of snapshots that contain it.
-    pub(super) fn next(&mut self) -> Result<Option<(Item, usize)>, Unreadable> {
-        loop {
-            for cursor in 0..self.cursors.len() {
-                self.fill(cursor)?;
-            }
-            let trusting = &self.trusting;
-            let heads = self.cursors.iter().filter_map(Cursor::head);
-            // Only items with the least id are compared further. Long items of faulty replicas may wait behind all others.
-            let id = heads.clone().map(Item::id).min();
-            let heads = heads.filter(|it| Some(it.id()) == id);
-            let Some(least) = heads.min_by(|a, b| compare(trusting, a, b)).cloned() else {
-                return Ok(None);
-            };
-            let mut copies = Vec::with_capacity(self.cursors.len());
-            for cursor in &mut self.cursors {
-                let is_copy = |it: &Item| compare(trusting, it, &least).is_eq();
-                if cursor.head().is_some_and(is_copy)
-                    && let Some(copy) = &mut cursor.next
-                {
-                    copies.push(copy.clone());
-                    copy.index += 1;
-                }
-            }
-            let is_repeated = |last| compare(trusting, last, &least).is_ge();
-            if self.last.as_ref().is_some_and(is_repeated) {
-                continue;
-            }
-            self.last = Some(least);
-            if let Some(entry) = self.valid_copy(&copies) {
-                return Ok(Some((entry.clone(), copies.len())));
+    pub(super) fn next(&mut self) -> Result<Option<(Item, usize)>, MergeError> {
+        for cursor in 0..self.cursors.len() {
+            self.fill(cursor)?;
+        }
+        let trusting = &self.trusting;
+        let heads = self.cursors.iter().filter_map(Cursor::head);
+        // Only items with the least id are compared further. Long items of faulty replicas may wait behind all others.
+        let id = heads.clone().map(Item::id).min();
+        let heads = heads.filter(|it| Some(it.id()) == id);
+        let Some(least) = heads.min_by(|a, b| compare(trusting, a, b)).cloned() else {
+            return Ok(None);
+        };
+        let mut copies = Vec::with_capacity(self.cursors.len());
+        for cursor in &mut self.cursors {
+            let is_copy = |it: &Item| compare(trusting, it, &least).is_eq();
+            if cursor.head().is_some_and(is_copy)
+                && let Some(copy) = &mut cursor.next
+            {
+                copies.push(copy.clone());
+                copy.index += 1;
             }
         }
+        let is_repeated = |last| compare(trusting, last, &least).is_ge();
+        if self.last.as_ref().is_some_and(is_repeated) {
+            return Err(MergeError::Invalid(least.of));
+        }
+        self.last = Some(least);
+        Ok(Some((self.valid_copy(&copies)?.clone(), copies.len())))
     }
 
     /// Decodes a content that [`Self::next`] has returned.
@@ -134,41 +135,48 @@ impl<'a> HeldEntries<'a> {
     }
 
     /// Returns a copy of a content whose signature is valid. The copies can differ only in their signatures.
-    fn valid_copy<'b>(&self, copies: &'b [Item]) -> Option<&'b Item> {
+    fn valid_copy<'b>(&self, copies: &'b [Item]) -> Result<&'b Item, MergeError> {
         let weak_quorum = self.checking.configuration().size().weak_quorum();
         let is_confirmed = |copy: &&Item| {
             let equal = copies.iter().filter(|it| it.is_same(copy));
             equal.take(weak_quorum).count() == weak_quorum
         };
-        let is_verified = |copy: &&Item| copy.decode(self.checking).is_some();
-        let confirmed = copies.iter().find(is_confirmed);
-        confirmed.or_else(|| copies.iter().find(is_verified))
+        match copies.iter().find(is_confirmed) {
+            Some(confirmed) => Ok(confirmed),
+            None if copies[0].decode(self.checking).is_some() => Ok(&copies[0]),
+            None => Err(MergeError::Invalid(copies[0].of)),
+        }
     }
 
     /// Moves a cursor that has reached the end of a chunk to the next entry, if there is one.
-    fn fill(&mut self, cursor: usize) -> Result<(), Unreadable> {
+    fn fill(&mut self, cursor: usize) -> Result<(), MergeError> {
         while self.cursors[cursor].head().is_none()
             && let Some(file) = self.cursors[cursor].later.pop_front()
         {
+            let of = self.cursors[cursor].replica;
             let mut open = self.cursors.iter().flat_map(|it| &it.next);
             let chunk = match open.find(|it| it.chunk.file == file) {
                 Some(other) => Rc::clone(&other.chunk),
-                None => Rc::new(read_chunk(file, self.files)?),
+                None => Rc::new(read_chunk(of, file, self.files)?),
             };
-            self.cursors[cursor].next = Some(Item { chunk, index: 0 });
+            self.cursors[cursor].next = Some(Item {
+                of,
+                chunk,
+                index: 0,
+            });
         }
         Ok(())
     }
 }
 
-fn read_chunk(file: FileId, files: &dyn Files) -> Result<Chunk, Unreadable> {
+fn read_chunk(of: ReplicaId, file: FileId, files: &dyn Files) -> Result<Chunk, MergeError> {
     let bytes = files.read(file)?;
     // An entry begins with the length of its payload, and the payload with the id.
     let item = |range: Range<usize>| {
         let (_, id): (u64, _) = codec::decode_start(&bytes[range.clone()]).ok()?;
         Some((id, range, OnceCell::new()))
     };
-    let items = ranges_in(&bytes).map_while(item).collect();
+    let items = all_items(&bytes, item).ok_or(MergeError::Invalid(of))?;
     Ok(Chunk { file, bytes, items })
 }
 

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::archive::{ArchiveWriter, Manifest};
-use super::files::{Files, Unreadable};
+use super::files::Files;
 use super::held_entries::HeldEntries;
 use super::merge_error::MergeError;
 use super::selection::Selection;
@@ -169,7 +169,7 @@ impl Merge<'_> {
         drops: &[Selection],
         removed: &mut RemovedRanges,
         files: &dyn Files,
-    ) -> Result<(), Unreadable> {
+    ) -> Result<(), MergeError> {
         let configuration = ending.configuration();
         let (policy, generation) = (configuration.policy(), configuration.generation());
         let mut held = HeldEntries::new(ending, &self.snapshots, files);

@@ -14,6 +14,9 @@ pub enum MergeError {
     /// There are snapshots of fewer than `P` replicas, or two of one replica.
     #[error("a merge needs one snapshot each of at least n-f replicas")]
     TooFew,
+    /// No correct replica could have written the snapshot of this one.
+    #[error("the snapshot of replica {0} is invalid")]
+    Invalid(ReplicaId),
     /// The snapshots do not show whether this entry was removed. The merge needs further snapshots.
     #[error("too few snapshots show whether entry {0} was removed")]
     UnconfirmedRemoval(VersionId),

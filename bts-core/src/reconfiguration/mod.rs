@@ -2,11 +2,11 @@
 //!
 //! | step | file |
 //! |---|---|
-//! | Operators approve a change, or replicas wish for a renewal. | `change.rs`, `selection.rs`, `approvals.rs` |
+//! | Operators approve a change, or a renewal is due. Replicas wish for a stop. | `change.rs`, `selection.rs`, `approvals.rs`, `wishes.rs` |
 //! | The replicas stop, and exchange snapshots of their state. | `snapshot.rs`, `snapshots.rs`, `archive.rs` |
 //! | The snapshots are merged into the initial state of the next configuration. | `merge.rs`, `held_entries.rs`, `forget.rs`, `initial_state.rs` |
-//! | The replicas agree on one change and one initial state. | `agreement.rs` |
-//! | The new replicas fetch this state, and start. | `files.rs` |
+//! | The replicas agree on one change and one initial state, or on giving up. | `agreement.rs`, `attempt.rs`, `bounded_merge.rs` |
+//! | The new replicas fetch this state, and start. | `files.rs`, `source.rs` |
 //! | An operator saves an initial state as a backup, and begins a new cluster with it. | `restore.rs` |
 //!
 //! [`Reconfigurer`] is the state machine that takes these steps. It runs beside the [`Replica`](crate::replica::Replica), which
@@ -15,6 +15,8 @@
 mod agreement;
 mod approvals;
 mod archive;
+mod attempt;
+mod bounded_merge;
 mod change;
 mod effects;
 mod files;
@@ -28,14 +30,21 @@ mod restore;
 mod selection;
 mod snapshot;
 mod snapshots;
+mod source;
+mod wishes;
 
-pub use agreement::{Agreement, Ballots, SuccessorProposal, Values};
+pub use agreement::{Agreement, Ballots, StopProposal, Values};
 pub use archive::{ArchiveWriter, List, Manifest, Note};
+pub use attempt::STOP_BUDGET_MIN;
 pub use change::{
-    Cause, ConfigurationChange, InvalidChange, SignedChange, Successor, Transition, Transitions,
+    ConfigurationChange, InvalidChange, Resumption, SignedChange, StopOutcome, Successor,
+    Transition, Transitions,
 };
-pub use effects::{Action, ChangeReply, ChangeRequest, Condition, Input, Outputs, StoppedStatus};
-pub use files::{Download, DownloadProgress, FileName, FileOp, Files, PART_BYTES, Unreadable};
+pub use effects::{
+    Action, ChangeReply, ChangeRequest, Condition, Input, Obstacle, Outputs, StopReport,
+    StoppedStatus, Wishes,
+};
+pub use files::{Download, DownloadProgress, FileName, FileOp, Files, PartLength, Unreadable};
 pub use initial_state::read_initial_state;
 pub use merge::{MergedState, merge};
 pub use merge_error::MergeError;

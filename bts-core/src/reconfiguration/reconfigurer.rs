@@ -1,7 +1,7 @@
 //! The state machine that moves a replica from one configuration to the next.
 //!
 //! ```text
-//! Serving --approvals or wishes--> Stopping --snapshot--> Stopped
+//! Serving --wishes--> Stopping --snapshot--> Stopped --resumption--> Serving
 //!
 //! any phase --transition--> Fetching --initial state--> Serving     if the replica is in the next configuration
 //!                           Standby                                 otherwise
@@ -15,16 +15,21 @@ use ed25519_dalek::SigningKey;
 use super::agreement::{Agreement, Ballots};
 use super::approvals::{Approvals, Count};
 use super::archive::{Fetch, keep_only};
-use super::change::{Cause, Transition, Transitions};
-use super::effects::{
-    Action, ChangeReply, ChangeRequest, Condition, Input, Outputs, StoppedStatus,
+use super::attempt::{Attempt, Outcomes};
+use super::change::{
+    InvalidChange, Resumption, SignedChange, StopOutcome, Transition, Transitions,
 };
-use super::files::{Download, DownloadProgress, FileName, FileOp, Files};
+use super::effects::{
+    Action, ChangeReply, ChangeRequest, Condition, Input, Obstacle, Outputs, StopReport,
+    StoppedStatus, Wishes,
+};
+use super::files::{FileName, FileOp, Files, PART_BYTES_MAX};
 use super::snapshot::sign_snapshot;
-use super::snapshots::{Snapshots, Successors};
+use super::snapshots::Snapshots;
+use super::source::{REPEAT_AFTER, Source};
+use super::wishes::NextStop;
 use crate::codec;
 use crate::configuration::{Configuration, ConfigurationError, ConfigurationId};
-use crate::crypto::sign::{Kind, Signer};
 use crate::hash::{Digest, FileId};
 use crate::ids::{PublicKey, ReplicaId};
 use crate::time::{Span, Time};
@@ -32,8 +37,8 @@ use crate::verified::Verifier;
 
 /// Pause between a reply and the next request. It is short, because clients wait until the change is complete.
 const POLL_PAUSE: Span = Span::from_millis(20);
-/// Time after which an unanswered request is repeated. A replica on standby also polls at this interval.
-const REPEAT_AFTER: Span = Span::from_millis(250);
+/// A replica gives up if it starts more often during one stop. The merge may be what kills it, and each start renews the budget.
+const STARTS_MAX: u8 = 3;
 
 /// Moves one replica through the configurations of its cluster.
 #[derive(Debug)]
@@ -45,8 +50,11 @@ pub struct Reconfigurer {
     approvals: Approvals,
     phase: Phase,
     sources: BTreeMap<PublicKey, Source>,
-    store_bytes: u64,
+    stop: NextStop,
+    /// Whether an operator has asked for a renewal of the current generation.
+    is_renewal_requested: bool,
     condition: Condition,
+    report: StopReport,
 }
 
 /// The stored data from which a reconfigurer starts.
@@ -55,6 +63,7 @@ pub struct Stored {
     /// The transitions, in the order of their generations.
     pub transitions: Vec<Transition>,
     pub status: Option<StoppedStatus>,
+    pub resumption: Option<Resumption>,
     /// The newest generation for which a write-ahead log exists. Generation 0 can start without a log.
     pub newest_store: u64,
 }
@@ -64,7 +73,7 @@ enum Phase {
     /// The replica runs.
     Serving,
     /// The reconfigurer waits until the driver has stopped the replica.
-    Stopping(Box<Cause>),
+    Stopping,
     /// The replica takes part in the agreement.
     Stopped(Box<Stopped>),
     /// The replica fetches the initial state.
@@ -77,26 +86,17 @@ enum Phase {
 struct Stopped {
     /// The status that is on disk.
     status: StoppedStatus,
+    starts: u8,
     agreement: Agreement,
-    snapshots: Snapshots,
-}
-
-/// A replica that this one polls.
-#[derive(Debug, Default)]
-struct Source {
-    /// When the next request is due.
-    due: Time,
-    download: Option<Download>,
+    attempt: Attempt,
 }
 
 impl Reconfigurer {
-    /// Starts in the newest configuration that is known: `given`, or the one after the last stored transition. `store_bytes` is
-    /// the limit of the replica's store, from which the limits on fetched snapshots follow (R-9.3).
+    /// Starts in the newest configuration that is known: `given`, or the one after the last stored transition.
     pub fn new(
         key: SigningKey,
         given: Arc<Configuration>,
         stored: Stored,
-        store_bytes: u64,
     ) -> Result<Self, ConfigurationError> {
         let mut machine = Self {
             key,
@@ -105,7 +105,9 @@ impl Reconfigurer {
             approvals: Approvals::default(),
             phase: Phase::Standby,
             sources: BTreeMap::new(),
-            store_bytes,
+            stop: NextStop::new(&given, None),
+            is_renewal_requested: false,
+            report: StopReport::default(),
             condition: Condition::default(),
         };
         machine.enter(given);
@@ -116,12 +118,23 @@ impl Reconfigurer {
             machine.transitions.add(transition);
         }
         let generation = machine.configuration().generation().number;
-        let with_snapshot = |status: StoppedStatus| {
-            let header = machine.verifier.snapshot::<FileId>(status.snapshot.clone());
-            Some((status, *header.ok()?.1))
-        };
-        match stored.status.and_then(with_snapshot) {
-            Some((status, snapshot)) => machine.resume(status, snapshot),
+        // The stored resumption and status may belong to an earlier generation or stop.
+        let after = stored
+            .resumption
+            .filter(|it| it.verify(machine.configuration()).is_ok());
+        machine.stop = NextStop::new(machine.configuration(), after);
+        if let Some(change) = stored
+            .status
+            .as_ref()
+            .and_then(|it| it.wishes.change.clone())
+        {
+            let _ = machine.count_approvals(machine.public_key(), change);
+        }
+        match stored
+            .status
+            .filter(|it| machine.stop.count(it.wishes.signed.clone()))
+        {
+            Some(status) => machine.join_agreement(status),
             None if machine.me().is_some() && stored.newest_store == generation => {
                 machine.serve();
             }
@@ -139,20 +152,34 @@ impl Reconfigurer {
         matches!(self.phase, Phase::Serving)
     }
 
+    pub fn report(&self) -> &StopReport {
+        &self.report
+    }
+
+    /// Returns the number of the current or next stop within the generation.
+    pub fn stop(&self) -> u64 {
+        self.stop.number
+    }
+
     /// Handles an input, and adds its effects to `out`.
     pub fn handle(&mut self, now: Time, input: Input, files: &dyn Files, out: &mut Outputs) {
         match input {
             Input::Request(from, request) => {
-                let answer = self.on_request(from, request, out);
+                let answer = self.on_request(now, (from, request), files, out);
+                self.update_wish(now);
                 return out.actions.push(answer);
             }
             Input::Reply(from, reply) => self.on_reply(now, (from, reply), files, out),
-            Input::Stopped(snapshot) => self.on_stopped(snapshot),
-            Input::Condition(condition) => self.on_condition(condition),
+            Input::Stopped {
+                snapshot,
+                store_bytes,
+            } => self.on_stopped(snapshot, store_bytes),
+            Input::Condition(condition) => self.condition = condition,
             Input::Tick => {}
         }
         self.agree(now, files, out);
         self.start_if_fetched(files, out);
+        self.update_wish(now);
         self.poll(now, out);
     }
 
@@ -161,25 +188,44 @@ impl Reconfigurer {
         self.sources.values().map(|source| source.due).min()
     }
 
-    fn on_request(&mut self, from: PublicKey, request: ChangeRequest, out: &mut Outputs) -> Action {
+    fn on_request(
+        &mut self,
+        now: Time,
+        (from, request): (PublicKey, ChangeRequest),
+        files: &dyn Files,
+        out: &mut Outputs,
+    ) -> Action {
+        let current = self.configuration().id();
         let is_peer = self.configuration().replica_of(&from).is_some();
         let is_operator = self.configuration().policy().operators.contains(&from);
         Action::Reply(match request {
             _ if self.is_serving() && self.condition.has_lost_records => ChangeReply::Refused(
                 "it has lost records, so it cannot take part in a change".into(),
             ),
-            ChangeRequest::Status(configuration) => self.status(configuration, is_peer),
-            ChangeRequest::Approve(of, cause)
-                if self.is_serving() && of == self.configuration().id() =>
-            {
-                self.on_approve(from, *cause, out)
+            ChangeRequest::Approve(..) if !is_operator => {
+                ChangeReply::Refused(InvalidChange::NotAnOperator(from).to_string())
             }
-            ChangeRequest::Approve(of, _) => self.status(of, is_peer),
-            ChangeRequest::Fetch { file, offset } if is_peer || is_operator => {
-                return Action::ReplyPart { file, offset };
+            ChangeRequest::Approve(of, change) if of == current => self.on_approve(from, *change),
+            ChangeRequest::Wish(of, wishes) if of == current && is_peer => {
+                self.on_wishes(now, (from, *wishes), files, out)
+            }
+            ChangeRequest::Status(of)
+            | ChangeRequest::Approve(of, _)
+            | ChangeRequest::Wish(of, _) => self.status(of, is_peer),
+            ChangeRequest::Fetch {
+                file,
+                offset,
+                length,
+            } if is_peer || is_operator => {
+                let length = length.min(PART_BYTES_MAX);
+                return Action::ReplyPart {
+                    file,
+                    offset,
+                    length,
+                };
             }
             ChangeRequest::Renew(of) if is_operator => {
-                self.approvals.is_renewal_requested |= of == self.configuration().id();
+                self.is_renewal_requested |= of == current;
                 self.status(of, is_peer)
             }
             ChangeRequest::Fetch { .. } | ChangeRequest::Renew(_) => {
@@ -206,45 +252,140 @@ impl Reconfigurer {
             Phase::Stopped(it) if is_peer => {
                 ChangeReply::Stopped(Some(Box::new(it.status.clone())))
             }
-            Phase::Stopping(_) | Phase::Stopped(_) => ChangeReply::Stopped(None),
+            Phase::Stopping | Phase::Stopped(_) => ChangeReply::Stopped(None),
             Phase::Fetching(_) | Phase::Standby => ChangeReply::Waiting,
         }
     }
 
-    /// Counts approvals or wishes, and stops when there are enough.
-    fn on_approve(&mut self, from: PublicKey, received: Cause, out: &mut Outputs) -> ChangeReply {
-        match self.approvals.count(&self.verifier, from, received) {
-            Ok(Count::TooFew(given)) => self.serving(given as u16),
-            Ok(Count::Enough(cause)) => {
-                self.phase = Phase::Stopping(cause);
-                self.sources.clear();
-                out.actions.push(Action::Stop);
-                ChangeReply::Stopped(None)
-            }
+    fn on_approve(&mut self, from: PublicKey, change: SignedChange) -> ChangeReply {
+        match self.count_approvals(from, change) {
             Err(invalid) => ChangeReply::Refused(invalid.to_string()),
+            Ok(_) if !self.is_serving() => self.status(self.configuration().id(), false),
+            Ok(Count::TooFew(given)) => self.serving(given as u16),
+            Ok(_) if self.condition.lacks_capacity => ChangeReply::Approved(Some(Obstacle::NoRoom)),
+            Ok(_) => ChangeReply::Approved(self.report.given_up),
         }
     }
 
-    /// A serving replica polls all replicas while it wishes for a renewal (R-9.10).
-    fn on_condition(&mut self, condition: Condition) {
-        self.condition = condition;
-        let is_asked = self.approvals.is_renewal_requested && condition.allows_renewal;
-        let wishes = (condition.wants_renewal || is_asked) && !condition.has_lost_records;
-        if self.is_serving() && wishes == self.sources.is_empty() {
+    /// A new change ends the pause between attempts, because it may be the repair.
+    fn count_approvals(
+        &mut self,
+        from: PublicKey,
+        change: SignedChange,
+    ) -> Result<Count, InvalidChange> {
+        let count = self.approvals.count(&self.verifier, from, change)?;
+        if let Count::New = count {
+            self.stop.not_before = Time::ZERO;
+        }
+        Ok(count)
+    }
+
+    /// Counts the wishes that a peer shows, and stops when there are enough (R-9.1).
+    fn on_wishes(
+        &mut self,
+        now: Time,
+        (from, wishes): (PublicKey, Wishes),
+        files: &dyn Files,
+        out: &mut Outputs,
+    ) -> ChangeReply {
+        let resumed = wishes.after.as_ref().map(|it| it.stop);
+        if let Some(resumption) = wishes.after {
+            self.on_resumption(now, resumption, files, out);
+        }
+        if let Some(change) = wishes.change {
+            // Only a faulty replica shows an invalid change.
+            let _ = self.count_approvals(from, change);
+        }
+        if let Some(later) = self
+            .stop
+            .after
+            .as_ref()
+            .filter(|it| Some(it.stop) > resumed)
+        {
+            return ChangeReply::Resumed(later.clone());
+        }
+        if self.is_serving() && self.stop.count(wishes.signed) {
+            self.phase = Phase::Stopping;
+            self.sources.clear();
+            out.actions.push(Action::Stop);
+        }
+        self.status(self.configuration().id(), true)
+    }
+
+    /// A serving replica polls all replicas while it wishes for a stop.
+    fn update_wish(&mut self, now: Time) {
+        let Some(me) = self.me().filter(|_| self.is_serving()) else {
+            return;
+        };
+        let condition = self.condition;
+        let has_cause = condition.wants_renewal
+            || self.is_renewal_requested
+            || self.approvals.approved.is_some();
+        let is_able =
+            condition.allows_stop && !condition.lacks_capacity && !condition.has_lost_records;
+        if !has_cause || !is_able || now < self.stop.not_before {
+            self.sources.clear();
+        } else if self.sources.is_empty() {
+            self.stop.wish(me, &self.key);
             let current = Arc::clone(self.configuration());
-            self.poll_only(current.keys().iter().filter(|_| wishes));
+            self.poll_only(current.keys().iter());
         }
     }
 
-    fn on_stopped(&mut self, snapshot: FileId) {
-        if let Phase::Stopping(cause) = &self.phase {
-            let status = StoppedStatus {
-                cause: Cause::clone(cause),
-                snapshot: sign_snapshot(&self.signer(), snapshot),
+    fn on_stopped(&mut self, snapshot: Option<FileId>, store_bytes: u64) {
+        if let Phase::Stopping = self.phase {
+            let signer = self.stop.signer(&self.key);
+            self.join_agreement(StoppedStatus {
+                wishes: self.stop.shown(self.approvals.approved.clone()),
+                snapshot: snapshot.map(|it| sign_snapshot(&signer, it)),
+                store_bytes,
+                starts: 0,
                 ballots: Ballots::default(),
-            };
-            self.resume(status, snapshot);
+            });
         }
+    }
+
+    /// Moves on to the next stop, and lets a stopped replica serve again (R-9.14). Ignores old and invalid resumptions.
+    fn on_resumption(
+        &mut self,
+        now: Time,
+        resumption: Resumption,
+        files: &dyn Files,
+        out: &mut Outputs,
+    ) {
+        let is_stopping = matches!(self.phase, Phase::Stopping);
+        if is_stopping
+            || resumption.stop < self.stop.number
+            || resumption.verify(self.configuration()).is_err()
+        {
+            return;
+        }
+        let stored = FileOp::Write(FileName::Resumption, codec::encode(&resumption));
+        self.stop = NextStop::new(self.configuration(), Some(resumption));
+        if let Phase::Stopped(stopped) = &self.phase {
+            let Stopped {
+                status, attempt, ..
+            } = &**stopped;
+            let obstacle = attempt.obstacle();
+            // Peers may still fetch the initial state. On slow links, the next attempt continues with the fetched chunks.
+            let state = self.configuration().genesis().map(|it| it.state);
+            let fetched = attempt
+                .snapshots
+                .admitted()
+                .filter(|_| obstacle == Obstacle::OutOfTime);
+            let kept = fetched.chain(state).filter(|it| files.has(*it));
+            out.files.extend(keep_only(kept, files));
+            out.actions.push(Action::Resume);
+            if status.wishes.change == self.approvals.approved {
+                self.stop.back_off(now, attempt.took(now));
+            }
+            self.report.given_up = Some(obstacle);
+            self.serve();
+        } else if self.is_serving() {
+            self.stop.back_off(now, Span::default());
+            self.sources.clear();
+        }
+        out.files.push(stored);
     }
 
     fn on_reply(
@@ -260,7 +401,8 @@ impl Reconfigurer {
                 file,
                 offset,
                 bytes,
-            } => return self.on_part(now, from, (file, offset), &bytes, files),
+            } => return self.on_part(now, from, (file, offset), &bytes, files, out),
+            ChangeReply::Resumed(resumption) => self.on_resumption(now, resumption, files, out),
             ChangeReply::Ended(transition) => {
                 if self.on_transition(*transition, files, out) {
                     return;
@@ -273,51 +415,49 @@ impl Reconfigurer {
             ChangeReply::Stopped(Some(status)) => {
                 let sender = self.configuration().replica_of(&from);
                 if let (Phase::Stopped(stopped), Some(sender)) = (&mut self.phase, sender) {
-                    stopped.snapshots.on_announced(status.snapshot);
-                    stopped.snapshots.update(files);
+                    if let Some(header) = &status.snapshot {
+                        stopped.attempt.snapshots.announce(header);
+                    }
                     stopped.agreement.on_ballots(sender, status.ballots);
                 }
             }
             ChangeReply::Stopped(None)
             | ChangeReply::Serving { .. }
             | ChangeReply::Waiting
+            | ChangeReply::Approved(_)
             | ChangeReply::Refused(_) => {}
         }
-        let is_downloading = |it: &Source| it.download.is_some();
-        // During a download, this is the reply to a repeated request from before it.
-        if is_refusal || !self.sources.get(&from).is_some_and(is_downloading) {
-            let file = self.file_to_fetch(from, files).filter(|_| !is_refusal);
-            self.ask_next(now, from, file);
-        }
+        let Some(source) = self.sources.get_mut(&from) else {
+            return;
+        };
+        source.on_status(now);
+        let begun = source.file().filter(|it| !files.has(*it));
+        let file = begun.or_else(|| self.file_to_fetch(from, files));
+        self.ask_next(now, from, file.filter(|_| !is_refusal));
     }
 
     /// Plans the next request to a source: for this file at once, or for its status after a pause.
     fn ask_next(&mut self, now: Time, from: PublicKey, file: Option<FileId>) {
         let pause = match self.phase {
-            _ if file.is_some() => Span::from_millis(0),
             Phase::Serving | Phase::Standby => REPEAT_AFTER,
             _ => POLL_PAUSE,
         };
         if let Some(source) = self.sources.get_mut(&from) {
-            (source.due, source.download) = (now + pause, file.map(Download::new));
+            source.plan(now, file, pause);
         }
     }
 
     /// Returns the file to fetch from a source.
     fn file_to_fetch(&mut self, from: PublicKey, files: &dyn Files) -> Option<FileId> {
-        let downloads = self.sources.values().flat_map(|it| &it.download);
-        let underway: Vec<_> = downloads.map(|it| it.file).collect();
+        let underway: Vec<_> = self.sources.values().filter_map(Source::file).collect();
         let sender = self.configuration().replica_of(&from);
         match &mut self.phase {
             Phase::Fetching(state) => {
                 state.update(files);
                 state.next(files, &underway)
             }
-            Phase::Stopped(stopped) => {
-                let sender = (sender?, stopped.agreement.proposed_by(sender?));
-                stopped.snapshots.file_to_fetch(sender, files, &underway)
-            }
-            Phase::Serving | Phase::Stopping(_) | Phase::Standby => None,
+            Phase::Stopped(stopped) => stopped.file_to_fetch(sender?, files, &underway),
+            Phase::Serving | Phase::Stopping | Phase::Standby => None,
         }
     }
 
@@ -328,23 +468,25 @@ impl Reconfigurer {
         position: (Digest, u64),
         part: &[u8],
         files: &dyn Files,
+        out: &mut Outputs,
     ) {
-        let Some(source) = self.sources.get_mut(&from) else {
+        let source = self.sources.get_mut(&from);
+        let Some((file, bytes)) = source.and_then(|it| it.on_part(now, position, part)) else {
             return;
         };
-        let is_expected = |it: &mut Download| (it.file.hash, it.offset()) == position;
-        let Some(download) = source.download.take_if(is_expected) else {
-            return;
-        };
-        let file = download.file;
-        match download.with_part(part) {
-            DownloadProgress::Incomplete(rest) => (source.due, source.download) = (now, Some(rest)),
-            DownloadProgress::Failed => self.ask_next(now, from, None),
-            DownloadProgress::Complete(bytes) => {
-                files.write(file, &bytes);
-                let next = self.file_to_fetch(from, files);
-                self.ask_next(now, from, next);
+        files.write(file, &bytes);
+        if files.has(file) {
+            let next = self.file_to_fetch(from, files);
+            return self.ask_next(now, from, next);
+        }
+        match &mut self.phase {
+            Phase::Stopped(stopped) => stopped.attempt.give_up(Obstacle::NoRoom),
+            // The snapshots make room for the decided state.
+            Phase::Fetching(state) => {
+                let kept = state.manifest.as_ref().map(|_| state.archive);
+                out.files.extend(keep_only(kept, files));
             }
+            Phase::Serving | Phase::Stopping | Phase::Standby => {}
         }
     }
 
@@ -353,7 +495,7 @@ impl Reconfigurer {
         if let Phase::Fetching(state) = &mut self.phase {
             state.update(files);
             if state.is_complete() {
-                out.files.extend(keep_only(state.archive, files));
+                out.files.extend(keep_only([state.archive], files));
                 out.actions.push(Action::Start);
                 self.serve();
             }
@@ -377,7 +519,10 @@ impl Reconfigurer {
         );
         out.files
             .push(FileOp::Write(name, codec::encode(&transition)));
-        out.files.extend(keep_only(state, files));
+        out.files.extend(keep_only([state], files));
+        if transition.change().is_some() {
+            self.approvals = Approvals::default();
+        }
         out.actions
             .push(Action::Enter(Box::new(transition.clone())));
         let needless = self.transitions.add(transition).map(FileName::Transition);
@@ -391,43 +536,54 @@ impl Reconfigurer {
         let Phase::Stopped(stopped) = &mut self.phase else {
             return;
         };
-        stopped.snapshots.doublings = stopped.agreement.doublings();
-        stopped.snapshots.update(files);
-        let mut successors = Successors {
-            snapshots: &mut stopped.snapshots,
-            cause: &stopped.status.cause,
-            files,
-        };
-        let decided = stopped.agreement.advance(now, &mut successors);
-        if stopped.status.ballots != stopped.agreement.own {
+        let attempt = &mut stopped.attempt;
+        attempt.update(now, &stopped.agreement, &self.approvals.approved, files);
+        let decided = stopped
+            .agreement
+            .advance(now, &mut Outcomes { attempt, files });
+        let ending = self.verifier.configuration();
+        let discarded = attempt.snapshots.discarded.iter();
+        self.report
+            .discarded
+            .extend(discarded.filter_map(|it| ending.key_of(*it)));
+        if stopped.status.ballots != stopped.agreement.own
+            || stopped.status.starts != stopped.starts
+        {
+            stopped.status.starts = stopped.starts;
             stopped.status.ballots = stopped.agreement.own.clone();
             let bytes = codec::encode(&stopped.status);
             out.files.push(FileOp::Write(FileName::Status, bytes));
         }
-        if let Some(transition) = decided {
-            self.on_transition(transition, files, out);
+        let stop = self.stop.number;
+        match decided {
+            Some((StopOutcome::Successor(successor), certificate)) => {
+                let transition = Transition {
+                    ended: ending.genesis(),
+                    stop,
+                    successor: *successor,
+                    certificate,
+                };
+                self.on_transition(transition, files, out);
+            }
+            Some((StopOutcome::Resume, certificate)) => {
+                self.on_resumption(now, Resumption { stop, certificate }, files, out)
+            }
+            None => {}
         }
     }
 
     /// Sends the requests that are due.
     fn poll(&mut self, now: Time, out: &mut Outputs) {
-        let (current, signer) = (self.configuration().id(), self.signer());
+        let current = self.configuration().id();
+        let for_status = || match self.phase {
+            Phase::Serving | Phase::Stopping | Phase::Stopped(_) => {
+                let wishes = self.stop.shown(self.approvals.approved.clone());
+                ChangeRequest::Wish(current, Box::new(wishes))
+            }
+            Phase::Fetching(_) | Phase::Standby => ChangeRequest::Status(current),
+        };
         for (key, source) in self.sources.iter_mut().filter(|(_, it)| it.due <= now) {
-            let request = match (&source.download, &self.phase) {
-                (Some(download), _) => ChangeRequest::Fetch {
-                    file: download.file.hash,
-                    offset: download.offset(),
-                },
-                (None, Phase::Stopped(it)) => {
-                    ChangeRequest::Approve(current, Box::new(it.status.cause.clone()))
-                }
-                (None, Phase::Serving) => {
-                    let wish = signer.sign(Kind::Renewal, codec::encode(&()));
-                    ChangeRequest::Approve(current, Box::new(Cause::Renewal(vec![wish])))
-                }
-                (None, _) => ChangeRequest::Status(current),
-            };
-            source.due = now + REPEAT_AFTER;
+            let request = source.ask(now).unwrap_or_else(for_status);
             out.actions.push(Action::Send(*key, request));
         }
     }
@@ -436,7 +592,12 @@ impl Reconfigurer {
     /// and otherwise `Standby`.
     fn enter(&mut self, next: Arc<Configuration>) {
         let previous = std::mem::replace(&mut self.verifier, Verifier::new(Arc::clone(&next)));
-        self.approvals.on_next_generation();
+        self.stop = NextStop::new(&next, None);
+        self.is_renewal_requested = false;
+        self.report.given_up = None;
+        self.report
+            .discarded
+            .retain(|key| next.replica_of(key).is_some());
         let genesis = next.genesis().filter(|_| self.me().is_some());
         let fetching = genesis.map(|genesis| Phase::Fetching(Fetch::new(genesis.state)));
         self.phase = fetching.unwrap_or(Phase::Standby);
@@ -447,20 +608,40 @@ impl Reconfigurer {
 
     fn serve(&mut self) {
         self.phase = Phase::Serving;
+        // The last report was about the replica that has stopped.
+        self.condition = Condition::default();
         self.sources.clear();
     }
 
     /// Begins or continues the agreement. The replica polls itself too, like any other.
-    fn resume(&mut self, status: StoppedStatus, snapshot: FileId) {
+    fn join_agreement(&mut self, status: StoppedStatus) {
         let ending = Arc::clone(self.configuration());
         let me = self
             .me()
             .expect("only a replica of the configuration stops");
-        let agreement = Agreement::new(&ending, me, self.key.clone(), status.ballots.clone());
+        let agreement = Agreement::new(
+            &ending,
+            self.stop.number,
+            me,
+            self.key.clone(),
+            status.ballots.clone(),
+        );
+        let of_stop = Arc::clone(self.stop.verifier.configuration());
+        let snapshots = Snapshots::new(of_stop, me, status.store_bytes);
+        let mut attempt = Attempt::new(&ending, self.stop.number, snapshots);
+        match &status.snapshot {
+            Some(header) => drop(attempt.snapshots.announce(header)),
+            None => attempt.give_up(Obstacle::NoRoom),
+        }
+        let starts = status.starts.saturating_add(1);
+        if starts > STARTS_MAX {
+            attempt.give_up(Obstacle::Restarts);
+        }
         self.phase = Phase::Stopped(Box::new(Stopped {
+            starts,
             status,
             agreement,
-            snapshots: Snapshots::new(&ending, snapshot, self.store_bytes),
+            attempt,
         }));
         self.poll_only(ending.keys().iter());
     }
@@ -469,15 +650,33 @@ impl Reconfigurer {
         self.sources = keys.map(|key| (*key, Source::default())).collect();
     }
 
-    fn signer(&self) -> Signer {
-        Signer::new(self.key.clone(), *self.configuration().signing_context())
-    }
-
     fn me(&self) -> Option<ReplicaId> {
         self.configuration().replica_of(&self.public_key())
     }
 
     fn public_key(&self) -> PublicKey {
         PublicKey(self.key.verifying_key().to_bytes())
+    }
+}
+
+impl Stopped {
+    /// Returns a file to fetch from a replica: one of its own snapshot, or of a snapshot in the value that it has proposed.
+    fn file_to_fetch(
+        &mut self,
+        from: ReplicaId,
+        files: &dyn Files,
+        underway: &[FileId],
+    ) -> Option<FileId> {
+        if self.attempt.has_given_up() {
+            return None;
+        }
+        let proposed = match self.agreement.proposed_by(from) {
+            Some(StopOutcome::Successor(successor)) => self.attempt.choice_of(successor),
+            Some(StopOutcome::Resume) | None => None,
+        };
+        let snapshots = &mut self.attempt.snapshots;
+        snapshots.update(files);
+        let mut wanted = [from].into_iter().chain(proposed.into_iter().flatten());
+        wanted.find_map(|of| snapshots.file_to_fetch(of, files, underway))
     }
 }

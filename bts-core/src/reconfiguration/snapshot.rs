@@ -1,13 +1,13 @@
 //! Snapshots: the durable state of a stopped replica, as an [archive](super::archive) under one signature. A faulty replica
 //! can leave out items. It can also lie about its votes, about removed entries, and about settled watermarks. It cannot forge
-//! entries, the take requests of clients, or decisions: an item that is invalid counts as left out.
+//! entries, the take requests of clients, or decisions: the first invalid item that a merge meets discards the snapshot.
 //!
 //! What `f+1` snapshots contain needs no check of signatures, because a correct replica has checked them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::archive::{ArchiveWriter, List, Manifest, Note, items_in};
+use super::archive::{ArchiveWriter, List, Manifest, Note, all_items};
 use super::files::{Files, Unreadable};
 use super::merge_error::MergeError;
 use crate::codec;
@@ -106,8 +106,10 @@ impl Snapshot {
                     (false, _) => {}
                 }
             }
-            for note in snapshot.manifest.clone().items(List::Notes, files) {
-                snapshot.add(ending, note?);
+            for chunk in snapshot.manifest.clone().chunks(List::Notes) {
+                read_chunk(snapshot.replica, chunk, files, |note| {
+                    snapshot.add(ending, note)
+                })?;
             }
         }
         let lacking = snapshots.iter().filter_map(|snapshot| {
@@ -121,7 +123,12 @@ impl Snapshot {
         }
         for snapshot in &mut snapshots {
             for chunk in snapshot.needed_certificates() {
-                items_in(&files.read(chunk)?).for_each(|it| _ = snapshot.prove(ending, it));
+                read_chunk(snapshot.replica, chunk, files, |it| {
+                    snapshot.prove(ending, it)
+                })?;
+            }
+            if !snapshot.unproven.is_empty() {
+                return Err(MergeError::Invalid(snapshot.replica));
             }
             snapshot.apply_tombstones();
         }
@@ -170,10 +177,12 @@ impl Snapshot {
             .collect()
     }
 
-    /// Accepts an unproven winner. Returns `None` if the certificate is invalid or needless.
+    /// Accepts an unproven winner. Returns `None` if the certificate is invalid.
     fn prove(&mut self, ending: &Verifier, certificate: QuorumCertificate) -> Option<()> {
         let statement: Statement = codec::decode_payload(&certificate.payload).ok()?;
-        let winner = self.unproven.remove(&statement.hash)?;
+        let Some(winner) = self.unproven.remove(&statement.hash) else {
+            return Some(());
+        };
         let take = winner.signed().clone();
         ending.decision(Decision { certificate, take }).ok()?;
         self.decided.push(winner);
@@ -218,12 +227,12 @@ impl Snapshot {
     }
 }
 
-/// Returns the well-formed winners, each with the replicas that name it in exactly this form. Signatures are not checked yet.
+/// Returns the winners, each with the replicas that name it in exactly this form. Signatures are not checked yet.
 fn named_winners(
     ending: &Verifier,
     snapshots: &[Snapshot],
     files: &dyn Files,
-) -> Result<BTreeMap<Digest, (Verified<TakeRequest>, ReplicaSet)>, Unreadable> {
+) -> Result<BTreeMap<Digest, (Verified<TakeRequest>, ReplicaSet)>, MergeError> {
     let trusting = Verifier::assume_verified_signatures(Arc::clone(ending.configuration()));
     let mut chunks = BTreeMap::<_, Vec<_>>::new();
     for snapshot in snapshots {
@@ -233,13 +242,25 @@ fn named_winners(
     }
     let mut winners = BTreeMap::new();
     for (chunk, replicas) in chunks {
-        for signed in items_in::<SignedBytes>(&files.read(chunk)?) {
+        read_chunk(replicas[0], chunk, files, |signed: SignedBytes| {
             let form = FileId::of(&codec::encode(&signed)).hash;
-            if let Ok(take) = trusting.take_of_any_age(signed) {
-                let (_, named_by) = winners.entry(form).or_insert((take, ReplicaSet::default()));
-                replicas.iter().for_each(|it| _ = named_by.insert(*it));
-            }
-        }
+            let take = trusting.take_of_any_age(signed).ok()?;
+            let (_, named_by) = winners.entry(form).or_insert((take, ReplicaSet::default()));
+            named_by.extend(replicas.iter().copied());
+            Some(())
+        })?;
     }
     Ok(winners)
+}
+
+/// Passes the items in a chunk of a replica's snapshot to `add`, which returns `None` for an invalid one.
+fn read_chunk<T: codec::Payload>(
+    of: ReplicaId,
+    chunk: FileId,
+    files: &dyn Files,
+    mut add: impl FnMut(T) -> Option<()>,
+) -> Result<(), MergeError> {
+    let bytes = files.read(chunk)?;
+    let added = all_items(&bytes, |item| add(codec::decode_peer(&bytes[item]).ok()?));
+    added.map(drop).ok_or(MergeError::Invalid(of))
 }

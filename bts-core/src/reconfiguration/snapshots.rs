@@ -1,297 +1,269 @@
-//! The snapshots that a stopped replica has fetched, and the successors that follow from them.
+//! The snapshots that a stopped replica fetches, and their limits.
+//!
+//! A chunk is *rare* if at most `f` snapshots have it. Only rare chunks can be the invention of faulty replicas, so the limits
+//! count their bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::agreement::Values;
-use super::archive::{Fetch, List, Manifest};
-use super::change::{Cause, Successor};
+use super::archive::{Fetch, List, Manifest, length_of};
 use super::files::Files;
-use super::merge::merge;
-use super::merge_error::MergeError;
-use super::snapshot::Snapshot;
-use crate::configuration::{Configuration, Genesis};
+use crate::configuration::Configuration;
 use crate::crypto::sign::SignedBytes;
 use crate::hash::FileId;
-use crate::ids::{ReplicaId, TakeHash};
-use crate::quorum::reached_by;
-use crate::time::Span;
+use crate::ids::ReplicaId;
+use crate::quorum::{ClusterSize, reached_by};
 use crate::verified::Verifier;
 
-/// The margin that the limits on snapshots add to the announced lengths.
+/// The margin that the limits add to the lengths of correct replicas.
 const MARGIN_BYTES: u64 = 1 << 20;
-
-/// The assumed speed of fetching and merging. The first ballot timeout suffices for the replica's own snapshot at this speed.
-const BYTES_PER_MICROSECOND: u64 = 20;
-
-/// The limits grow by this factor whenever the ballot timeout doubles. While a replica is down, a change needs the largest snapshot
-/// of the others too.
+/// The limits on rare bytes grow by this factor while ballots keep failing.
 const GROWTH: u64 = 16;
-
-/// A manifest is shorter than its lists divided by this. It is held in memory as a whole.
+/// A manifest is shorter than its chunks divided by this. It is held in memory as a whole.
 const MANIFEST_FRACTION: u64 = 1000;
 
-/// A snapshot, as its signed header names it.
-type SnapshotId = (ReplicaId, FileId);
-
-/// Tracks the snapshots that replicas announce, and fetches them.
+/// Tracks at most one snapshot of each replica.
 #[derive(Debug)]
 pub(super) struct Snapshots {
-    own: FileId,
+    me: ReplicaId,
+    /// The verifier for this stop.
     verifier: Verifier,
-    /// The first snapshot that each replica has announced, with its header.
-    announced: BTreeMap<ReplicaId, (FileId, SignedBytes)>,
-    /// The snapshots that were announced or proposed, by their manifests.
-    fetches: BTreeMap<FileId, Fetch>,
-    /// Those of them that are known to be within the limits, which never shrink.
-    within_limits: BTreeSet<FileId>,
-    /// How often the ballot timeout has doubled, and the limit of the replica's store.
-    pub(super) doublings: u32,
-    bytes_max: u64,
-    /// The snapshots of the last merge that failed. The replica tries again only with others.
-    failed_with: Vec<SnapshotId>,
-    /// The value for which the last merge was, unless it was for an own proposal.
-    checking: Option<TakeHash>,
-    /// The last value that has failed the check.
-    invalid: Option<TakeHash>,
-    /// The last valid value. The replica proposes it again, so replicas that have checked it need not merge again.
-    valid: Option<Successor>,
+    store_bytes: u64,
+    announced: BTreeMap<ReplicaId, Announced>,
+    /// The replicas whose snapshots prove them faulty.
+    pub(super) discarded: BTreeSet<ReplicaId>,
+    /// The factor by which the limits on rare bytes have grown.
+    growth: u64,
+    /// The rare bytes that `f+1` snapshots reach, without certificates.
+    pub(super) usual_cost: u64,
 }
 
-/// Proposes and checks successors for the agreement, while the reconfigurer handles one input.
-pub(super) struct Successors<'a> {
-    pub(super) snapshots: &'a mut Snapshots,
-    /// The cause that this replica proposes.
-    pub(super) cause: &'a Cause,
-    pub(super) files: &'a dyn Files,
+#[derive(Debug)]
+struct Announced {
+    header: SignedBytes,
+    fetch: Fetch,
+    admission: Admission,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Admission {
+    /// Its manifest, or those of `n-f` replicas, have not arrived.
+    Unknown,
+    /// It is within the limits, and has this many rare bytes without certificates.
+    Costs(u64),
+    OverLimit,
 }
 
 impl Snapshots {
-    /// Begins with the replica's own snapshot.
-    pub(super) fn new(ending: &Arc<Configuration>, own: FileId, bytes_max: u64) -> Self {
+    pub(super) fn new(of_stop: Arc<Configuration>, me: ReplicaId, store_bytes: u64) -> Self {
         Self {
-            own,
-            verifier: Verifier::new(Arc::clone(ending)),
+            me,
+            verifier: Verifier::new(of_stop),
+            store_bytes,
             announced: BTreeMap::new(),
-            fetches: BTreeMap::from([(own, Fetch::new(own))]),
-            within_limits: BTreeSet::from([own]),
-            doublings: 0,
-            bytes_max,
-            failed_with: Vec::new(),
-            checking: None,
-            invalid: None,
-            valid: None,
+            discarded: BTreeSet::new(),
+            growth: 1,
+            usual_cost: 0,
         }
     }
 
-    pub(super) fn on_announced(&mut self, header: SignedBytes) {
-        if let Some((replica, file)) = self.named_by(&header) {
-            self.announced.entry(replica).or_insert((file, header));
+    /// Notes a header from a status or a proposal. Returns its signer, unless the header is invalid or the snapshot is discarded.
+    pub(super) fn announce(&mut self, header: &SignedBytes) -> Option<ReplicaId> {
+        let (replica, file) = self.verifier.snapshot::<FileId>(header.clone()).ok()?;
+        if self.discarded.contains(&replica) {
+            return None;
         }
+        let first = self.announced.entry(replica).or_insert_with(|| Announced {
+            header: header.clone(),
+            fetch: Fetch::new(*file),
+            admission: Admission::Unknown,
+        });
+        if first.fetch.archive != *file {
+            self.discard(replica);
+            return None;
+        }
+        Some(replica)
+    }
+
+    pub(super) fn discard(&mut self, replica: ReplicaId) {
+        self.discarded.insert(replica);
+        self.announced.remove(&replica);
+        self.admit();
     }
 
     /// Notes the files that have arrived.
     pub(super) fn update(&mut self, files: &dyn Files) {
-        for (file, _) in self.announced.values() {
-            self.fetches.entry(*file).or_insert(Fetch::new(*file));
+        let mut arrived = Vec::new();
+        for (replica, Announced { fetch, .. }) in &mut self.announced {
+            let was_lacking = fetch.manifest.is_none();
+            fetch.update(files);
+            if was_lacking && let Some(manifest) = &fetch.manifest {
+                arrived.push((*replica, manifest.is_well_formed()));
+            }
         }
-        self.fetches.values_mut().for_each(|it| it.update(files));
+        for (replica, is_well_formed) in arrived {
+            match is_well_formed {
+                true => self.admit(),
+                false => self.discard(replica),
+            }
+        }
     }
 
-    /// Returns a file to fetch from a replica: one of its own snapshot, or of a snapshot in the value that it has proposed.
+    /// Raises the limits if they exclude a snapshot. It may be that of a correct replica which has fallen behind.
+    pub(super) fn raise_limits(&mut self) {
+        if self
+            .announced
+            .values()
+            .any(|it| it.admission == Admission::OverLimit)
+        {
+            self.growth = self.growth.saturating_mul(GROWTH);
+            self.admit();
+        }
+    }
+
+    /// Returns a file of a replica's snapshot that is lacking, and within the limits.
     pub(super) fn file_to_fetch(
         &mut self,
-        (from, proposed): (ReplicaId, Option<&Successor>),
+        of: ReplicaId,
         files: &dyn Files,
         underway: &[FileId],
     ) -> Option<FileId> {
-        let own = self.announced.get(&from).map(|(file, _)| *file);
-        let proposed = self.named_in(proposed).into_iter().map(|(_, file)| file);
-        own.into_iter().chain(proposed).find_map(|file| {
-            let is_within_limits = self.update_one(file, files);
-            let next = self.fetches.get_mut(&file)?.next(files, underway);
-            next.filter(|_| is_within_limits)
+        let usual = self.usual(self.announced.values().map(|it| it.fetch.archive.length));
+        let manifest_max = with_margin(usual).max(self.store_bytes / MANIFEST_FRACTION);
+        let Announced {
+            fetch, admission, ..
+        } = self.announced.get_mut(&of)?;
+        let is_allowed = match fetch.manifest {
+            None => fetch.archive.length <= manifest_max,
+            Some(_) => matches!(admission, Admission::Costs(_)),
+        };
+        is_allowed.then(|| fetch.next(files, underway))?
+    }
+
+    /// Returns the replicas whose snapshots have arrived and are within the limits, the cheapest first.
+    pub(super) fn usable(&self) -> Vec<ReplicaId> {
+        let costs = self
+            .announced
+            .iter()
+            .filter_map(|(replica, it)| match it.admission {
+                Admission::Costs(cost) if it.fetch.is_complete() => Some((cost, *replica)),
+                _ => None,
+            });
+        let sorted = BTreeSet::from_iter(costs);
+        sorted.into_iter().map(|(_, replica)| replica).collect()
+    }
+
+    /// Returns the header and the manifest's id of a usable snapshot.
+    pub(super) fn of(&self, replica: ReplicaId) -> (&SignedBytes, FileId) {
+        let announced = &self.announced[&replica];
+        (&announced.header, announced.fetch.archive)
+    }
+
+    /// Returns the snapshots that are within the limits, even if they have not arrived.
+    pub(super) fn admitted(&self) -> impl Iterator<Item = FileId> {
+        let announced = self.announced.values();
+        let admitted = announced.filter(|it| matches!(it.admission, Admission::Costs(_)));
+        admitted.map(|it| it.fetch.archive)
+    }
+
+    /// Also fetches these chunks of a replica's certificates.
+    pub(super) fn want(&mut self, replica: ReplicaId, chunks: &[FileId]) {
+        if let Some(announced) = self.announced.get_mut(&replica) {
+            announced.fetch.want(chunks);
+        }
+    }
+
+    /// Checks again which files are stored, and wants no certificates any more.
+    pub(super) fn start_over(&mut self, files: &dyn Files) {
+        for announced in self.announced.values_mut() {
+            announced.fetch = Fetch::new(announced.fetch.archive);
+        }
+        self.update(files);
+    }
+
+    /// Returns the length of this replica's snapshot, without certificates.
+    pub(super) fn own_length(&self) -> u64 {
+        let own = self
+            .announced
+            .get(&self.me)
+            .and_then(|it| it.fetch.manifest.as_ref());
+        own.map_or(0, |it| {
+            length_of(it.all()) - length_of(it.chunks(List::Certificates))
         })
     }
 
-    /// Returns whether a snapshot has arrived, and is not too large.
-    fn is_usable(&mut self, file: FileId, files: &dyn Files) -> bool {
-        self.update_one(file, files) && self.fetches.get(&file).is_some_and(Fetch::is_complete)
+    /// Returns the limit on the length of an initial state. A store may exceed its limit, for example after the limit was lowered.
+    pub(super) fn state_bytes_max(&self) -> u64 {
+        self.store_bytes.max(self.own_length())
     }
 
-    /// Notes the files of a snapshot that have arrived. Returns whether it is within the limits, as far as its lengths are known.
-    fn update_one(&mut self, file: FileId, files: &dyn Files) -> bool {
-        let is_known = self.within_limits.contains(&file);
-        if !is_known && file.length > self.limit(|it| Some(it.archive.length), MANIFEST_FRACTION) {
-            return false;
+    /// Decides which snapshots are within the limits.
+    fn admit(&mut self) {
+        let announced = self.announced.iter();
+        let manifests =
+            announced.filter_map(|(replica, it)| Some((*replica, it.fetch.manifest.as_ref()?)));
+        let manifests: BTreeMap<ReplicaId, &Manifest> = manifests.collect();
+        // With fewer, the chunks of correct replicas could look rare, and raise the limits.
+        if manifests.len() < self.size().all_but_f() {
+            return;
         }
-        let fetch = self.fetches.entry(file).or_insert(Fetch::new(file));
-        fetch.update(files);
-        let Some(manifest) = self.manifest_of(file).filter(|_| !is_known) else {
-            return true;
-        };
-        let is_within = |list| manifest.length(list) <= self.limit(|it| length_of(it, list), 1);
-        let fits = List::ALL.into_iter().all(is_within) && self.has_room_for(manifest);
-        self.within_limits.extend(fits.then_some(file));
-        fits
-    }
-
-    /// Returns whether the store has room for the entries that only this snapshot may add: those in chunks that at most `f`
-    /// replicas announce. Otherwise a faulty replica could enlarge the store with every change. Later the room grows without bound,
-    /// because the snapshot may be a correct one that the change needs.
-    fn has_room_for(&self, manifest: &Manifest) -> bool {
-        let announced = self.announced.values();
-        let announced = announced.filter_map(|(file, _)| self.manifest_of(*file));
-        let chunks = |it: &Manifest| BTreeSet::from_iter(it.chunks(List::Entries));
-        let held: Vec<_> = announced.map(chunks).collect();
-        let faults = self.verifier.configuration().size().faults();
-        let is_rare =
-            |chunk: &FileId| held.iter().filter(|it| it.contains(chunk)).count() <= faults;
-        let added = Manifest::length_of(manifest.chunks(List::Entries).filter(is_rare));
-        let room = self.bytes_max.saturating_sub(self.own_length());
-        added <= self.grown(room.max(2 * MARGIN_BYTES))
-    }
-
-    fn manifest_of(&self, file: FileId) -> Option<&Manifest> {
-        self.fetches.get(&file)?.manifest.as_ref()
-    }
-
-    fn own_length(&self) -> u64 {
-        Manifest::length_of(
-            self.manifest_of(self.own)
-                .into_iter()
-                .flat_map(Manifest::all),
-        )
-    }
-
-    fn grown(&self, limit: u64) -> u64 {
-        limit.saturating_mul(GROWTH.saturating_pow(self.doublings))
-    }
-
-    /// Returns the limit on one length of a snapshot. It depends on the `(f+1)`-th largest such length of the announced snapshots,
-    /// so faulty replicas cannot raise it arbitrarily. Later it grows, but only by this `fraction` as much as the limit of a list.
-    fn limit(&self, length: impl Fn(&Fetch) -> Option<u64>, fraction: u64) -> u64 {
-        let announced = self.announced.values();
-        let lengths = announced.filter_map(|(file, _)| length(self.fetches.get(file)?));
-        let weak_quorum = self.verifier.configuration().size().weak_quorum();
-        let length = reached_by(weak_quorum, lengths).unwrap_or(0);
-        let first = length.saturating_add(MARGIN_BYTES).saturating_mul(2);
-        first.max(self.grown(first).min(self.bytes_max) / fraction)
-    }
-
-    /// Merges snapshots that have arrived, and stores the initial state.
-    fn merge(
-        &mut self,
-        named: &[SnapshotId],
-        cause: &Cause,
-        files: &dyn Files,
-    ) -> Result<Genesis, MergeError> {
-        let ending = &self.verifier;
-        if named.len() < ending.configuration().size().all_but_f() {
-            return Err(MergeError::TooFew);
-        }
-        let drops = cause.change().map_or(&[][..], |change| &change.drops);
-        let merged = Snapshot::read_all(ending, named, files)
-            .and_then(|snapshots| merge(ending, &Vec::from_iter(&snapshots), drops, files));
-        match &merged {
-            // The replica fetches the lost file again.
-            Err(MergeError::Unreadable(_)) => self.fetches.clear(),
-            Err(MergeError::LacksCertificates(lacking)) => {
-                for (replica, file) in named {
-                    let wanted = self.fetches.get_mut(file).zip(lacking.get(replica));
-                    wanted
-                        .into_iter()
-                        .for_each(|(fetch, chunks)| fetch.want(chunks));
+        let length = |manifest: &&Manifest| length_of(manifest.all());
+        let usual = self.usual(manifests.values().map(length));
+        let length_max = self.store_bytes.max(usual.saturating_add(usual / 8));
+        let too_long = manifests.iter().filter(|(_, it)| length(it) > length_max);
+        let mut over_limit: BTreeSet<_> = too_long.map(|(replica, _)| *replica).collect();
+        let mut costs = BTreeMap::<ReplicaId, u64>::new();
+        for list in List::ALL {
+            let rare = rare_bytes(&manifests, list, self.size().faults());
+            let limit = with_margin(self.usual(rare.values().copied())).saturating_mul(self.growth);
+            for (replica, bytes) in rare {
+                over_limit.extend((bytes > limit).then_some(replica));
+                if list != List::Certificates {
+                    let cost = costs.entry(replica).or_default();
+                    *cost = cost.saturating_add(bytes);
                 }
             }
-            Ok(_) | Err(_) => {}
         }
-        let mut merged = merged?;
-        let generation = merged.forget(ending, drops);
-        Ok(merged.store(generation, ending.configuration().signing_context(), files))
+        self.usual_cost = self.usual(costs.values().copied());
+        for (replica, announced) in &mut self.announced {
+            announced.admission = match costs.get(replica) {
+                None => Admission::Unknown,
+                Some(_) if over_limit.contains(replica) && *replica != self.me => {
+                    Admission::OverLimit
+                }
+                Some(cost) => Admission::Costs(*cost),
+            };
+        }
     }
 
-    /// Returns the snapshots that a value names, at most one of each replica.
-    fn named_in(&self, successor: Option<&Successor>) -> Vec<SnapshotId> {
-        let headers = successor.into_iter().flat_map(|it| &it.snapshots);
-        let named = headers.filter_map(|header| self.named_by(header));
-        named.collect::<BTreeMap<_, _>>().into_iter().collect()
+    /// Returns the `(f+1)`-th largest length, which faulty replicas cannot raise above those of all correct ones.
+    fn usual(&self, lengths: impl Iterator<Item = u64>) -> u64 {
+        reached_by(self.size().weak_quorum(), lengths).unwrap_or(0)
     }
 
-    fn named_by(&self, header: &SignedBytes) -> Option<SnapshotId> {
-        let (replica, file) = self.verifier.snapshot::<FileId>(header.clone()).ok()?;
-        Some((replica, *file))
+    fn size(&self) -> ClusterSize {
+        self.verifier.configuration().size()
     }
 }
 
-/// Returns the length of a list in a snapshot, if its manifest has arrived.
-fn length_of(fetch: &Fetch, list: List) -> Option<u64> {
-    Some(fetch.manifest.as_ref()?.length(list))
+fn with_margin(usual: u64) -> u64 {
+    usual.saturating_add(MARGIN_BYTES).saturating_mul(2)
 }
 
-impl Values for Successors<'_> {
-    /// Merges all snapshots that their own replicas have announced, and that have arrived.
-    fn propose(&mut self) -> Option<Successor> {
-        let snapshots = &mut *self.snapshots;
-        if snapshots.valid.is_some() {
-            return snapshots.valid.clone();
-        }
-        let announced = snapshots.announced.clone().into_iter();
-        let (named, headers): (Vec<_>, Vec<_>) = announced
-            .map(|(replica, (file, header))| ((replica, file), header))
-            .filter(|((_, file), _)| snapshots.is_usable(*file, self.files))
-            .unzip();
-        if named == snapshots.failed_with {
-            return None;
-        }
-        snapshots.checking = None;
-        match snapshots.merge(&named, self.cause, self.files) {
-            Ok(genesis) => {
-                snapshots.valid = Some(Successor {
-                    cause: self.cause.clone(),
-                    snapshots: headers,
-                    genesis,
-                })
-            }
-            Err(MergeError::Unreadable(_) | MergeError::LacksCertificates(_)) => {}
-            Err(_) => snapshots.failed_with = named,
-        }
-        snapshots.valid.clone()
+/// Returns the length of each snapshot's rare chunks in one list.
+fn rare_bytes(
+    manifests: &BTreeMap<ReplicaId, &Manifest>,
+    list: List,
+    faults: usize,
+) -> BTreeMap<ReplicaId, u64> {
+    let mut holders = BTreeMap::<FileId, usize>::new();
+    for chunk in manifests.values().flat_map(|it| it.chunks(list)) {
+        *holders.entry(chunk).or_default() += 1;
     }
-
-    fn merge_time(&self) -> Span {
-        Span::from_micros(self.snapshots.own_length() / BYTES_PER_MICROSECOND)
-    }
-
-    /// Repeats the merge once all snapshots have arrived, and stores its result.
-    fn accept(&mut self, successor: &Successor) -> bool {
-        let (snapshots, hash) = (&mut *self.snapshots, successor.hash());
-        if snapshots.valid.as_ref() == Some(successor) || snapshots.invalid == Some(hash) {
-            return snapshots.invalid != Some(hash);
-        }
-        let (named, files) = (snapshots.named_in(Some(successor)), self.files);
-        if snapshots.checking.replace(hash) != Some(hash) {
-            // Other merges may have wanted certificates that this one does not need, and that nobody supplies.
-            for (file, fetch) in &mut snapshots.fetches {
-                *fetch = Fetch::new(*file);
-            }
-            snapshots.update(files);
-        }
-        if !named.iter().all(|it| snapshots.is_usable(it.1, files)) {
-            return false;
-        }
-        // Invalid headers could make the transition too large for clients.
-        let is_approved = successor.cause.verify(&snapshots.verifier).is_ok();
-        let is_well_formed = is_approved && named.len() == successor.snapshots.len();
-        let merged = is_well_formed.then(|| snapshots.merge(&named, &successor.cause, files));
-        match merged {
-            Some(Ok(genesis)) if genesis == successor.genesis => {
-                snapshots.valid = Some(successor.clone());
-                return true;
-            }
-            Some(Err(MergeError::Unreadable(_) | MergeError::LacksCertificates(_))) => {}
-            Some(_) | None => snapshots.invalid = Some(hash),
-        }
-        false
-    }
+    let rare =
+        |manifest: &Manifest| length_of(manifest.chunks(list).filter(|it| holders[it] <= faults));
+    manifests
+        .iter()
+        .map(|(replica, it)| (*replica, rare(it)))
+        .collect()
 }

@@ -3,12 +3,11 @@
 use bts_core::configuration::{Genesis, ReplicaInfo};
 use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::crypto::batch::PathStep;
-use bts_core::crypto::sign::Kind;
 use bts_core::generation::Generation;
 use bts_core::hash::{Digest, FileId};
 use bts_core::reconfiguration::{
-    Ballots, Cause, ChangeReply, ChangeRequest, ConfigurationChange, Selection, StoppedStatus,
-    Successor, Transition, sign_snapshot,
+    Ballots, ChangeReply, ChangeRequest, ConfigurationChange, Obstacle, Resumption, Selection,
+    SignedChange, StoppedStatus, Successor, Transition, Wishes, sign_snapshot,
 };
 
 use crate::samples::{Named, Samples};
@@ -17,18 +16,24 @@ impl Samples {
     pub(crate) fn change_requests(&self) -> Vec<Named<ChangeRequest>> {
         let (file, offset) = (Digest([4; 32]), 1 << 20);
         let current = self.cluster.configuration.id();
-        let wish = self.cluster.replicas[0].sign(Kind::Renewal, Vec::new());
         vec![
             (
-                "change.renew",
-                ChangeRequest::Approve(current, Box::new(Cause::Renewal(vec![wish]))),
+                "change.wish",
+                ChangeRequest::Wish(current, Box::new(self.wishes())),
             ),
             ("change.status", ChangeRequest::Status(current)),
             (
                 "change.approve",
                 ChangeRequest::Approve(current, Box::new(self.approved())),
             ),
-            ("change.fetch", ChangeRequest::Fetch { file, offset }),
+            (
+                "change.fetch",
+                ChangeRequest::Fetch {
+                    file,
+                    offset,
+                    length: 1 << 16,
+                },
+            ),
             ("change.backup", ChangeRequest::Renew(current)),
         ]
     }
@@ -37,15 +42,17 @@ impl Samples {
         let state = FileId::of(&[9]);
         let snapshot = sign_snapshot(&self.cluster.replicas[0], state);
         let status = StoppedStatus {
-            cause: self.approved(),
-            snapshot: snapshot.clone(),
+            wishes: self.wishes(),
+            snapshot: Some(snapshot.clone()),
+            store_bytes: 1 << 30,
+            starts: 1,
             ballots: Ballots {
                 prepare: Some(self.first_vote()),
                 ..Ballots::default()
             },
         };
         let successor = Successor {
-            cause: self.approved(),
+            change: Some(self.approved()),
             snapshots: vec![snapshot],
             genesis: Genesis {
                 generation: Generation {
@@ -58,6 +65,7 @@ impl Samples {
         };
         let transition = Transition {
             ended: None,
+            stop: 1,
             successor,
             certificate: self.inherited(),
         };
@@ -81,11 +89,30 @@ impl Samples {
             ("change.ended", ChangeReply::Ended(Box::new(transition))),
             ("change.waiting", ChangeReply::Waiting),
             ("change.part", part),
+            (
+                "change.approved",
+                ChangeReply::Approved(Some(Obstacle::TooLarge)),
+            ),
+            (
+                "change.resumed",
+                ChangeReply::Resumed(Resumption {
+                    stop: 1,
+                    certificate: self.inherited(),
+                }),
+            ),
             ("change.refused", ChangeReply::Refused("no".into())),
         ]
     }
 
-    fn approved(&self) -> Cause {
+    fn wishes(&self) -> Wishes {
+        Wishes {
+            after: None,
+            signed: self.cluster.wishes(0)[..1].into(),
+            change: Some(self.approved()),
+        }
+    }
+
+    fn approved(&self) -> SignedChange {
         let ending = &self.cluster.configuration;
         let replica = ReplicaInfo {
             name: "paris".into(),
@@ -95,7 +122,7 @@ impl Samples {
         let mut change =
             ConfigurationChange::new(ending, vec![replica], 0, ending.policy().clone());
         change.drops.push(Selection::Client(self.cluster.key(1)));
-        Cause::Change(change.approve(&self.cluster.client(100)))
+        change.approve(&self.cluster.client(100))
     }
 
     pub(crate) fn inherited(&self) -> QuorumCertificate {

@@ -61,7 +61,12 @@ fn churn_r99_leaves_nothing_behind() {
         let merging = [0, 1, 2, 3].split_at(3 + usize::from(is_lying)).0;
         let log = |i| {
             if i == 3 {
-                replayed.clone()
+                // Old votes would discard the snapshot.
+                replayed
+                    .iter()
+                    .filter(|it| matches!(it, Record::Entry(..)))
+                    .cloned()
+                    .collect()
             } else {
                 world.records(i)
             }

@@ -2,20 +2,20 @@
 
 use bts_core::configuration::Genesis;
 use bts_core::content::{Attributes, NewTuple};
-use bts_core::crypto::sign::Kind;
 use bts_core::generation::Generation;
 use bts_core::hash::FileId;
 use bts_core::invalid::InvalidMessage;
 use bts_core::key;
 use bts_core::message::{ClientBody, ReplyBody};
-use bts_core::reconfiguration::{Cause, InvalidChange, Selection};
+use bts_core::reconfiguration::{InvalidChange, Selection, Successor};
 use bts_core::replica::{Input, Outputs, Record};
 use bts_core::time::Span;
 use bts_test_signing::Keys;
 
 use crate::keys::{Version, log_index, unwritten};
+use crate::limits::ENTRY_BYTES;
 use crate::merge::{merge_dropping, with_faulty};
-use crate::queries::{State, assert_refused};
+use crate::queries::{ACK, State, assert_refused};
 use crate::signed_messages::{
     Client, Target, after, jobs, lease_of, patched_at, removed_at, set_field, task,
 };
@@ -24,12 +24,16 @@ use crate::support::{ALL, Plan, SECOND, World};
 impl World {
     /// Begins the next generation without s3, and without this data. Client 1 is connected there.
     fn drop_data(&mut self, drops: &[Selection]) -> Client {
+        self.begin_next(Plan::default(), drops)
+    }
+
+    fn begin_next(&mut self, plan: Plan, drops: &[Selection]) -> Client {
         let merged = merge_dropping(self, (&[0, 1, 2], drops), |i| self.records(i));
         let mut state = merged.expect("nobody lies");
         let generation = state.forget(&self.keys.verifier, drops);
         let initial = state.initial_state(&self.keys.configuration, generation);
         let keys = self.keys.renewed(initial.genesis);
-        *self = Self::with_keys(Plan::default(), keys, Some((&initial, &[])));
+        *self = Self::with_keys(plan, keys, Some((&initial, &[])));
         self.client(1)
     }
 
@@ -149,11 +153,11 @@ fn generation_r910_the_last_one_never_ends() {
             Generation::of(keys.configuration.generation().first_seq()),
             number
         );
-        let wishes = keys
-            .replicas
-            .iter()
-            .map(|it| it.sign(Kind::Renewal, Vec::new()));
-        let renewal = Cause::Renewal(wishes.collect());
+        let renewal = Successor {
+            change: None,
+            snapshots: Vec::new(),
+            genesis: keys.configuration.genesis().expect("it is renewed"),
+        };
         assert_eq!(renewal.verify(&keys.verifier).err(), expected);
     }
 }
@@ -340,4 +344,22 @@ fn drop_r911_spares_held_locks_and_the_values_of_a_client_in_logs() {
     let client = world.drop_data(&[Selection::Client(client.at.key)]);
     world.assert_current(&client, &held);
     world.assert_current(&client, &appended);
+}
+
+#[test]
+fn generation_r72_gives_no_client_another_copy_quota() {
+    let plan = || {
+        let mut plan = Plan::default();
+        plan.limits.stored_bytes_per_client = 4 * ENTRY_BYTES;
+        plan
+    };
+    let (mut world, mut stored) = (World::new(plan()), 0);
+    let mut client = world.client(1);
+    for _ in 0..5 {
+        let first = world.generation().first_seq().0;
+        let is_stored = |seq: &u64| world.write_back(&client, client.entry(*seq, task(1))) == ACK;
+        stored += (first..first + 100).take_while(is_stored).count();
+        client = world.begin_next(plan(), &[]);
+    }
+    assert!((4..=10).contains(&stored), "{stored}");
 }

@@ -39,6 +39,7 @@ mod secrets;
 mod sessions;
 mod signed_messages;
 mod steps;
+mod stops;
 mod support;
 mod votes;
 mod zones;

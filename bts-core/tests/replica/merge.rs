@@ -265,26 +265,28 @@ fn merge_two_decisions_are_too_many_faults() {
     assert_eq!(result.err(), fault);
 }
 
-/// Merges a snapshot of s0, which `lie` stores, with the true ones of s1 and s2.
-fn with_stored_lie(world: &World, lie: impl Fn(&MemoryFiles) -> FileId) -> Merged {
+/// Merges a snapshot of s0, which `lie` stores, with the true ones of s1 and s2. Returns `None` if it is discarded.
+fn with_stored_lie(world: &World, lie: impl Fn(&MemoryFiles) -> FileId) -> Option<Merged> {
     let files = MemoryFiles::default();
     let of = |i: u16| match i {
         0 => lie(&files),
         _ => files.snapshot_of_log(world.options_of(i), &world.records(i)),
     };
     let named = [0, 1, 2].map(|i| (ReplicaId(i), of(i)));
-    merge_stored(world, &named, &[], &files).expect("one is faulty")
+    merge_stored(world, &named, &[], &files)
+        .map_err(|error| assert_eq!(error, MergeError::Invalid(ReplicaId(0))))
+        .ok()
 }
 
 #[test]
-fn merge_ignores_an_item_that_is_cut_off() {
+fn merge_discards_a_snapshot_with_an_item_that_is_cut_off() {
     let (world, client, _) = World::with_entry(&ALL);
     let (whole, entry) = (MemoryFiles::default(), client.entry(5, task(5)));
     let manifest = write_snapshot([Record::Entry(entry, None)], &whole);
     let chunk = Manifest::read(manifest, &whole).map(|it| it.all().next());
     let chunk = whole.read(chunk.expect("stored").expect("one chunk"));
     let chunk = chunk.expect("stored");
-    for length in 0..=chunk.len() {
+    for length in 1..=chunk.len() {
         let merged = with_stored_lie(&world, |files| {
             let cut = FileId::of(&chunk[..length]);
             let named = bts_core::codec::encode(&(List::Entries, cut));
@@ -293,13 +295,16 @@ fn merge_ignores_an_item_that_is_cut_off() {
             files.write(FileId::of(&manifest), &manifest);
             FileId::of(&manifest)
         });
-        assert_eq!(merged.written.len(), 1 + usize::from(length == chunk.len()));
+        assert_eq!(
+            merged.map(|it| it.written.len()),
+            (length == chunk.len()).then_some(2)
+        );
     }
 }
 
 /// A faulty replica can leave out records, or report that it has collected entries. All other false records are ignored.
 #[test]
-fn merge_forged_records_are_ignored() {
+fn merge_forged_records_discard_their_snapshot() {
     let (world, client, target) = World::with_entry(&ALL);
     let (take, other) = (client.take(&target, 1), client.take(&target, 2));
     let stmt = statement(&target.id, 0, world.hash(&take));
@@ -309,7 +314,9 @@ fn merge_forged_records_are_ignored() {
     };
     let counts = |record: Record| {
         let merged = with_stored_lie(&world, |files| write_snapshot([record.clone()], files));
-        merged.written != [target.id.clone()]
+        merged
+            .inspect(|it| assert_ne!(it.written, std::slice::from_ref(&target.id)))
+            .is_some()
     };
     assert!(counts(record(VoteKind::First, &[0, 1, 2], &take)));
     assert!(!counts(record(VoteKind::First, &[0, 1, 2], &other)));
@@ -330,12 +337,12 @@ fn merge_forged_records_are_ignored() {
 
 /// A faulty replica repeats entries, lists them backwards, and spoils their signatures. Each is merged once, with a valid signature.
 #[test]
-fn merge_keeps_each_entry_once_whatever_a_liar_lists() {
+fn merge_blames_only_the_liar_for_spoiled_unsorted_and_repeated_entries() {
     let (mut world, client) = World::with_client(&ALL);
     for number in 1..=3 {
         world.out(&client, number, task(number), &[0, 1, 3]);
     }
-    let (log, ending) = (world.records(1), &world.keys.configuration);
+    let log = world.records(1);
     let mut spoiled = log.clone();
     for record in &mut spoiled {
         if let Record::Entry(entry, _) = record {
@@ -343,11 +350,11 @@ fn merge_keeps_each_entry_once_whatever_a_liar_lists() {
         }
     }
     let truth = with_stored_lie(&world, |files| write_snapshot([], files));
-    assert_eq!(truth.written.len(), 3);
+    assert_eq!(truth.map(|it| it.written.len()), Some(3));
     let backwards = log.iter().rev().cloned().collect();
     for lie in [spoiled, backwards, [log.clone(), log].concat()] {
         let merged = with_stored_lie(&world, |files| write_snapshot(lie.clone(), files));
-        assert_eq!(merged.unforgotten(ending), truth.unforgotten(ending));
+        assert!(merged.is_none());
     }
 }
 

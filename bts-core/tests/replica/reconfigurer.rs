@@ -7,15 +7,38 @@ use bts_core::configuration::{Policy, ReplicaInfo};
 use bts_core::hash::{Digest, FileId};
 use bts_core::limits::SIGNED_CHANGE_BYTES_MAX;
 use bts_core::reconfiguration::{
-    Action, Ballots, Cause, ChangeReply, ChangeRequest, Condition, ConfigurationChange, Files,
-    Input, List, Outputs, Reconfigurer, SignedChange, StoppedStatus, Stored, sign_snapshot,
+    Action, Ballots, ChangeReply, ChangeRequest, Condition, ConfigurationChange, Files, Input,
+    List, Outputs, Reconfigurer, SignedChange, StoppedStatus, Stored, Wishes, sign_snapshot,
     write_snapshot,
 };
 use bts_core::time::{Span, Time};
 use bts_test_signing::archives::MemoryFiles;
 use bts_test_signing::{CLUSTER, Keys, key, public};
 
-const OPERATOR: u8 = 100;
+pub(crate) const OPERATOR: u8 = 100;
+
+pub(crate) fn with_operator() -> Keys {
+    let policy = Policy {
+        operators: [public(&key(OPERATOR))].into(),
+        ..Policy::default()
+    };
+    Keys::of(0..4, 1, CLUSTER, 0, policy, None)
+}
+
+pub(crate) fn unchanged(keys: &Keys) -> ConfigurationChange {
+    let replica = |number| ReplicaInfo {
+        name: format!("s{number}"),
+        address: format!("s{number}:7400"),
+        key: keys.key(number),
+    };
+    let ending = &keys.configuration;
+    ConfigurationChange::new(
+        ending,
+        (0..4).map(replica).collect(),
+        1,
+        ending.policy().clone(),
+    )
+}
 
 /// The reconfigurer of s0, and a change with enough approvals.
 struct Fixture {
@@ -27,73 +50,69 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn serving(snapshot_limit: u64) -> Self {
-        let policy = Policy {
-            operators: [public(&key(OPERATOR))].into(),
-            ..Policy::default()
-        };
-        let keys = Keys::of(0..4, 1, CLUSTER, 0, policy.clone(), None);
-        let replica = ReplicaInfo {
-            name: "paris".into(),
-            address: "paris:7400".into(),
-            key: keys.key(0),
-        };
-        let change = ConfigurationChange::new(&keys.configuration, vec![replica], 0, policy);
-        let machine = Reconfigurer::new(
-            key(0),
-            keys.configuration.clone(),
-            Stored::default(),
-            snapshot_limit,
-        );
+    fn serving() -> Self {
+        let keys = with_operator();
+        let machine = Reconfigurer::new(key(0), keys.configuration.clone(), Stored::default());
         Self {
             machine: machine.expect("no transitions"),
             files: MemoryFiles::default(),
-            change: change.approve(&keys.client(OPERATOR)),
+            change: unchanged(&keys).approve(&keys.client(OPERATOR)),
             keys,
             now: Time::ZERO,
         }
     }
 
-    fn stopped(snapshot_limit: u64) -> Self {
-        let mut fixture = Self::serving(snapshot_limit);
-        assert!(fixture.approve().contains(&Action::Stop));
-        fixture.handle(Input::Stopped(write_snapshot([], &fixture.files)));
+    fn stopped(store_bytes: u64) -> Self {
+        let mut fixture = Self::serving();
+        assert!(fixture.wish().contains(&Action::Stop));
+        let snapshot = Some(write_snapshot([], &fixture.files));
+        fixture.handle(Input::Stopped {
+            snapshot,
+            store_bytes,
+        });
         fixture
     }
 
-    fn approve(&mut self) -> Vec<Action> {
-        let request = ChangeRequest::Approve(
-            self.keys.configuration.id(),
-            Box::new(Cause::Change(self.change.clone())),
-        );
+    fn wishes(&self) -> Wishes {
+        Wishes {
+            after: None,
+            signed: self.keys.wishes(0),
+            change: Some(self.change.clone()),
+        }
+    }
+
+    fn wish(&mut self) -> Vec<Action> {
+        let request = ChangeRequest::Wish(self.keys.configuration.id(), Box::new(self.wishes()));
         self.handle(Input::Request(self.keys.key(1), request))
     }
 
     /// Lets a peer announce a snapshot whose manifest has arrived, and then a second pass. Returns the next request to this peer.
     fn announce(&mut self, peer: u16, list: List, chunks: &[u64]) -> Option<ChangeRequest> {
         let mut manifest = Vec::new();
-        for length in chunks.iter().copied() {
-            let hash = Digest([1; 32]);
+        for (index, length) in chunks.iter().copied().enumerate() {
+            let hash = FileId::of(&index.to_be_bytes()).hash;
             let item = codec::encode(&(list, FileId { hash, length }));
             manifest.extend((item.len() as u32).to_be_bytes());
             manifest.extend(item);
         }
         self.files.write(FileId::of(&manifest), &manifest);
         let status = StoppedStatus {
-            cause: Cause::Change(self.change.clone()),
-            snapshot: sign_snapshot(
-                &self.keys.replicas[usize::from(peer)],
+            wishes: self.wishes(),
+            snapshot: Some(sign_snapshot(
+                &self.keys.for_stop(0).replicas[usize::from(peer)],
                 FileId::of(&manifest),
-            ),
+            )),
+            store_bytes: 0,
+            starts: 1,
             ballots: Ballots::default(),
         };
         let from = self.keys.key(peer);
-        self.handle(Input::Reply(
+        let mut actions = self.handle(Input::Reply(
             from,
             ChangeReply::Stopped(Some(Box::new(status))),
         ));
         self.now = self.now + Span::from_millis(1_000);
-        let actions = self.handle(Input::Tick);
+        actions.extend(self.handle(Input::Tick));
         actions.into_iter().find_map(|action| match action {
             Action::Send(to, request) if to == from => Some(request),
             _ => None,
@@ -115,7 +134,7 @@ fn reconfigurer_fetches_a_large_snapshot_only_if_a_correct_replica_has_one() {
     // never start again.
     let mut fixture = Fixture::stopped(1 << 20);
     let large = [1 << 20; 1024];
-    assert!(is_fetch(fixture.announce(1, List::Entries, &[1000])));
+    fixture.announce(1, List::Entries, &[1000]);
     assert!(!is_fetch(fixture.announce(3, List::Entries, &large)));
     assert!(is_fetch(fixture.announce(2, List::Entries, &large)));
     // Neither another list, nor one long chunk, nor many short ones get around the limit.
@@ -133,8 +152,8 @@ fn reconfigurer_fetches_a_large_snapshot_only_if_a_correct_replica_has_one() {
 
 /// Otherwise a faulty replica could multiply the size of the data with each renewal.
 #[test]
-fn reconfigurer_r93_lets_one_snapshot_add_only_what_the_store_has_room_for() {
-    for (added_mib, fits) in [(9, true), (11, false)] {
+fn reconfigurer_r915_lets_one_snapshot_add_only_a_margin() {
+    for (added_mib, fits) in [(2, true), (3, false)] {
         let mut fixture = Fixture::stopped(10 << 20);
         let shared = vec![(1 << 20) + 1; 100];
         fixture.announce(1, List::Entries, &shared);
@@ -153,11 +172,11 @@ fn reconfigurer_stops_polling_a_peer_whose_status_is_too_large() {
     assert_eq!(fixture.announce(1, List::Notes, &[]), None);
 }
 
-/// A8: the snapshot of a replica that has lost records would be a lie. Lack of capacity only causes a warning.
+/// A8: the snapshot of a replica that has lost records would be a lie. One that lacks capacity obeys the wishes of others.
 #[test]
 fn reconfigurer_a8_of_a_replica_without_its_records_does_not_stop() {
     for has_lost_records in [true, false] {
-        let mut fixture = Fixture::serving(u64::MAX);
+        let mut fixture = Fixture::serving();
         fixture.handle(Input::Condition(Condition {
             has_lost_records,
             lacks_capacity: true,
@@ -170,7 +189,7 @@ fn reconfigurer_a8_of_a_replica_without_its_records_does_not_stop() {
         });
         let actions = fixture.handle(Input::Request(fixture.keys.key(1), status));
         assert_eq!(actions.contains(&warning), !has_lost_records);
-        assert_eq!(fixture.approve().contains(&Action::Stop), !has_lost_records);
+        assert_eq!(fixture.wish().contains(&Action::Stop), !has_lost_records);
     }
 }
 
@@ -178,18 +197,63 @@ fn reconfigurer_a8_of_a_replica_without_its_records_does_not_stop() {
 #[test]
 fn reconfigurer_r912_renews_and_shows_files_only_for_operators() {
     for (seed, is_operator) in [(OPERATOR, true), (50, false)] {
-        let (mut fixture, from) = (Fixture::serving(u64::MAX), public(&key(seed)));
+        let (mut fixture, from) = (Fixture::serving(), public(&key(seed)));
         let (file, offset) = (Digest([1; 32]), 0);
-        let part = fixture.handle(Input::Request(from, ChangeRequest::Fetch { file, offset }));
-        assert_eq!(part == [Action::ReplyPart { file, offset }], is_operator);
+        let part = fixture.handle(Input::Request(
+            from,
+            ChangeRequest::Fetch {
+                file,
+                offset,
+                length: 1,
+            },
+        ));
+        assert_eq!(
+            part == [Action::ReplyPart {
+                file,
+                offset,
+                length: 1
+            }],
+            is_operator
+        );
         let renew = ChangeRequest::Renew(fixture.keys.configuration.id());
         fixture.handle(Input::Request(from, renew));
-        for allows_renewal in [false, true] {
+        for allows_stop in [false, true] {
             let wishes = fixture.handle(Input::Condition(Condition {
-                allows_renewal,
+                allows_stop,
                 ..Condition::default()
             }));
-            assert_eq!(!wishes.is_empty(), is_operator && allows_renewal);
+            assert_eq!(!wishes.is_empty(), is_operator && allows_stop);
         }
     }
+}
+
+#[test]
+fn reconfigurer_r91_wishes_only_with_room_for_a_change() {
+    for lacks_capacity in [true, false] {
+        let condition = Condition {
+            lacks_capacity,
+            wants_renewal: true,
+            allows_stop: true,
+            ..Condition::default()
+        };
+        assert_eq!(
+            Fixture::serving()
+                .handle(Input::Condition(condition))
+                .is_empty(),
+            lacks_capacity
+        );
+    }
+}
+
+#[test]
+fn reconfigurer_r915_discards_both_snapshots_of_one_replica() {
+    let mut fixture = Fixture::stopped(u64::MAX);
+    for length in [1, 2] {
+        assert!(fixture.machine.report().discarded.is_empty());
+        fixture.announce(3, List::Entries, &[length]);
+    }
+    assert_eq!(
+        fixture.machine.report().discarded,
+        [fixture.keys.key(3)].into()
+    );
 }

@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use bts_core::limits::REPORTED_PROBLEMS_MAX;
 use bts_core::message::Problem;
+use bts_core::reconfiguration::StopReport;
 use bts_link::Identity;
 use bts_link::cluster::Cluster;
 use bts_link::traces::{Side, Tracer};
@@ -34,6 +35,7 @@ use warnings::Warning;
 pub(crate) struct Monitor {
     pub(crate) tracer: Option<Tracer>,
     pub(crate) host: watch::Sender<Host>,
+    pub(crate) stops: watch::Sender<StopReport>,
     identity: Identity,
     status: watch::Sender<Arc<Status>>,
     wal_sync_seconds: Histogram,
@@ -46,6 +48,7 @@ impl Monitor {
         Self {
             tracer: Tracer::from_env(Side::Replica, &identity.name),
             host: watch::Sender::new(Host::new(settings)),
+            stops: watch::Sender::default(),
             identity,
             status: watch::Sender::new(Arc::new(status)),
             // From 0.125 ms to 4 s.
@@ -70,6 +73,17 @@ impl Monitor {
             Phase::Running(sample) => sample.report.forgettable_bytes,
             Phase::Replaying | Phase::Waiting | Phase::Stopping => 0,
         }
+    }
+
+    pub(crate) fn is_a_client_near_its_quota(&self) -> bool {
+        let Phase::Running(sample) = &self.status().phase else {
+            return false;
+        };
+        sample
+            .report
+            .near_limits
+            .iter()
+            .any(|it| it.client.is_some())
     }
 
     /// Publishes the current phase and configuration of the replica.
@@ -108,7 +122,9 @@ impl Monitor {
     /// status reports may name clients and spaces.
     fn health(&self, status: &Status, with_names: bool) -> (State, Vec<(Warning, String)>) {
         let host = self.host.borrow().clone();
-        (status.state(&host), warnings::of(status, &host, with_names))
+        let mut warnings = warnings::of_stops(&self.stops.borrow(), &status.cluster);
+        warnings.extend(warnings::of(status, &host, with_names));
+        (status.state(&host), warnings)
     }
 
     fn status(&self) -> Arc<Status> {

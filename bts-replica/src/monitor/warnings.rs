@@ -4,12 +4,13 @@ use bts_core::configuration::Policy;
 use bts_core::ids::PublicKey;
 use bts_core::limits::{CLOCK_TOLERANCE_MS, NEAR_LIMIT_PERCENT};
 use bts_core::message::NearLimit;
+use bts_core::reconfiguration::StopReport;
 use bts_core::replica::DiskState;
+use bts_link::cluster::Cluster;
 
 use super::status::{Phase, Status};
 use crate::host::Host;
 use crate::session_registry::ClientWarning;
-use crate::store::Sizes;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Warning {
@@ -17,17 +18,21 @@ pub(super) enum Warning {
     Clock,
     DiskFilling,
     TooLargeForChange,
+    StopGivenUp,
+    InvalidSnapshot,
     Quota,
     Sessions,
     ClientCertificate,
 }
 
 impl Warning {
-    pub(super) const ALL: [Self; 7] = [
+    pub(super) const ALL: [Self; 9] = [
         Self::Certificate,
         Self::Clock,
         Self::DiskFilling,
         Self::TooLargeForChange,
+        Self::StopGivenUp,
+        Self::InvalidSnapshot,
         Self::Quota,
         Self::Sessions,
         Self::ClientCertificate,
@@ -39,6 +44,8 @@ impl Warning {
             Self::Clock => "clock",
             Self::DiskFilling => "disk_filling",
             Self::TooLargeForChange => "too_large_for_change",
+            Self::StopGivenUp => "stop_given_up",
+            Self::InvalidSnapshot => "invalid_snapshot",
             Self::Quota => "quota",
             Self::Sessions => "sessions",
             Self::ClientCertificate => "client_certificate",
@@ -76,7 +83,7 @@ pub(super) fn of(status: &Status, host: &Host, with_names: bool) -> Vec<(Warning
         let text = "little disk space, or few inodes, are left for new tuples: take some, free up disk space, or raise `store_bytes`";
         warn(Warning::DiskFilling, text);
     }
-    if host.sizes.is_some_and(Sizes::lacks_room_for_change) {
+    if host.lacks_room_for_change {
         let text = "other programs have left too little disk space for a change of the cluster or a renewal: free up disk space";
         warn(Warning::TooLargeForChange, text);
     }
@@ -98,6 +105,25 @@ pub(super) fn of(status: &Status, host: &Host, with_names: bool) -> Vec<(Warning
     }
     warnings.dedup();
     warnings
+}
+
+/// Returns the warnings about past stops.
+pub(super) fn of_stops(report: &StopReport, cluster: &Cluster) -> Vec<(Warning, String)> {
+    let given_up = report.given_up.map(|obstacle| {
+        let text = format!("the last change or renewal was given up, because {obstacle}");
+        (Warning::StopGivenUp, text)
+    });
+    let faulty = cluster
+        .replicas()
+        .filter(|(_, it)| report.discarded.contains(&it.key));
+    let discarded = faulty.map(|(_, it)| {
+        let text = format!(
+            "{} has signed an invalid snapshot, so it is faulty: replace it",
+            it.name
+        );
+        (Warning::InvalidSnapshot, text)
+    });
+    given_up.into_iter().chain(discarded).collect()
 }
 
 fn describe(near: &NearLimit, policy: &Policy) -> String {

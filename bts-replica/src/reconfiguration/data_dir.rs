@@ -6,7 +6,7 @@
 //! | `generation-N` | the store of generation N. Its name is `generation.new` until it is complete |
 //! | `changes` | the transitions, and the archives of the last reconfiguration |
 
-use std::cell::RefCell;
+use std::cell::OnceCell;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -17,28 +17,47 @@ use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::hash::{Digest, FileId};
 use bts_core::reconfiguration::{
-    FileName, FileOp, Files, PART_BYTES, Stored, Unreadable, read_initial_state, write_snapshot,
+    FileName, FileOp, Files, Stored, Unreadable, read_initial_state, write_snapshot,
 };
 use bts_core::replica::Replica;
 
+use crate::settings::Settings;
 use crate::store::{
-    DiskStore, LockedDir, StoreError, StoreIdentity, StoreLimit, delete_files, io_error, sizes,
-    sync_dir,
+    DiskStore, LockedDir, StoreError, StoreIdentity, StoreLimit, delete_files, free_bytes,
+    io_error, release_ballast, sync_dir,
 };
 
 const STORE_PREFIX: &str = "generation-";
+/// Archives leave this much of the disk free, so that the replica can still store its votes.
+const RESERVE_BYTES: u64 = 4 << 20;
 
 #[derive(Clone, Debug)]
 pub(crate) struct DataDir(pub(crate) PathBuf);
 
-/// An access to the disk that may be repeated.
-pub(super) type Access<'a> = &'a dyn Fn() -> Result<(), StoreError>;
-
 /// The archives in a data directory.
 pub(super) struct Archives<'a> {
-    pub(super) dir: &'a DataDir,
-    /// Runs each write, and deals with its failure.
-    pub(super) attempt: &'a dyn Fn(Access<'_>),
+    dir: &'a DataDir,
+    /// The error of the first write that has failed. Nothing is written after it.
+    failure: OnceCell<StoreError>,
+}
+
+impl<'a> Archives<'a> {
+    pub(super) fn new(dir: &'a DataDir) -> Self {
+        let failure = OnceCell::new();
+        Self { dir, failure }
+    }
+
+    /// Fails if a write has failed.
+    pub(super) fn close(self) -> Result<(), StoreError> {
+        self.failure.into_inner().map_or(Ok(()), Err)
+    }
+
+    fn write_new(&self, file: FileId, bytes: &[u8]) -> io::Result<()> {
+        if free_bytes(&self.dir.0)? < file.length + RESERVE_BYTES {
+            return Err(io::ErrorKind::StorageFull.into());
+        }
+        self.dir.write(FileName::Records(file.hash), bytes)
+    }
 }
 
 impl Files for Archives<'_> {
@@ -59,24 +78,33 @@ impl Files for Archives<'_> {
             }
             Ok(_) | Err(_) => {
                 tracing::error!("{} is damaged, and is deleted", path.display());
-                (self.attempt)(&|| {
-                    self.dir
-                        .apply(&FileOp::Delete(FileName::Records(file.hash)))
-                });
+                self.delete(file);
             }
         }
         Err(Unreadable(file))
     }
 
     fn write(&self, file: FileId, bytes: &[u8]) {
-        let name = FileName::Records(file.hash);
-        let path = self.dir.path(name);
-        if !fs::read(&path).is_ok_and(|stored| stored == bytes) {
-            (self.attempt)(&|| {
-                self.dir
-                    .write(name, bytes)
-                    .map_err(io_error(&path, "write"))
-            });
+        let path = self.dir.path(FileName::Records(file.hash));
+        match fs::read(&path) {
+            Ok(stored) if stored == bytes => return,
+            // Otherwise the damaged file would count as stored if the write fails.
+            Ok(_) => self.delete(file),
+            Err(_) => {}
+        }
+        if self.failure.get().is_none()
+            && let Err(error) = self.write_new(file, bytes)
+        {
+            let _ = self.failure.set(io_error(&path, "write")(error));
+        }
+    }
+
+    fn delete(&self, file: FileId) {
+        if let Err(error) = self
+            .dir
+            .apply(&FileOp::Delete(FileName::Records(file.hash)))
+        {
+            tracing::error!("{error}");
         }
     }
 }
@@ -96,32 +124,27 @@ impl DataDir {
         Ok(numbers.last().copied().unwrap_or(0))
     }
 
-    /// Returns the limit of a store here, given the setting `store_bytes`.
-    pub(crate) fn store_limit(&self, bytes: Option<u64>) -> StoreLimit {
+    /// Returns the limit of a store here.
+    pub(crate) fn store_limit(&self, settings: &Settings) -> StoreLimit {
         let files = fs::read_dir(self.changes()).into_iter().flatten().flatten();
         let archived = files.flat_map(|it| it.metadata()).map(|it| it.len()).sum();
-        StoreLimit { bytes, archived }
-    }
-
-    /// Returns the limit that a store here has if no other program uses the disk.
-    pub(super) fn store_limit_max(&self, bytes: Option<u64>) -> u64 {
-        let disk = sizes(&self.0).ok().map(|it| it.file_system);
-        let disk = disk.filter(|it| *it > 0).unwrap_or(u64::MAX);
-        StoreLimit { bytes, archived: 0 }.with(disk)
+        StoreLimit {
+            bytes: settings.store_bytes(),
+            archived,
+            replicas: settings.cluster.configuration().size().replicas() as u64,
+        }
     }
 
     /// Reads the state from which the reconfigurer starts.
     pub(crate) fn stored(&self) -> Result<Stored, StoreError> {
         let numbers = numbers_in(&self.changes(), "transition-")?;
         let transitions = numbers.into_iter().map(FileName::Transition);
-        let has_status = self.path(FileName::Status).exists();
         Ok(Stored {
             transitions: transitions
                 .map(|name| self.read(name))
                 .collect::<Result<_, _>>()?,
-            status: has_status
-                .then(|| self.read(FileName::Status))
-                .transpose()?,
+            status: self.read_if_stored(FileName::Status)?,
+            resumption: self.read_if_stored(FileName::Resumption)?,
             newest_store: self.newest_store()?,
         })
     }
@@ -130,7 +153,12 @@ impl DataDir {
     pub(super) fn apply(&self, operation: &FileOp) -> Result<(), StoreError> {
         match operation {
             FileOp::Write(name, bytes) => {
-                let written = self.write(*name, bytes);
+                let mut written = self.write(*name, bytes);
+                if written.is_err() {
+                    // Another program may have filled the disk. The replica must still be able to vote for giving up.
+                    release_ballast(&self.store(self.newest_store()?));
+                    written = self.write(*name, bytes);
+                }
                 written.map_err(io_error(&self.path(*name), "write"))
             }
             FileOp::Delete(name) => match fs::remove_file(self.path(*name)) {
@@ -151,11 +179,11 @@ impl DataDir {
     }
 
     /// Returns a part of a manifest or of a chunk, or no bytes if the file cannot be read.
-    pub(super) fn part(&self, file: Digest, offset: u64) -> Vec<u8> {
+    pub(super) fn part(&self, file: Digest, offset: u64, length: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
         let read = File::open(self.path(FileName::Records(file))).and_then(|mut file| {
             file.seek(SeekFrom::Start(offset))?;
-            file.take(PART_BYTES).read_to_end(&mut bytes)
+            file.take(length).read_to_end(&mut bytes)
         });
         read.map(|_| bytes).unwrap_or_default()
     }
@@ -193,13 +221,9 @@ impl DataDir {
         &self,
         job: impl FnOnce(&dyn Files) -> Result<T, StoreError>,
     ) -> Result<T, StoreError> {
-        let written = RefCell::new(Ok(()));
-        let attempt = &|access: Access<'_>| {
-            let so_far = written.replace(Ok(()));
-            *written.borrow_mut() = so_far.and_then(|()| access());
-        };
-        let done = job(&Archives { dir: self, attempt });
-        written.into_inner().and(done)
+        let archives = Archives::new(self);
+        let done = job(&archives);
+        archives.close().and(done)
     }
 
     fn write(&self, name: FileName, bytes: &[u8]) -> io::Result<()> {
@@ -217,6 +241,13 @@ impl DataDir {
         file.sync_all()?;
         fs::rename(new, self.path(name))?;
         sync_dir(&self.changes())
+    }
+
+    fn read_if_stored<T: codec::Payload>(&self, name: FileName) -> Result<Option<T>, StoreError> {
+        self.path(name)
+            .exists()
+            .then(|| self.read(name))
+            .transpose()
     }
 
     fn read<T: codec::Payload>(&self, name: FileName) -> Result<T, StoreError> {

@@ -5,11 +5,13 @@ use std::sync::mpsc::RecvTimeoutError;
 use std::time::{Duration, Instant};
 
 use bts_core::hash::FileId;
-use bts_core::reconfiguration::{Action, ChangeReply, Input, Outputs, Reconfigurer, Transition};
+use bts_core::reconfiguration::{
+    Action, ChangeReply, Input, Outputs, Reconfigurer, StopReport, Transition,
+};
 use bts_core::time::Time;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 
-use super::data_dir::{Access, Archives, DataDir};
+use super::data_dir::{Archives, DataDir};
 use super::handle::{Handle, Inputs};
 use super::history::History;
 use super::pollers::Pollers;
@@ -48,6 +50,7 @@ struct ReconfigurerThread {
     history: History,
     pollers: Pollers,
     instructions: mpsc::UnboundedSender<Instruction>,
+    report: watch::Sender<StopReport>,
     started: Instant,
 }
 
@@ -56,15 +59,18 @@ struct Shutdown;
 
 impl Reconfiguration {
     /// Starts the thread. Returns it with the configuration in which the replica starts.
-    pub(crate) fn start(settings: Settings, dir: DataDir) -> Result<(Self, History), StoreError> {
+    pub(crate) fn start(
+        settings: Settings,
+        dir: DataDir,
+        report: watch::Sender<StopReport>,
+    ) -> Result<(Self, History), StoreError> {
         let stored = dir.stored()?;
         let (key, given) = (
             settings.identity.signing_key().clone(),
             settings.cluster.configuration().clone(),
         );
         let history = History::restore(settings, &dir, &stored)?;
-        let limit = dir.store_limit_max(history.settings.store_bytes());
-        let machine = Reconfigurer::new(key, given, stored, limit);
+        let machine = Reconfigurer::new(key, given, stored);
         let (handle, inputs) = Handle::channel();
         let ((sender, instructions), (end, ended)) =
             (mpsc::unbounded_channel(), oneshot::channel());
@@ -74,6 +80,7 @@ impl Reconfiguration {
             history: history.clone(),
             pollers: Pollers::new(handle.clone()),
             instructions: sender,
+            report,
             started: Instant::now(),
         };
         let thread = std::thread::Builder::new().name("reconfigurer".into());
@@ -134,11 +141,12 @@ impl ReconfigurerThread {
         while let Some(input) = inputs.pop_front() {
             let is_own = matches!(input, Input::Request(from, _) if from == me);
             let mut out = Outputs::default();
-            // A write fails only at the shutdown, and then so do all file operations that depend on it.
-            let attempt = &|access: Access<'_>| _ = retry(&self.instructions, access);
-            let (now, dir) = (self.now(), &self.dir);
-            self.machine
-                .handle(now, input, &Archives { dir, attempt }, &mut out);
+            let (now, archives) = (self.now(), Archives::new(&self.dir));
+            self.machine.handle(now, input, &archives, &mut out);
+            if let Err(error) = archives.close() {
+                tracing::error!("{error}");
+            }
+            self.report.send_replace(self.machine.report().clone());
             for action in out.persist(|file| retry(&self.instructions, || self.dir.apply(&file)))? {
                 match self.execute(action, &mut inputs)? {
                     Some(reply) if is_own => inputs.push_back(Input::Reply(me, reply)),
@@ -160,8 +168,12 @@ impl ReconfigurerThread {
         let owner = || owner.expect("only a replica of the configuration has a store");
         match action {
             Action::Reply(reply) => return Ok(Some(reply)),
-            Action::ReplyPart { file, offset } => {
-                let bytes = self.dir.part(file, offset);
+            Action::ReplyPart {
+                file,
+                offset,
+                length,
+            } => {
+                let bytes = self.dir.part(file, offset, length);
                 return Ok(Some(ChangeReply::Part {
                     file,
                     offset,
@@ -177,17 +189,13 @@ impl ReconfigurerThread {
                         .send((&settings.identity, settings.cluster.id()), to, request);
                 }
             }
-            Action::Stop => {
-                tracing::info!(
-                    "generation {number} ends, for a change by the operators or for a renewal"
+            Action::Stop => inputs.push_back(self.stop(&owner())?),
+            Action::Resume => {
+                tracing::warn!(
+                    "generation {number} continues: the replicas have given up, and will try again later"
                 );
-                let (owner, (sender, stored)) = (owner(), oneshot::channel());
-                self.instruct(Instruction::Snapshot(sender))?;
-                let snapshot = match stored.blocking_recv() {
-                    Ok(snapshot) => snapshot,
-                    Err(_) => retry(&self.instructions, || self.snapshot_from_log(&owner))?,
-                };
-                inputs.push_back(Input::Stopped(snapshot));
+                self.pollers.clear();
+                self.instruct(Instruction::Serve)?;
             }
             Action::Enter(transition) => self.enter(&transition)?,
             Action::Start => {
@@ -198,6 +206,27 @@ impl ReconfigurerThread {
             }
         }
         Ok(None)
+    }
+
+    /// Stops the replica, and stores its snapshot if the disk allows it.
+    fn stop(&self, owner: &StoreIdentity) -> Result<Input, Shutdown> {
+        let number = self.history.generation();
+        tracing::info!("generation {number} ends, for a change by the operators or for a renewal");
+        let (sender, stored) = oneshot::channel();
+        self.instruct(Instruction::Snapshot(sender))?;
+        let snapshot = match stored.blocking_recv() {
+            Ok(snapshot) => Ok(snapshot),
+            Err(_) if self.instructions.is_closed() => return Err(Shutdown),
+            Err(_) => self.snapshot_from_log(owner),
+        };
+        let snapshot =
+            snapshot.inspect_err(|error| tracing::error!("cannot store a snapshot: {error}"));
+        let sizes = self.history.sizes().unwrap_or_default();
+        let limit = self.dir.store_limit(&self.history.settings);
+        Ok(Input::Stopped {
+            snapshot: snapshot.ok(),
+            store_bytes: limit.with(sizes.used.saturating_add(sizes.free)),
+        })
     }
 
     /// Restores the stopped replica from its store, and stores its snapshot.
@@ -252,8 +281,8 @@ impl ReconfigurerThread {
     }
 }
 
-/// Repeats an access to the disk until it succeeds or the process shuts down. The change cannot be undone, so giving up would
-/// not help.
+/// Repeats an access to the disk until it succeeds or the process shuts down. This is for votes and decided states, which
+/// a replica cannot do without.
 fn retry<T>(
     instructions: &mpsc::UnboundedSender<Instruction>,
     access: impl Fn() -> Result<T, StoreError>,

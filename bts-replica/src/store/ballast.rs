@@ -62,6 +62,11 @@ impl Ballast {
     }
 }
 
+/// Deletes the ballast of a store. The store writes it again when it opens.
+pub(crate) fn release_ballast(dir: &Path) {
+    Ballast::new(dir).delete();
+}
+
 /// Fills a file with random bytes. Some file systems compress zeros, or do not store them.
 fn fill(path: &Path) -> io::Result<()> {
     let mut file = File::create(path)?;

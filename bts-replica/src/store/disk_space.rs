@@ -18,8 +18,9 @@ const MARGIN_FRACTION: u64 = 4;
 
 /// The smallest limit of a store: the smallest headroom, and some disk space for entries.
 pub(crate) const STORE_BYTES_MIN: u64 = 48 << 20;
-/// A store may use its disk divided by this. A change needs room for it, for its initial state, and for its snapshot.
-const DISK_FRACTION: u64 = 3;
+/// Besides one snapshot of each replica, a change needs room for this many copies of a store: the store itself, its
+/// initial state, and the results of two merges.
+const FURTHER_COPIES: u64 = 4;
 
 /// What limits the length of the write-ahead log. The cluster can change with every store within this limit.
 #[derive(Clone, Copy, Debug)]
@@ -28,12 +29,14 @@ pub(crate) struct StoreLimit {
     pub(crate) bytes: Option<u64>,
     /// The disk space that the initial state uses.
     pub(crate) archived: u64,
+    /// The number of replicas, `n`.
+    pub(crate) replicas: u64,
 }
 
 impl StoreLimit {
     /// Returns the limit if the log and the free disk space have this many bytes together.
     pub(crate) fn with(self, on_disk: u64) -> u64 {
-        let share = on_disk.saturating_add(self.archived) / DISK_FRACTION;
+        let share = on_disk.saturating_add(self.archived) / (self.replicas + FURTHER_COPIES);
         let limit = self.bytes.unwrap_or(u64::MAX).min(on_disk);
         limit.min(share.max(STORE_BYTES_MIN))
     }
@@ -126,16 +129,22 @@ mod tests {
     fn store_limit_leaves_room_for_a_change_before_and_after_one() {
         let limit = |bytes: Option<u64>, archived: u64, on_disk: u64| {
             let (bytes, archived) = (bytes.map(|mib| mib << 20), archived << 20);
-            StoreLimit { bytes, archived }.with(on_disk << 20) >> 20
+            StoreLimit {
+                bytes,
+                archived,
+                replicas: 4,
+            }
+            .with(on_disk << 20)
+                >> 20
         };
-        assert_eq!(limit(None, 0, 900), 300);
+        assert_eq!(limit(None, 0, 2400), 300);
         assert_eq!(
-            limit(None, 300, 600),
+            limit(None, 300, 2100),
             300,
             "the initial state is on the same disk"
         );
-        assert_eq!(limit(Some(500), 0, 900), 300);
-        assert_eq!(limit(Some(100), 0, 900), 100);
+        assert_eq!(limit(Some(500), 0, 2400), 300);
+        assert_eq!(limit(Some(100), 0, 2400), 100);
         assert_eq!(limit(None, 0, 60), 48);
     }
 }

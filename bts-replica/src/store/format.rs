@@ -9,7 +9,7 @@ use bts_core::peer_wals::Peers;
 use serde::{Deserialize, Serialize};
 
 /// The first bytes of each file. Increase the number when the layout of the log or the meaning of a record changes.
-pub(super) const FORMAT: &str = "bts log 12";
+pub(super) const FORMAT: &str = "bts log 13";
 /// The prefix that all versions of `FORMAT` share.
 pub(super) const ANY_FORMAT: &str = "bts log ";
 

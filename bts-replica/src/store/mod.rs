@@ -51,6 +51,7 @@ use bts_core::ids::Lsn;
 use bts_core::replica::{DiskState, Record, Unreplayable};
 use bts_core::supervisor::WriteBatch;
 
+pub(crate) use ballast::release_ballast;
 pub(crate) use directory::sync_dir;
 use directory::{Directory, OsDirectory};
 pub(crate) use disk::{DiskStore, StateAtOpen};
@@ -73,10 +74,16 @@ pub(crate) struct Sizes {
 }
 
 impl Sizes {
-    /// Returns whether other programs have left too little of the disk for a snapshot of the store.
-    pub(crate) fn lacks_room_for_change(self) -> bool {
-        self.lacks_inodes || self.used > self.free
+    /// Returns whether other programs have left too little of the disk for a snapshot of the store, and for an initial state.
+    /// The archives of earlier stops count as free, because they are reused or deleted.
+    pub(crate) fn lacks_room_for_change(self, archived: u64) -> bool {
+        self.lacks_inodes || self.used > self.free.saturating_add(archived) / 2
     }
+}
+
+/// Returns the free disk space of a directory's file system.
+pub(crate) fn free_bytes(dir: &Path) -> io::Result<u64> {
+    OsDirectory(dir.to_owned()).free()
 }
 
 pub(crate) fn sizes(dir: &Path) -> io::Result<Sizes> {

@@ -19,7 +19,7 @@ use crate::link_error::LinkError;
 use crate::local::LocalIdentity;
 use crate::outbox::SendError;
 
-/// How long a replica may take to reply. During a change, the replica may be busy merging snapshots.
+/// How long a replica may be silent before its reply is complete. During a change, the replica may be busy merging snapshots.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for connecting. QUIC retransmits with exponential backoff, so a new attempt succeeds sooner than an old one.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -73,9 +73,15 @@ impl Poller {
             None => self.connect().await?,
         };
         link.writer.try_send(codec::encode(request))?;
-        let frame = timeout(REPLY_TIMEOUT, link.reader.next()).await;
-        let frame = frame.map_err(|_| PollError::NoReply)??;
-        let reply = codec::decode_peer(&frame.ok_or(PollError::NoReply)?)?;
+        let reply = loop {
+            if let Some(frame) = link.reader.arrived()? {
+                break codec::decode_peer(frame)?;
+            }
+            let more = timeout(REPLY_TIMEOUT, link.reader.more()).await;
+            if !more.map_err(|_| PollError::NoReply)?? {
+                return Err(PollError::NoReply);
+            }
+        };
         self.link = Some(link);
         Ok(reply)
     }

@@ -1,6 +1,6 @@
 //! Snapshots and initial states in memory, for tests of changes.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Deref, DerefMut};
 use std::rc::Rc;
@@ -14,16 +14,19 @@ use bts_core::generation::Generation;
 use bts_core::hash::{Digest, FileId};
 use bts_core::ids::{Lsn, VersionId};
 use bts_core::reconfiguration::{
-    Files, List, MergeError, MergedState, Selection, Snapshot, Unreadable, merge,
-    read_initial_state, write_snapshot,
+    ChangeReply, Files, List, Manifest, MergeError, MergedState, Selection, Snapshot, Unreadable,
+    merge, read_initial_state, write_snapshot,
 };
 use bts_core::replica::{Options, Outputs, Record, Replica};
 use bts_core::time::Time;
 use bts_core::verified::Verifier;
 
-/// Manifests and chunks by their hashes. Clones share them.
+/// Manifests and chunks by their hashes, and the capacity of their disk. Clones share them.
 #[derive(Clone, Debug, Default)]
-pub struct MemoryFiles(pub Rc<RefCell<BTreeMap<Digest, Vec<u8>>>>);
+pub struct MemoryFiles(
+    pub Rc<RefCell<BTreeMap<Digest, Vec<u8>>>>,
+    Rc<Cell<Option<u64>>>,
+);
 
 impl Files for MemoryFiles {
     fn has(&self, file: FileId) -> bool {
@@ -37,11 +40,51 @@ impl Files for MemoryFiles {
     }
 
     fn write(&self, file: FileId, bytes: &[u8]) {
-        self.0.borrow_mut().insert(file.hash, bytes.to_vec());
+        if self
+            .1
+            .get()
+            .is_none_or(|capacity| self.bytes() + file.length <= capacity)
+        {
+            self.0.borrow_mut().insert(file.hash, bytes.to_vec());
+        }
+    }
+
+    fn delete(&self, file: FileId) {
+        self.0.borrow_mut().remove(&file.hash);
     }
 }
 
 impl MemoryFiles {
+    /// Limits the length of all files together, or ends the limit.
+    pub fn set_capacity(&self, bytes: Option<u64>) {
+        self.1.set(bytes);
+    }
+
+    /// Returns the length of all files together.
+    pub fn bytes(&self) -> u64 {
+        self.0.borrow().values().map(|it| it.len() as u64).sum()
+    }
+
+    /// Returns whether all files of an archive are here.
+    pub fn has_archive(&self, archive: FileId) -> bool {
+        Manifest::read(archive, self).is_ok_and(|it| it.all().all(|chunk| self.has(chunk)))
+    }
+
+    /// Executes [`Action::ReplyPart`](bts_core::reconfiguration::Action::ReplyPart).
+    pub fn part(&self, file: Digest, offset: u64, length: u64) -> ChangeReply {
+        let files = self.0.borrow();
+        let rest = files
+            .get(&file)
+            .and_then(|it| it.get(offset as usize..))
+            .unwrap_or_default();
+        let bytes = rest[..rest.len().min(length as usize)].to_vec();
+        ChangeReply::Part {
+            file,
+            offset,
+            bytes,
+        }
+    }
+
     /// Stores the snapshot of a replica with this log. If no replica can have such a log, the records are stored as they are.
     pub fn snapshot_of_log(&self, options: Options, log: &[Record]) -> FileId {
         let configuration = Arc::clone(&options.configuration);
@@ -52,16 +95,18 @@ impl MemoryFiles {
         }
     }
 
-    /// Stores a snapshot with exactly these records. Only the entries are put in order.
+    /// Stores a snapshot with exactly these records. Only the entries are put in order, each once.
     pub fn snapshot_of_records(&self, ending: &Configuration, mut records: Vec<Record>) -> FileId {
-        records.sort_by_cached_key(|record| {
+        let key = |record: &Record| {
             let Record::Entry(entry, _) = record else {
                 return None;
             };
             let context = ending.signing_context();
             let leaf = context.leaf(Kind::Entry, &entry.signer, &entry.payload);
             Some((id_of(entry)?, leaf))
-        });
+        };
+        records.sort_by_cached_key(key);
+        records.dedup_by(|one, other| key(one).is_some_and(|it| Some(it) == key(other)));
         write_snapshot(records, self)
     }
 

@@ -46,9 +46,18 @@ impl Keys {
         Self::of(seeds, faults, CLUSTER, 1, Policy::default(), None)
     }
 
-    /// Returns the same keys, for the agreement on the successor of this configuration.
-    pub fn for_agreement(&self) -> Self {
-        Self::with(self.first_seed, self.configuration.for_agreement())
+    /// Returns the same keys, for one stop of this configuration.
+    pub fn for_stop(&self, stop: u64) -> Self {
+        Self::with(self.first_seed, self.configuration.for_stop(stop))
+    }
+
+    /// Returns the wishes of all replicas for a stop.
+    pub fn wishes(&self, stop: u64) -> Vec<SignedBytes> {
+        let signers = self.for_stop(stop).replicas;
+        signers
+            .iter()
+            .map(|it| it.sign(Kind::Wish, Vec::new()))
+            .collect()
     }
 
     /// Returns the same replicas in another generation.

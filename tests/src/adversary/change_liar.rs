@@ -1,6 +1,8 @@
 //! A faulty replica during changes of the configuration. It runs a correct reconfigurer, gives it a
 //! [false snapshot](super::false_snapshots), and edits its replies.
 
+use std::collections::BTreeMap;
+
 use bts_core::codec;
 use bts_core::configuration::{Configuration, Genesis};
 use bts_core::consensus::certificate::{SignedVote, Statement, VoteKind};
@@ -8,7 +10,8 @@ use bts_core::consensus::promise::PromisePayload;
 use bts_core::hash::FileId;
 use bts_core::ids::{Ballot, ReplicaId};
 use bts_core::reconfiguration::{
-    Cause, ChangeReply, StoppedStatus, Successor, Transition, sign_snapshot,
+    ArchiveWriter, ChangeReply, List, Manifest, Resumption, SignedChange, StopOutcome,
+    StoppedStatus, Successor, Transition, sign_snapshot,
 };
 use bts_core::replica::{Options, Record};
 use bts_test_signing::archives::MemoryFiles;
@@ -39,10 +42,16 @@ enum Lie {
     Huge,
     /// Proposes different valid values in one ballot, also against a prepared certificate.
     Equivocate,
-    /// Proposes a wrong genesis, a change that only the stolen operator key approves, or a renewal for which only it wishes.
+    /// Proposes a wrong genesis, a change that only the stolen operator key approves, or a renewal instead of a change.
     ProposeInvalid,
     /// Shows transitions that were not decided.
     ForgeTransition,
+    /// Proposes to give up.
+    ProposeResume,
+    /// Repeats what it has said about earlier stops, and relabels their certificates.
+    Replay,
+    /// Adds more junk to its snapshot than a store holds, and delivers it.
+    Bloat,
 }
 
 #[derive(Debug)]
@@ -55,8 +64,11 @@ pub struct ChangeLiar {
     lies: Vec<(Lie, u64)>,
     logs: StoppedWals,
     snapshots: Vec<FileId>,
-    /// Why the replica has stopped last.
-    cause: Option<Cause>,
+    /// The number of its last stop, and the change for which it was.
+    stop: u64,
+    change: Option<SignedChange>,
+    /// Its last status in each stop, by the generation and the number of the stop.
+    statuses: BTreeMap<(u64, u64), Box<StoppedStatus>>,
     rng: Rng,
 }
 
@@ -71,6 +83,9 @@ impl ChangeLiar {
             (Lie::Equivocate, 600),
             (Lie::ProposeInvalid, 400),
             (Lie::ForgeTransition, 400),
+            (Lie::ProposeResume, 200),
+            (Lie::Replay, 300),
+            (Lie::Bloat, 60),
         ];
         let lies = all.into_iter().filter_map(|(lie, per_mille)| {
             let rate = rng.one_of([300, 600, 1000]);
@@ -83,7 +98,9 @@ impl ChangeLiar {
             lies: lies.collect(),
             logs: StoppedWals::default(),
             snapshots: Vec::new(),
-            cause: None,
+            stop: 0,
+            change: None,
+            statuses: BTreeMap::new(),
             rng,
         }
     }
@@ -108,7 +125,16 @@ impl ChangeLiar {
     ) -> FileId {
         self.logs.replace(correct);
         self.snapshots.clear();
-        self.logs.lie(ending, &self.key, files, &mut self.rng)
+        let snapshot = self.logs.lie(ending, &self.key, files, &mut self.rng);
+        if !self.tells(Lie::Bloat) {
+            return snapshot;
+        }
+        let manifest = Manifest::read(snapshot, files).expect("it was just stored");
+        let mut archive = ArchiveWriter::after(manifest, files);
+        for letter in ["a", "b", "c", "d", "e"] {
+            archive.add(List::Entries, &letter.repeat(1 << 20));
+        }
+        archive.finish()
     }
 
     /// Edits a reply of the reconfigurer. May add snapshots to its `files`.
@@ -125,7 +151,14 @@ impl ChangeLiar {
                 }
             }
             ChangeReply::Stopped(Some(status)) => {
-                self.cause = Some(status.cause.clone());
+                self.change.clone_from(&status.wishes.change);
+                self.stop = status.wishes.after.as_ref().map_or(0, |it| it.stop + 1);
+                self.statuses
+                    .insert((current.generation().number, self.stop), status.clone());
+                if self.tells(Lie::Replay) {
+                    *reply = self.replay();
+                    return;
+                }
                 self.edit_snapshot(current, status, files);
                 self.edit_proposal(current, status);
                 shown = self.transition(current, None);
@@ -159,8 +192,11 @@ impl ChangeLiar {
             transition.successor.genesis = genesis;
             return Some(transition);
         }
+        if self.statuses.is_empty() {
+            return None;
+        }
         let successor = Successor {
-            cause: self.cause.clone()?,
+            change: self.change.clone(),
             snapshots: Vec::new(),
             genesis,
         };
@@ -177,9 +213,31 @@ impl ChangeLiar {
         let certificate = certificate(&Vec::from_iter(ended.replicas().map(of)))?;
         Some(Transition {
             ended: ended.genesis(),
+            stop: self.stop,
             successor,
             certificate,
         })
+    }
+
+    fn replay(&mut self) -> ChangeReply {
+        let earlier = self
+            .statuses
+            .values()
+            .nth(self.rng.index(self.statuses.len()));
+        let earlier = earlier.expect("it has stopped").clone();
+        let decided = earlier.wishes.after.clone().map(|it| it.certificate);
+        let prepared = earlier
+            .ballots
+            .commit
+            .clone()
+            .map(|(_, certificate, _)| certificate);
+        match decided.or(prepared).filter(|_| self.rng.chance(500)) {
+            Some(certificate) => ChangeReply::Resumed(Resumption {
+                stop: self.rng.between(0, self.stop),
+                certificate,
+            }),
+            None => ChangeReply::Stopped(Some(earlier)),
+        }
     }
 
     fn edit_snapshot(
@@ -199,7 +257,10 @@ impl ChangeLiar {
         if self.tells(Lie::Huge) {
             file.length = 1 << 40;
         }
-        status.snapshot = sign_snapshot(&signer(ending, self.key.clone()), file);
+        status.snapshot = Some(sign_snapshot(
+            &signer(&ending.for_stop(self.stop), self.key.clone()),
+            file,
+        ));
     }
 
     /// Changes the replica's own proposal, and gives its prepare vote to the result.
@@ -208,35 +269,42 @@ impl ChangeLiar {
         let (Some(proposal), Some((promise, _))) = (&mut ballots.proposal, &ballots.promise) else {
             return;
         };
-        let successor = &mut proposal.successor;
-        if self.tells(Lie::Equivocate) {
-            self.rng.shuffle(&mut successor.snapshots);
+        match &mut proposal.outcome {
+            outcome if self.tells(Lie::ProposeResume) => *outcome = StopOutcome::Resume,
+            StopOutcome::Successor(successor) => self.edit_successor(ending, successor),
+            StopOutcome::Resume => {}
         }
         let promise: PromisePayload = codec::decode_payload(&promise.payload).expect("a promise");
-        // The kind of invalid value depends on the replica's private key, so that all peers see the same one.
-        match (self.tells(Lie::ProposeInvalid), self.key.as_bytes()[0] % 2) {
-            (true, 0) => successor.genesis.state = FileId::of(b"wrong"),
-            (true, _) => match &mut successor.cause {
-                Cause::Change(approved) => {
-                    let mut change = approved.change.clone();
-                    change.replicas.iter_mut().for_each(|it| it.name.clear());
-                    *approved = change.approve(&signer(ending, self.stolen.clone()));
-                }
-                Cause::Renewal(wishes) => wishes.truncate(1),
-            },
-            (false, _) => {}
-        }
         let statement = Statement {
             id: promise.id,
             ballot: promise.ballot,
-            hash: successor.hash(),
+            hash: proposal.outcome.hash(),
         };
         ballots.prepare = Some(self.vote(ending, VoteKind::Prepare, &statement));
     }
 
+    fn edit_successor(&mut self, ending: &Configuration, successor: &mut Successor) {
+        if self.tells(Lie::Equivocate) {
+            self.rng.shuffle(&mut successor.snapshots);
+        }
+        if !self.tells(Lie::ProposeInvalid) {
+            return;
+        }
+        // The kind of invalid value depends on the replica's private key, so that all peers see the same one.
+        match (self.key.as_bytes()[0] % 5, &mut successor.change) {
+            (0 | 1, Some(approved)) => {
+                let mut change = approved.change.clone();
+                change.replicas.iter_mut().for_each(|it| it.name.clear());
+                *approved = change.approve(&signer(ending, self.stolen.clone()));
+            }
+            (2, Some(_)) => successor.change = None,
+            _ => successor.genesis.state = FileId::of(b"wrong"),
+        }
+    }
+
     fn vote(&self, ending: &Configuration, kind: VoteKind, statement: &Statement) -> SignedVote {
         let me = ending.replica_of(&public(&self.key));
-        let signer = signer(&ending.for_agreement(), self.key.clone());
+        let signer = signer(&ending.for_stop(self.stop), self.key.clone());
         SignedVote::new(&signer, me.unwrap_or(ReplicaId(0)), kind, statement)
     }
 

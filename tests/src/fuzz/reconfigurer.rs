@@ -9,8 +9,8 @@ use bts_core::configuration::{Policy, ReplicaInfo};
 use bts_core::hash::FileId;
 use bts_core::ids::PublicKey;
 use bts_core::reconfiguration::{
-    Action, Cause, ChangeReply, ChangeRequest, ConfigurationChange, Input, Outputs, Reconfigurer,
-    SignedChange, Stored, write_snapshot,
+    Action, ChangeReply, ChangeRequest, ConfigurationChange, Input, Outputs, Reconfigurer,
+    SignedChange, Stored, Wishes, write_snapshot,
 };
 use bts_core::time::{Span, Time};
 use bts_test_signing::archives::MemoryFiles;
@@ -54,7 +54,11 @@ pub(super) fn messages() -> BTreeMap<&'static str, Vec<u8>> {
     let mut longest = BTreeMap::from([
         (
             "fetch",
-            codec::encode(&ChangeRequest::Fetch { file, offset }),
+            codec::encode(&ChangeRequest::Fetch {
+                file,
+                offset,
+                length: 1,
+            }),
         ),
         (
             "part",
@@ -79,7 +83,9 @@ pub(super) fn messages() -> BTreeMap<&'static str, Vec<u8>> {
                     Action::Send(peer, request) => (to, place(peer).0, Input::Request(me, request)),
                     Action::Reply(reply) => (to, from, Input::Reply(me, reply)),
                     Action::Enter(next) => (to, to, Input::Reply(me, ChangeReply::Ended(next))),
-                    Action::Stop | Action::Start | Action::ReplyPart { .. } => continue,
+                    Action::Stop | Action::Resume | Action::Start | Action::ReplyPart { .. } => {
+                        continue;
+                    }
                 });
             }
         }
@@ -111,27 +117,40 @@ impl Fixture {
 
     fn serving(&self, number: u8) -> Reconfigurer {
         let first = self.keys.configuration.clone();
-        Reconfigurer::new(key(number), first, Stored::default(), u64::MAX)
-            .expect("no transition is stored")
+        Reconfigurer::new(key(number), first, Stored::default()).expect("no transition is stored")
     }
 
     fn stopped(&self, number: u8) -> Reconfigurer {
         let mut machine = self.serving(number);
-        let approve = ChangeRequest::Approve(
-            self.keys.configuration.id(),
-            Box::new(Cause::Change(self.approved.clone())),
+        let wishes = Wishes {
+            after: None,
+            signed: self.keys.wishes(0),
+            change: Some(self.approved.clone()),
+        };
+        let wish = ChangeRequest::Wish(self.keys.configuration.id(), Box::new(wishes));
+        handle(
+            &mut machine,
+            Time::ZERO,
+            Input::Request(self.keys.key(1), wish),
         );
-        let approve = Input::Request(public(&key(OPERATOR)), approve);
-        handle(&mut machine, Time::ZERO, approve);
-        handle(&mut machine, Time::ZERO, Input::Stopped(FileId::of(&[])));
+        let stopped = Input::Stopped {
+            snapshot: Some(FileId::of(&[])),
+            store_bytes: u64::MAX,
+        };
+        handle(&mut machine, Time::ZERO, stopped);
         machine
     }
 
     fn check(&self, mut machine: Reconfigurer, input: Input) {
         let mut replies_due = usize::from(matches!(input, Input::Request(..)));
-        let is_approval = match &input {
-            Input::Request(_, ChangeRequest::Approve(_, shown)) => {
-                shown.change() == Some(&self.approved.change)
+        let is_wished = match &input {
+            Input::Request(_, ChangeRequest::Wish(_, shown)) => {
+                self.keys
+                    .wishes(0)
+                    .iter()
+                    .filter(|it| shown.signed.contains(it))
+                    .count()
+                    >= 3
             }
             _ => false,
         };
@@ -139,7 +158,8 @@ impl Fixture {
         for action in handle(&mut machine, Time::ZERO, input) {
             match action {
                 Action::Reply(_) | Action::ReplyPart { .. } => replies_due -= 1,
-                Action::Stop => assert!(is_approval, "it stops without an approval"),
+                Action::Stop => assert!(is_wished, "it stops without enough wishes"),
+                Action::Resume => panic!("it resumes without votes"),
                 Action::Enter(transition) => {
                     assert_eq!(transition.change(), Some(&self.approved.change));
                     has_entered = true;
@@ -166,7 +186,7 @@ fn handle(machine: &mut Reconfigurer, now: Time, input: Input) -> Vec<Action> {
 fn encoded(input: &Input) -> Option<(&'static str, Vec<u8>)> {
     Some(match input {
         Input::Request(_, it @ ChangeRequest::Status(_)) => ("status", codec::encode(it)),
-        Input::Request(_, it @ ChangeRequest::Approve(..)) => ("approve", codec::encode(it)),
+        Input::Request(_, it @ ChangeRequest::Wish(..)) => ("wish", codec::encode(it)),
         Input::Reply(_, it @ ChangeReply::Stopped(_)) => ("stopped", codec::encode(it)),
         Input::Reply(_, it @ ChangeReply::Ended(_)) => ("ended", codec::encode(it)),
         _ => return None,

@@ -156,6 +156,9 @@ impl Fixture {
         files.0.replace(self.files.0.borrow().clone());
         let named = [&self.correct[..], &[(FAULTY, self.made_up(rng, &files))]].concat();
         let merged = self.merged(&named, &files);
+        if matches!(merged, Err(MergeError::Invalid(FAULTY))) {
+            return;
+        }
         let merged = merged.expect("all correct snapshots settle any doubt");
         for id in self
             .truth

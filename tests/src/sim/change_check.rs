@@ -1,6 +1,8 @@
 //! Checks the changes of the configuration for violations of these invariants:
 //!
-//! * Correct replicas stop only for an approved change or a wished renewal, and never serve the old configuration again.
+//! * Correct replicas stop only for an approved change or a wished renewal, and a restart does not undo that.
+//! * No stop is both given up and completed, and faulty replicas alone cannot make the others give up.
+//! * Correct replicas fetch no snapshot that exceeds their stores, and discard none of a correct replica.
 //! * An initial state has every acknowledged entry that was not taken, and none that was removed or is forbidden.
 //! * An initial state keeps nothing old that no present or recent version needs.
 //! * Correct replicas give one prepare vote per ballot, and none against a value that may have been decided.
@@ -20,11 +22,12 @@ use bts_core::generation::Generation;
 use bts_core::hash::FileId;
 use bts_core::ids::{Lsn, PublicKey, ReplicaId, VersionId};
 use bts_core::message::Refused;
-use bts_core::reconfiguration::{ChangeReply, Files, Manifest, Snapshot, Transition};
+use bts_core::reconfiguration::{ChangeReply, Resumption, Snapshot, Transition};
 use bts_core::replica::Record;
 use bts_core::verified::Verifier;
 use bts_test_signing::archives::{MemoryFiles, Merged};
 
+use super::change_state::STORE_BYTES;
 use super::world::World;
 use crate::kit::node::Node;
 
@@ -41,9 +44,53 @@ impl World {
     /// Checks that a restart does not undo the stop of a replica.
     pub(super) fn check_restart(&mut self, id: ReplicaId) {
         let serves = self.configuration_of(Node::Replica(id));
-        if serves.is_some_and(|it| self.changes.check.has_stopped(id, it.hash())) {
+        let stop = self.node(id).host.reconfigurer.stop();
+        if serves.is_some_and(|it| {
+            self.changes
+                .check
+                .has_stopped(id, (it.generation().number, stop))
+        }) {
             self.violation(format!("{id} serves again after it has stopped"));
         }
+    }
+
+    /// Checks what a correct reconfigurer has stored and discarded.
+    pub(super) fn check_host(&mut self, id: ReplicaId) {
+        let host = &self.replicas[&id].host;
+        if host.liar.is_some() {
+            return;
+        }
+        let discarded = &host.reconfigurer.report().discarded;
+        let mut correct = self
+            .replicas
+            .values()
+            .filter(|it| it.correct && it.host.liar.is_none());
+        if correct.any(|it| discarded.contains(&it.host.key)) {
+            self.violation(format!("{id} discards the snapshot of a correct replica"));
+        } else if host.archives.bytes() > STORE_BYTES {
+            self.violation(format!("the archives of {id} exceed its store"));
+        } else if !discarded.is_empty() {
+            self.observer.coverage.mark("snapshot discarded");
+        }
+    }
+
+    /// Checks a resumption that a process accepts.
+    pub(super) fn check_resumption(&mut self, id: ReplicaId, resumption: &Resumption) {
+        let generation = self
+            .node(id)
+            .host
+            .reconfigurer
+            .configuration()
+            .generation()
+            .number;
+        let (check, stop) = (&mut self.changes.check, (generation, resumption.stop));
+        check.given_up.insert(stop);
+        if check.completed.contains(&stop) {
+            self.violation(format!("{id} gives up a stop that was completed"));
+        } else if !check.hard.contains(&generation) {
+            self.violation(format!("{id} gives up without a reason"));
+        }
+        self.observer.coverage.mark("stop given up");
     }
 
     /// Checks the reply of a correct reconfigurer.
@@ -56,8 +103,14 @@ impl World {
         let ChangeReply::Stopped(Some(status)) = reply else {
             return;
         };
+        if status.starts > 3 {
+            self.changes.check.hard.insert(current.generation().number);
+        }
         let agreements = &mut self.changes.check.agreements;
-        let agreement = agreements.entry(current.hash()).or_default();
+        let stop = status.wishes.after.as_ref().map_or(0, |it| it.stop + 1);
+        let agreement = agreements
+            .entry((current.generation().number, stop))
+            .or_default();
         let earlier = agreement.snapshots.insert(id, status.snapshot.clone());
         let checked = match earlier.is_none_or(|earlier| earlier == status.snapshot) {
             true => agreement.on_ballots(id, &status.ballots, current.size()),
@@ -98,7 +151,12 @@ impl World {
     pub(super) fn check_transition(&mut self, by: Node, transition: &Transition) {
         let (check, change) = (&mut self.changes.check, transition.change());
         let successor = transition.successor.clone();
+        let stop = (transition.generation().saturating_sub(1), transition.stop);
+        check.completed.insert(stop);
         let checked = match check.decided.insert(transition.generation(), successor) {
+            _ if check.given_up.contains(&stop) => {
+                Err("completes a stop that was given up".to_owned())
+            }
             Some(earlier) if earlier == transition.successor => Ok(()),
             Some(_) => Err("differs from that of another process".to_owned()),
             None if change.is_none_or(|it| check.approved.contains(it)) => {
@@ -123,12 +181,9 @@ impl World {
         self.contents.floors.push(floor);
         let ending = std::mem::replace(&mut self.configuration, Arc::new(next));
         let state = transition.successor.genesis.state;
-        let has_state = |files: &MemoryFiles| {
-            Manifest::read(state, files).is_ok_and(|it| it.all().all(|chunk| files.has(chunk)))
-        };
         let hosts = self.replicas.iter().map(|(id, node)| (*id, &node.host));
         let hosts = hosts.filter(|(_, host)| host.liar.is_none());
-        let mut holders = hosts.filter(|(_, host)| has_state(&host.archives));
+        let mut holders = hosts.filter(|(_, host)| host.archives.has_archive(state));
         let (holder, host) = (holders.nth(ending.size().faults()))
             .ok_or("names a state that too few correct replicas have")?;
         let records = numbered(host.archives.initial_records(&self.configuration));

@@ -8,13 +8,28 @@ use bts_core::crypto::sign::SignedBytes;
 use bts_core::hash::Digest;
 use bts_core::ids::{Ballot, ReplicaId, TakeHash};
 use bts_core::quorum::ClusterSize;
-use bts_core::reconfiguration::{Ballots, ChangeReply, ConfigurationChange, Successor};
+use bts_core::reconfiguration::{Ballots, ChangeReply, ConfigurationChange, Input, Successor};
 use bts_core::replica::Record;
+
+/// The limit of each store. All snapshots of correct replicas together are much shorter.
+pub(super) const STORE_BYTES: u64 = 4 << 20;
+
+/// What may keep a change from finishing, although no further replica is faulty.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Hardship {
+    FullDisks,
+    /// No store has room for more than it holds.
+    FullStores,
+    SlowLinks {
+        bytes_per_second: u64,
+    },
+}
 
 /// The faults and the checks of the changes in a run.
 #[derive(Debug, Default)]
 pub(super) struct Changes {
     pub(super) check: ChangeCheck,
+    pub(super) hardship: Option<Hardship>,
     /// How many more times a process may crash while it writes the files of a change.
     pub(super) crashes_left: u64,
     /// Commit votes of ballots below this one are lost. Later ballots must then continue with a value that may have been decided.
@@ -24,6 +39,24 @@ pub(super) struct Changes {
 }
 
 impl Changes {
+    pub(super) fn store_bytes(&self) -> u64 {
+        match self.hardship {
+            Some(Hardship::FullStores) => 0,
+            _ => STORE_BYTES,
+        }
+    }
+
+    /// Returns how long it takes to send a request or a reply.
+    pub(super) fn sending_us(&self, input: &Input) -> u64 {
+        match (self.hardship, input) {
+            (
+                Some(Hardship::SlowLinks { bytes_per_second }),
+                Input::Reply(_, ChangeReply::Part { bytes, .. }),
+            ) => bytes.len() as u64 * 1_000_000 / bytes_per_second,
+            _ => 0,
+        }
+    }
+
     pub(super) fn hide_commit(&self, reply: &mut ChangeReply) {
         if let ChangeReply::Stopped(Some(status)) = reply {
             let commit = &mut status.ballots.commit;
@@ -39,13 +72,18 @@ pub(super) struct ChangeCheck {
     pub(super) renewed: Vec<Digest>,
     /// The decided successors, by the generation that each begins.
     pub(super) decided: BTreeMap<u64, Successor>,
-    pub(super) agreements: BTreeMap<Digest, Agreement>,
+    /// The generations in which there was a hardship, or a replica that restarted too often.
+    pub(super) hard: BTreeSet<u64>,
+    /// The stops, by their generations and their numbers.
+    pub(super) agreements: BTreeMap<(u64, u64), Agreement>,
+    pub(super) given_up: BTreeSet<(u64, u64)>,
+    pub(super) completed: BTreeSet<(u64, u64)>,
 }
 
 /// The statements of the correct replicas of one configuration, after they have stopped.
 #[derive(Debug, Default)]
 pub(super) struct Agreement {
-    pub(super) snapshots: BTreeMap<ReplicaId, SignedBytes>,
+    pub(super) snapshots: BTreeMap<ReplicaId, Option<SignedBytes>>,
     prepares: BTreeMap<(Ballot, ReplicaId), TakeHash>,
     commits: BTreeMap<(Ballot, TakeHash), BTreeSet<ReplicaId>>,
 }
@@ -62,9 +100,9 @@ impl ChangeCheck {
         version == 0 || generations.any(|it| it.key_floor == version)
     }
 
-    /// Returns whether a correct replica has announced its snapshot of a configuration.
-    pub(super) fn has_stopped(&self, id: ReplicaId, configuration: Digest) -> bool {
-        let agreement = self.agreements.get(&configuration);
+    /// Returns whether a correct replica has announced its snapshot for a stop.
+    pub(super) fn has_stopped(&self, id: ReplicaId, stop: (u64, u64)) -> bool {
+        let agreement = self.agreements.get(&stop);
         agreement.is_some_and(|it| it.snapshots.contains_key(&id))
     }
 }

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use bts_core::configuration::{Allow, ReplicaInfo};
 use bts_core::hash::Digest;
 use bts_core::ids::{Ballot, PublicKey, ReplicaId, Session};
-use bts_core::reconfiguration::{Cause, ChangeRequest, ConfigurationChange, Input, SignedChange};
+use bts_core::reconfiguration::{ChangeRequest, ConfigurationChange, Input, SignedChange};
 use bts_test_signing::signer;
 
+use super::change_state::Hardship;
 use super::faults::plan_faults;
 use super::params::{RunParams, SIZES};
 use super::run::Run;
@@ -33,6 +34,8 @@ const STALE: usize = MALICIOUS + 4;
 const FAULTS_US: u64 = 700_000;
 /// Maximum time after which an operator repeats its requests, in microseconds.
 const REPEAT_US: u64 = 150_000;
+/// Hardships are rare, because each may cost half a minute of simulated time.
+const HARDSHIPS_PER_MILLE: u64 = 100;
 
 /// An operator that shows approvals to some replicas, again and again.
 #[derive(Debug)]
@@ -97,6 +100,9 @@ impl Run {
         self.run(rng.below(100_000), |_| false);
         let logs = self.world.logs_of(ending.generation().number);
         self.world.changes.past.extend(logs.into_iter().flatten());
+        if rng.chance(HARDSHIPS_PER_MILLE) {
+            self.world.begin_hardship(rng);
+        }
         let renews = rng.chance(600);
         if renews {
             self.world.changes.check.renewed.push(ending.hash());
@@ -113,10 +119,17 @@ impl Run {
             _ => world.configuration.number() > ending.number(),
         };
         self.run(rng.below(FAULTS_US), has_ended);
-        for (from, to) in self.world.network.blocked() {
-            if !absent.contains(&from) && !absent.contains(&to) {
-                self.world.heal_one_way(from, to);
-            }
+        self.heal_all_but(absent);
+        if self.world.changes.hardship.is_some() {
+            self.require("every stop ends", |world| {
+                let check = &world.changes.check;
+                let first = (ending.generation().number, 0);
+                check.given_up.contains(&first) || check.completed.contains(&first)
+            });
+            self.world.end_hardship();
+            self.plan_work_and_faults(rng);
+            self.run(FAULTS_US, |_| false);
+            self.heal_all_but(absent);
         }
         self.require("an approved change completes", has_ended);
         let next = Arc::clone(&self.world.configuration);
@@ -132,6 +145,14 @@ impl Run {
         let stale = self.world.add_client_machine(machine, identity, false);
         self.world.clients[stale].configuration = next;
         self.world.connect_client(stale, 5_000);
+    }
+
+    fn heal_all_but(&mut self, absent: &[Node]) {
+        for (from, to) in self.world.network.blocked() {
+            if !absent.contains(&from) && !absent.contains(&to) {
+                self.world.heal_one_way(from, to);
+            }
+        }
     }
 
     /// Plans operations and faults for the time of one change.
@@ -210,6 +231,34 @@ impl World {
         self.node(ReplicaId(number)).host.liar = Some(liar);
     }
 
+    fn begin_hardship(&mut self, rng: &mut Rng) {
+        let bytes_per_second = rng.one_of([1_000, 20_000]);
+        let hardship = rng.one_of([
+            Hardship::FullDisks,
+            Hardship::FullStores,
+            Hardship::SlowLinks { bytes_per_second },
+        ]);
+        self.changes.hardship = Some(hardship);
+        // Approvals outlast a renewal, so the next stop may follow at once.
+        let generation = self.configuration.generation().number;
+        self.changes.check.hard.extend([generation, generation + 1]);
+        if let Hardship::FullDisks = hardship {
+            let hosts = self.replicas.values().map(|it| &it.host);
+            for host in hosts.filter(|it| it.liar.is_none() && it.is_serving(&self.configuration)) {
+                let free = rng.one_of([None, Some(0), Some(10_000), Some(50_000)]);
+                host.archives
+                    .set_capacity(free.map(|it| it + host.archives.bytes()));
+            }
+        }
+    }
+
+    fn end_hardship(&mut self) {
+        self.changes.hardship = None;
+        for node in self.replicas.values() {
+            node.host.archives.set_capacity(None);
+        }
+    }
+
     /// Lets the replicas report their condition again and again, until this configuration has ended.
     fn keep_wishing(&mut self, ending: Digest) {
         if self.configuration.hash() == ending {
@@ -222,7 +271,7 @@ impl World {
     }
 
     /// Plans the approvals of a group. Either each operator sends its approval to all replicas, or one of them sends both
-    /// approvals to a single replica, and then crashes.
+    /// approvals to a single replica.
     fn plan_approvals(
         &mut self,
         group: [u16; 2],
@@ -279,11 +328,7 @@ impl Operator {
             return;
         }
         for id in &self.replicas {
-            if world.changes.check.has_stopped(*id, current.hash) {
-                continue;
-            }
-            let request =
-                ChangeRequest::Approve(current, Box::new(Cause::Change(self.shown.clone())));
+            let request = ChangeRequest::Approve(current, Box::new(self.shown.clone()));
             let delay_us = self.rng.below(REPEAT_US / 3);
             world.deliver_to_host(*id, delay_us, Input::Request(self.key, request));
         }

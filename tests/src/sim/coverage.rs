@@ -98,6 +98,8 @@ pub const REQUIRED: &[&str] = &[
     "operator reaches one replica",
     "replica added",
     "snapshot of a faulty replica merged",
+    "snapshot discarded",
+    "stop given up",
     "successor prepared earlier",
     "two changes compete",
     "watch resumed",

@@ -40,9 +40,10 @@ impl Host {
         let stored = Stored {
             transitions: transitions.map(|(_, bytes)| decode(bytes)).collect(),
             status: files.get(&FileName::Status).map(|bytes| decode(bytes)),
+            resumption: files.get(&FileName::Resumption).map(|bytes| decode(bytes)),
             newest_store,
         };
-        let reconfigurer = Reconfigurer::new(key.clone(), Arc::clone(first), stored, u64::MAX);
+        let reconfigurer = Reconfigurer::new(key.clone(), Arc::clone(first), stored);
         let reconfigurer = reconfigurer.expect("stored transitions are valid");
         let configuration = Arc::clone(reconfigurer.configuration());
         Self {

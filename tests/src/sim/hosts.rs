@@ -11,7 +11,7 @@ use bts_core::hash::FileId;
 use bts_core::ids::{Incarnation, Lsn, PublicKey, ReplicaId};
 use bts_core::peer_wals::WalVerdict;
 use bts_core::reconfiguration::{
-    Action, ChangeReply, Condition, FileName, FileOp, Input, Outputs, PART_BYTES, Transition,
+    Action, ChangeReply, Condition, FileName, FileOp, Input, Outputs, Transition,
 };
 use bts_core::replica::Record;
 use bts_core::time::Time;
@@ -118,7 +118,7 @@ impl World {
         let node = self.node(id);
         let asker = match &input {
             Input::Request(from, _) => Some(*from),
-            Input::Reply(..) | Input::Stopped(_) | Input::Condition(_) | Input::Tick => None,
+            Input::Reply(..) | Input::Stopped { .. } | Input::Condition(_) | Input::Tick => None,
         };
         if !node.alive {
             return;
@@ -126,19 +126,23 @@ impl World {
         let condition = Condition {
             has_lost_records: node.wal_verdict() == WalVerdict::Rejected,
             lacks_capacity: false,
-            allows_renewal: false,
+            allows_stop: true,
             wants_renewal: renewed == Some(node.host.reconfigurer.configuration().hash()),
         };
         node.host.tick_us.take_if(|at_us| *at_us <= now_us);
         let (mut out, mut writes) = (Outputs::default(), Vec::new());
         let (reconfigurer, archives) = (&mut node.host.reconfigurer, &node.host.archives);
-        for input in [Input::Condition(condition), input] {
+        let condition = reconfigurer
+            .is_serving()
+            .then_some(Input::Condition(condition));
+        for input in condition.into_iter().chain([input]) {
             reconfigurer.handle(Time::from_micros(now_us), input, archives, &mut out);
         }
         let Ok(actions) = out.persist::<Infallible>(|change| {
             writes.push(change);
             Ok(())
         });
+        self.check_host(id);
         if self.store(id, writes) {
             for action in actions {
                 self.execute(id, asker, action);
@@ -158,8 +162,12 @@ impl World {
             match change {
                 FileOp::Write(name, bytes) => {
                     self.trace(|| format!("{id} writes {name}"));
-                    if let FileName::Transition(_) = name {
-                        self.check_transition(Node::Replica(id), &decode(&bytes));
+                    match name {
+                        FileName::Transition(_) => {
+                            self.check_transition(Node::Replica(id), &decode(&bytes))
+                        }
+                        FileName::Resumption => self.check_resumption(id, &decode(&bytes)),
+                        FileName::Status | FileName::Records(_) => {}
                     }
                     self.node(id).host.files.insert(name, bytes);
                 }
@@ -186,29 +194,38 @@ impl World {
             _ if !is_alive => {}
             Action::Send(to, request) => self.transmit(id, to, Input::Request(key, request)),
             Action::Reply(reply) => self.reply(id, asker, reply),
-            Action::ReplyPart { file, offset } => {
-                let stored = node.host.archives.0.borrow().get(&file).cloned();
-                let rest = stored
-                    .as_ref()
-                    .and_then(|bytes| bytes.get(offset as usize..));
-                let bytes = rest.into_iter().flatten().take(PART_BYTES as usize);
-                let part = ChangeReply::Part {
-                    file,
-                    offset,
-                    bytes: bytes.copied().collect(),
-                };
+            Action::ReplyPart {
+                file,
+                offset,
+                length,
+            } => {
+                let part = node.host.archives.part(file, offset, length);
                 self.reply(id, asker, part);
             }
             Action::Stop => {
                 self.stop_replica(id);
                 let snapshot = self.snapshot(id);
-                self.drive_host(id, Input::Stopped(snapshot));
+                let snapshot = self
+                    .node(id)
+                    .host
+                    .archives
+                    .has_archive(snapshot)
+                    .then_some(snapshot);
+                let store_bytes = self.changes.store_bytes();
+                self.drive_host(
+                    id,
+                    Input::Stopped {
+                        snapshot,
+                        store_bytes,
+                    },
+                );
             }
             Action::Enter(_) => {
                 self.stop_replica(id);
                 self.dial_all_of(id);
             }
             Action::Start => self.start_replica(id),
+            Action::Resume => self.resume_replica(id),
         }
     }
 
@@ -233,8 +250,9 @@ impl World {
         match self.host_of(to) {
             Some(to) if to == from => self.deliver_to_host(to, 0, input),
             Some(to) => {
+                let sending_us = self.changes.sending_us(&input);
                 for delay_us in self.network.delays(Node::Replica(from), Node::Replica(to)) {
-                    self.deliver_to_host(to, delay_us, input.clone());
+                    self.deliver_to_host(to, sending_us + delay_us, input.clone());
                 }
             }
             None => {}
@@ -278,21 +296,37 @@ impl World {
         if host.liar.as_ref().is_some_and(ChangeLiar::stays) {
             return;
         }
-        host.serves = Some(Arc::clone(&next));
         let generation = next.generation().number;
         if generation > std::mem::replace(&mut host.newest_store, generation) + 1 {
             self.observer.coverage.mark("configuration skipped");
         }
         self.observer.clear_votes(id);
-        let options = self.setup.replica_options(&next, id.0);
         let node = self.node(id);
+        if node.host.liar.is_none() {
+            let records = node.host.archives.initial_records(&next);
+            disk.append((1..).map(Lsn).zip(records).collect());
+            (node.disk, node.lost) = (disk, false);
+        }
+        self.run_replica(id, next, run);
+    }
+
+    fn resume_replica(&mut self, id: ReplicaId) {
+        let run = self.rng.number();
+        let host = &self.node(id).host;
+        if !host.liar.as_ref().is_some_and(ChangeLiar::stays) {
+            let current = Arc::clone(host.reconfigurer.configuration());
+            self.run_replica(id, current, run);
+        }
+    }
+
+    fn run_replica(&mut self, id: ReplicaId, configuration: Arc<Configuration>, run: u64) {
+        let options = self.setup.replica_options(&configuration, id.0);
+        let node = self.node(id);
+        node.host.serves = Some(configuration);
         if let Some(liar) = &mut node.host.liar {
             node.machine = liar.replica(options);
             self.drop_notices(Node::Replica(id));
         } else {
-            let records = node.host.archives.initial_records(&next);
-            disk.append((1..).map(Lsn).zip(records).collect());
-            (node.disk, node.lost) = (disk, false);
             self.recover(id, run);
         }
         self.dial_all_of(id);

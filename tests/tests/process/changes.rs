@@ -9,7 +9,7 @@ use bts_client::{Client, Error, PublicKey, ReplicaId, template};
 use bts_core::configuration::{Allow, SpacePolicy};
 use bts_core::crypto::sign::Signer;
 use bts_core::ids::SpaceName;
-use bts_core::reconfiguration::{Cause, ChangeReply, ChangeRequest, InvalidChange};
+use bts_core::reconfiguration::{ChangeReply, ChangeRequest, InvalidChange};
 use bts_link::Poller;
 use bts_tests::faulty::Behavior;
 use bts_tests::process::{Cluster, Deployment, TIMEOUT, Workers, until};
@@ -214,7 +214,7 @@ async fn changes_survive_crashed_operators_and_a_replica_that_shows_the_old_conf
         poller
             .request(&ChangeRequest::Approve(
                 first.configuration().id(),
-                Box::new(Cause::Change(approved)),
+                Box::new(approved),
             ))
             .await
             .expect("a reply")

@@ -276,7 +276,7 @@ async fn durable_quota_grows_when_the_disk_is_cleaned() -> Result<(), Box<dyn st
     let space = cluster.client(1).await.space("jobs")?;
     fs::remove_file(data.join("hog"))?;
     space
-        .out_all((0..400).map(|_| ("x".repeat(60_000),)))
+        .out_all((0..150).map(|_| ("x".repeat(60_000),)))
         .await?;
     Ok(())
 }

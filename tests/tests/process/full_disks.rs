@@ -67,7 +67,7 @@ async fn empty_queue(space: &Space, tasks: Vec<Handle<u64>>) {
     assert_eq!(queue.clear().await.expect("takes need no space"), 20);
 }
 
-/// By default one client can use a quarter of the store.
+/// By default one client can use less than a tenth of the store.
 #[tokio::test]
 async fn full_disks_r72_one_client_fills_its_quota_and_empties_it() {
     let cluster = small_cluster("").await;
@@ -77,7 +77,7 @@ async fn full_disks_r72_one_client_fills_its_quota_and_empties_it() {
     );
     let (written, refusal) = fill(&one).await;
     assert!(refusal.contains("may store at most"), "{refusal}");
-    assert!(written * 60_000 <= STORE_BYTES / 4, "{written}");
+    assert!(written * 60_000 <= STORE_BYTES / 10, "{written}");
     for number in 0..5 {
         other.out(junk(number)).await.expect("its own quota");
     }

@@ -149,3 +149,54 @@ async fn changes_succeed_with_the_largest_store_that_a_disk_allows() -> Outcome 
     }
     Ok(())
 }
+
+/// A directory keeps the replicas from writing their snapshots, as a full disk would.
+#[tokio::test]
+async fn changes_r914_are_given_up_without_loss_and_finish_later() -> Outcome {
+    let deployment = Deployment::with_operators(4, 1, 1, 1).durable();
+    let obstacles =
+        [0, 1, 2, 3].map(|it| deployment.data_of(ReplicaId(it)).join("changes/unfinished"));
+    let mut cluster = Cluster::start(NODE, deployment, &[]).await;
+    let space = cluster.space(0, "jobs").await.with_timeout(4 * TIMEOUT);
+    space.out_all([(1,), (2,)]).await?;
+    obstacles.iter().try_for_each(std::fs::create_dir_all)?;
+    let mut operator = Operator::connect(&cluster.deployment().config(0)).await?;
+    let change = operator.cluster().unchanged();
+    tokio::spawn(async move { operator.approve(change).await });
+    for (replica, obstacle) in (0..).zip(obstacles) {
+        cluster
+            .wait_for_log(replica, "cannot store a snapshot")
+            .await;
+        std::fs::remove_dir(obstacle)?;
+    }
+    cluster
+        .wait_for_log(0, "given up, because the disk has no room")
+        .await;
+    space.swap(template![1], |_| (3,)).await?;
+    cluster.restart(1);
+    cluster.wait_for_log(0, "and generation 1").await;
+    let mut left = space.rd_all(template![?i64]).await?;
+    left.sort_unstable();
+    assert_eq!(left, [(2,), (3,)]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn renewals_free_a_client_whose_live_data_nearly_fills_its_quota() -> Outcome {
+    let limits = "stored_bytes_per_client = 1048576\n[timing]\ngeneration_ms = 2000";
+    let deployment = Deployment::new(1, 0, 1).durable().with_limits(limits);
+    let cluster = Cluster::start(NODE, deployment, &[]).await;
+    let space = cluster.space(0, "jobs").await.with_timeout(4 * TIMEOUT);
+    space
+        .out_all((0..16).map(|_| ("x".repeat(59_000),)))
+        .await?;
+    for name in 0..60 {
+        space
+            .mutex(&format!("job-{name}"))
+            .lock()
+            .await?
+            .release()
+            .await?;
+    }
+    Ok(())
+}

@@ -63,9 +63,6 @@ pub(crate) struct ChangeArgs {
     /// Print the change and the amount of data that it would drop, but do not approve it
     #[arg(long)]
     dry_run: bool,
-    /// Approve even if the replicas expect to lack the memory or the disk space for a change
-    #[arg(long)]
-    force: bool,
 }
 
 pub(crate) async fn run(
@@ -104,9 +101,6 @@ pub(crate) async fn run(
     print_drops(config, &drops, policy, options.dry_run, output).await?;
     if options.dry_run {
         return Ok(Exit::Done);
-    }
-    if options.force {
-        operator.ignore_lack_of_resources();
     }
     output.line(&match operator.approve(change).await? {
         ApprovalOutcome::Pending { given, needed } => {

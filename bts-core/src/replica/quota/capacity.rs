@@ -135,7 +135,15 @@ impl Context {
         if check(creator, Charge::Stored, bytes).is_ok() {
             return Ok(None);
         }
-        check(sender, Charge::Copies, bytes)?;
+        // A new generation charges all entries to their creators. That must not make room for further copies.
+        let quota = self.accounts.quota_bytes();
+        let with_reserve = quota.saturating_add(quota / RESERVE_DIVISOR);
+        let overdraft = self
+            .accounts
+            .of(creator, space)
+            .own()
+            .saturating_sub(with_reserve);
+        check(sender, Charge::Copies, bytes.saturating_add(overdraft))?;
         check(creator, Charge::Ranges, 0)?;
         check(creator, Charge::Takes, 0)?;
         Ok(Some(sender))

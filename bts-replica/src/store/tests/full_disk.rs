@@ -115,6 +115,7 @@ fn headroom_counts_against_the_configured_size() {
     assert_eq!(
         store
             .limit_disk_space(crate::store::StoreLimit {
+                replicas: 4,
                 bytes: Some(limit),
                 archived: 0
             })

@@ -1,5 +1,7 @@
 //! The agreement on a successor. The model asks a real [`Agreement`] which proposals it accepts, and what it may still do after
 //! it has taken the steps of an acceptor. It restarts before each step and each probe.
+//!
+//! One of the values is to resume. The stop follows one that was given up, and a liar shows everything that was signed for that one.
 
 use std::sync::Arc;
 
@@ -11,7 +13,7 @@ use bts_core::crypto::sign::SignedBytes;
 use bts_core::generation::Generation;
 use bts_core::hash::{Digest, FileId};
 use bts_core::ids::{Ballot, ReplicaId, TakeHash};
-use bts_core::reconfiguration::{Agreement, Ballots, Cause, Successor, SuccessorProposal, Values};
+use bts_core::reconfiguration::{Agreement, Ballots, StopOutcome, StopProposal, Successor, Values};
 use bts_core::time::Span;
 use bts_test_signing::{Keys, key};
 
@@ -19,11 +21,15 @@ use super::steps::{Action, Answers, ReportedVotes};
 use super::{BALLOTS_MAX, Bounds, Pick};
 use crate::model::cluster::BEGIN;
 
+const STOP: u64 = 1;
+
 /// The competing successors of a configuration, and the keys that sign for their agreement.
 pub(super) struct Successors {
     ending: Arc<Configuration>,
     pub(super) keys: Keys,
-    values: Vec<Successor>,
+    values: Vec<StopOutcome>,
+    /// The last promise and votes of each replica in the previous stop.
+    stale: Vec<(ReplicaId, Ballots)>,
     ballots: u8,
 }
 
@@ -31,7 +37,7 @@ pub(super) struct Successors {
 struct Accepts(bool);
 
 impl Values for Accepts {
-    fn propose(&mut self) -> Option<Successor> {
+    fn propose(&mut self) -> Option<StopOutcome> {
         None
     }
 
@@ -39,7 +45,7 @@ impl Values for Accepts {
         Span::default()
     }
 
-    fn accept(&mut self, _: &Successor) -> bool {
+    fn accept(&mut self, _: &StopOutcome) -> bool {
         self.0
     }
 }
@@ -49,7 +55,7 @@ impl Successors {
     pub(super) fn new(bounds: &Bounds, keys: &Keys) -> Self {
         let ending = Arc::clone(&keys.configuration);
         let successor = |pick: Pick| Successor {
-            cause: Cause::Renewal(Vec::new()),
+            change: None,
             snapshots: Vec::new(),
             genesis: Genesis {
                 generation: Generation::default(),
@@ -57,11 +63,42 @@ impl Successors {
                 state: FileId::of(&[]),
             },
         };
-        Self {
-            keys: keys.for_agreement(),
-            values: bounds.picks().map(successor).collect(),
+        let value = |pick| match pick {
+            0 => StopOutcome::Resume,
+            _ => StopOutcome::Successor(Box::new(successor(pick))),
+        };
+        let previous = Self {
+            keys: keys.for_stop(STOP - 1),
+            values: bounds.picks().map(value).collect(),
+            stale: Vec::new(),
             ballots: bounds.ballots,
             ending,
+        };
+        let stale = previous
+            .ending
+            .replicas()
+            .map(|it| (it, previous.having_resumed(it)));
+        Self {
+            keys: keys.for_stop(STOP),
+            stale: stale.collect(),
+            ..previous
+        }
+    }
+
+    /// Returns the ballots of a replica that has voted for resuming in the last ballot.
+    fn having_resumed(&self, by: ReplicaId) -> Ballots {
+        let statement = self.statement(self.ballots, 0);
+        let vote = |kind| self.keys.vote(by.0, kind, &statement);
+        let voters = 0..self.ending.size().quorum() as u16;
+        let prepared = self.keys.certificate(VoteKind::Prepare, &statement, voters);
+        Ballots {
+            promise: Some((
+                self.promise(by.0, self.ballots, ReportedVotes::default()),
+                None,
+            )),
+            proposal: None,
+            prepare: Some(vote(VoteKind::Prepare)),
+            commit: Some((vote(VoteKind::Commit), prepared, StopOutcome::Resume)),
         }
     }
 
@@ -177,8 +214,8 @@ impl Successors {
         let promises = (0..)
             .zip(told)
             .map(|(by, told)| self.promise(by, ballot, *told));
-        let proposal = Some(SuccessorProposal {
-            successor: self.values[usize::from(pick)].clone(),
+        let proposal = Some(StopProposal {
+            outcome: self.values[usize::from(pick)].clone(),
             promises: promises.collect(),
         });
         replica.on_ballots(
@@ -220,11 +257,20 @@ impl Successors {
     }
 
     fn start(&self, me: ReplicaId, own: Ballots) -> Agreement {
-        Agreement::new(&self.ending, me, key(me.0 as u8), own)
+        let mut replica = Agreement::new(&self.ending, STOP, me, key(me.0 as u8), own);
+        for (of, ballots) in &self.stale {
+            replica.on_ballots(*of, ballots.clone());
+        }
+        let decided = replica.advance(BEGIN, &mut Accepts(false));
+        assert!(
+            decided.is_none(),
+            "votes of an earlier stop decide this one"
+        );
+        replica
     }
 
     fn proposer(&self, ballot: u8) -> ReplicaId {
-        Agreement::proposer_of(0, self.ending.size(), Ballot(ballot.into()))
+        Agreement::proposer_of(STOP, self.ending.size(), Ballot(ballot.into()))
     }
 
     /// Returns a replica that proposes in none of these ballots.

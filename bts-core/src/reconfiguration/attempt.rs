@@ -1,0 +1,329 @@
+//! What a stopped replica proposes and accepts: the merge of some snapshots, or giving up.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use super::agreement::{Agreement, Values};
+use super::bounded_merge::{BoundedMerge, Failure};
+use super::change::{SignedChange, StopOutcome, Successor};
+use super::effects::Obstacle;
+use super::files::Files;
+use super::merge_error::MergeError;
+use super::snapshots::Snapshots;
+use crate::configuration::{Configuration, Genesis};
+use crate::ids::{ReplicaId, TakeHash};
+use crate::quorum::ClusterSize;
+use crate::time::{Span, Time};
+use crate::verified::Verifier;
+
+/// The least time for which a replica tries to complete a stop. It is half of the clients' default timeout.
+pub const STOP_BUDGET_MIN: Span = Span::from_millis(15_000);
+/// The budget doubles with each stop of a generation, at most this many times.
+const DOUBLINGS_MAX: u64 = 6;
+/// The assumed speeds of fetching and merging. Rare bytes take longer, because their signatures need checks.
+const BYTES_PER_MICROSECOND: u64 = 20;
+const RARE_BYTES_PER_MICROSECOND: u64 = 3;
+const MICROSECONDS_PER_CHECK: u64 = 50;
+
+/// The replicas whose snapshots are merged.
+type Choice = BTreeSet<ReplicaId>;
+
+/// One replica's attempt to compute the next generation.
+#[derive(Debug)]
+pub(super) struct Attempt {
+    ending: Verifier,
+    stop: u64,
+    pub(super) snapshots: Snapshots,
+    /// The change that the replica proposes.
+    change: Option<SignedChange>,
+    /// Since when `n-f` replicas have been stopped.
+    began: Option<Time>,
+    /// The first successful merge has shown the real cost, which may be far below the estimate.
+    deadline_after_merge: Option<Time>,
+    /// How often the ballot timeout had doubled at the last update.
+    doublings: u32,
+    /// Why the replica fetches and merges nothing any more.
+    given_up: Option<Obstacle>,
+    /// The choices with which no proposal was possible, and whether one of them gave too large a state.
+    failed: BTreeSet<Choice>,
+    was_too_large: bool,
+    /// The value for which the last merge was, unless it was for an own proposal.
+    checking: Option<TakeHash>,
+    /// The last value that has failed the check.
+    invalid: Option<TakeHash>,
+    /// The last valid value. The replica proposes it again, so replicas that have checked it need not merge again.
+    valid: Option<Successor>,
+}
+
+/// The result of one merge.
+enum Merged {
+    Stored(Genesis),
+    /// Further files must arrive first.
+    NotYet,
+    Failed,
+}
+
+impl Attempt {
+    pub(super) fn new(ending: &Arc<Configuration>, stop: u64, snapshots: Snapshots) -> Self {
+        Self {
+            ending: Verifier::new(Arc::clone(ending)),
+            stop,
+            snapshots,
+            change: None,
+            began: None,
+            deadline_after_merge: None,
+            doublings: 0,
+            given_up: None,
+            failed: BTreeSet::new(),
+            was_too_large: false,
+            checking: None,
+            invalid: None,
+            valid: None,
+        }
+    }
+
+    /// Notes the time, the latest approved change, and the files that have arrived.
+    pub(super) fn update(
+        &mut self,
+        now: Time,
+        agreement: &Agreement,
+        change: &Option<SignedChange>,
+        files: &dyn Files,
+    ) {
+        if self.change != *change {
+            self.change.clone_from(change);
+            self.failed.clear();
+            self.was_too_large = false;
+        }
+        self.snapshots.update(files);
+        // A valid value is no reason to keep the limits, because peers may have discarded one of its snapshots.
+        if agreement.doublings() > self.doublings.max(1) {
+            self.snapshots.raise_limits();
+        }
+        self.doublings = agreement.doublings();
+        if agreement.is_reached() {
+            self.began.get_or_insert(now);
+        }
+        if self.valid.is_some() && self.deadline_after_merge.is_none() {
+            let checks = Span::from_micros(MICROSECONDS_PER_CHECK).times(self.ending.checks());
+            self.deadline_after_merge = Some(now + self.budget_with(checks));
+        }
+        if self.is_overdue(now) {
+            self.give_up(self.obstacle());
+        }
+    }
+
+    pub(super) fn give_up(&mut self, obstacle: Obstacle) {
+        self.given_up.get_or_insert(obstacle);
+    }
+
+    pub(super) fn has_given_up(&self) -> bool {
+        self.given_up.is_some()
+    }
+
+    /// Returns the most likely reason why the stop has not led to a successor.
+    pub(super) fn obstacle(&self) -> Obstacle {
+        self.given_up.unwrap_or(match self.was_too_large {
+            true => Obstacle::TooLarge,
+            false => Obstacle::OutOfTime,
+        })
+    }
+
+    pub(super) fn took(&self, now: Time) -> Span {
+        now.since(self.began.unwrap_or(now))
+    }
+
+    /// Returns the snapshots of a value, unless one of its headers is invalid, repeated or discarded.
+    pub(super) fn choice_of(&mut self, successor: &Successor) -> Option<Choice> {
+        let signers = successor
+            .snapshots
+            .iter()
+            .map(|it| self.snapshots.announce(it));
+        let choice: Choice = signers.collect::<Option<_>>()?;
+        (choice.len() == successor.snapshots.len()).then_some(choice)
+    }
+
+    fn is_overdue(&self, now: Time) -> bool {
+        self.took(now) >= self.budget() || self.deadline_after_merge.is_some_and(|at| at <= now)
+    }
+
+    /// Returns the time after which the replica gives up, if all rare bytes are short items.
+    fn budget(&self) -> Span {
+        let of_one = Span::from_micros(self.snapshots.usual_cost / RARE_BYTES_PER_MICROSECOND);
+        self.budget_with(of_one.times(self.size().all_but_f() as u64))
+    }
+
+    /// Returns the budget if the signature checks of one merge take this long.
+    fn budget_with(&self, checks: Span) -> Span {
+        let merges = self
+            .merge_time()
+            .max(checks)
+            .times(self.merges_per_budget());
+        STOP_BUDGET_MIN
+            .max(merges)
+            .times(1 << self.stop.min(DOUBLINGS_MAX))
+    }
+
+    /// The budget covers the ballots of `f+1` proposers several times, so faulty ones cannot use it up.
+    fn merges_per_budget(&self) -> u64 {
+        4 * self.size().weak_quorum() as u64
+    }
+
+    fn merge_time(&self) -> Span {
+        Span::from_micros(self.snapshots.own_length() / BYTES_PER_MICROSECOND)
+    }
+
+    /// Returns whether the replica may vote for giving up. Faulty replicas must not be able to bring this about.
+    fn may_resume(&self) -> bool {
+        let settled = self.snapshots.usable().len() + self.snapshots.discarded.len();
+        let has_tried_all = settled == self.size().replicas() && self.next_choice().is_none();
+        self.has_given_up() || (self.was_too_large && has_tried_all && self.valid.is_none())
+    }
+
+    /// Returns the snapshots to merge next: the `n-f` cheapest, then more of them, and then all but one.
+    fn next_choice(&self) -> Option<Choice> {
+        let usable = self.snapshots.usable();
+        let least = self.size().all_but_f();
+        let cheapest =
+            (least..=usable.len()).map(|count| usable[..count].iter().copied().collect());
+        let without = |one| usable.iter().filter(|it| *it != one).copied().collect();
+        let mut choices = cheapest.chain(usable.iter().rev().map(without));
+        choices.find(|it: &Choice| it.len() >= least && !self.failed.contains(it))
+    }
+
+    fn propose(&mut self, files: &dyn Files) -> Option<Successor> {
+        if let Some(valid) = self.valid.clone()
+            && !self.evades_change(&valid)
+            && self.choice_of(&valid).is_some()
+        {
+            return Some(valid);
+        }
+        self.valid = None;
+        let choice = self.next_choice()?;
+        let change = self.change.clone();
+        self.checking = None;
+        match self.merge(&choice, change.as_ref(), None, files) {
+            Merged::Stored(genesis) => {
+                let headers = choice.iter().map(|it| self.snapshots.of(*it).0.clone());
+                let snapshots = headers.collect();
+                self.valid = Some(Successor {
+                    change,
+                    snapshots,
+                    genesis,
+                });
+            }
+            Merged::NotYet => {}
+            Merged::Failed => drop(self.failed.insert(choice)),
+        }
+        self.valid.clone()
+    }
+
+    /// Repeats the merge once all snapshots have arrived, and stores its result.
+    fn accept(&mut self, successor: &Successor, files: &dyn Files) -> bool {
+        let hash = successor.hash();
+        if self.invalid == Some(hash) || self.evades_change(successor) {
+            return false;
+        }
+        if self.valid.as_ref() == Some(successor) {
+            return true;
+        }
+        let is_approved = successor.verify(&self.ending).is_ok();
+        let Some(choice) = self.choice_of(successor).filter(|_| is_approved) else {
+            self.invalid = Some(hash);
+            return false;
+        };
+        if self.checking.replace(hash) != Some(hash) {
+            // Other merges may have wanted certificates that this one does not need, and that nobody supplies.
+            self.snapshots.start_over(files);
+        }
+        let usable = self.snapshots.usable();
+        if self.has_given_up() || !choice.iter().all(|it| usable.contains(it)) {
+            return false;
+        }
+        let change = successor.change.as_ref();
+        match self.merge(&choice, change, Some(successor.genesis), files) {
+            Merged::Stored(_) => self.valid = Some(successor.clone()),
+            Merged::NotYet => {}
+            Merged::Failed => self.invalid = Some(hash),
+        }
+        self.valid.as_ref() == Some(successor)
+    }
+
+    /// Returns whether a value is only a renewal, although operators have approved a change.
+    fn evades_change(&self, successor: &Successor) -> bool {
+        self.change.is_some() && successor.change.is_none()
+    }
+
+    fn merge(
+        &mut self,
+        choice: &Choice,
+        change: Option<&SignedChange>,
+        proposed: Option<Genesis>,
+        files: &dyn Files,
+    ) -> Merged {
+        if choice.len() < self.size().all_but_f() {
+            return Merged::Failed;
+        }
+        let named: Vec<_> = choice
+            .iter()
+            .map(|it| (*it, self.snapshots.of(*it).1))
+            .collect();
+        let drops = change.map_or(&[][..], |it| &it.change.drops);
+        let checks = self.budget().as_micros() / self.merges_per_budget() / MICROSECONDS_PER_CHECK;
+        let merge = BoundedMerge::new(
+            &self.ending,
+            files,
+            self.snapshots.state_bytes_max(),
+            checks,
+        );
+        match merge.run(&named, drops, proposed) {
+            Ok(genesis) => return Merged::Stored(genesis),
+            Err(Failure::Merge(MergeError::Unreadable(_))) => {
+                self.snapshots.start_over(files);
+                return Merged::NotYet;
+            }
+            Err(Failure::Merge(MergeError::LacksCertificates(lacking))) => {
+                for (replica, chunks) in lacking {
+                    self.snapshots.want(replica, &chunks);
+                }
+                return Merged::NotYet;
+            }
+            Err(Failure::Merge(MergeError::Invalid(replica))) => self.snapshots.discard(replica),
+            Err(Failure::Obstacle(Obstacle::NoRoom)) => self.give_up(Obstacle::NoRoom),
+            Err(Failure::Obstacle(Obstacle::TooLarge)) => self.was_too_large = true,
+            Err(Failure::Merge(_) | Failure::Obstacle(_) | Failure::OtherResult) => {}
+        }
+        Merged::Failed
+    }
+
+    fn size(&self) -> ClusterSize {
+        self.ending.configuration().size()
+    }
+}
+
+/// An attempt with its files, while the reconfigurer handles one input.
+pub(super) struct Outcomes<'a> {
+    pub(super) attempt: &'a mut Attempt,
+    pub(super) files: &'a dyn Files,
+}
+
+impl Values for Outcomes<'_> {
+    fn propose(&mut self) -> Option<StopOutcome> {
+        if self.attempt.may_resume() {
+            return Some(StopOutcome::Resume);
+        }
+        let successor = self.attempt.propose(self.files)?;
+        Some(StopOutcome::Successor(Box::new(successor)))
+    }
+
+    fn merge_time(&self) -> Span {
+        self.attempt.merge_time()
+    }
+
+    fn accept(&mut self, outcome: &StopOutcome) -> bool {
+        match outcome {
+            StopOutcome::Successor(successor) => self.attempt.accept(successor, self.files),
+            StopOutcome::Resume => self.attempt.may_resume(),
+        }
+    }
+}

@@ -1,0 +1,130 @@
+//! Runs a merge within limits on its disk space and on its signature checks. A merge that fails leaves no file behind.
+
+use std::cell::{Cell, RefCell};
+
+use super::archive::{Manifest, length_of};
+use super::effects::Obstacle;
+use super::files::{Files, Unreadable};
+use super::merge::merge;
+use super::merge_error::MergeError;
+use super::selection::Selection;
+use super::snapshot::Snapshot;
+use crate::configuration::Genesis;
+use crate::hash::FileId;
+use crate::ids::ReplicaId;
+use crate::verified::Verifier;
+
+/// Why a merge has no usable result.
+pub(super) enum Failure {
+    Merge(MergeError),
+    Obstacle(Obstacle),
+    /// The result differs from the proposed one.
+    OtherResult,
+}
+
+/// One merge. It accesses the files through this value, which refuses to read the next chunk once a limit is exceeded.
+pub(super) struct BoundedMerge<'a> {
+    ending: &'a Verifier,
+    files: &'a dyn Files,
+    bytes_max: u64,
+    /// The limit on [`Verifier::checks`].
+    checks_max: u64,
+    created: RefCell<Vec<FileId>>,
+    created_bytes: Cell<u64>,
+    obstacle: Cell<Option<Obstacle>>,
+}
+
+impl<'a> BoundedMerge<'a> {
+    pub(super) fn new(
+        ending: &'a Verifier,
+        files: &'a dyn Files,
+        bytes_max: u64,
+        checks: u64,
+    ) -> Self {
+        Self {
+            ending,
+            files,
+            bytes_max,
+            checks_max: ending.checks().saturating_add(checks),
+            created: RefCell::default(),
+            created_bytes: Cell::new(0),
+            obstacle: Cell::new(None),
+        }
+    }
+
+    /// Merges snapshots that have arrived, and stores the initial state.
+    pub(super) fn run(
+        self,
+        named: &[(ReplicaId, FileId)],
+        drops: &[Selection],
+        proposed: Option<Genesis>,
+    ) -> Result<Genesis, Failure> {
+        let merged = self.merge(named, drops);
+        let failure = match (self.obstacle.get(), merged) {
+            (Some(obstacle), _) => Failure::Obstacle(obstacle),
+            (None, Err(error)) => Failure::Merge(error),
+            (None, Ok(genesis)) if proposed.is_some_and(|it| it != genesis) => Failure::OtherResult,
+            (None, Ok(genesis)) => return Ok(genesis),
+        };
+        for file in self.created.take() {
+            self.files.delete(file);
+        }
+        Err(failure)
+    }
+
+    fn merge(
+        &self,
+        named: &[(ReplicaId, FileId)],
+        drops: &[Selection],
+    ) -> Result<Genesis, MergeError> {
+        let snapshots = Snapshot::read_all(self.ending, named, self)?;
+        let mut merged = merge(self.ending, &Vec::from_iter(&snapshots), drops, self)?;
+        drop(snapshots);
+        let generation = merged.forget(self.ending, drops);
+        let context = self.ending.configuration().signing_context();
+        let genesis = merged.store(generation, context, self);
+        if length_of(Manifest::read(genesis.state, self.files)?.all()) > self.bytes_max {
+            self.fail(Obstacle::TooLarge);
+        }
+        Ok(genesis)
+    }
+
+    fn fail(&self, obstacle: Obstacle) {
+        self.obstacle.set(self.obstacle.get().or(Some(obstacle)));
+    }
+}
+
+impl Files for BoundedMerge<'_> {
+    fn has(&self, file: FileId) -> bool {
+        self.files.has(file)
+    }
+
+    fn read(&self, file: FileId) -> Result<Vec<u8>, Unreadable> {
+        if self.ending.checks() > self.checks_max {
+            self.fail(Obstacle::OutOfTime);
+        }
+        match self.obstacle.get() {
+            None => self.files.read(file),
+            Some(_) => Err(Unreadable(file)),
+        }
+    }
+
+    fn write(&self, file: FileId, bytes: &[u8]) {
+        if self.created_bytes.get() > self.bytes_max {
+            return self.fail(Obstacle::TooLarge);
+        }
+        if !self.files.has(file) {
+            self.created.borrow_mut().push(file);
+            self.created_bytes
+                .set(self.created_bytes.get() + file.length);
+        }
+        self.files.write(file, bytes);
+        if !self.files.has(file) {
+            self.fail(Obstacle::NoRoom);
+        }
+    }
+
+    fn delete(&self, file: FileId) {
+        self.files.delete(file);
+    }
+}

@@ -1,0 +1,78 @@
+//! The requests to one replica that the reconfigurer polls: for its status, and for the parts of one file at a time.
+
+use super::effects::ChangeRequest;
+use super::files::{Download, DownloadProgress, PartLength};
+use crate::hash::{Digest, FileId};
+use crate::time::{Span, Time};
+
+/// Time after which an unanswered request is repeated. During a download, the status is also requested at this interval.
+pub(super) const REPEAT_AFTER: Span = Span::from_millis(250);
+
+#[derive(Debug, Default)]
+pub(super) struct Source {
+    /// When the next request is due.
+    pub(super) due: Time,
+    /// When the status goes before the next part, so that a long download does not hold up the agreement.
+    status_due: Time,
+    download: Option<Download>,
+    /// When the next part was first requested.
+    asked_at: Option<Time>,
+    part_length: PartLength,
+}
+
+impl Source {
+    /// Returns the file that is being fetched.
+    pub(super) fn file(&self) -> Option<FileId> {
+        self.download.as_ref().map(|it| it.file)
+    }
+
+    /// Plans the next request: for this file at once, or else for the status after a pause. A download of the same file continues.
+    pub(super) fn plan(&mut self, now: Time, file: Option<FileId>, pause: Span) {
+        self.due = if file.is_some() { now } else { now + pause };
+        if file != self.file() {
+            self.download = file.map(Download::new);
+            self.asked_at = None;
+        }
+    }
+
+    /// Notes that a request leaves now. Returns it if it is for a part.
+    pub(super) fn ask(&mut self, now: Time) -> Option<ChangeRequest> {
+        self.due = now + REPEAT_AFTER;
+        let download = self.download.as_ref().filter(|_| now < self.status_due)?;
+        self.asked_at.get_or_insert(now);
+        Some(ChangeRequest::Fetch {
+            file: download.file.hash,
+            offset: download.offset(),
+            length: self.part_length.0,
+        })
+    }
+
+    pub(super) fn on_status(&mut self, now: Time) {
+        self.status_due = now + REPEAT_AFTER;
+    }
+
+    /// Adds a part, if it is the expected one. Returns the file once it is complete.
+    pub(super) fn on_part(
+        &mut self,
+        now: Time,
+        position: (Digest, u64),
+        part: &[u8],
+    ) -> Option<(FileId, Vec<u8>)> {
+        let download = self
+            .download
+            .take_if(|it| (it.file.hash, it.offset()) == position)?;
+        if let Some(asked_at) = self.asked_at.take() {
+            self.part_length.adapt(part.len(), now.since(asked_at));
+        }
+        let file = download.file;
+        match download.with_part(part) {
+            DownloadProgress::Incomplete(rest) => {
+                self.due = now;
+                self.download = Some(rest);
+                None
+            }
+            DownloadProgress::Failed => None,
+            DownloadProgress::Complete(bytes) => Some((file, bytes)),
+        }
+    }
+}

@@ -1,0 +1,80 @@
+//! The number of the next stop, the wishes for it, and the pause after a stop that was given up.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ed25519_dalek::SigningKey;
+
+use super::change::{Resumption, SignedChange};
+use super::effects::Wishes;
+use crate::codec;
+use crate::configuration::Configuration;
+use crate::crypto::sign::{Kind, SignedBytes, Signer};
+use crate::ids::ReplicaId;
+use crate::time::{Span, Time};
+use crate::verified::Verifier;
+
+/// The pause after the first stop that was given up. It doubles with each further one, up to about four hours.
+const BACKOFF: Span = Span::from_millis(15_000);
+const DOUBLINGS_MAX: u64 = 10;
+
+/// The first stop of the generation that has not been given up, as far as this replica knows.
+#[derive(Debug)]
+pub(super) struct NextStop {
+    pub(super) number: u64,
+    /// The proof for the number, unless it is 0.
+    pub(super) after: Option<Resumption>,
+    pub(super) verifier: Verifier,
+    wishes: BTreeMap<ReplicaId, SignedBytes>,
+    /// This replica does not wish for the stop earlier.
+    pub(super) not_before: Time,
+}
+
+impl NextStop {
+    /// The caller must have verified `after`.
+    pub(super) fn new(current: &Configuration, after: Option<Resumption>) -> Self {
+        let number = after.as_ref().map_or(0, |it| it.stop.saturating_add(1));
+        Self {
+            number,
+            after,
+            verifier: Verifier::new(Arc::new(current.for_stop(number))),
+            wishes: BTreeMap::new(),
+            not_before: Time::ZERO,
+        }
+    }
+
+    /// Delays this replica's wish, for at least as long as the last stop took.
+    pub(super) fn back_off(&mut self, now: Time, took: Span) {
+        let doublings = self.number.saturating_sub(1).min(DOUBLINGS_MAX);
+        self.not_before = now + BACKOFF.times(1 << doublings).max(took);
+    }
+
+    pub(super) fn signer(&self, key: &SigningKey) -> Signer {
+        Signer::new(
+            key.clone(),
+            *self.verifier.configuration().signing_context(),
+        )
+    }
+
+    /// Adds this replica's own wish.
+    pub(super) fn wish(&mut self, me: ReplicaId, key: &SigningKey) {
+        let wish = self.signer(key).sign(Kind::Wish, codec::encode(&()));
+        self.wishes.insert(me, wish);
+    }
+
+    /// Adds wishes, up to the first invalid one. Returns whether the replica must stop.
+    pub(super) fn count(&mut self, received: Vec<SignedBytes>) -> bool {
+        let verify = |wish: SignedBytes| Some((self.verifier.wish(wish.clone()).ok()?, wish));
+        self.wishes.extend(received.into_iter().map_while(verify));
+        self.wishes.len() >= self.verifier.configuration().size().all_but_f()
+    }
+
+    /// Returns what the replica shows its peers.
+    pub(super) fn shown(&self, change: Option<SignedChange>) -> Wishes {
+        Wishes {
+            after: self.after.clone(),
+            signed: self.wishes.values().cloned().collect(),
+            change,
+        }
+    }
+}

@@ -1,0 +1,434 @@
+//! Four reconfigurers beside full disks, slow links and expensive snapshots: every stop ends, at a bounded cost.
+
+use std::convert::Infallible;
+use std::ops::Range;
+
+use bts_core::codec;
+use bts_core::hash::FileId;
+use bts_core::ids::{Session, SpaceName};
+use bts_core::reconfiguration::{
+    Action, Ballots, ChangeReply, ChangeRequest, Condition, FileName, FileOp, Input, Obstacle,
+    Outputs, Reconfigurer, STOP_BUDGET_MIN, Selection, SignedChange, StoppedStatus, Stored, Wishes,
+    sign_snapshot,
+};
+use bts_core::replica::Record;
+use bts_core::time::{Span, Time};
+use bts_core::tuple::Tuple;
+use bts_test_signing::archives::MemoryFiles;
+use bts_test_signing::{Keys, key, public};
+
+use crate::reconfigurer::{OPERATOR, unchanged, with_operator};
+
+const ROUND: Span = Span::from_millis(50);
+const CLIENT: u8 = 50;
+
+struct Cluster {
+    keys: Keys,
+    hosts: Vec<Host>,
+    /// When each input arrives, and at which replica.
+    underway: Vec<(Time, usize, Input)>,
+    /// Edits the status that replica 3 shows to the replica with this number.
+    lie: fn(&Keys, usize, &mut StoppedStatus),
+    condition: Condition,
+    store_bytes: u64,
+    /// The speed of each link.
+    bytes_per_second: u64,
+    sent_bytes: u64,
+    now: Time,
+}
+
+struct Host {
+    machine: Reconfigurer,
+    files: MemoryFiles,
+    stored: Stored,
+    records: Vec<Record>,
+    peak_bytes: u64,
+}
+
+impl Cluster {
+    /// Returns replicas that wish for a renewal.
+    fn new() -> Self {
+        let keys = with_operator();
+        let host = |number| Host {
+            machine: start(&keys, number, Stored::default()),
+            files: MemoryFiles::default(),
+            stored: Stored::default(),
+            records: Vec::new(),
+            peak_bytes: 0,
+        };
+        Self {
+            hosts: (0..4).map(host).collect(),
+            keys,
+            underway: Vec::new(),
+            lie: |_, _, _| {},
+            condition: Condition {
+                wants_renewal: true,
+                allows_stop: true,
+                ..Condition::default()
+            },
+            store_bytes: 1 << 30,
+            bytes_per_second: u64::MAX,
+            sent_bytes: 0,
+            now: Time::ZERO,
+        }
+    }
+
+    /// Returns replicas that have given up, because two of them had no room.
+    fn after_full_disks() -> Self {
+        let mut cluster = Self::new();
+        cluster.give_each_its_own(2);
+        cluster.hosts[0].files.set_capacity(Some(0));
+        cluster.hosts[1].files.set_capacity(Some(150_000));
+        cluster.until_all_serve(0, 1);
+        cluster
+    }
+
+    /// Gives a replica entries of 50 kB.
+    fn give(&mut self, replica: usize, counters: Range<u64>) {
+        let client = self.keys.session(CLIENT, Session(1));
+        let space = SpaceName::new("jobs").expect("a name");
+        let entry = |seq| {
+            client.entry(
+                client.id(&space, seq),
+                Tuple(vec!["x".repeat(50_000).into()]),
+            )
+        };
+        self.hosts[replica]
+            .records
+            .extend(counters.map(|seq| Record::Entry(entry(seq), None)));
+    }
+
+    fn give_each_its_own(&mut self, count: u64) {
+        for replica in 0..4 {
+            self.give(replica as usize, replica * count..(replica + 1) * count);
+        }
+    }
+
+    fn approve(&mut self, change: SignedChange) {
+        let request = ChangeRequest::Approve(self.keys.configuration.id(), Box::new(change));
+        self.handle(0, Input::Request(public(&key(OPERATOR)), request));
+    }
+
+    /// Runs until all replicas serve this generation after this many stops. Returns how long that took.
+    fn until_all_serve(&mut self, generation: u64, stops: u64) -> Span {
+        let began = self.now;
+        let is_done = |Host { machine, .. }: &Host| {
+            let reached = (machine.configuration().generation().number, machine.stop());
+            machine.is_serving() && reached == (generation, stops)
+        };
+        while !self.hosts.iter().all(is_done) {
+            assert!(
+                self.now.since(began) < Span::from_millis(300_000),
+                "the stop does not end"
+            );
+            self.now = self.now + ROUND;
+            let now = self.now;
+            let arrived = Vec::from_iter(self.underway.extract_if(.., |(at, ..)| *at <= now));
+            for (_, to, input) in arrived {
+                self.handle(to, input);
+            }
+            for replica in 0..4 {
+                let mut condition = self.condition;
+                condition.wants_renewal &= self.hosts[replica]
+                    .machine
+                    .configuration()
+                    .genesis()
+                    .is_none();
+                self.handle(replica, Input::Condition(condition));
+            }
+        }
+        self.now.since(began)
+    }
+
+    fn handle(&mut self, replica: usize, input: Input) {
+        let place = |key| {
+            self.keys
+                .configuration
+                .replica_of(&key)
+                .map(|it| usize::from(it.0))
+        };
+        let asker = match &input {
+            Input::Request(from, _) => place(*from),
+            _ => None,
+        };
+        let (me, host) = (self.keys.key(replica as u16), &mut self.hosts[replica]);
+        for action in host.handle(self.now, input) {
+            let mut at = self.now;
+            let (to, input) = match action {
+                Action::Send(to, request) => {
+                    // A connection carries one request at a time.
+                    let is_awaited = |(_, at, input): &(Time, usize, Input)| {
+                        *at == replica && matches!(input, Input::Reply(from, _) if *from == to)
+                    };
+                    (
+                        place(to).filter(|_| !self.underway.iter().any(is_awaited)),
+                        Input::Request(me, request),
+                    )
+                }
+                Action::Reply(mut reply) => {
+                    if let (3, Some(to), ChangeReply::Stopped(Some(status))) =
+                        (replica, asker, &mut reply)
+                    {
+                        (self.lie)(&self.keys, to, status);
+                    }
+                    (asker, Input::Reply(me, reply))
+                }
+                Action::ReplyPart {
+                    file,
+                    offset,
+                    length,
+                } => {
+                    let part = host.files.part(file, offset, length);
+                    let bytes = codec::encoded_len(&part) as u64;
+                    self.sent_bytes += bytes;
+                    at = at + Span::from_millis(1000 * bytes / self.bytes_per_second);
+                    (asker, Input::Reply(me, part))
+                }
+                Action::Stop => {
+                    let snapshot = host
+                        .files
+                        .snapshot_of_records(&self.keys.configuration, host.records.clone());
+                    let snapshot = host.files.has_archive(snapshot).then_some(snapshot);
+                    (
+                        Some(replica),
+                        Input::Stopped {
+                            snapshot,
+                            store_bytes: self.store_bytes,
+                        },
+                    )
+                }
+                Action::Enter(_) | Action::Start | Action::Resume => continue,
+            };
+            self.underway.extend(to.map(|to| (at, to, input)));
+        }
+    }
+
+    fn entries(&self) -> usize {
+        let Host { machine, files, .. } = &self.hosts[0];
+        let records = files.initial_records(machine.configuration());
+        records
+            .iter()
+            .filter(|it| matches!(it, Record::Entry(..)))
+            .count()
+    }
+
+    fn reason_of(&self, replica: usize) -> Option<Obstacle> {
+        self.hosts[replica].machine.report().given_up
+    }
+}
+
+impl Host {
+    fn handle(&mut self, now: Time, input: Input) -> Vec<Action> {
+        let mut out = Outputs::default();
+        self.machine.handle(now, input, &self.files, &mut out);
+        self.peak_bytes = self.peak_bytes.max(self.files.bytes());
+        let Ok(actions) = out.persist::<Infallible>(|operation| {
+            match operation {
+                FileOp::Write(FileName::Status, bytes) => {
+                    self.stored.status = codec::decode_peer(&bytes).ok()
+                }
+                FileOp::Write(FileName::Resumption, bytes) => {
+                    self.stored.resumption = codec::decode_peer(&bytes).ok()
+                }
+                FileOp::KeepOnly(kept) => {
+                    self.files.0.borrow_mut().retain(|it, _| kept.contains(it))
+                }
+                FileOp::Write(..) | FileOp::Delete(_) => {}
+            }
+            Ok(())
+        });
+        actions
+    }
+}
+
+fn start(keys: &Keys, number: u8, stored: Stored) -> Reconfigurer {
+    Reconfigurer::new(key(number), keys.configuration.clone(), stored).expect("no transitions")
+}
+
+#[test]
+fn stop_r914_without_room_is_given_up_and_repeated_after_a_pause() {
+    let mut cluster = Cluster::after_full_disks();
+    assert!(cluster.now.since(Time::ZERO) < STOP_BUDGET_MIN.times(2));
+    for replica in 0..2 {
+        assert_eq!(cluster.reason_of(replica), Some(Obstacle::NoRoom));
+        assert_eq!(cluster.hosts[replica].files.bytes(), 0);
+        cluster.hosts[replica].files.set_capacity(None);
+    }
+    assert!(cluster.until_all_serve(1, 0) > Span::from_millis(10_000));
+    assert_eq!((cluster.entries(), cluster.reason_of(0)), (6, None));
+}
+
+#[test]
+fn stop_r914_that_was_given_up_cannot_be_replayed() {
+    let mut cluster = Cluster::after_full_disks();
+    let (keys, host) = (&cluster.keys, &mut cluster.hosts[0]);
+    host.machine = start(keys, 0, host.stored.clone());
+    assert!(host.machine.is_serving());
+    let first = host.stored.resumption.clone().expect("it has resumed");
+    for (stop, count, stops) in [(0, 4, false), (2, 4, false), (1, 2, false), (1, 3, true)] {
+        let wishes = Wishes {
+            after: Some(first.clone()),
+            signed: keys.wishes(stop)[..count].into(),
+            change: None,
+        };
+        let wish = ChangeRequest::Wish(keys.configuration.id(), Box::new(wishes));
+        let actions = host.handle(cluster.now, Input::Request(keys.key(3), wish));
+        assert_eq!(
+            actions.contains(&Action::Stop),
+            stops,
+            "{count} wishes for {stop}"
+        );
+    }
+    host.handle(
+        cluster.now,
+        Input::Stopped {
+            snapshot: None,
+            store_bytes: 0,
+        },
+    );
+    for stop in [0, 1] {
+        let mut relabelled = first.clone();
+        relabelled.stop = stop;
+        host.handle(
+            cluster.now,
+            Input::Reply(keys.key(3), ChangeReply::Resumed(relabelled)),
+        );
+        assert!(!host.machine.is_serving());
+    }
+    assert!(!start(keys, 0, host.stored.clone()).is_serving());
+}
+
+/// Replica 1 proposes first.
+#[test]
+fn stop_r914_is_not_given_up_for_one_replica() {
+    let mut cluster = Cluster::new();
+    cluster.give(1, 0..1);
+    cluster.hosts[1].files.set_capacity(Some(1000));
+    assert!(cluster.until_all_serve(1, 0) < Span::from_millis(5_000));
+}
+
+#[test]
+fn stop_r914_on_slow_links_continues_with_the_fetched_chunks() {
+    let mut cluster = Cluster::new();
+    cluster.give_each_its_own(30);
+    cluster.bytes_per_second = 70_000;
+    cluster.until_all_serve(0, 1);
+    assert_eq!(cluster.reason_of(0), Some(Obstacle::OutOfTime));
+    let first = std::mem::take(&mut cluster.sent_bytes);
+    cluster.until_all_serve(1, 0);
+    let all = 4 * 3 * 30 * 50_000;
+    assert!(
+        cluster.sent_bytes < all * 9 / 10,
+        "{first} and {} bytes",
+        cluster.sent_bytes
+    );
+}
+
+#[test]
+fn stop_r915_refuses_a_state_that_exceeds_the_stores_and_allows_the_repair() {
+    let mut cluster = Cluster::new();
+    cluster.give_each_its_own(15);
+    cluster.store_bytes = 1 << 20;
+    assert!(cluster.until_all_serve(0, 1) < STOP_BUDGET_MIN.times(2));
+    assert!(
+        (0..4)
+            .filter(|it| cluster.reason_of(*it) == Some(Obstacle::TooLarge))
+            .count()
+            >= 3
+    );
+    assert!(
+        cluster
+            .hosts
+            .iter()
+            .all(|it| it.peak_bytes < 4 * cluster.store_bytes)
+    );
+    let mut repair = unchanged(&cluster.keys);
+    repair.drops.push(Selection::Client(public(&key(CLIENT))));
+    cluster.approve(repair.approve(&cluster.keys.client(OPERATOR)));
+    assert!(cluster.until_all_serve(1, 0) < Span::from_millis(10_000));
+    assert_eq!(cluster.entries(), 0);
+}
+
+#[test]
+fn stop_r915_discards_a_snapshot_with_a_false_signature() {
+    let mut cluster = Cluster::new();
+    cluster.give_each_its_own(2);
+    // The cheapest snapshot is merged first.
+    cluster.hosts[3].records.truncate(1);
+    let Record::Entry(forged, _) = &mut cluster.hosts[3].records[0] else {
+        unreachable!()
+    };
+    forged.payload[1000] ^= 1;
+    assert!(cluster.until_all_serve(1, 0) < Span::from_millis(5_000));
+    assert_eq!(
+        cluster.hosts[1].machine.report().discarded,
+        [cluster.keys.key(3)].into()
+    );
+    assert_eq!(cluster.entries(), 6);
+}
+
+#[test]
+fn stop_r915_leaves_out_an_expensive_snapshot_of_the_first_proposer() {
+    let mut cluster = Cluster::new();
+    cluster.give(1, 0..100);
+    assert!(cluster.until_all_serve(1, 0) < Span::from_millis(5_000));
+    assert!(cluster.entries() == 0 && cluster.sent_bytes < 10_000);
+}
+
+/// Only replica 2 learns that replica 3 is faulty, and its own snapshot exceeds the first limits of the others.
+#[test]
+fn stop_r915_ends_although_replicas_disagree_about_a_snapshot() {
+    let mut cluster = Cluster::new();
+    cluster.give(2, 0..60);
+    cluster.lie = |keys, to, status| {
+        status.ballots = Ballots::default();
+        if to == 2 {
+            status.snapshot = Some(sign_snapshot(
+                &keys.for_stop(0).replicas[3],
+                FileId::of(b"other"),
+            ));
+        }
+    };
+    assert!(cluster.until_all_serve(1, 0) < STOP_BUDGET_MIN);
+    assert_eq!(cluster.entries(), 60);
+}
+
+#[test]
+fn stop_r914_does_not_wait_longer_for_large_tuples() {
+    let mut cluster = Cluster::new();
+    cluster.give_each_its_own(120);
+    cluster.hosts[0].files.set_capacity(Some(0));
+    cluster.lie = |_, _, status| status.ballots = Ballots::default();
+    assert!(cluster.until_all_serve(0, 1) < STOP_BUDGET_MIN.times(3));
+}
+
+#[test]
+fn stop_r914_is_given_up_by_replicas_that_keep_restarting() {
+    let mut cluster = Cluster::new();
+    let keys = &cluster.keys;
+    for (number, host) in (0..).zip(&mut cluster.hosts) {
+        let wishes = Wishes {
+            signed: keys.wishes(0),
+            ..Wishes::default()
+        };
+        let wish = ChangeRequest::Wish(keys.configuration.id(), Box::new(wishes));
+        host.handle(Time::ZERO, Input::Request(keys.key(0), wish));
+        let snapshot = Some(
+            host.files
+                .snapshot_of_records(&keys.configuration, Vec::new()),
+        );
+        host.handle(
+            Time::ZERO,
+            Input::Stopped {
+                snapshot,
+                store_bytes: 0,
+            },
+        );
+        for _ in 0..3 {
+            host.machine = start(keys, number, host.stored.clone());
+            host.handle(Time::ZERO, Input::Tick);
+        }
+    }
+    cluster.until_all_serve(0, 1);
+    assert_eq!(cluster.reason_of(0), Some(Obstacle::Restarts));
+}
