@@ -39,6 +39,7 @@ pub use bts_core::reconfiguration::{ConfigurationChange, Selection};
 
 use crate::config::{Config, OPERATION_TIMEOUT};
 use crate::driver::connection::printable;
+use crate::transitions::{Follower, Shown};
 
 /// Pause between two requests to a replica.
 const POLL_PAUSE: Duration = Duration::from_millis(50);
@@ -49,6 +50,7 @@ const STRAGGLER_WAIT: Duration = Duration::from_millis(300);
 #[derive(Debug)]
 pub struct Operator {
     cluster: Cluster,
+    follower: Follower,
     identity: LocalIdentity,
     connect_timeout: Duration,
     change_timeout: Duration,
@@ -128,6 +130,7 @@ impl Operator {
     pub async fn connect(config: &Config) -> Result<Self, AdminError> {
         let mut operator = Self {
             cluster: config.cluster.clone(),
+            follower: Follower::new(config.transitions.clone()),
             identity: config.identity.clone(),
             connect_timeout: config.connect_timeout,
             change_timeout: config.timeout.duration().unwrap_or(OPERATION_TIMEOUT),
@@ -366,6 +369,12 @@ impl Operator {
                 Ok(Some((name, reply))) => {
                     if let Ok(ChangeReply::Ended(transition)) = &reply
                         && let Ok(next) = self.cluster.after(transition)
+                        && let shown = (Shown {
+                            transition: (**transition).clone(),
+                            next,
+                        })
+                        && let Some(Shown { transition, next }) =
+                            self.follower.on_shown(&name, shown)
                     {
                         self.identity = self.identity.clone().also_trusting(&next);
                         self.cluster = next;
@@ -414,6 +423,7 @@ impl Unanswered {
             Ok(ChangeReply::Stopped(_)) => {
                 "it has stopped for a change, and waits for its peers".into()
             }
+            Ok(ChangeReply::Ended(_)) => "it is ahead of its peers".into(),
             Ok(ChangeReply::Waiting) => "it has not begun this configuration".into(),
             Ok(ChangeReply::Refused(why)) => printable(&why),
             Ok(ChangeReply::Serving {

@@ -27,6 +27,7 @@ use crate::driver::process::Process;
 use crate::driver::replicas::ConnectionTable;
 use crate::error::{ConnectError, Effect, Error, Forked, LinkState};
 use crate::memo::Memo;
+use crate::transitions::Follower;
 
 /// How long the client waits before it first repeats an unanswered request.
 const RESEND_DELAY: Span = Span::from_millis(250);
@@ -167,6 +168,7 @@ impl Client {
             session,
             Arc::clone(&table),
             machine,
+            Follower::new(config.transitions.clone()),
         )?;
         let (running, warning) = (driver.run(received), warn_of_expiry(Arc::clone(&config)));
         let driving = async move {

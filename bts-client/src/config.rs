@@ -9,6 +9,8 @@ use bts_link::{Identity, LoadError, LocalIdentity, Role};
 use serde::Deserialize;
 use thiserror::Error;
 
+use crate::transitions::TransitionFile;
+
 /// Default of the setting `operation_ms`.
 pub(crate) const OPERATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// Default of the setting `connect_ms`.
@@ -46,9 +48,12 @@ impl Timeout {
 /// operation_ms = 30000        # limit for an operation, not counting the wait for a match
 /// connect_ms = 10000          # limit for connecting to a quorum of the replicas
 /// ```
+///
+/// The client remembers changes of the cluster beside its certificate, here in `alice.transitions`, if it may write there.
 #[derive(Clone, Debug)]
 pub struct Config {
     pub(crate) cluster: Cluster,
+    pub(crate) transitions: Option<TransitionFile>,
     pub(crate) identity: LocalIdentity,
     pub(crate) timeout: Timeout,
     pub(crate) connect_timeout: Duration,
@@ -77,6 +82,7 @@ impl Config {
         }
         Ok(Self {
             cluster,
+            transitions: None,
             identity,
             timeout: Timeout::ExceptWaiting(OPERATION_TIMEOUT),
             connect_timeout: CONNECT_TIMEOUT,
@@ -91,14 +97,22 @@ impl Config {
     /// Reads the settings from a loaded file, and the files that it names.
     pub fn parse(file: &TomlFile) -> Result<Self, ConfigError> {
         let settings: ConfigFile = file.parse()?;
-        let cluster = Cluster::load(&file.resolve(&settings.cluster))?;
+        let certificate = file.resolve(&settings.certificate);
+        let path = certificate.with_extension("transitions");
+        let transitions = TransitionFile {
+            // The program may change its working directory.
+            path: std::path::absolute(&path).unwrap_or(path),
+            given: Cluster::load(&file.resolve(&settings.cluster))?,
+        };
+        let cluster = transitions.newest();
         let identity = LocalIdentity::load_for_cluster(
-            &file.resolve(&settings.certificate),
+            &certificate,
             &file.resolve(&settings.key),
             settings.ca.map(|ca| file.resolve(&ca)).as_deref(),
             &cluster,
         )?;
         let mut config = Self::new(cluster, identity)?;
+        config.transitions = Some(transitions);
         if let Some(ms) = settings.timeouts.operation_ms {
             config.timeout = Timeout::ExceptWaiting(Duration::from_millis(ms));
         }
@@ -126,7 +140,7 @@ impl Config {
         self
     }
 
-    /// Returns the contents of the cluster file.
+    /// Returns the contents of the cluster file, or a newer configuration that the client has remembered.
     pub fn cluster(&self) -> &Cluster {
         &self.cluster
     }

@@ -57,6 +57,7 @@ mod stream;
 pub mod tasks;
 pub mod template;
 pub mod text;
+mod transitions;
 pub mod tuple;
 mod value;
 mod watch;

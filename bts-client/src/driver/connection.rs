@@ -9,7 +9,7 @@ use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::{ReplicaId, Session};
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
 use bts_core::message::{Hello, HelloReply, HelloRole, Reply};
-use bts_link::cluster::{Cluster, ReplicaInfo};
+use bts_link::cluster::ReplicaInfo;
 use bts_link::{FrameReader, FrameWriter, LinkError, LinkLimits, LocalIdentity, ReplicaDialer};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::process::Process;
 use super::replicas::ConnectionTable;
 use crate::error::LinkState;
+use crate::transitions::Shown;
 
 /// Maximum number of reply batches that wait for the driver, from all replicas together.
 const EVENTS_MAX: usize = 64;
@@ -43,8 +44,8 @@ pub(crate) enum Event {
     Replies(ReplicaId, Vec<Reply>),
     /// The connection ended, or could not be made.
     Disconnected(ReplicaId),
-    /// A replica has proved that the cluster has moved on to this configuration.
-    Reconfigured(Box<Cluster>),
+    /// The replica with this name has proved that the cluster has moved on.
+    Reconfigured(String, Box<Shown>),
 }
 
 /// The connections to all replicas of one configuration. Dropping them ends their tasks.
@@ -195,7 +196,8 @@ impl Connection {
             )),
             Ok(HelloReply::Ended(transition)) => match self.next_cluster(&transition) {
                 Ok(next) => {
-                    let _ = self.events.send(Event::Reconfigured(Box::new(next))).await;
+                    let event = Event::Reconfigured(self.info.name.clone(), Box::new(next));
+                    let _ = self.events.send(event).await;
                     Err(LinkState::Connecting)
                 }
                 Err(error) => untrusted(format!("it sent an invalid transition: {error}")),
@@ -205,10 +207,11 @@ impl Connection {
     }
 
     /// Verifies an encoded transition, and returns the configuration after it.
-    fn next_cluster(&self, transition: &[u8]) -> Result<Cluster, String> {
+    fn next_cluster(&self, transition: &[u8]) -> Result<Shown, String> {
         let transition = codec::decode_client(transition).map_err(|error| error.to_string())?;
         let next = self.table.cluster().after(&transition);
-        next.map_err(|error| error.to_string())
+        let next = next.map_err(|error| error.to_string())?;
+        Ok(Shown { transition, next })
     }
 
     /// Passes all replies to the driver. Returns why the connection ended, or `None` if the driver has ended.

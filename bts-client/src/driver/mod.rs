@@ -31,6 +31,7 @@ use crate::calls::CallState;
 use crate::clock::{Clock, uptime};
 use crate::config::Timeout;
 use crate::error::{ConnectError, Effect};
+use crate::transitions::Follower;
 use call::{Command, Ended, Invocation, WatchEvents};
 use connection::{Connections, Event, bind};
 use replicas::ConnectionTable;
@@ -85,6 +86,7 @@ pub(crate) struct Driver {
     identity: LocalIdentity,
     session: Session,
     size: ClusterSize,
+    follower: Follower,
     connections: Connections,
     table: Arc<ConnectionTable>,
     machine: Client,
@@ -116,6 +118,7 @@ impl Driver {
         session: Session,
         table: Arc<ConnectionTable>,
         machine: Client,
+        follower: Follower,
     ) -> Result<Self, LinkError> {
         Ok(Self {
             connections: Connections::open(bind(&identity)?, &table, session),
@@ -125,6 +128,7 @@ impl Driver {
             session,
             table,
             machine,
+            follower,
             outputs: Outputs::default(),
             clock: Clock::start(),
             writers: BTreeMap::new(),
@@ -236,7 +240,11 @@ impl Driver {
                 }
                 self.answer_quorum_waiters();
             }
-            Event::Reconfigured(next) => self.reconfigure(*next),
+            Event::Reconfigured(replica, shown) => {
+                if let Some(followed) = self.follower.on_shown(&replica, *shown) {
+                    self.reconfigure(followed.next);
+                }
+            }
         }
     }
 

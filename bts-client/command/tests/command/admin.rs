@@ -60,3 +60,28 @@ fn admin_changes_during_a_sleep_do_not_fail_the_next_write() {
         echo after >&3; exec 3>&-; kill -CONT $!; wait $! && echo pushed $(wc -l <ids)";
     site.expect(script, 0, "pushed 2");
 }
+
+#[test]
+fn admin_changes_are_remembered_by_the_clients_that_saw_them() {
+    let mut site = Site::create(durable(1, &["ann", "ben", "eve"], &["ann"]));
+    let address = in_memory(1, &[]).expect("a free port").addresses.concat();
+    let code = |command: &str| {
+        let advice = site.expect(command, 0, "bts admin change --add");
+        advice
+            .split_whitespace()
+            .last()
+            .expect("a join code")
+            .to_owned()
+    };
+    let replica = code(&format!(
+        "bts certs replica . --index 1 --address {address}"
+    ));
+    let carol = code("bts certs client . --name carol");
+    site.threads = Some(Cluster::open_with_faulty(site.path(), 2, 0).expect("settings"));
+    let change = format!("ann admin change --remove replica-0 --add {replica} --add {carol}");
+    site.expect(&change, 0, "done");
+    site.expect("ben tasks work q --until-empty --from carol -- cat", 0, "");
+    site.stop(0);
+    site.expect("ann out '(1)' && ben inp '(1)'", 0, "(1)");
+    assert!(!site.shell("eve --timeout 1 out '(2)'").status.success());
+}

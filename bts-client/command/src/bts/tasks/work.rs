@@ -44,9 +44,6 @@ pub(super) async fn run(
     let mut signals = Signals::listen();
     let mut queue = (options.limits).queue(space, &options.queue, options.keep.keep_results);
     queue = super::with_command(queue, &options.program);
-    if !options.from.is_empty() {
-        queue = queue.trusting(authors::resolve_all(client, &options.from)?);
-    }
     let bar = terminal::progress_bar(queue.name(), "{spinner} {prefix}: {wide_msg}");
     let runner = Arc::new(Runner {
         program: Program::new(&options.program, space.size_limit(), bar.clone())?,
@@ -65,6 +62,10 @@ pub(super) async fn run(
     tokio::select! {
         ready = ready => ready?,
         () = signals.next() => return Ok(Exit::Done),
+    }
+    // Only now does the client know the current names.
+    if !options.from.is_empty() {
+        queue = queue.trusting(authors::resolve_all(client, &options.from)?);
     }
     bar.set_message("waiting for tasks");
     let worker = worker(&queue, options);

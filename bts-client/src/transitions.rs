@@ -1,0 +1,190 @@
+//! Decides which transitions a client follows, and remembers them in a file.
+//!
+//! Each start verifies the file against the cluster file. So the file needs no protection, and has no effect after a restore.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+
+use bts_core::codec;
+use bts_core::reconfiguration::Transition;
+use bts_link::cluster::Cluster;
+
+/// A verified transition, and the configuration after it.
+#[derive(Debug)]
+pub(crate) struct Shown {
+    pub(crate) transition: Transition,
+    pub(crate) next: Cluster,
+}
+
+/// Collects the transitions that replicas show for the client's current generation.
+#[derive(Debug)]
+pub(crate) struct Follower {
+    file: Option<TransitionFile>,
+    /// The renewal that each replica has shown, by its name.
+    renewals: BTreeMap<String, Shown>,
+}
+
+/// The transitions of all changes since the cluster file, and that of the last renewal.
+#[derive(Clone, Debug)]
+pub(crate) struct TransitionFile {
+    pub(crate) path: PathBuf,
+    /// The contents of the cluster file.
+    pub(crate) given: Cluster,
+}
+
+impl Follower {
+    pub(crate) fn new(file: Option<TransitionFile>) -> Self {
+        let renewals = BTreeMap::new();
+        Self { file, renewals }
+    }
+
+    /// Returns the transition to follow now, if any. Each one costs new connections, and a faulty replica could show renewals one
+    /// by one. So the client follows the newest one that `f+1` replicas show.
+    pub(crate) fn on_shown(&mut self, replica: &str, mut shown: Shown) -> Option<Shown> {
+        if shown.transition.change().is_none() {
+            let needed = shown.next.configuration().size().weak_quorum();
+            self.renewals.insert(replica.into(), shown);
+            if self.renewals.len() < needed {
+                return None;
+            }
+            let renewals = std::mem::take(&mut self.renewals).into_values();
+            shown = renewals.max_by_key(|it| it.transition.generation())?;
+        }
+        self.renewals.clear();
+        if let Some(file) = &self.file
+            && let Err(error) = file.add(&shown.transition)
+        {
+            tracing::info!("cannot write {}: {error}", file.path.display());
+        }
+        Some(shown)
+    }
+}
+
+impl TransitionFile {
+    /// Returns the newest configuration that the file proves.
+    pub(crate) fn newest(&self) -> Cluster {
+        self.retain_valid(&mut self.read())
+    }
+
+    fn add(&self, new: &Transition) -> io::Result<()> {
+        let is_ahead =
+            |all: &[Transition]| all.iter().any(|it| it.generation() >= new.generation());
+        let mut all = self.read();
+        // Another process has been faster, or the file is of another cluster.
+        if is_ahead(&all) {
+            self.retain_valid(&mut all);
+        }
+        if is_ahead(&all) {
+            return Ok(());
+        }
+        all.retain(|it| it.change().is_some());
+        all.push(new.clone());
+        let directory = self.path.parent().unwrap_or(Path::new("."));
+        let mut file = tempfile::NamedTempFile::new_in(directory)?;
+        file.write_all(&codec::encode(&all))?;
+        file.persist(&self.path)?;
+        Ok(())
+    }
+
+    /// A missing or damaged file counts as empty, because the replicas show the transitions again.
+    fn read(&self) -> Vec<Transition> {
+        let bytes = std::fs::read(&self.path).unwrap_or_default();
+        codec::decode_peer(&bytes).unwrap_or_default()
+    }
+
+    /// Keeps the transitions that lead on from the cluster file. Returns the configuration after them.
+    fn retain_valid(&self, transitions: &mut Vec<Transition>) -> Cluster {
+        let mut newest = self.given.clone();
+        transitions.retain(|it| newest.after(it).map(|next| newest = next).is_ok());
+        newest
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bts_core::configuration::{Genesis, Policy, ReplicaInfo};
+    use bts_core::consensus::certificate::VoteKind;
+    use bts_core::generation::Generation;
+    use bts_core::hash::FileId;
+    use bts_core::reconfiguration::{Agreement, Successor};
+    use bts_test_signing::{CLUSTER, Keys, statement};
+
+    use super::*;
+
+    fn keys() -> Keys {
+        Keys::of(0..4, 1, CLUSTER, 0, Policy::default(), None)
+    }
+
+    fn first() -> Cluster {
+        let replicas = [0, 1, 2, 3].map(|it| ReplicaInfo {
+            name: format!("s{it}"),
+            address: format!("s{it}:1"),
+            key: keys().key(it),
+        });
+        Cluster::new(CLUSTER, 1, &replicas, &Policy::default()).expect("a cluster")
+    }
+
+    fn renewal(number: u64) -> Shown {
+        let state = FileId::of(&[]);
+        let genesis = |number| Genesis {
+            generation: Generation {
+                number,
+                key_floor: 0,
+            },
+            decisions_root: state.hash,
+            state,
+        };
+        let ended = Some(genesis(number - 1));
+        let successor = Successor {
+            change: None,
+            snapshots: Vec::new(),
+            genesis: genesis(number),
+        };
+        let voted = statement(&Agreement::id(), 1, successor.hash());
+        let certificate = keys().renewed(genesis(number - 1)).for_stop(0).certificate(
+            VoteKind::Commit,
+            &voted,
+            0..3,
+        );
+        let transition = Transition {
+            ended,
+            stop: 0,
+            successor,
+            certificate,
+        };
+        let next = first().after(&transition).expect("it is genuine");
+        Shown { transition, next }
+    }
+
+    #[test]
+    fn transitions_r95_one_replica_cannot_reveal_renewals_one_by_one() {
+        let mut follower = Follower::new(None);
+        assert!((2..5).all(|it| follower.on_shown("s3", renewal(it)).is_none()));
+        let followed = follower.on_shown("s0", renewal(60));
+        assert_eq!(followed.map(|it| it.transition.generation()), Some(60));
+    }
+
+    #[test]
+    fn transitions_in_the_file_are_verified_and_never_go_back() -> io::Result<()> {
+        let directory = tempfile::tempdir()?;
+        let file = TransitionFile {
+            path: directory.path().join("alice.transitions"),
+            given: first(),
+        };
+        std::fs::write(&file.path, "damaged")?;
+        let mut forged = renewal(9).transition;
+        forged.stop = 1;
+        for (added, newest) in [
+            (forged, 0),
+            (renewal(5).transition, 5),
+            (renewal(3).transition, 5),
+            (renewal(7).transition, 7),
+        ] {
+            file.add(&added)?;
+            assert_eq!(file.newest().configuration().generation().number, newest);
+        }
+        assert_eq!(file.read().len(), 1);
+        Ok(())
+    }
+}
