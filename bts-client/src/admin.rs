@@ -21,7 +21,6 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use bts_core::configuration::Allow;
 use bts_core::crypto::sign::Signer;
 use bts_core::hash::Digest;
 use bts_core::ids::PublicKey;
@@ -78,9 +77,6 @@ pub enum AdminError {
     /// The change would give an invalid cluster file.
     #[error("the new configuration is invalid: {0}")]
     File(#[from] FileError),
-    /// A cluster without an authority trusts only listed public keys.
-    #[error("this cluster has no authority, so policy.clients must list its clients")]
-    ClientsNotListed,
     /// No socket could be opened.
     #[error(transparent)]
     Link(#[from] LinkError),
@@ -252,9 +248,6 @@ impl Operator {
             &change.replicas,
             &change.policy,
         )?;
-        if !self.identity.has_authority() && change.policy.clients == Allow::All {
-            return Err(AdminError::ClientsNotListed);
-        }
         let is_new =
             |replica: &&ReplicaInfo| self.cluster.replicas().all(|(_, old)| old != *replica);
         let new: Vec<_> = change.replicas.iter().filter(is_new).cloned().collect();

@@ -103,17 +103,17 @@ impl TransitionFile {
 
 #[cfg(test)]
 mod tests {
-    use bts_core::configuration::{Genesis, Policy, ReplicaInfo};
+    use bts_core::configuration::{Genesis, ReplicaInfo};
     use bts_core::consensus::certificate::VoteKind;
     use bts_core::generation::Generation;
     use bts_core::hash::FileId;
     use bts_core::reconfiguration::{Agreement, Successor};
-    use bts_test_signing::{CLUSTER, Keys, statement};
+    use bts_test_signing::{CLUSTER, Keys, key, policy_of, public, statement};
 
     use super::*;
 
     fn keys() -> Keys {
-        Keys::of(0..4, 1, CLUSTER, 0, Policy::default(), None)
+        Keys::of(0..4, 1, CLUSTER, 0, policy_of(public(&key(9))), None)
     }
 
     fn first() -> Cluster {
@@ -122,7 +122,7 @@ mod tests {
             address: format!("s{it}:1"),
             key: keys().key(it),
         });
-        Cluster::new(CLUSTER, 1, &replicas, &Policy::default()).expect("a cluster")
+        Cluster::new(CLUSTER, 1, &replicas, &policy_of(public(&key(9)))).expect("a cluster")
     }
 
     fn renewal(number: u64) -> Shown {

@@ -17,7 +17,7 @@ use crate::quorum::{ClusterSize, ClusterSizeError};
 /// The clients that have a right.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Allow {
-    /// Every client that may use the cluster.
+    /// Every client in [`Policy::clients`].
     #[default]
     All,
     Keys(BTreeSet<PublicKey>),
@@ -52,7 +52,7 @@ pub struct Policy {
     /// The rights in all other spaces.
     pub others: SpacePolicy,
     /// Clients that may use the cluster. A valid certificate is not enough.
-    pub clients: Allow,
+    pub clients: BTreeSet<PublicKey>,
     /// The public keys of the operators, who approve changes of the configuration.
     pub operators: BTreeSet<PublicKey>,
     /// How many operators must approve a change. `None` means a majority.
@@ -68,14 +68,14 @@ impl Policy {
         self.approvals.map_or(majority, |set| set.get().into())
     }
 
-    /// Removes a client key from all lists. If `clients` is `All`, the client can still connect, and keeps the rights granted to
-    /// all.
+    /// Removes a client key from all lists.
     pub fn remove(&mut self, key: &PublicKey) {
+        self.clients.remove(key);
         self.operators.remove(key);
         self.names.retain(|_, named| named != key);
         let spaces = self.spaces.values_mut().chain([&mut self.others]);
         let rights = spaces.flat_map(|it| [&mut it.insert, &mut it.read, &mut it.take]);
-        for allow in rights.chain([&mut self.clients]) {
+        for allow in rights {
             if let Allow::Keys(keys) = allow {
                 keys.remove(key);
             }
@@ -85,7 +85,7 @@ impl Policy {
     /// Returns whether this client may use the cluster. All other rights require this one, because a faulty replica may relay
     /// entries and take requests of clients that never connected.
     pub fn admits(&self, client: &PublicKey) -> bool {
-        self.clients.includes(client)
+        self.clients.contains(client)
     }
 
     /// Returns whether this client may write into the space.

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-use bts_core::configuration::{Allow, Policy, ReplicaInfo};
+use bts_core::configuration::{Policy, ReplicaInfo};
 use bts_core::ids::PublicKey;
 use bts_link::cluster::check_address;
 use bts_link::replica_name;
@@ -129,7 +129,7 @@ pub(crate) fn policy_of(codes: &[JoinCode]) -> Policy {
         .iter()
         .filter(|code| !matches!(code.role, JoinRole::Replica(_)));
     Policy {
-        clients: Allow::Keys(keys(&[JoinRole::Client, JoinRole::Operator])),
+        clients: keys(&[JoinRole::Client, JoinRole::Operator]),
         operators: keys(&[JoinRole::Operator]),
         names: clients.map(|code| (code.name.clone(), code.key)).collect(),
         ..Policy::default()

@@ -11,7 +11,6 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use bts_core::configuration::Allow;
 use bts_core::ids::{ClusterId, PublicKey};
 use bts_core::quorum::ClusterSize;
 use bts_link::Identity;
@@ -35,12 +34,14 @@ pub struct DeploymentPlan {
     pub faults: usize,
     /// Addresses of the replicas in order, `host:port`.
     pub addresses: Vec<String>,
-    /// Names of the clients that approve changes of the cluster. If there are any, only the clients that the cluster file lists
-    /// may connect. Otherwise every client with a certificate may.
+    /// Names of the clients that approve changes of the cluster. There must be at least one. They need not be in `clients`.
     pub operators: Vec<String>,
     /// Whether the replicas store nothing, so that they cannot restart. This is only for tests.
     pub in_memory: bool,
 }
+
+/// The name of the operator, unless a plan names others.
+pub(crate) const OPERATOR: &str = "operator";
 
 /// Ports for temporary clusters. Systems choose the ports of clients from a higher range, so no client takes the port of a replica
 /// before the replica has started.
@@ -50,7 +51,7 @@ const LOCKED_PORTS_MAX: usize = 128;
 
 impl DeploymentPlan {
     /// Returns a plan for a cluster on free ports of this host, for tests and examples. Its replicas store nothing, and as many as
-    /// possible may be faulty.
+    /// possible may be faulty. Its operator is a client named `operator`.
     pub fn temporary(replicas: u32, clients: Vec<String>) -> io::Result<Self> {
         Ok(Self {
             replicas,
@@ -58,7 +59,7 @@ impl DeploymentPlan {
             validity: Validity::days(2),
             faults: ClusterSize::faults_max(replicas as usize),
             addresses: free_addresses(replicas as usize)?,
-            operators: Vec::new(),
+            operators: vec![OPERATOR.into()],
             in_memory: true,
         })
     }
@@ -69,6 +70,14 @@ impl DeploymentPlan {
         plan.in_memory = false;
         plan.validity = Validity::days(3650);
         Ok(plan)
+    }
+
+    /// Returns the clients, and then the operators that are not among them.
+    fn all_clients(&self) -> impl Iterator<Item = &String> {
+        let is_new = |name: &&String| !self.clients.contains(name);
+        self.clients
+            .iter()
+            .chain(self.operators.iter().filter(is_new))
     }
 }
 
@@ -119,11 +128,7 @@ pub fn create_deployment(
         codes.push(JoinCode { role, name, key });
         identities.push(identity);
     }
-    let mut policy = policy_of(&codes);
-    // Without operators, nobody could add a client to the list.
-    if policy.operators.is_empty() {
-        policy.clients = Allow::All;
-    }
+    let policy = policy_of(&codes);
     let id = ClusterId(rand::random());
     let cluster = Cluster::new(id, plan.faults, &replicas_of(&codes), &policy)?;
     let mut add =
@@ -133,7 +138,7 @@ pub fn create_deployment(
         let text = settings::replica(&it.name, &it.address, Some(index), true, plan.in_memory);
         add(&it.name, text);
     }
-    for name in &plan.clients {
+    for name in plan.all_clients() {
         add(name, settings::client(name, true));
     }
     write_files(dir, &files, existing)?;
@@ -166,7 +171,7 @@ fn subjects(plan: &DeploymentPlan) -> Result<Vec<(Subject, JoinRole)>, Directory
     }
     let roles = plan.addresses.iter().cloned().map(JoinRole::Replica);
     let mut all: Vec<_> = (0..).map(Subject::replica).zip(roles).collect();
-    for name in &plan.clients {
+    for name in plan.all_clients() {
         let subject = Subject::client(name)?;
         if all.iter().any(|it| it.0.name.eq_ignore_ascii_case(name)) {
             return Err(DirectoryError::Twice(name.clone()));

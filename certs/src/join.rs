@@ -93,8 +93,8 @@ pub fn combine(
     }
     let (replicas, policy) = (replicas_of(codes), policy_of(codes));
     let faults = faults.unwrap_or(ClusterSize::faults_max(replicas.len()));
-    if replicas.is_empty() || replicas.len() == codes.len() {
-        let why = "it needs at least one replica and one client";
+    if replicas.is_empty() || policy.operators.is_empty() {
+        let why = "it needs at least one replica and one operator. `bts-certs join --operator` makes the code of an operator";
         return Err(JoinError::Unusable(why.into()));
     }
     let text = Cluster::toml_without_id(faults, &replicas, &policy);

@@ -90,7 +90,7 @@ impl Cluster {
         if replicas > 0 && !settings_path(directory, "cluster").exists() {
             create_deployment(
                 directory,
-                &durable(replicas, &[CLIENT], &[])?,
+                &durable(replicas, &[CLIENT], &["operator"])?,
                 Existing::Keep,
             )?;
         }

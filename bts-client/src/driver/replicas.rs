@@ -177,8 +177,9 @@ mod tests {
     use std::pin::pin;
 
     use bts_certs::{Authority, Subject, Validity};
-    use bts_core::configuration::{Policy, ReplicaInfo};
+    use bts_core::configuration::ReplicaInfo;
     use bts_core::ids::{ClusterId, PublicKey};
+    use bts_test_signing::{key, policy_of, public};
     use tokio::time::timeout;
 
     use super::*;
@@ -199,7 +200,7 @@ mod tests {
             ClusterId([7; 32]),
             0,
             &[0, 1].map(replica),
-            &Policy::default(),
+            &policy_of(public(&key(9))),
         );
         ConnectionTable::new(cluster.expect("a cluster"))
     }

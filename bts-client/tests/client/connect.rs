@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use bts_certs::{Authority, Subject, Validity};
 use bts_client::{Client, Config, ConnectError, Error, LinkState, ReplicaAnswers, template};
 use bts_core::codec;
-use bts_core::configuration::Policy;
 use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::{ClusterId, Incarnation, Lsn, PublicKey, ReplicaId};
 use bts_core::message::{Hello, HelloReply, HelloRole};
 use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::{LinkLimits, Listener, replica_name};
+use bts_test_signing::policy_of;
 
 /// How a listener behaves.
 #[derive(Clone, Copy, PartialEq)]
@@ -193,7 +193,6 @@ fn cluster_for(behaviors: [Behavior; 4], foreign: Option<&Authority>) -> Config 
         .zip(behaviors)
         .map(|(i, behavior)| listen(i, behavior, &authority))
         .collect();
-    let cluster = Cluster::new(ClusterId([7; 32]), 1, &replicas, &Policy::default());
     let subject = Subject::client("alice").expect("a good name");
     let issuer = foreign.unwrap_or(&authority);
     let issued = issuer
@@ -204,7 +203,10 @@ fn cluster_for(behaviors: [Behavior; 4], foreign: Option<&Authority>) -> Config 
         issued.key_pem.as_bytes(),
         authority.certificate_pem().as_bytes(),
     );
-    Config::new(cluster.expect("a cluster"), alice.expect("an identity"))
+    let alice = alice.expect("an identity");
+    let policy = policy_of(PublicKey(alice.identity().key));
+    let cluster = Cluster::new(ClusterId([7; 32]), 1, &replicas, &policy);
+    Config::new(cluster.expect("a cluster"), alice)
         .expect("a client")
         .with_connect_timeout(TIMEOUT)
 }

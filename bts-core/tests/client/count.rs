@@ -1,11 +1,11 @@
 //! Tests of counts.
 
 use bts_core::client::{Counts, Op, Outcome};
-use bts_core::configuration::Policy;
 use bts_core::ids::RequestId;
 use bts_core::limits::COUNT_BYTES_MAX;
 use bts_core::message::{ClientBody, CountPage, Refused, ReplyBody};
 use bts_core::tuple::{Field, Tuple};
+use bts_test_signing::open_policy;
 
 use crate::harness::{Harness, any, space, tuple};
 use crate::reconfigure::reconfigure;
@@ -78,7 +78,7 @@ fn count_r48_begins_again_in_the_next_configuration() {
     let mut harness = Harness::of_four();
     let old = count(&mut harness, &[]);
     harness.answer_each(&old[..2], &page(&[], None, 0));
-    reconfigure(&mut harness, Policy::default());
+    reconfigure(&mut harness, open_policy());
     let new = asked(&mut harness);
     harness.answer_each(&new[2..3], &page(&[], None, 0));
     harness.assert_pending();

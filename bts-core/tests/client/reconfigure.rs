@@ -1,13 +1,13 @@
 //! Tests of operations that continue in the next configuration.
 
 use bts_core::client::{Client, Handle, Input, Outcome, Outputs};
-use bts_core::configuration::{Allow, Genesis, Policy};
+use bts_core::configuration::{Genesis, Policy};
 use bts_core::generation::Generation;
 use bts_core::hash::{Digest, FileId};
 use bts_core::ids::{ReplicaId, Session};
 use bts_core::message::{Refused, ReplyBody};
 use bts_core::time::Time;
-use bts_test_signing::{CLUSTER, Keys};
+use bts_test_signing::{CLUSTER, Keys, open_policy};
 
 use crate::harness::{Harness, tuple};
 use crate::steps::out;
@@ -27,7 +27,7 @@ fn reconfigure_out_needs_a_quorum_of_the_new_replicas() {
     harness.out(tuple(1));
     let old = harness.sent().remove(0);
     harness.replies(0..2, old.request, &ReplyBody::Ack);
-    reconfigure(&mut harness, Policy::default());
+    reconfigure(&mut harness, open_policy());
     let new = harness.sent().remove(0);
     assert_eq!(new.body, old.body, "the entry keeps its id");
     harness.replies(0..4, old.request, &ReplyBody::Ack);
@@ -45,7 +45,7 @@ fn reconfigure_take_is_repeated_until_its_outcome_is_known() {
     harness.answer_read(0..3, &entry);
     let (request, take, _) = harness.take_request();
     harness.replies(0..3, request, &ReplyBody::Voted);
-    reconfigure(&mut harness, Policy::default());
+    reconfigure(&mut harness, open_policy());
     let (request, again, _) = harness.take_request();
     assert_eq!(again, take);
     assert_eq!(harness.settled_below(), take.number);
@@ -63,7 +63,7 @@ fn reconfigure_exclusion_ends_all_operations_for_good() {
     harness.take(true, None);
     reconfigure(&mut harness, nobody());
     assert_eq!(harness.outcome(), Outcome::Refused(Refused::Excluded));
-    reconfigure(&mut harness, Policy::default());
+    reconfigure(&mut harness, open_policy());
     harness.out(tuple(1));
     assert_eq!(harness.outcome(), Outcome::Refused(Refused::Excluded));
     assert!(harness.sent().is_empty());
@@ -78,7 +78,7 @@ fn reconfigure_admission_by_a_faulty_replica_does_not_exclude_a_new_client() {
     for input in [
         Input::Connected(ReplicaId(3)),
         Input::Reconfigured(keys(2, nobody()).configuration),
-        Input::Reconfigured(keys(3, Policy::default()).configuration),
+        Input::Reconfigured(keys(3, open_policy()).configuration),
         Input::Invoke(Handle(1), out(tuple(1))),
     ] {
         client.handle(Time::ZERO, input, &mut outputs);
@@ -87,10 +87,7 @@ fn reconfigure_admission_by_a_faulty_replica_does_not_exclude_a_new_client() {
 }
 
 fn nobody() -> Policy {
-    Policy {
-        clients: Allow::Keys([].into()),
-        ..Policy::default()
-    }
+    Policy::default()
 }
 
 /// Moves the client to this generation, without connections.

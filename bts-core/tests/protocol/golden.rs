@@ -9,6 +9,7 @@ use bts_core::codec::{self, DecodeError};
 use bts_core::consensus::choose::order;
 use bts_core::hash::Digest;
 use bts_core::message::ClientBody;
+use bts_test_signing::policy_of;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -121,6 +122,7 @@ fn wire_hashes_golden_vectors() {
         ("payload.take-patch", patch.signed().payload.clone()),
         ("hash.configuration", digest(configuration)),
         ("hash.policy", digest(policy)),
+        ("hash.policy-listed", digest(policy_of(take.client).hash())),
         (
             "hash.take-order",
             [order.0.to_be_bytes().as_slice(), &order.1.0].concat(),

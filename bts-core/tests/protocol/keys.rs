@@ -1,6 +1,6 @@
 //! Keys, logs, expiry and watches: samples of their messages, the form of their take requests, and the rights for them.
 
-use bts_core::configuration::{Allow, Policy, SpacePolicy};
+use bts_core::configuration::{Allow, SpacePolicy};
 use bts_core::content::{Attributes, Content, EntryPayload, HeldContent, NewTuple, TakeRequest};
 use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::expiry::Expiry;
@@ -13,7 +13,7 @@ use bts_core::message::{
 use bts_core::tuple::Tuple;
 use bts_core::verified::Verified;
 use bts_core::{codec, key};
-use bts_test_signing::Keys;
+use bts_test_signing::{Keys, open_policy};
 
 use crate::samples::{Named, Samples};
 use crate::support::{entry_payload, id_in, signed, take_payload, verify_entry, verify_take};
@@ -174,7 +174,7 @@ fn key_r81_has_the_rights_of_its_space_by_default() {
         insert: Allow::Keys([].into()),
         ..SpacePolicy::default()
     };
-    let mut policy = Policy::default();
+    let mut policy = open_policy();
     policy.spaces.insert(jobs(), read_only);
     assert!(!policy.allows(&take, None));
     assert!(policy.allows(&expiry, Some(&EXPIRING)), "R-8.5");

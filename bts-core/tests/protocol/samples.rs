@@ -1,5 +1,6 @@
 //! One message of every kind, signed with publicly known keys. `golden.rs` compares their bytes, and `malformed.rs` alters them.
 
+use bts_core::configuration::Policy;
 use bts_core::consensus::certificate::{
     QuorumCertificate, SignedVote, Statement, VoteBatch, VoteKind,
 };
@@ -20,7 +21,7 @@ use bts_core::message::{
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{FieldType, Tuple};
 use bts_core::verified::Verified;
-use bts_test_signing::{Keys, statement};
+use bts_test_signing::{CLUSTER, Keys, statement};
 
 use crate::support::{entry_payload, swap_by, verify_entry};
 
@@ -34,7 +35,7 @@ pub(crate) type Named<T> = (&'static str, T);
 
 impl Samples {
     pub(crate) fn new() -> Self {
-        let cluster = Keys::of_four();
+        let cluster = Keys::of(0..4, 1, CLUSTER, 1, Policy::default(), None);
         let (writer, client) = (cluster.client(40), cluster.client(41));
         let mut entry = entry_payload(&writer, 300);
         entry.tuple = Tuple(vec![

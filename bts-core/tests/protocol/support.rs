@@ -1,7 +1,6 @@
 //! Payloads and helpers that several tests share.
 
 use bts_core::codec;
-use bts_core::configuration::Policy;
 use bts_core::content::{EntryPayload, NewTuple, TakeRequest};
 use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
 use bts_core::hash::Digest;
@@ -11,7 +10,7 @@ use bts_core::ids::{
 use bts_core::invalid::InvalidMessage;
 use bts_core::tuple::Tuple;
 use bts_core::verified::Verified;
-use bts_test_signing::Keys;
+use bts_test_signing::{Keys, open_policy};
 use proptest::strategy::Strategy;
 use proptest::test_runner::{Config, RngSeed, TestCaseResult, TestRunner};
 use serde::Serialize;
@@ -27,7 +26,7 @@ pub(crate) fn keys_of(n: u8, faults: usize, number: u64, cluster: [u8; 32]) -> K
         faults,
         ClusterId(cluster),
         number,
-        Policy::default(),
+        open_policy(),
         None,
     )
 }

@@ -4,7 +4,6 @@
 use std::collections::BTreeSet;
 
 use bts_core::codec;
-use bts_core::configuration::Policy;
 use bts_core::consensus::certificate::{QuorumCertificate, VoteKind};
 use bts_core::content::Decision;
 use bts_core::hash::Digest;
@@ -15,7 +14,7 @@ use bts_core::message::{PeerMessage, ReadMode, ReplyBody};
 use bts_core::replica::Record;
 use bts_core::tombstones::CreatorSession;
 use bts_test_signing::archives::Merged;
-use bts_test_signing::{CLUSTER, Keys, statement};
+use bts_test_signing::{CLUSTER, Keys, open_policy, statement};
 
 use crate::merge::{merge_logs, merged};
 use crate::queries::VOTED;
@@ -50,7 +49,7 @@ impl Summary {
 pub(crate) fn next_configuration(world: &World, state: &Merged, empty: &[u16]) -> World {
     let initial = state.unforgotten(&world.keys.configuration);
     let root = Some(initial.genesis.decisions_root);
-    let keys = Keys::of(1..5, 1, CLUSTER, 2, Policy::default(), root);
+    let keys = Keys::of(1..5, 1, CLUSTER, 2, open_policy(), root);
     World::with_keys(Plan::default(), keys, Some((&initial, empty)))
 }
 

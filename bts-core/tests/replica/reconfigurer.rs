@@ -13,14 +13,14 @@ use bts_core::reconfiguration::{
 };
 use bts_core::time::{Span, Time};
 use bts_test_signing::archives::MemoryFiles;
-use bts_test_signing::{CLUSTER, Keys, key, public};
+use bts_test_signing::{CLUSTER, Keys, key, open_policy, public};
 
 pub(crate) const OPERATOR: u8 = 100;
 
 pub(crate) fn with_operator() -> Keys {
     let policy = Policy {
         operators: [public(&key(OPERATOR))].into(),
-        ..Policy::default()
+        ..open_policy()
     };
     Keys::of(0..4, 1, CLUSTER, 0, policy, None)
 }

@@ -10,6 +10,7 @@ use bts_core::crypto::sign::SignedBytes;
 use bts_core::message::{ClientBody, PeerMessage, ReadMode, Refused, ReplyBody};
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::Tuple;
+use bts_test_signing::open_policy;
 
 use crate::queries::VOTED;
 use crate::signed_messages::{
@@ -49,9 +50,7 @@ impl Fixture {
     }
 
     fn hidden() -> Self {
-        Self::new(Policy::default(), |alice| {
-            access(Some(&[alice.at.key]), None)
-        })
+        Self::new(open_policy(), |alice| access(Some(&[alice.at.key]), None))
     }
 
     fn replacement(&self) -> Target {
@@ -209,9 +208,9 @@ fn secrets_replacement_is_sent_to_its_readers() {
         let replacement = fixture.replacement();
         [fixture.alice, fixture.bob].map(|client| fixture.world.is_held(&client, 0, &replacement))
     };
-    let fixture = Fixture::new(Policy::default(), for_alice_to_take);
+    let fixture = Fixture::new(open_policy(), for_alice_to_take);
     assert_eq!(who_receives_it(fixture), [true, true]);
-    let fixture = Fixture::new(Policy::default(), nobody_to_read);
+    let fixture = Fixture::new(open_policy(), nobody_to_read);
     assert_eq!(who_receives_it(fixture), [false, false]);
 }
 

@@ -13,6 +13,7 @@ use bts_core::message::{ClientBody, PeerMessage, Proposal, ReadMode, ReadRequest
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{Field, Tuple};
 use bts_test_signing::forge::ClientForge;
+use bts_test_signing::open_policy;
 
 use crate::support::World;
 
@@ -216,7 +217,7 @@ pub(crate) fn lease_of(holder: PublicKey, ttl_ms: u64) -> Option<Attributes> {
 
 /// Returns a policy that allows only these clients to read the space `jobs`.
 pub(crate) fn readable_by(readers: &[PublicKey]) -> Policy {
-    let mut policy = Policy::default();
+    let mut policy = open_policy();
     policy.spaces.entry(jobs()).or_default().read = Allow::Keys(readers.iter().copied().collect());
     policy
 }

@@ -16,7 +16,7 @@ use bts_core::time::{Span, Time};
 use bts_core::tuple::Tuple;
 use bts_core::verified::Verified;
 use bts_test_signing::archives::InitialState;
-use bts_test_signing::{CLUSTER, Keys};
+use bts_test_signing::{CLUSTER, Keys, open_policy};
 
 use crate::signed_messages::{Client, Target};
 
@@ -71,7 +71,7 @@ impl Default for Plan {
             n: 4,
             faults: 1,
             real: vec![0, 1, 2, 3],
-            policy: Policy::default(),
+            policy: open_policy(),
             limits: Limits::default(),
         }
     }

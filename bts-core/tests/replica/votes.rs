@@ -1,6 +1,6 @@
 //! Tests of the votes of one replica (R-3.1, R-4.3a). The test plays the other three.
 
-use bts_core::configuration::{Allow, Policy};
+use bts_core::configuration::Allow;
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::Content;
@@ -8,6 +8,7 @@ use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::ids::Ballot;
 use bts_core::limits::UNSETTLED_TAKES_MAX;
 use bts_core::message::{FetchReply, FetchTarget, PeerMessage, ReadMode, ReplyBody};
+use bts_test_signing::open_policy;
 
 use crate::queries::{VOTED, assert_refused};
 use crate::signed_messages::{
@@ -80,10 +81,9 @@ fn votes_take_of_another_signer_gets_no_vote() {
 /// the space, or of a key that the cluster does not admit at all. The faulty replica may have invented such a key.
 #[test]
 fn votes_a4_free_choice_obeys_the_policy() {
-    let only_writer = || Allow::Keys([key_of(1)].into());
-    let (mut closed_space, mut closed_cluster) = (Policy::default(), Policy::default());
-    closed_space.spaces.entry(jobs()).or_default().take = only_writer();
-    closed_cluster.clients = only_writer();
+    let (mut closed_space, mut closed_cluster) = (open_policy(), open_policy());
+    closed_space.spaces.entry(jobs()).or_default().take = Allow::Keys([key_of(1)].into());
+    closed_cluster.clients = [key_of(1)].into();
     for policy in [closed_space, closed_cluster] {
         let mut world = World::with_policy(&[0], policy);
         let (writer, thief) = (world.client(1), world.client(2));

@@ -7,6 +7,7 @@ use bts_core::limits::TOMBSTONE_RANGE_BYTES;
 use bts_core::message::{ClientBody, NearLimit, ReplyBody, SpaceUsage};
 use bts_core::replica::{Input, Limits};
 use bts_core::tuple::Tuple;
+use bts_test_signing::open_policy;
 
 use crate::limits::ENTRY_BYTES;
 use crate::queries::{ACK, VOTED};
@@ -44,7 +45,7 @@ fn zoned(quota: u64, store: u64) -> World {
         real: vec![0],
         policy: Policy {
             spaces,
-            ..Policy::default()
+            ..open_policy()
         },
         limits: Limits {
             stored_bytes_per_client: quota * ENTRY_BYTES,

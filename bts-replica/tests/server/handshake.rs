@@ -188,7 +188,7 @@ async fn handshake_only_clients_of_the_policy_are_accepted() {
     let path = fixture.file("cluster");
     let text = std::fs::read_to_string(&path).expect("a file");
     let w1 = fixture.local_identity("w1").identity().key_hex();
-    let text = text.replace("clients = \"all\"", &format!("clients = [\"{w1}\"]"));
+    let text = text.replace("clients = ", &format!("clients = [\"{w1}\"] # "));
     std::fs::write(&path, text).expect("written");
     fixture.cluster = bts_link::cluster::Cluster::load(&path).expect("a cluster file");
     let _running = fixture.start(0);

@@ -341,10 +341,8 @@ mod tests {
     #[test]
     fn cluster_written_file_is_read_back() {
         let client = key(9);
-        let mut policy = Policy {
-            clients: Allow::Keys([client, key(8)].into()),
-            ..Policy::default()
-        };
+        let mut policy = policy();
+        policy.clients.insert(client);
         policy.others.insert = Allow::Keys([client].into());
         let jobs = SpaceName::new("jobs \"\u{e9}\".x").expect("a name");
         policy.spaces.entry(jobs).or_default().take = Allow::Keys([].into());
@@ -395,9 +393,9 @@ mod tests {
             ("127.0.0.1:7402", "a b:7402", 21, "neither an IP address"),
             ("replica-1", "Replica-0", 15, "s0 and s1"),
             ("replica-1", "re plica", 15, "name in a certificate"),
-            ("= \"all\"", "= \"nobody\"", 31, "\"all\" or a list"),
-            ("= \"all\"", "= [\"zz\"]", 31, "not 64 hexadecimal digits"),
-            ("= \"all\"", &format!("= [\"{key_3}\"]"), 31, "that of s3"),
+            ("= [", "= \"nobody\" #", 31, "or a list"),
+            ("= [", "= [\"zz\", ", 31, "not 64 hexadecimal digits"),
+            ("= [", &format!("= [\"{key_3}\", "), 31, "that of s3"),
             ("clients = ", "client = ", 31, "unknown field `client`"),
         ];
         for (from, to, line, reason) in cases {
@@ -410,25 +408,31 @@ mod tests {
     #[test]
     fn cluster_right_for_an_unlisted_client_is_refused() {
         let (one, two) = (hex(&key(8).0), hex(&key(9).0));
-        let text = text().replace("= \"all\"", &format!("= [\"{one}\"]"));
+        let text = text();
         let rights = format!("\n[policy.spaces.jobs]\ninsert = [\n\"{one}\",\n\"{two}\"]\n");
-        expect_wrong(&format!("{text}{rights}"), 36, "not in `policy.clients`");
+        expect_wrong(&format!("{text}{rights}"), 38, "not in `policy.clients`");
         let twice = format!("\n[policy.others]\nread = [\"{one}\", \"{one}\"]\n");
-        expect_wrong(&format!("{text}{twice}"), 34, "listed twice");
+        expect_wrong(&format!("{text}{twice}"), 36, "listed twice");
         let unknown = "\n[policy.spaces.jobs]\nwrite = \"all\"\n";
-        expect_wrong(&format!("{text}{unknown}"), 34, "unknown field `write`");
+        expect_wrong(&format!("{text}{unknown}"), 36, "unknown field `write`");
         let nameless = "\n[policy.spaces.\"\"]\nread = \"all\"\n";
-        expect_wrong(&format!("{text}{nameless}"), 33, "name of a space");
+        expect_wrong(&format!("{text}{nameless}"), 35, "name of a space");
     }
 
     #[test]
-    fn cluster_without_policy_allows_all() {
+    fn cluster_without_a_list_of_clients_or_an_operator_is_refused() {
+        let (no_clients, no_operator) = ("must list its clients", "needs an operator");
         let text = text();
         let end = text.find("# Who may").expect("the policy comes last");
-        let file = TomlFile::given("c.toml", &text[..end]);
-        let cluster = Cluster::parse(&file).expect("a cluster");
-        assert_eq!(cluster.configuration().policy(), &Policy::default());
-        assert_eq!(cluster.configuration().size().quorum(), 3);
+        expect_wrong(&text[..end], 1, no_clients);
+        for (from, to, line, reason) in [
+            ("clients = ", "# ", 1, no_clients),
+            ("clients = ", "clients = \"all\" # ", 31, no_clients),
+            ("operators = ", "# ", 31, no_operator),
+            ("operators = ", "operators = [] # ", 31, no_operator),
+        ] {
+            expect_wrong(&text.replace(from, to), line, reason);
+        }
     }
 
     fn expect_wrong(text: &str, line: usize, reason: &str) {
@@ -441,13 +445,15 @@ mod tests {
     }
 
     fn text() -> String {
-        render(
-            Some(&ClusterId([7; 32])),
-            None,
-            1,
-            &replicas(4),
-            &Policy::default(),
-        )
+        render(Some(&ClusterId([7; 32])), None, 1, &replicas(4), &policy())
+    }
+
+    fn policy() -> Policy {
+        Policy {
+            clients: [key(8)].into(),
+            operators: [key(7)].into(),
+            ..Policy::default()
+        }
     }
 
     fn replicas(n: u8) -> Vec<ReplicaInfo> {

@@ -74,10 +74,6 @@ pub enum LoadError {
         authority: String,
         reason: String,
     },
-    #[error(
-        "`ca` is not set, so the cluster file must list the clients: set `ca`, or `policy.clients`"
-    )]
-    ClientsNotListed,
 }
 
 impl LocalIdentity {
@@ -169,8 +165,7 @@ impl LocalIdentity {
             return Self::load(certificate, key, authority);
         }
         warn_if_readable_by_others(key);
-        let keys = PinnedKeys::of(cluster).ok_or(LoadError::ClientsNotListed)?;
-        let trust = Trust::Pinned(Arc::new(keys));
+        let trust = Trust::Pinned(Arc::new(PinnedKeys::of(cluster)));
         Self::assemble(&Source::read(certificate)?, &Source::read(key)?, trust)
     }
 

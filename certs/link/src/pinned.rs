@@ -4,7 +4,6 @@
 
 use std::collections::BTreeMap;
 
-use bts_core::configuration::Allow;
 use ed25519_dalek::{Signature, VerifyingKey};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -28,13 +27,12 @@ pub(crate) struct PinnedKeys {
 type Roles = BTreeMap<[u8; 32], Role>;
 
 impl PinnedKeys {
-    /// Returns the keys in a cluster file, or `None` if the file does not list its clients.
-    pub(crate) fn of(cluster: &Cluster) -> Option<Self> {
-        let is_listed = cluster.configuration().policy().clients != Allow::All;
-        is_listed.then(|| Self {
+    /// Returns the keys in a cluster file.
+    pub(crate) fn of(cluster: &Cluster) -> Self {
+        Self {
             current: roles(cluster),
             previous: Roles::new(),
-        })
+        }
     }
 
     /// Returns the keys to trust after a change to `next`. The current keys become the previous ones.
@@ -58,11 +56,7 @@ impl PinnedKeys {
 
 fn roles(cluster: &Cluster) -> Roles {
     let policy = cluster.configuration().policy();
-    let clients = match &policy.clients {
-        Allow::Keys(clients) => Some(clients),
-        Allow::All => None,
-    };
-    let clients = clients.into_iter().flatten().chain(&policy.operators);
+    let clients = policy.clients.union(&policy.operators);
     let clients = clients.map(|key| (key.0, Role::Client));
     let replicas = cluster.replicas().map(|(_, it)| (it.key.0, Role::Replica));
     clients.chain(replicas).collect()
@@ -199,10 +193,10 @@ mod tests {
         let dir = directory.path();
         let joined = |name, role| join(dir, name, role).expect("an empty directory");
         let paris = joined("paris", JoinRole::Replica("127.0.0.1:7400".into()));
-        let codes = [paris, joined("alice", JoinRole::Client)];
+        let codes = [paris, joined("alice", JoinRole::Operator)];
         joined("mallory", JoinRole::Client);
         let cluster = Cluster::load(&combine(dir, &codes, None).expect("good codes"));
-        let mut keys = PinnedKeys::of(&cluster.expect("a cluster")).expect("a list of clients");
+        let mut keys = PinnedKeys::of(&cluster.expect("a cluster"));
         change(&mut keys);
         let keys = Arc::new(keys);
         let client = ClientConfig::builder()

@@ -1,6 +1,6 @@
 //! The part of the cluster file that says which clients may connect, and what they may do in each space.
 //!
-//! All settings are optional. By default, every client with a certificate of the authority has all rights. A list of rights must
+//! The file must list the clients and at least one operator. By default, every listed client has all rights. A list of rights must
 //! not contain keys of replicas, or keys that may not connect.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -16,11 +16,14 @@ use toml::Spanned;
 use crate::identity::{hex, is_usable_name};
 use crate::toml_file::{FileError, TomlFile, key_of, quoted};
 
+const NO_CLIENTS: &str = "a cluster must list its clients: in [policy], set `clients` to a list of their names or public keys";
+const NO_OPERATOR: &str = "a cluster needs an operator: in [policy], set `operators` to a list with at least one name or public key";
+
 /// The table `policy`.
 #[derive(Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub(crate) struct PolicyFile {
-    clients: AllowFile,
+    clients: Option<Spanned<AllowFile>>,
     operators: Vec<Spanned<String>>,
     approvals: Option<Spanned<NonZeroU16>>,
     names: BTreeMap<Spanned<String>, Spanned<String>>,
@@ -51,7 +54,8 @@ struct Rights<'a> {
     file: &'a TomlFile,
     replicas: &'a [PublicKey],
     names: &'a BTreeMap<String, PublicKey>,
-    clients: Allow,
+    /// The clients that may connect. `None` while the lists of clients and operators are checked.
+    clients: Option<&'a BTreeSet<PublicKey>>,
 }
 
 impl PolicyFile {
@@ -66,17 +70,25 @@ impl PolicyFile {
             names: &names,
             file,
             replicas,
-            clients: Allow::All,
+            clients: None,
+        };
+        let span = self.clients.as_ref().map_or(0..0, Spanned::span);
+        let clients = match self.clients.as_ref().map(Spanned::get_ref) {
+            Some(AllowFile::Keys(entries)) => rights.keys(entries)?,
+            Some(AllowFile::All) | None => return Err(file.wrong(span, NO_CLIENTS)),
         };
         // Operators need not be in `policy.clients`, so they are checked before `rights.clients` is set.
         let operators = rights.keys(&self.operators)?;
+        if operators.is_empty() {
+            return Err(file.wrong(span, NO_OPERATOR));
+        }
         if let Some(approvals) = &self.approvals
             && usize::from(approvals.get_ref().get()) > operators.len()
         {
             let reason = format!("there are only {} operators", operators.len());
             return Err(file.wrong(approvals.span(), reason));
         }
-        rights.clients = rights.allow(&self.clients)?;
+        rights.clients = Some(&clients);
         let others = rights.space(&self.others)?;
         let mut spaces = BTreeMap::new();
         for (entry, space) in &self.spaces {
@@ -87,7 +99,7 @@ impl PolicyFile {
         Ok(Policy {
             spaces,
             others,
-            clients: rights.clients,
+            clients,
             operators,
             names,
             approvals: self.approvals.map(Spanned::into_inner),
@@ -156,11 +168,11 @@ impl Rights<'_> {
                 "the key {key} is that of s{index}; a replica cannot be a client"
             ));
         }
-        match &self.clients {
-            Allow::Keys(clients) if !clients.contains(key) => Err(format!(
+        match self.clients {
+            Some(clients) if !clients.contains(key) => Err(format!(
                 "the key {key} has a right here, but is not in `policy.clients`, so it cannot connect"
             )),
-            Allow::Keys(_) | Allow::All => Ok(()),
+            Some(_) | None => Ok(()),
         }
     }
 }
@@ -199,16 +211,13 @@ impl<'de> Visitor<'de> for AllowVisitor {
 /// Formats a policy for the cluster file.
 pub(crate) fn render_policy(policy: &Policy) -> String {
     let mut text = format!(
-        "\n# Who may connect, and rights per space: \"all\", or a list of public keys or names.\n\
-         [policy]\nclients = {}\n",
-        render_allow(&policy.clients)
+        "\n# Who may connect: a list of public keys or names. A right in a space is such a list, or \"all\" of these clients.\n\
+         [policy]\nclients = {}\n\
+         # Who approves changes (bts admin change). A majority must, unless `approvals` gives another number.\n\
+         operators = {}\n",
+        render_keys(&policy.clients),
+        render_keys(&policy.operators)
     );
-    if !policy.operators.is_empty() {
-        text.push_str(&format!(
-            "# Who approves changes (bts admin change). A majority must, unless `approvals` gives another number.\noperators = {}\n",
-            render_keys(&policy.operators)
-        ));
-    }
     if let Some(approvals) = policy.approvals {
         text.push_str(&format!("approvals = {approvals}\n"));
     }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use crate::Validity;
-use crate::deployment::DeploymentPlan;
+use crate::deployment::{DeploymentPlan, OPERATOR};
 use crate::directory::Existing;
 use bts_core::quorum::ClusterSize;
 use bts_link::cluster::check_address;
@@ -92,12 +92,12 @@ pub(crate) struct ClusterArgs {
     /// Names of the clients.
     #[arg(long, value_name = "NAME,...", value_delimiter = ',')]
     clients: Vec<String>,
-    /// Names of the clients that approve changes with `bts admin change`. A majority of them must agree. "" for none.
+    /// Names of the clients that approve changes with `bts admin change`. A majority of them must agree.
     #[arg(
         long,
         value_name = "NAME,...",
         value_delimiter = ',',
-        default_value = "operator"
+        default_value = OPERATOR
     )]
     operators: Vec<String>,
     /// Number of replicas that may be faulty [default: the maximum, (n-1)/3].
@@ -122,11 +122,8 @@ pub(crate) struct Options {
 
 impl ClusterArgs {
     pub(crate) fn plan(&self) -> DeploymentPlan {
-        let (mut clients, mut operators) = (self.clients.clone(), self.operators.clone());
-        operators.retain(|name| !name.is_empty());
-        // The operators come last. A name in both lists counts only as an operator's.
-        clients.retain(|name| !name.is_empty() && !operators.contains(name));
-        clients.extend_from_slice(&operators);
+        let mut clients = self.clients.clone();
+        clients.retain(|name| !name.is_empty());
         let local = (0..self.replicas).map(|index| format!("127.0.0.1:{}", 7400 + index));
         let faults_max = ClusterSize::faults_max(self.replicas as usize);
         DeploymentPlan {
@@ -138,7 +135,7 @@ impl ClusterArgs {
                 true => local.collect(),
                 false => self.addresses.clone(),
             },
-            operators,
+            operators: self.operators.clone(),
             in_memory: false,
         }
     }

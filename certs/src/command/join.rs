@@ -20,7 +20,7 @@ pub(crate) enum Command {
         /// Join as a replica that others reach at this address [default: as a client].
         #[arg(long, value_name = "HOST:PORT")]
         replica: Option<String>,
-        /// Join as a client that also approves changes of the cluster. A majority of the operators must agree.
+        /// Join as a client that also approves changes of the cluster. A cluster needs at least one operator, and a majority of them must agree.
         #[arg(long, conflicts_with = "replica")]
         operator: bool,
     },
@@ -85,13 +85,6 @@ pub(crate) fn run(command: Command) -> Result<(), JoinError> {
 fn check(directory: &Path, faults: Option<usize>) -> Result<(), JoinError> {
     let checked = join::check(directory, faults)?;
     print_codes(&checked.codes);
-    if !checked
-        .codes
-        .iter()
-        .any(|code| code.role == JoinRole::Operator)
-    {
-        println!("operator none: nobody can ever change the cluster");
-    }
     println!("faults   {}", checked.faults);
     match checked.has_restrictions {
         true => println!("rights   restricted: read [policy] in cluster.toml"),

@@ -61,6 +61,7 @@ fn command_bad_input_exits_2_and_names_the_cause() {
         ("client office --name ../x", "not a usable name"),
         ("client office --name replica-7", "reserved"),
         ("cluster new --replicas 1 --clients a,a", "twice"),
+        ("cluster new --replicas 1 --operators=", "not a usable name"),
         ("show junk", "no certificate"),
         ("client office --name w --days 0", "--days"),
         ("frobnicate", "frobnicate"),

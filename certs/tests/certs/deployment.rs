@@ -64,11 +64,14 @@ fn deployment_renewal_keeps_all_keys_and_ignores_foreign_certificates() {
 #[test]
 fn deployment_with_contradictions_writes_nothing() {
     let dir = tempfile::tempdir().expect("a directory");
+    let mut without_operators = plan(1, 0, &["a:1"]);
+    without_operators.operators.clear();
     for (plan, reason) in [
         (plan(3, 1, &["a:1", "b:2", "c:3"]), "at least 3f+1 = 4"),
         (plan(3, 0, &["a:1", "b:2"]), "2 addresses for 3 replicas"),
         (plan(2, 0, &["a:1", "a:1"]), "s0 and s1 both have a:1"),
         (plan(1, 0, &["a"]), "`host:port`"),
+        (without_operators, "needs an operator"),
     ] {
         let error = create_deployment(dir.path(), &plan, Existing::Keep).expect_err(reason);
         assert!(error.to_string().contains(reason), "{error}");
@@ -98,6 +101,19 @@ fn deployment_existing_files_are_replaced_only_on_request() {
 }
 
 #[test]
+fn temporary_cluster_lists_its_clients_and_has_an_operator() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let plan = DeploymentPlan::temporary(1, vec!["w1".into()]).expect("a free port");
+    create_deployment(dir.path(), &plan, Existing::Keep).expect("made");
+    let cluster = Cluster::load(&settings_path(dir.path(), "cluster")).expect("a cluster");
+    let policy = cluster.configuration().policy();
+    let (client, operator) = (policy.names["w1"], policy.names["operator"]);
+    assert_eq!(policy.clients, [client, operator].into());
+    assert_eq!(policy.operators, [operator].into());
+    assert!(settings_path(dir.path(), "operator").is_file());
+}
+
+#[test]
 fn temporary_clusters_never_share_a_port_whose_replica_is_not_running() {
     let addresses = |_| {
         let plan = DeploymentPlan::temporary(32, Vec::new());
@@ -117,7 +133,7 @@ pub(crate) fn plan(replicas: u32, faults: usize, addresses: &[&str]) -> Deployme
         validity: Validity::days(1),
         faults,
         addresses: addresses.iter().map(|address| (*address).into()).collect(),
-        operators: Vec::new(),
+        operators: vec!["w1".into()],
         in_memory: false,
     }
 }

@@ -13,7 +13,7 @@ use crate::command::{expect_failure, run};
 
 const PARTIES: [&str; 5] = ["paris", "lima", "oslo", "kyoto", "alice"];
 
-/// Four replicas and a client that have joined, each in a directory of its own.
+/// Four replicas and an operator that have joined, each in a directory of its own.
 struct Parties {
     directory: TempDir,
     codes: Vec<String>,
@@ -27,7 +27,7 @@ impl Parties {
         };
         for name in PARTIES {
             let code = match name {
-                "alice" => parties.succeed("join alice --name alice"),
+                "alice" => parties.succeed("join alice --name alice --operator"),
                 _ => parties.succeed(&format!("join {name} --name {name} --replica {name}:7400")),
             };
             parties.codes.push(code.trim().into());
@@ -130,10 +130,7 @@ fn join_everybody_notices_a_file_that_contradicts_its_codes() {
         file.replace("address = \"lima:", "address = \"mallory:"),
         file.replace("clients = [", &format!("clients = [\"{key}\", ")),
         file.replace(&format!("clients = [\"{alice}\"]"), "clients = \"all\""),
-        file.replace(
-            "[policy]\n",
-            &format!("[policy]\noperators = [\"{key}\"]\n"),
-        ),
+        file.replace("operators = [", &format!("operators = [\"{key}\", ")),
         file.replace("clients = [", &format!("clients = [\"{key}\", ")) + "# code: " + &mallory,
     ] {
         assert_ne!(altered, file);
@@ -147,6 +144,7 @@ fn join_refuses_bad_input_and_replaces_no_key() {
     let (paris, alice) = (&parties.codes[0], &parties.codes[4]);
     let key = || fs::read(parties.directory.path().join("alice/alice.key")).expect("a key");
     let before = key();
+    let bob = parties.succeed("join bob --name bob").trim().to_owned();
     for (line, message) in [
         ("join alice --name alice".into(), "exists already"),
         ("join x --name ../x".into(), "not a usable name"),
@@ -157,7 +155,8 @@ fn join_refuses_bad_input_and_replaces_no_key() {
             format!("combine x {paris} {alice} {alice}"),
             "of another replica or client",
         ),
-        (format!("combine x {paris}"), "one replica and one client"),
+        (format!("combine x {alice}"), "at least one replica"),
+        (format!("combine x {paris} {bob}"), "join --operator"),
         (
             format!("combine x {paris} {alice} --faults 1"),
             "do not make a cluster",

@@ -19,7 +19,7 @@ pub(crate) struct Process(pub(crate) Child);
 impl RealCluster {
     /// Starts replicas, the last `liars` of which lie.
     pub(crate) fn start(replicas: u32, liars: u32) -> Self {
-        let plan = durable(replicas, &[CLIENT], &[]).expect("free ports");
+        let plan = durable(replicas, &[CLIENT], &["operator"]).expect("free ports");
         let directory = create_files(&plan).expect("the files of a cluster");
         // Without a limit, each replica keeps up to 1 GiB of the disk as headroom.
         append_settings(

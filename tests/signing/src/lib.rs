@@ -3,8 +3,9 @@
 pub mod archives;
 pub mod forge;
 
+use std::collections::BTreeSet;
 use std::ops::Range;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bts_core::configuration::{Configuration, Genesis, Policy};
 use bts_core::consensus::certificate::{
@@ -41,9 +42,9 @@ impl Keys {
         Self::new(0..4, 1)
     }
 
-    /// Creates the first configuration of a cluster, with one replica for each seed.
+    /// Creates the first configuration of a cluster, with one replica for each seed, and the [`open_policy`].
     pub fn new(seeds: Range<u8>, faults: usize) -> Self {
-        Self::of(seeds, faults, CLUSTER, 1, Policy::default(), None)
+        Self::of(seeds, faults, CLUSTER, 1, open_policy(), None)
     }
 
     /// Returns the same keys, for one stop of this configuration.
@@ -197,6 +198,25 @@ impl Keys {
 
     fn replica(&self, number: u16) -> &Signer {
         &self.replicas[usize::from(number)]
+    }
+}
+
+/// Returns a policy that gives all rights to the clients of all 256 seeds.
+pub fn open_policy() -> Policy {
+    static CLIENTS: LazyLock<BTreeSet<PublicKey>> =
+        LazyLock::new(|| (0..=u8::MAX).map(|seed| public(&key(seed))).collect());
+    Policy {
+        clients: CLIENTS.clone(),
+        ..Policy::default()
+    }
+}
+
+/// Returns a valid policy for a cluster file. Its only client is also its operator.
+pub fn policy_of(client: PublicKey) -> Policy {
+    Policy {
+        clients: [client].into(),
+        operators: [client].into(),
+        ..Policy::default()
     }
 }
 

@@ -7,6 +7,8 @@ use bts_core::ids::SpaceName;
 pub const FINAL_CLIENTS: usize = 2_000_000;
 /// The first key number of malicious clients.
 pub const MALICIOUS: usize = 1_000_000;
+/// The last key number of malicious clients. It belongs to those that know the logs of earlier configurations.
+pub const STALE: usize = MALICIOUS + 4;
 
 /// Minimum time for which a random run keeps a crashed replica down, in microseconds. It suffices for all nodes to learn that the
 /// old connections have ended.

@@ -3,7 +3,7 @@
 //! The model takes no steps. For each `Fate` of the entry, it lists all logs that the correct replicas can have, and all that
 //! `f` faulty replicas can claim. Then it merges each set of at least `n-f` snapshots.
 
-use bts_core::configuration::{Allow, Policy};
+use bts_core::configuration::Policy;
 use bts_core::consensus::certificate::VoteKind;
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Decision, NewTuple};
@@ -148,7 +148,7 @@ impl Fate {
 impl Messages {
     fn new(bounds: &MergeBounds) -> Self {
         let policy = Policy {
-            clients: Allow::Keys([public(&key(ADMITTED))].into()),
+            clients: [public(&key(ADMITTED))].into(),
             ..Policy::default()
         };
         let keys = Keys::of(

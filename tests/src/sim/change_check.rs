@@ -274,7 +274,7 @@ impl World {
                 return Err(format!("revives {id}"));
             }
             // Simulated changes never add rights, so the first policy suffices for this check.
-            if !self.setup.policy.may_insert(&writer, id.space()) {
+            if !self.first.policy().may_insert(&writer, id.space()) {
                 return Err(format!("adds {id}, which the policy forbids"));
             }
             present.insert(id);

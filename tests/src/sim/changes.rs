@@ -4,7 +4,7 @@
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
-use bts_core::configuration::{Allow, ReplicaInfo};
+use bts_core::configuration::ReplicaInfo;
 use bts_core::hash::Digest;
 use bts_core::ids::{Ballot, PublicKey, ReplicaId, Session};
 use bts_core::reconfiguration::{ChangeRequest, ConfigurationChange, Input, SignedChange};
@@ -20,7 +20,7 @@ use crate::adversary::FaultKind;
 use crate::adversary::change_liar::ChangeLiar;
 use crate::adversary::scripted_replica::ScriptedReplica;
 use crate::adversary::stale_client::StaleClient;
-use crate::kit::constants::{FINAL_CLIENTS, MALICIOUS};
+use crate::kit::constants::{MALICIOUS, STALE};
 use crate::kit::node::Node;
 use crate::kit::rng::Rng;
 
@@ -28,8 +28,6 @@ use crate::kit::rng::Rng;
 const GROUPS: [[u16; 2]; 2] = [[0, 1], [2, 3]];
 /// The operator whose private key is stolen.
 const THIEF: u16 = 4;
-/// The key number of the clients that know the logs of earlier configurations.
-const STALE: usize = MALICIOUS + 4;
 /// Length of the fault stage that accompanies each change, in microseconds.
 const FAULTS_US: u64 = 700_000;
 /// Maximum time after which an operator repeats its requests, in microseconds.
@@ -201,10 +199,6 @@ impl Run {
         };
         let mut policy = ending.policy().clone();
         if rng.chance(300) {
-            let workers = (0..self.params.clients).chain(MALICIOUS..=STALE);
-            let all = workers.chain(FINAL_CLIENTS..FINAL_CLIENTS + 2);
-            let all = all.map(|number| public(&world.setup.client_key(number)));
-            policy.clients = Allow::Keys(all.filter(|key| policy.admits(key)).collect());
             let excluded = rng.index(self.params.clients + self.params.malicious_clients);
             policy.remove(&world.clients[excluded].identity.key);
         }

@@ -132,7 +132,7 @@ impl RunParams {
         setup.seed = seed;
         draw_times(&mut setup, &mut rng);
         setup.conditions = draw_network(&mut rng);
-        setup.policy = policy(&setup, clients);
+        (setup.client_keys, setup.policy) = (clients, policy(&setup, clients));
         let faults_us = rng.between(50_000, 1_500_000);
         let mut params = Self {
             replica_faults: draw_replica_faults(replicas, faults, faults_us, &mut rng),

@@ -12,7 +12,7 @@ pub use bts_test_signing::public;
 use ed25519_dalek::SigningKey;
 
 use super::network::NetworkConditions;
-use crate::kit::constants::MALICIOUS;
+use crate::kit::constants::{FINAL_CLIENTS, MALICIOUS, STALE};
 use crate::kit::keys::WALL_CLOCK_MAX_MS;
 use crate::kit::rng::Rng;
 
@@ -24,7 +24,10 @@ pub struct Setup {
     pub replicas: u16,
     /// How many replicas may be faulty.
     pub faults: usize,
+    /// The rights in spaces, and the operators. [`Setup::configuration`] adds the list of clients.
     pub policy: Policy,
+    /// How many keys of correct clients the cluster lists, apart from those of the final clients.
+    pub client_keys: usize,
     pub conditions: NetworkConditions,
     /// Minimum and maximum duration of a sync, in microseconds.
     pub sync_us: (u64, u64),
@@ -57,6 +60,7 @@ impl Setup {
             replicas,
             faults,
             policy: Policy::default(),
+            client_keys: 16,
             conditions: NetworkConditions::reliable(1000),
             sync_us: (500, 500),
             encoded_per_mille: 1000,
@@ -72,12 +76,17 @@ impl Setup {
         }
     }
 
-    /// Returns the first configuration.
+    /// Returns the first configuration. It also admits the malicious clients.
     pub fn configuration(&self) -> Arc<Configuration> {
         let keys = (0..self.replicas).map(|number| public(&self.replica_key(number)));
         let cluster = ClusterId(Rng::new(self.seed ^ 0xc1).bytes());
-        let configuration =
-            Configuration::new(cluster, 1, keys.collect(), self.faults, self.policy.clone());
+        let numbers = (0..self.client_keys).chain(MALICIOUS..=STALE);
+        let numbers = numbers.chain(FINAL_CLIENTS..FINAL_CLIENTS + 2);
+        let policy = Policy {
+            clients: numbers.map(|it| public(&self.client_key(it))).collect(),
+            ..self.policy.clone()
+        };
+        let configuration = Configuration::new(cluster, 1, keys.collect(), self.faults, policy);
         Arc::new(configuration.expect("a legal size and distinct keys"))
     }
 

@@ -216,6 +216,9 @@ impl World {
         identity: ClientId,
         correct: bool,
     ) -> usize {
+        // Replicas would ignore a client that is not listed, so its attacks would test nothing.
+        let is_listed = self.first.policy().admits(&identity.key);
+        assert!(is_listed, "the setup lists too few client keys");
         let node = ClientNode {
             machine,
             identity,

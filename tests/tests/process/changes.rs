@@ -135,11 +135,7 @@ async fn add_a_client(cluster: &Cluster) {
     let refused = refused.expect_err("it is not listed").to_string();
     assert!(refused.contains("bts admin change --add"), "{refused}");
     let key = key(cluster, number);
-    change(cluster, |it| match &mut it.policy.clients {
-        Allow::Keys(clients) => drop(clients.insert(key)),
-        Allow::All => panic!("the clients are listed"),
-    })
-    .await;
+    change(cluster, |it| _ = it.policy.clients.insert(key)).await;
     let space = cluster.space(number, "other").await;
     space.out(("new", 1u64)).await.expect("it is listed");
 }

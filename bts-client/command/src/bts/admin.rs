@@ -148,9 +148,7 @@ fn client_named(policy: &Policy, name: &str) -> Result<PublicKey, String> {
 /// Returns the clients of the policy that have this name, or whose keys begin with these digits.
 fn clients_named(policy: &Policy, name: &str) -> Vec<PublicKey> {
     let mut listed: BTreeSet<_> = policy.names.values().copied().collect();
-    if let Allow::Keys(clients) = &policy.clients {
-        listed.extend(clients.union(&policy.operators));
-    }
+    listed.extend(policy.clients.union(&policy.operators));
     let is_named = |key: &PublicKey| {
         let is_prefix = name.len() >= KEY_DIGITS_MIN && hex(&key.0).starts_with(name);
         is_prefix || policy.names.get(name) == Some(key)
@@ -209,19 +207,12 @@ impl ChangeArgs {
 fn remove(change: &mut ConfigurationChange, name: &str) -> Result<Option<usize>, String> {
     let policy = &change.policy;
     let mut clients = clients_named(policy, name);
-    clients.retain(|key| {
-        policy.clients != Allow::All && (policy.admits(key) || policy.operators.contains(key))
-    });
+    clients.retain(|key| policy.admits(key) || policy.operators.contains(key));
     let replica = change.replicas.iter().position(|it| it.name == name);
     // Clients choose their own names, so a name may imitate another name or a client key.
     match (replica, &clients[..]) {
         (Some(index), []) => drop(change.replicas.remove(index)),
         (None, [key]) => change.policy.remove(key),
-        (None, []) if policy.clients == Allow::All => {
-            return Err(format!(
-                "no replica is named {name}. To remove a client, list the others in policy.clients, and use --to"
-            ));
-        }
         (None, []) => {
             return Err(format!(
                 "{name} is neither the name of a replica or client, nor the first {KEY_DIGITS_MIN} digits of a client key: \
@@ -251,13 +242,9 @@ fn add(
             "another client is named {name}: remove it with --remove {name}"
         ));
     }
-    let mut add_client = || match &mut policy.clients {
-        Allow::Keys(clients) => clients.insert(key),
-        Allow::All => false,
-    };
     let is_new = match code.role.clone() {
-        JoinRole::Client => add_client(),
-        JoinRole::Operator => add_client() | policy.operators.insert(key),
+        JoinRole::Client => policy.clients.insert(key),
+        JoinRole::Operator => policy.clients.insert(key) | policy.operators.insert(key),
         JoinRole::Replica(address) => {
             let is_new = change
                 .replicas
@@ -331,7 +318,7 @@ fn statements(change: &ConfigurationChange) -> BTreeSet<String> {
             .filter(|key| !change.policy.admits(key))
             .map(|key| format!("name {}", client(key))),
     );
-    all.extend(allowed("client", clients, client));
+    all.extend(clients.iter().map(|key| format!("client {}", client(key))));
     let named = spaces
         .iter()
         .map(|(name, rights)| (format!("space {:?}", name.as_str()), rights));

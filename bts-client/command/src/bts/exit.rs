@@ -121,9 +121,7 @@ impl From<AdminError> for Failure {
             AdminError::Invalid(InvalidChange::NotAnOperator(_)) | AdminError::Superseded(_) => {
                 Exit::Refused
             }
-            AdminError::Invalid(_) | AdminError::File(_) | AdminError::ClientsNotListed => {
-                Exit::Usage
-            }
+            AdminError::Invalid(_) | AdminError::File(_) => Exit::Usage,
             AdminError::NoQuorum(_) | AdminError::NotStarted(_) => Exit::NoQuorum,
             AdminError::Incomplete(_) | AdminError::NotRenewed(_) => Exit::Timeout,
             _ => Exit::Failed,

@@ -305,6 +305,7 @@ fn policy() -> Policy {
     Policy {
         spaces: [(space(PRIVATE), rights(1, 1))].into(),
         others: rights(3, 4),
+        clients: client_keys().collect(),
         ..Policy::default()
     }
 }

@@ -13,6 +13,14 @@ use crate::limits::{INDEX_CHUNK, INDEX_UNUSED_MS, SHAPES_MAX};
 use crate::rank::UNRANKED;
 use crate::time::{Span, Time};
 
+/// Returns a policy that lists the keys of [`Random::key`].
+fn policy() -> Policy {
+    Policy {
+        clients: (0..3).map(|seed| PublicKey([seed; 32])).collect(),
+        ..Policy::default()
+    }
+}
+
 struct Random(u64);
 
 impl Random {
@@ -124,7 +132,7 @@ fn build(group: &mut Group<Item>, shape: &Shape, client: PublicKey, chunk: usize
 /// The index holds exactly what a client may see.
 #[test]
 fn index_h1_agrees_with_a_scan() {
-    let policy = Policy::default();
+    let policy = policy();
     let space = SpaceName::new("s").expect("a good name");
     let mut random = Random(3);
     let mut index = Group::default();
@@ -203,7 +211,7 @@ fn index_built_in_chunks_equals_one_built_at_once() {
 /// the group grows and shrinks while indexes are built, so counters come and go.
 #[test]
 fn index_r48_counts_agree_with_a_scan() {
-    let (policy, space) = (Policy::default(), SpaceName::new("s").expect("a good name"));
+    let (policy, space) = (policy(), SpaceName::new("s").expect("a good name"));
     let (mut random, mut group) = (Random(7), Group::default());
     let (mut scan, mut largest) = (BTreeMap::<u64, Arc<Item>>::new(), 0);
     for step in 0..4000 {
