@@ -6,8 +6,9 @@ import os
 import signal
 import sys
 
-from . import _blocking, _native, _pickles
+from . import _native, _pickles
 from ._dispatcher import Place
+from ._tasks import worker_client
 from ._workers import Processes, Supervisor
 from .errors import ConfigError, Error
 
@@ -55,7 +56,7 @@ def _work(arguments: list[str]) -> int:
     for name in _THREADS:
         os.environ.setdefault(name, str(max(_native.processors() // options.processes, 1)))
     try:
-        with _blocking.Client(options.config, _waits=False) as client:
+        with worker_client(options.config, options.trust) as client:
             queue = Place(options.config, options.space, options.queue, options.trust).queue(client)
             worker = queue.work(options.processes, False, options.grace, options.claim_ttl, None, options.max_tasks_per_child)
             trusted = ", ".join(dict.fromkeys([*options.trust, client.name]))

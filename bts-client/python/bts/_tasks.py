@@ -1,7 +1,9 @@
 """Functions that run as tasks."""
 
+import contextlib
 import copy
 import functools
+import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from typing import Any, ParamSpec, TypeVar, overload
 
@@ -9,7 +11,9 @@ from . import _blocking, _functions, aio
 from ._registry import Registry
 from ._values import Config, Finished, Priority, Worked, at_least, items
 from ._workers import Processes, Stopper, Supervisor, Threads
+from .errors import NoQuorumError
 
+_log = logging.getLogger("bts")
 _P = ParamSpec("_P")
 _F = TypeVar("_F", bound=Callable[..., Any])
 _CALLS = _functions.Calls()
@@ -179,7 +183,8 @@ class Tasks:
             raise ValueError("max_tasks_per_child needs child processes: remove processes=0")
         runner = _functions.Runner(self._registry.find)
         children = Threads(runner) if processes == 0 else Processes(runner, mp_context)
-        with _blocking.Client(config, _waits=False) as client:
+        names = [*(self._settings["trust"] or ()), *self._settings.get("workers", ())]
+        with worker_client(config, names, stopper) as client:
             slots = 1 if processes == 0 else processes
             worker = self.queue(client)._native.work(slots, until_empty, grace, claim_ttl, results_max, max_tasks_per_child)
             return Supervisor(worker, children, stopper).run()
@@ -199,6 +204,27 @@ class Tasks:
         runner = _functions.Runner(self._registry.find)
         queue = self.queue(client)
         return await queue.work(runner, slots=slots, until_empty=until_empty, grace=grace, claim_ttl=claim_ttl, results_max=results_max, stopper=stopper)
+
+
+def worker_client(config: Config, names: list[str], stopper: Stopper | None = None) -> _blocking.Client:
+    """Start the client of a worker. Wait for the cluster only if one of the `names` is unknown: operators may have added it."""
+    with contextlib.ExitStack() as stack:
+        client = stack.enter_context(_blocking.Client(config, _waits=False))
+        with contextlib.suppress(ValueError):
+            # This checks the names.
+            client.space(readers=names)
+            stack.pop_all()
+            return client
+    has_warned = False
+    while True:
+        try:
+            return _blocking.connect(config)
+        except NoQuorumError as error:
+            if stopper and stopper._calls:
+                raise
+            if not has_warned:
+                _log.warning("waiting for the cluster: %s", error)
+            has_warned = True
 
 
 def _given(**options: Any) -> dict[str, Any]:

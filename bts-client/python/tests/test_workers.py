@@ -201,6 +201,22 @@ def test_worker_waits_for_a_cluster_that_is_not_up(bts_command, caplog, tmp_path
             assert tasks.push(client, abs, -2).result() == 2
 
 
+def test_worker_knows_a_name_that_its_cluster_file_lacks(bts_command, tmp_path):
+    def run(*arguments):
+        return subprocess.run([*bts_command, *arguments], check=True, capture_output=True, text=True)
+
+    with subprocess.Popen([*bts_command, "--json", "up"], stdout=subprocess.PIPE, cwd=tmp_path) as cluster:
+        try:
+            operator = Path(json.loads(cluster.stdout.readline())["config"])
+            code = run("certs", "client", operator.parent, "--name", "carol").stderr.split()[-1]
+            run("--config", operator, "admin", "change", "--add", code)
+            # This client has never connected, so it remembers no change.
+            config = operator.with_name("carol.toml")
+            assert bts.Tasks("q", trust=["carol"]).work(config, 0, until_empty=True).finished == 0
+        finally:
+            cluster.send_signal(signal.SIGINT)
+
+
 def test_worker_does_not_wait_for_a_cluster_that_refuses_it(bts_command, config, tmp_path):
     with subprocess.Popen([*bts_command, "--json", "up"], stdout=subprocess.PIPE, cwd=tmp_path) as other:
         stranger = Path(json.loads(other.stdout.readline())["config"])
