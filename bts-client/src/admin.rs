@@ -94,9 +94,9 @@ pub enum AdminError {
         "the change is not confirmed, but your approval may have arrived: check with `bts admin show`; {0}"
     )]
     Incomplete(Unanswered),
-    /// The replicas have not agreed on their state in time.
-    #[error("the replicas have not agreed on their state in time, so raise the timeout: {0}")]
-    NotRenewed(Unanswered),
+    /// The replicas have not agreed on the instant of a backup in time.
+    #[error("the replicas have not agreed on a backup in time, so raise the timeout: {0}")]
+    NoBackup(Unanswered),
     /// The replicas have decided on a change by other operators.
     #[error(
         "another change has led to configuration {0}: check it, and repeat yours if it is still needed"
@@ -168,7 +168,8 @@ impl Operator {
         );
         let approved = change.approve(&signer);
         approved.operators(&Verifier::new(ending.clone()))?;
-        if self.lacking_resources.len() >= ending.size().weak_quorum() {
+        let lacks_room = self.lacking_resources.len() >= ending.size().weak_quorum();
+        if lacks_room && !approved.change.is_light(&ending) {
             return Err(AdminError::LackOfResources(
                 self.lacking_resources.join(", "),
             ));
@@ -193,28 +194,30 @@ impl Operator {
         }
     }
 
-    /// Asks for a renewal, and waits until a generation begins that has all earlier operations in its initial state.
-    pub(crate) async fn renew(&mut self) -> Result<(), AdminError> {
+    /// Asks for a backup, and waits until a generation begins with one that has all earlier operations.
+    pub(crate) async fn begin_backup(&mut self) -> Result<(), AdminError> {
         let me = PublicKey(self.identity.identity().key);
-        if !self
-            .cluster
-            .configuration()
-            .policy()
-            .operators
-            .contains(&me)
-        {
+        let policy = self.cluster.configuration().policy();
+        if !policy.operators.contains(&me) {
             return Err(InvalidChange::NotAnOperator(me).into());
         }
-        // While `n-f` replicas serve a generation, no later one can have begun.
-        self.catch_up(self.change_timeout, is_serving).await?;
-        let (identity, replicas) = (self.identity.clone(), self.replicas());
-        let request = ChangeRequest::Renew(self.cluster.configuration().id());
-        let never: (usize, Expected) = (1, |_| false);
-        let polled =
-            self.poll_generation((&identity, &replicas), request, self.change_timeout, never);
-        match polled.await? {
-            Some(Polled::TimedOut(unanswered)) => Err(AdminError::NotRenewed(unanswered)),
-            Some(_) | None => Ok(()),
+        loop {
+            // While `n-f` replicas serve a generation, no later one can have begun.
+            self.catch_up(self.change_timeout, is_serving).await?;
+            let before = self.cluster.configuration().clone();
+            let (identity, replicas) = (self.identity.clone(), self.replicas());
+            let request = ChangeRequest::Backup(before.id());
+            let never: (usize, Expected) = (1, |_| false);
+            let polled =
+                self.poll_generation((&identity, &replicas), request, self.change_timeout, never);
+            if let Some(Polled::TimedOut(unanswered)) = polled.await? {
+                return Err(AdminError::NoBackup(unanswered));
+            }
+            // Otherwise a change or a renewal has come first.
+            let after = self.cluster.configuration();
+            if after.terms() == before.terms() && after.genesis() == before.genesis() {
+                return Ok(());
+            }
         }
     }
 
@@ -304,7 +307,7 @@ impl Operator {
     }
 
     /// Sends an approval, or else asks for the status, until `needed` replicas give the expected reply, or one proves that a change
-    /// has ended the configuration. Follows renewals.
+    /// has ended the configuration. Follows renewals and backups.
     async fn poll(
         &mut self,
         to: (&LocalIdentity, &[ReplicaInfo]),
@@ -324,7 +327,7 @@ impl Operator {
         }
     }
 
-    /// Repeats a request in the current generation. Returns `None` if a renewal has ended it.
+    /// Repeats a request in the current generation. Returns `None` if a renewal or a backup has ended it.
     async fn poll_generation(
         &mut self,
         (identity, replicas): (&LocalIdentity, &[ReplicaInfo]),

@@ -21,11 +21,11 @@ pub(crate) struct Shown {
 #[derive(Debug)]
 pub(crate) struct Follower {
     file: Option<TransitionFile>,
-    /// The renewal that each replica has shown, by its name.
+    /// The renewal or backup that each replica has shown, by its name.
     renewals: BTreeMap<String, Shown>,
 }
 
-/// The transitions of all changes since the cluster file, and that of the last renewal.
+/// The transitions of all changes since the cluster file, and the last one.
 #[derive(Clone, Debug)]
 pub(crate) struct TransitionFile {
     pub(crate) path: PathBuf,
@@ -49,7 +49,7 @@ impl Follower {
                 return None;
             }
             let renewals = std::mem::take(&mut self.renewals).into_values();
-            shown = renewals.max_by_key(|it| it.transition.generation())?;
+            shown = renewals.max_by_key(|it| it.transition.generation)?;
         }
         self.renewals.clear();
         if let Some(file) = &self.file
@@ -68,8 +68,7 @@ impl TransitionFile {
     }
 
     fn add(&self, new: &Transition) -> io::Result<()> {
-        let is_ahead =
-            |all: &[Transition]| all.iter().any(|it| it.generation() >= new.generation());
+        let is_ahead = |all: &[Transition]| all.iter().any(|it| it.generation >= new.generation);
         let mut all = self.read();
         // Another process has been faster, or the file is of another cluster.
         if is_ahead(&all) {
@@ -130,6 +129,7 @@ mod tests {
         let genesis = |number| Genesis {
             generation: Generation {
                 number,
+                first_recent: number.saturating_sub(1),
                 key_floor: 0,
             },
             decisions_root: state.hash,
@@ -139,7 +139,7 @@ mod tests {
         let successor = Successor {
             change: None,
             snapshots: Vec::new(),
-            genesis: genesis(number),
+            genesis: Some(genesis(number)),
         };
         let voted = statement(&Agreement::id(), 1, successor.hash());
         let certificate = keys().renewed(genesis(number - 1)).for_stop(0).certificate(
@@ -148,6 +148,7 @@ mod tests {
             0..3,
         );
         let transition = Transition {
+            generation: number,
             ended,
             stop: 0,
             successor,
@@ -162,7 +163,7 @@ mod tests {
         let mut follower = Follower::new(None);
         assert!((2..5).all(|it| follower.on_shown("s3", renewal(it)).is_none()));
         let followed = follower.on_shown("s0", renewal(60));
-        assert_eq!(followed.map(|it| it.transition.generation()), Some(60));
+        assert_eq!(followed.map(|it| it.transition.generation), Some(60));
     }
 
     #[test]

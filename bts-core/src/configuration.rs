@@ -30,6 +30,13 @@ impl Allow {
             Self::Keys(keys) => keys.contains(key),
         }
     }
+
+    fn includes_all_of(&self, other: &Self) -> bool {
+        match other {
+            Self::All => *self == Self::All,
+            Self::Keys(keys) => keys.iter().all(|key| self.includes(key)),
+        }
+    }
 }
 
 /// The rights in one space.
@@ -42,6 +49,15 @@ pub struct SpacePolicy {
     pub take: Allow,
     /// Whether clients must encrypt their tuples. Clients check this before they write. Replicas cannot.
     pub sealed: bool,
+}
+
+impl SpacePolicy {
+    fn extends(&self, earlier: &Self) -> bool {
+        self.insert.includes_all_of(&earlier.insert)
+            && self.read.includes_all_of(&earlier.read)
+            && self.take.includes_all_of(&earlier.take)
+            && self.sealed == earlier.sealed
+    }
 }
 
 /// The rights of all clients.
@@ -100,6 +116,15 @@ impl Policy {
         !rights.read.includes(client) || (to_take && !rights.take.includes(client))
     }
 
+    /// Returns whether this policy allows all that an earlier one allows, and has the same zones.
+    pub fn extends(&self, earlier: &Self) -> bool {
+        let mut spaces = self.spaces.values().zip(earlier.spaces.values());
+        self.clients.is_superset(&earlier.clients)
+            && self.spaces.keys().eq(earlier.spaces.keys())
+            && spaces.all(|(space, earlier)| space.extends(earlier))
+            && self.others.extends(&earlier.others)
+    }
+
     /// Returns the hash that represents the policy in the configuration's hash. So processes with different policies refuse each
     /// other.
     pub fn hash(&self) -> Digest {
@@ -144,7 +169,7 @@ pub struct ReplicaInfo {
     pub key: PublicKey,
 }
 
-/// The beginning of a generation, with the hashes that identify its initial state.
+/// The start after a full change or a renewal, with the hashes that identify its initial state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Genesis {
     pub generation: Generation,
@@ -169,8 +194,10 @@ pub struct Configuration {
     by_key: BTreeMap<PublicKey, ReplicaId>,
     policy: Policy,
     terms: Digest,
+    hash: Digest,
     context: SigningContext,
     number: u64,
+    generation: u64,
     genesis: Option<Genesis>,
 }
 
@@ -206,34 +233,58 @@ impl Configuration {
                 });
             }
         }
-        let encoded = codec::encode(&(number, &replicas, faults, policy.hash()));
-        let terms = Hasher::new(Domain::Configuration).part(&encoded).finish();
+        let terms = hash_of(b"terms", &(number, &replicas, faults, policy.hash()));
         let context = SigningContext {
             cluster,
-            configuration: hash_of(terms, genesis),
+            configuration: terms,
         };
-        Ok(Self {
+        let unplaced = Self {
             size,
             replicas,
             by_key,
             policy,
             terms,
+            hash: terms,
             context,
             number,
-            genesis,
-        })
+            generation: 0,
+            genesis: None,
+        };
+        Ok(unplaced.renewed(genesis))
     }
 
-    /// Returns the same replicas, `f` and policy in another generation.
+    /// Returns the same replicas, `f` and policy at the start of another genesis.
     #[must_use]
     pub fn renewed(&self, genesis: Option<Genesis>) -> Self {
-        let mut renewed = self.clone();
-        (renewed.genesis, renewed.context.configuration) = (genesis, hash_of(self.terms, genesis));
-        renewed
+        self.at(genesis.map_or(0, |it| it.generation.number), genesis)
+    }
+
+    /// Returns the same replicas, `f` and policy in a generation that is that of `genesis`, or follows it by light changes.
+    #[must_use]
+    pub fn at(&self, generation: u64, genesis: Option<Genesis>) -> Self {
+        let voters = (&self.replicas, self.size.faults(), genesis);
+        Self {
+            hash: hash_of(b"whole", &(self.terms, generation, genesis)),
+            context: SigningContext {
+                configuration: hash_of(b"voters", &voters),
+                ..self.context
+            },
+            generation,
+            genesis,
+            ..self.clone()
+        }
     }
 
     pub fn generation(&self) -> Generation {
-        self.genesis.map(|it| it.generation).unwrap_or_default()
+        Generation {
+            number: self.generation,
+            ..self.genesis.map(|it| it.generation).unwrap_or_default()
+        }
+    }
+
+    /// Returns the number of the generation in which the write-ahead logs began. It names the store.
+    pub fn initial_generation(&self) -> u64 {
+        self.genesis.map_or(0, |it| it.generation.number)
     }
 
     pub fn id(&self) -> ConfigurationId {
@@ -243,7 +294,7 @@ impl Configuration {
         }
     }
 
-    /// Returns the hash of what operators have chosen: the number, the replicas, `f` and the policy. Renewals do not change it.
+    /// Returns the hash of what operators have chosen: the number, the replicas, `f` and the policy. Renewals and backups do not change it.
     pub fn terms(&self) -> Digest {
         self.terms
     }
@@ -255,10 +306,10 @@ impl Configuration {
 
     /// Returns the hash of everything in the configuration, except the id of the cluster.
     pub fn hash(&self) -> Digest {
-        self.context.configuration
+        self.hash
     }
 
-    /// Returns the state with which the configuration began, or `None` if it does not continue an earlier one.
+    /// Returns the state with which the write-ahead logs began, or `None` if they began empty. Light changes keep it.
     pub fn genesis(&self) -> Option<Genesis> {
         self.genesis
     }
@@ -275,6 +326,11 @@ impl Configuration {
         of_stop
     }
 
+    /// Returns the configuration for which replicas sign their snapshots of a backup. No stop reaches this number.
+    pub fn for_backup(&self) -> Self {
+        self.for_stop(u64::MAX)
+    }
+
     pub fn size(&self) -> ClusterSize {
         self.size
     }
@@ -283,7 +339,7 @@ impl Configuration {
         &self.policy
     }
 
-    /// Returns the cluster and the configuration that signatures cover.
+    /// Returns what signatures cover: the cluster, the replicas, `f` and the genesis. So votes outlast light changes.
     pub fn signing_context(&self) -> &SigningContext {
         &self.context
     }
@@ -314,7 +370,7 @@ impl Configuration {
     }
 }
 
-fn hash_of(terms: Digest, genesis: Option<Genesis>) -> Digest {
-    let hasher = Hasher::new(Domain::Configuration).part(&terms.0);
-    hasher.part(&codec::encode(&genesis)).finish()
+fn hash_of(purpose: &[u8], parts: &impl Serialize) -> Digest {
+    let hasher = Hasher::new(Domain::Configuration).part(purpose);
+    hasher.part(&codec::encode(parts)).finish()
 }

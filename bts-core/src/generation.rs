@@ -1,6 +1,6 @@
 //! Generations. Signatures are valid for ever, so a replica can forget a removal only if it refuses old messages. Each
-//! entry and take request therefore names the generation in which it was signed. It is *recent* in this generation and the next,
-//! and *old* afterwards.
+//! entry and take request therefore names the generation in which it was signed. It is *recent* until the second full change or
+//! renewal after it, and *old* afterwards.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,10 +9,12 @@ use crate::ids::{EntryKind, KeyId, Seq, VersionId};
 /// The generation of an entry is the high part of its counter. These low bits count the entries of a session within a generation.
 const COUNTER_BITS: u32 = 40;
 
-/// The time between two changes or renewals. A cluster begins in generation 0.
+/// The time between two changes, renewals or backups. A cluster begins in generation 0.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Generation {
     pub number: u64,
+    /// Messages of earlier generations than this one are old.
+    pub first_recent: u64,
     /// The version at which unwritten keys are. It exceeds the versions of all keys that were forgotten.
     pub key_floor: u64,
 }
@@ -35,12 +37,12 @@ impl Generation {
 
     /// Returns the lowest counter of a recent entry.
     pub fn first_recent_seq(self) -> Seq {
-        Seq(self.number.saturating_sub(1) << COUNTER_BITS)
+        Seq(self.first_recent << COUNTER_BITS)
     }
 
     /// Returns whether a message of the generation `signed_in` is old in this one.
     pub fn is_old(self, signed_in: u64) -> bool {
-        signed_in.saturating_add(1) < self.number
+        signed_in < self.first_recent
     }
 
     /// Returns whether the entry is a tuple, and old.

@@ -152,11 +152,15 @@ pub enum WalVerdict {
 }
 
 impl WalVerdict {
-    /// Returns whether the replica may handle this input. Until peers accept its write-ahead log, it handles only disk events,
+    /// Returns whether the replica may handle this input. Until peers accept its write-ahead log, it handles only local events,
     /// so it gives no vote that contradicts a lost one.
     pub(crate) fn admits(self, input: &Input) -> bool {
         match input {
-            Input::Synced(_) | Input::Disk(_) | Input::Capacity { .. } | Input::Behind(_) => true,
+            Input::Synced(_)
+            | Input::Disk(_)
+            | Input::Capacity { .. }
+            | Input::Behind(_)
+            | Input::Reconfigured(_) => true,
             Input::ClientConnected(_)
             | Input::ClientDisconnected(_)
             | Input::Client(..)

@@ -127,6 +127,11 @@ impl Verifier {
         &self.configuration
     }
 
+    /// Continues after a light change, with the same cache and count.
+    pub(crate) fn enter(&mut self, next: &Arc<Configuration>) {
+        self.configuration = Arc::clone(next);
+    }
+
     /// Returns how many Ed25519 signatures were checked, without those found in the cache.
     pub fn checks(&self) -> u64 {
         self.checks.get()
@@ -170,9 +175,12 @@ impl Verifier {
         self.of_replica(Kind::Snapshot, signed)
     }
 
-    /// Verifies a replica's wish for a stop, and returns the replica.
-    pub fn wish(&self, signed: SignedBytes) -> Result<ReplicaId, InvalidMessage> {
-        Ok(self.of_replica::<()>(Kind::Wish, signed)?.0)
+    /// Verifies a replica's wish for a stop.
+    pub fn wish<T: codec::Payload>(
+        &self,
+        signed: SignedBytes,
+    ) -> Result<(ReplicaId, Verified<T>), InvalidMessage> {
+        self.of_replica(Kind::Wish, signed)
     }
 
     fn of_replica<T: codec::Payload>(

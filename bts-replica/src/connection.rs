@@ -41,9 +41,11 @@ pub(crate) async fn serve(
     handshake: HandshakeGuard,
 ) {
     let Authenticated { identity, link } = peer;
-    match shared.handshake.admit(&identity, &hello) {
+    let generation = hello.configuration.generation;
+    let admitted = shared.handshake.borrow().admit(&identity, &hello);
+    match admitted {
         Ok(Admitted::Client(client)) => {
-            serve_client(shared, client, &identity, link, handshake).await;
+            serve_client(shared, client, generation, &identity, link, handshake).await;
         }
         Ok(Admitted::Replica(peer, reported)) => {
             serve_peer(shared, peer, reported, &identity, link, handshake).await;
@@ -55,6 +57,7 @@ pub(crate) async fn serve(
 async fn serve_client(
     shared: &Shared,
     client: ClientId,
+    generation: u64,
     identity: &Identity,
     link: Link,
     handshake: HandshakeGuard,
@@ -79,11 +82,15 @@ async fn serve_client(
     }
     let (mut reader, writer, closer) = link.split();
     reader.set_frame_bytes_max(CLIENT_FRAME_BYTES_MAX);
-    send_hello(&writer, &shared.handshake.ack(WalPositions::default()));
+    send_hello(
+        &writer,
+        &shared.handshake.borrow().ack(WalPositions::default()),
+    );
     let lane = shared.inbox.lane(Sender::Client(client.key));
     let id = shared.connection_id();
     let connection = Connection {
         id,
+        generation,
         name: identity.name.clone(),
         writer,
         closer,
@@ -120,7 +127,7 @@ async fn serve_peer(
     reader.set_frame_bytes_max(PEER_FRAME_BYTES_MAX);
     closer.widen();
     shared.registry.replace_peer(peer, closer);
-    send_hello(&writer, &shared.handshake.ack(positions));
+    send_hello(&writer, &shared.handshake.borrow().ack(positions));
     if let Some(is_up) = shared.is_up.get(&peer) {
         is_up.notify_one();
     }

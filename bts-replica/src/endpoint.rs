@@ -153,9 +153,13 @@ impl Endpoint {
         }
         let generation = hello.configuration.generation;
         let has_ended = |state: &ServerState| state.history.transitions.after(generation).is_some();
+        // The other side may have learnt of a light change a moment earlier.
+        let has_begun = |state: &ServerState| {
+            state.running.is_some() && state.history.generation() >= generation
+        };
         let is_ready = self
             .state
-            .wait_for(|state| state.running.is_some() || has_ended(state));
+            .wait_for(|state| has_begun(state) || has_ended(state));
         drop(timeout(CHANGE_TIMEOUT, is_ready).await);
         let ServerState {
             history, running, ..
@@ -168,7 +172,7 @@ impl Endpoint {
             (None, Some(shared)) => {
                 tokio::select! {
                     () = serve(&shared, peer, hello, handshake) => {}
-                    () = shared.stopped() => closer.close(STOPPED),
+                    () = shared.ended(generation) => closer.close(STOPPED),
                 }
             }
             (None, None) => reply_and_close(peer.link, &HelloReply::Changing, CHANGING).await,
@@ -205,7 +209,8 @@ impl Endpoint {
             ChangeRequest::Status(of)
             | ChangeRequest::Approve(of, _)
             | ChangeRequest::Wish(of, _)
-            | ChangeRequest::Renew(of) => Some(of),
+            | ChangeRequest::Backup(of)
+            | ChangeRequest::Snapshot(of) => Some(of),
             ChangeRequest::Fetch { .. } => None,
         };
         let ending =

@@ -81,9 +81,9 @@ pub(crate) struct WalPositions {
 }
 
 /// Creates and checks Hellos.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Handshake {
-    cluster: Cluster,
+    pub(crate) cluster: Cluster,
     id: ReplicaId,
     incarnation: Incarnation,
     /// A random number that is new at each start of the replica.
@@ -98,6 +98,10 @@ impl Handshake {
             incarnation,
             run: rand::random(),
         }
+    }
+
+    pub(crate) fn generation(&self) -> u64 {
+        self.cluster.configuration().generation().number
     }
 
     /// Checks a Hello, and returns the role in which the other side is admitted.

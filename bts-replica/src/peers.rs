@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::connection::{check_wal, send_hello, wal_positions};
 use crate::event_log::EventKind;
-use crate::handshake::HelloError;
+use crate::handshake::{Handshake, HelloError};
 use crate::inbox::{Lane, Sender};
 use crate::reconfiguration::Handle;
 use crate::shared::{Arrival, Connection, STOPPED, Shared};
@@ -37,13 +37,15 @@ pub(crate) async fn keep_connected(
     peer: ReplicaId,
     reconfiguration: Option<Handle>,
 ) {
-    let Some(info) = shared.settings.cluster.replica(peer).cloned() else {
+    let handshake = shared.handshake.borrow().clone();
+    let Some(info) = handshake.cluster.replica(peer).cloned() else {
         return;
     };
     let lane = shared.inbox.lane(Sender::Replica(peer));
     let mut link = PeerLink {
         shared: shared.clone(),
         peer,
+        handshake,
         info,
         lane,
         reconfiguration,
@@ -64,6 +66,8 @@ pub(crate) async fn keep_connected(
 struct PeerLink {
     shared: Arc<Shared>,
     peer: ReplicaId,
+    /// The generation and the address of the last dial.
+    handshake: Handshake,
     info: ReplicaInfo,
     lane: Lane<Arrival>,
     reconfiguration: Option<Handle>,
@@ -129,6 +133,10 @@ impl PeerLink {
     }
 
     async fn dial(&mut self) -> Result<(Link, u64), DialError> {
+        self.handshake = self.shared.handshake.borrow().clone();
+        if let Some(info) = self.handshake.cluster.replica(self.peer) {
+            self.info.clone_from(info);
+        }
         let dialer = match self.dialer.take() {
             Some(dialer) => dialer,
             None => ReplicaDialer::bind(&self.shared.settings.identity, self.limits())?,
@@ -139,7 +147,7 @@ impl PeerLink {
             return Err(DialError::Stopping);
         };
         link.reader.set_frame_bytes_max(CLIENT_FRAME_BYTES_MAX);
-        send_hello(&link.writer, &self.shared.handshake.hello(positions));
+        send_hello(&link.writer, &self.handshake.hello(positions));
         let frame = match timeout(REPLY_TIMEOUT, link.reader.next()).await {
             Ok(frame) => frame?,
             Err(_) => return Err(DialError::Answer("none arrived in time".into())),
@@ -148,7 +156,7 @@ impl PeerLink {
             .ok_or_else(|| DialError::Answer("the peer closed the connection instead".into()))?;
         let reply =
             codec::decode_client(&frame).map_err(|error| DialError::Answer(error.to_string()))?;
-        let admitted = match self.shared.handshake.on_reply(self.peer, reply) {
+        let admitted = match self.handshake.on_reply(self.peer, reply) {
             Ok((stream_next, reported)) => {
                 let checked = check_wal(&self.lane, self.peer, reported).await;
                 let checked = checked.ok_or(DialError::Stopping)?;
@@ -181,6 +189,7 @@ impl PeerLink {
         let id = self.shared.connection_id();
         let connection = Connection {
             id,
+            generation: self.handshake.generation(),
             name: self.info.name.clone(),
             writer,
             closer,

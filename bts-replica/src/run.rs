@@ -7,11 +7,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bts_core::hash::FileId;
 use bts_core::ids::Incarnation;
 use bts_core::peer_wals::Peers;
 use bts_core::replica::{RemainingTtls, Replica, Unreplayable};
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -20,7 +19,7 @@ use crate::endpoint::{Began, Endpoint, ServerState, listen};
 use crate::host::{Capacity, keep_measuring};
 use crate::monitor::{Monitor, Phase, serve_http};
 use crate::peers::keep_connected;
-use crate::reconfiguration::{DataDir, Handle, History, Instruction, Reconfiguration};
+use crate::reconfiguration::{DataDir, Handle, History, Instruction, LiveRecords, Reconfiguration};
 use crate::run_error::RunError;
 use crate::session_registry::SessionRegistry;
 use crate::settings::{Durability, Settings};
@@ -90,11 +89,11 @@ pub async fn run<M: StateMachine>(
         paused_ttls: None,
     };
     process.tasks.spawn(endpoint.accept(listener));
-    let shutdown = pin!(shutdown);
-    let result = match &mut reconfiguration {
-        Some(it) => process.follow(&mut it.instructions, make, shutdown).await,
-        None => process.run_replica(make, shutdown).await.map(drop),
+    let instructions = Instructions {
+        receiver: reconfiguration.as_mut().map(|it| &mut it.instructions),
+        shutdown: pin!(shutdown),
     };
+    let result = process.follow(instructions, make).await;
     tracing::info!("stopping");
     drop(process.state);
     let all_closed = async { while process.tasks.join_next().await.is_some() {} };
@@ -145,44 +144,58 @@ struct Process {
     paused_ttls: Option<RemainingTtls>,
 }
 
+/// The instructions of the reconfigurer, until the process shuts down.
+struct Instructions<'a, S> {
+    /// `None` if the replica stores nothing. It then runs until the shutdown.
+    receiver: Option<&'a mut mpsc::UnboundedReceiver<Instruction>>,
+    shutdown: S,
+}
+
+impl<S: Future<Output = ()> + Unpin> Instructions<'_, S> {
+    /// Returns the next instruction, or `None` at the shutdown. Cancel-safe.
+    async fn next(&mut self) -> Result<Option<Instruction>, RunError> {
+        let Some(receiver) = &mut self.receiver else {
+            (&mut self.shutdown).await;
+            return Ok(None);
+        };
+        tokio::select! {
+            () = &mut self.shutdown => Ok(None),
+            instruction = receiver.recv() => instruction.map(Some).ok_or(RunError::Reconfigurer),
+        }
+    }
+}
+
 impl Process {
     /// Starts and stops the replica as the reconfigurer instructs.
     async fn follow<M: StateMachine>(
         &mut self,
-        instructions: &mut mpsc::UnboundedReceiver<Instruction>,
+        mut instructions: Instructions<'_, impl Future<Output = ()> + Unpin>,
         mut make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
-        mut shutdown: impl Future<Output = ()> + Unpin,
     ) -> Result<(), RunError> {
-        let mut serves = false;
+        let mut serves = instructions.receiver.is_none();
         loop {
-            let next = async {
-                tokio::select! {
-                    () = &mut shutdown => Ok(None),
-                    instruction = instructions.recv() => instruction.map(Some).ok_or(RunError::Reconfigurer),
-                }
-            };
             let (instruction, stopped) = match serves {
                 true => {
-                    let (instruction, stopped) = self.run_replica(&mut make, next).await?;
+                    let (instruction, stopped) =
+                        self.run_replica(&mut make, &mut instructions).await?;
                     (instruction, Some(stopped))
                 }
                 false => {
                     self.enter(Phase::Waiting);
-                    (next.await, None)
+                    (instructions.next().await?, None)
                 }
             };
-            serves = match instruction? {
+            serves = match instruction {
                 None => return Ok(()),
                 Some(Instruction::Serve) => true,
                 Some(Instruction::Stop(_stopped)) => false,
-                Some(Instruction::Snapshot(stored)) => {
-                    let replica = stopped.as_ref().and_then(M::replica);
-                    replica
-                        .and_then(|it| self.snapshot(it))
-                        .map(|it| stored.send(it));
+                Some(Instruction::Snapshot(copy)) => {
+                    if let Some(stopped) = &stopped {
+                        send_records(stopped, Some(copy));
+                    }
                     false
                 }
-                Some(Instruction::Enter(history)) => {
+                Some(Instruction::Enter(history) | Instruction::Continue(history, _)) => {
                     self.state.send_modify(|state| {
                         (state.history, state.began) = (history.into(), Began::NotYet)
                     });
@@ -193,10 +206,16 @@ impl Process {
         }
     }
 
-    /// Stores the snapshot of a replica that has stopped. If this fails, the reconfigurer tries again from the write-ahead log.
-    fn snapshot(&self, replica: &Replica) -> Option<FileId> {
-        let dir = self.state.borrow().history.dir()?;
-        dir.snapshot(replica).ok()
+    fn on_continued(&self, history: History) {
+        tracing::info!(
+            "continuing in configuration {} and generation {}, without a stop",
+            history.settings.cluster.configuration().number(),
+            history.generation()
+        );
+        self.state.send_modify(|state| {
+            state.history = Arc::new(history);
+            state.began = Began::At(Instant::now());
+        });
     }
 
     fn enter(&self, phase: Phase) {
@@ -204,12 +223,12 @@ impl Process {
         self.monitor.enter(&state.history.settings.cluster, phase);
     }
 
-    /// Runs the replica in the current configuration until `end` completes. Returns the stopped machine too.
-    async fn run_replica<M: StateMachine, T>(
+    /// Runs the replica until an instruction stops it. Returns this instruction, and the stopped machine.
+    async fn run_replica<M: StateMachine>(
         &mut self,
         make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
-        end: impl Future<Output = T>,
-    ) -> Result<(T, M), RunError> {
+        instructions: &mut Instructions<'_, impl Future<Output = ()> + Unpin>,
+    ) -> Result<(Option<Instruction>, M), RunError> {
         self.enter(Phase::Replaying);
         let mut settings = self.state.borrow().history.settings.clone();
         let opened = open_store(&mut settings)?;
@@ -233,21 +252,39 @@ impl Process {
                 self.reconfiguration.clone(),
             ));
         }
-        let ended = tokio::select! {
-            ended = end => Ok(ended),
-            Err(error) = driver.run() => Err(error),
+        let ended = loop {
+            let instruction = tokio::select! {
+                instruction = instructions.next() => instruction,
+                Err(error) = driver.run() => break Err(RunError::from(error)),
+            };
+            match instruction {
+                Ok(Some(Instruction::Continue(history, copy))) => {
+                    let machine = driver.continue_in(&history.settings.cluster);
+                    send_records(machine, copy);
+                    self.on_continued(*history);
+                }
+                other => break other,
+            }
         };
         self.state.send_modify(|state| state.running = None);
         self.enter(Phase::Stopping);
         let closed = match ended {
-            Ok(ended) => driver.close().await.map(|machine| {
+            Ok(ended) => driver.close().await.map_err(RunError::from).map(|machine| {
                 self.paused_ttls = machine.replica().map(Replica::remaining_ttls);
                 (ended, machine)
             }),
             Err(error) => Err(error),
         };
         shared.stop.send_replace(true);
-        Ok(closed?)
+        closed
+    }
+}
+
+/// Sends a copy of the machine's live records. Drops the sender if the machine does not show its replica.
+fn send_records(machine: &impl StateMachine, to: Option<oneshot::Sender<LiveRecords>>) {
+    if let (Some(replica), Some(to)) = (machine.replica(), to) {
+        // This fails only if the reconfigurer has ended.
+        let _ = to.send(Box::new(replica.live_records()));
     }
 }
 
@@ -281,7 +318,7 @@ fn open_store(settings: &mut Settings) -> Result<Opened, StoreError> {
         });
     };
     let data_dir = DataDir(data_dir.clone());
-    let dir = data_dir.store(settings.cluster.configuration().generation().number);
+    let dir = data_dir.store(settings.cluster.configuration().initial_generation());
     let owner = settings
         .store_identity()
         .expect("only a replica of the configuration runs");

@@ -185,7 +185,7 @@ impl Settings {
 
     /// Switches to the configuration that a verified transition begins, if it is newer than the current one.
     pub(crate) fn follow(&mut self, transition: &Transition) {
-        if transition.generation() > self.cluster.configuration().generation().number
+        if transition.generation > self.cluster.configuration().generation().number
             && let Ok(next) = self.cluster.after_verified(transition)
         {
             self.identity = self.identity.clone().also_trusting(&next);
@@ -195,9 +195,11 @@ impl Settings {
 
     /// Returns the identity that the store of this replica must have, or `None` if the configuration does not contain it.
     pub(crate) fn store_identity(&self) -> Option<StoreIdentity> {
+        let configuration = self.cluster.configuration();
         Some(StoreIdentity {
             cluster: self.cluster.id(),
-            configuration: self.cluster.configuration().hash(),
+            configuration: configuration.signing_context().configuration,
+            terms: (configuration.number(), configuration.terms()),
             replica: self.id()?,
             key: self.public_key(),
         })

@@ -9,6 +9,7 @@ use bts_core::configuration::Configuration;
 use bts_core::ids::{ClientId, Incarnation, PublicKey, ReplicaId};
 use bts_core::message::{ClientRequest, PeerMessage};
 use bts_core::peer_wals::{ReportedWal, WalLoss, WalVerdict};
+use bts_link::cluster::Cluster;
 use bts_link::{Closer, FrameWriter, LinkError};
 use tokio::sync::{Notify, oneshot, watch};
 
@@ -58,6 +59,8 @@ pub(crate) struct ConnectionId(u64);
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub(crate) id: ConnectionId,
+    /// The generation that both sides named in their handshake.
+    pub(crate) generation: u64,
     /// The name in the certificate of the other side.
     pub(crate) name: String,
     pub(crate) writer: FrameWriter,
@@ -67,12 +70,14 @@ pub(crate) struct Connection {
 /// The settings, queues and signals that the driver and all connections use.
 #[derive(Debug)]
 pub(crate) struct Shared {
+    /// The settings at the start. After a light change, only [`Shared::cluster`] has the current policy and addresses.
     pub(crate) settings: Settings,
     pub(crate) id: ReplicaId,
     pub(crate) started: Instant,
     /// Becomes true when the replica stops. All its connections then end.
     pub(crate) stop: watch::Sender<bool>,
-    pub(crate) handshake: Handshake,
+    /// Only the driver changes this, when a generation ends without a stop.
+    pub(crate) handshake: watch::Sender<Handshake>,
     pub(crate) inbox: Inbox<Arrival>,
     pub(crate) event_log: EventLog,
     pub(crate) registry: SessionRegistry,
@@ -99,7 +104,11 @@ impl Shared {
             id,
             started: Instant::now(),
             stop: watch::Sender::new(false),
-            handshake: Handshake::new(settings.cluster.clone(), id, incarnation),
+            handshake: watch::Sender::new(Handshake::new(
+                settings.cluster.clone(),
+                id,
+                incarnation,
+            )),
             inbox: Inbox::new(),
             event_log: EventLog::new(),
             registry: SessionRegistry::new(settings.connections),
@@ -112,6 +121,10 @@ impl Shared {
 
     pub(crate) fn configuration(&self) -> &Configuration {
         self.settings.cluster.configuration()
+    }
+
+    pub(crate) fn cluster(&self) -> Cluster {
+        self.handshake.borrow().cluster.clone()
     }
 
     /// Returns a number for a new connection.
@@ -135,6 +148,15 @@ impl Shared {
     pub(crate) async fn stopped(&self) {
         // This cannot fail, because `self` has the sender.
         let _ = self.stop.subscribe().wait_for(|it| *it).await;
+    }
+
+    /// Waits until the replica stops, or continues in a later generation than this one.
+    pub(crate) async fn ended(&self, generation: u64) {
+        let mut handshake = self.handshake.subscribe();
+        tokio::select! {
+            () = self.stopped() => {}
+            _ = handshake.wait_for(|it| it.generation() > generation) => {}
+        }
     }
 
     /// Logs an event whose reason was also sent to the other side.

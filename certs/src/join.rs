@@ -119,7 +119,7 @@ pub fn check(dir: &Path, faults: Option<usize>) -> Result<ClusterSummary, JoinEr
     let (own, path) = (own_codes(dir)?, settings_path(dir, "cluster"));
     let text = read(path.clone())?;
     let cluster = Cluster::parse(&TomlFile::given(path, text.clone()))?;
-    if cluster.configuration().genesis().is_some() {
+    if cluster.configuration().generation().number > 0 {
         return Err(JoinError::NotNew);
     }
     if !cluster.has_derived_id() {

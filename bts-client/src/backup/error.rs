@@ -14,7 +14,9 @@ use crate::admin::AdminError;
 pub enum BackupError {
     #[error(transparent)]
     Admin(#[from] AdminError),
-    #[error("no replica delivers the state, or the cluster has changed meanwhile: try again")]
+    #[error(
+        "too few replicas deliver their snapshots, or the cluster has changed meanwhile: see `bts status`, and try again"
+    )]
     Unavailable,
     #[error("{} exists: name a new file", .0.display())]
     Exists(PathBuf),

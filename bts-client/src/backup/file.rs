@@ -148,12 +148,12 @@ fn read_part(mut file: &File, part: FileId, offset: u64) -> Option<Vec<u8>> {
     (FileId::of(&bytes) == part).then_some(bytes)
 }
 
-fn directory_of(path: &Path) -> &Path {
+pub(super) fn directory_of(path: &Path) -> &Path {
     let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
     parent.unwrap_or(Path::new("."))
 }
 
-fn failed(path: &Path) -> impl Fn(io::Error) -> BackupError {
+pub(super) fn failed(path: &Path) -> impl Fn(io::Error) -> BackupError {
     move |error| BackupError::File {
         path: path.into(),
         error,

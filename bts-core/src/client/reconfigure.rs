@@ -23,6 +23,7 @@ impl Client {
         let size = self.shared.options.configuration.size();
         self.was_admitted |= std::mem::take(&mut self.accepted_by).len() >= size.weak_quorum();
         self.is_excluded |= self.was_admitted && !next.policy().admits(&self.shared.me.key);
+        let is_light = next.genesis() == self.shared.options.configuration.genesis();
         self.shared.reconfigure(next);
         let all: Vec<_> = self.running.keys().copied().collect();
         for op_id in all {
@@ -37,7 +38,10 @@ impl Client {
                 if operation.abandon_if_old(step) {
                     return Some(Outcome::Refused(Refused::TooOld));
                 }
-                operation.restart(step);
+                match is_light {
+                    true => operation.resume(step),
+                    false => operation.restart(step),
+                }
                 None
             });
         }

@@ -358,7 +358,7 @@ impl Verifier {
         if take.is_expiry() && take.id.is_key() && !is_plain_deletion(&take) {
             return Err(Malformed::BadExpiry.into());
         }
-        match current.is_old(take.generation) || take.generation > current.number {
+        match current.is_old(take.generation) {
             true => Err(InvalidMessage::NotRecent(take.generation)),
             false => Ok(take),
         }
@@ -368,28 +368,33 @@ impl Verifier {
         self.configuration().generation()
     }
 
-    /// Verifies a signed take request: its signature and form, and that the signer is the client that it names. Also accepts an
-    /// expiry request, which is unsigned, without checking it against the content.
+    /// Verifies a signed take request: its signature and form, that the signer is the client that it names, and that its
+    /// generation has begun. Also accepts an expiry request, which is unsigned, without checking it against the content.
     pub(crate) fn take_of_any_age(
         &self,
         signed: SignedBytes,
     ) -> Result<Verified<TakeRequest>, InvalidMessage> {
-        if signed.signer == SignedBytes::NOBODY {
-            return self.unsigned_take(&signed);
+        let take = if signed.signer == SignedBytes::NOBODY {
+            self.unsigned_take(&signed)?
+        } else {
+            let take: Verified<TakeRequest> = self.payload(Kind::Take, signed)?;
+            take.well_formed(&take.signer())?;
+            take
+        };
+        match take.generation > self.generation().number {
+            true => Err(InvalidMessage::NotRecent(take.generation)),
+            false => Ok(take),
         }
-        let take: Verified<TakeRequest> = self.payload(Kind::Take, signed)?;
-        take.well_formed(&take.signer())?;
-        Ok(take)
     }
 
     /// Returns the expiry request of a content. It deletes a key, applies a patch, or else removes the tuple. All
-    /// replicas compute the same bytes.
+    /// replicas compute the same bytes, also after a light change.
     pub fn expiry_take(&self, content: &HeldContent) -> Verified<TakeRequest> {
         let (id, tuple) = (content.id.clone(), &content.tuple);
         let deleted = key::deleted_tuple(&id, tuple).map(NewTuple::from);
         let replacement = deleted.or_else(|| patch::apply(tuple, content.attributes.as_ref()?));
         let take = TakeRequest::expiry(
-            (content.author(), self.generation().number),
+            (content.author(), self.configuration().initial_generation()),
             id,
             content.hash,
             replacement,

@@ -11,6 +11,7 @@ use super::files::Files;
 use super::merge_error::MergeError;
 use super::snapshots::Snapshots;
 use crate::configuration::{Configuration, Genesis};
+use crate::hash::FileId;
 use crate::ids::{ReplicaId, TakeHash};
 use crate::quorum::ClusterSize;
 use crate::time::{Span, Time};
@@ -133,8 +134,28 @@ impl Attempt {
         now.since(self.began.unwrap_or(now))
     }
 
+    /// Returns a file to fetch from a replica: one of its own snapshot, or of a snapshot in the value that it has proposed.
+    pub(super) fn file_to_fetch(
+        &mut self,
+        from: ReplicaId,
+        proposed: Option<&StopOutcome>,
+        files: &dyn Files,
+        underway: &[FileId],
+    ) -> Option<FileId> {
+        if self.has_given_up() {
+            return None;
+        }
+        let proposed = match proposed {
+            Some(StopOutcome::Successor(successor)) => self.choice_of(successor),
+            Some(StopOutcome::Resume) | None => None,
+        };
+        self.snapshots.update(files);
+        let mut wanted = [from].into_iter().chain(proposed.into_iter().flatten());
+        wanted.find_map(|of| self.snapshots.file_to_fetch(of, files, underway))
+    }
+
     /// Returns the snapshots of a value, unless one of its headers is invalid, repeated or discarded.
-    pub(super) fn choice_of(&mut self, successor: &Successor) -> Option<Choice> {
+    fn choice_of(&mut self, successor: &Successor) -> Option<Choice> {
         let signers = successor
             .snapshots
             .iter()
@@ -209,7 +230,7 @@ impl Attempt {
                 self.valid = Some(Successor {
                     change,
                     snapshots,
-                    genesis,
+                    genesis: Some(genesis),
                 });
             }
             Merged::NotYet => {}
@@ -228,6 +249,10 @@ impl Attempt {
             return true;
         }
         let is_approved = successor.verify(&self.ending).is_ok();
+        if successor.is_light() {
+            // A faulty proposer could put a backup in the place of every full change. A light change happens only once.
+            return is_approved && !successor.is_backup();
+        }
         let Some(choice) = self.choice_of(successor).filter(|_| is_approved) else {
             self.invalid = Some(hash);
             return false;
@@ -241,7 +266,7 @@ impl Attempt {
             return false;
         }
         let change = successor.change.as_ref();
-        match self.merge(&choice, change, Some(successor.genesis), files) {
+        match self.merge(&choice, change, successor.genesis, files) {
             Merged::Stored(_) => self.valid = Some(successor.clone()),
             Merged::NotYet => {}
             Merged::Failed => self.invalid = Some(hash),

@@ -78,11 +78,9 @@ impl<'a> BoundedMerge<'a> {
         drops: &[Selection],
     ) -> Result<Genesis, MergeError> {
         let snapshots = Snapshot::read_all(self.ending, named, self)?;
-        let mut merged = merge(self.ending, &Vec::from_iter(&snapshots), drops, self)?;
+        let merged = merge(self.ending, &Vec::from_iter(&snapshots), drops, self)?;
         drop(snapshots);
-        let generation = merged.forget(self.ending, drops);
-        let context = self.ending.configuration().signing_context();
-        let genesis = merged.store(generation, context, self);
+        let genesis = merged.begin_generation(self.ending, drops, self);
         if length_of(Manifest::read(genesis.state, self.files)?.all()) > self.bytes_max {
             self.fail(Obstacle::TooLarge);
         }

@@ -54,18 +54,21 @@ pub enum StopOutcome {
 /// The next configuration, and the state with which it begins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Successor {
-    /// `None` for a renewal, in which only the generation changes.
+    /// `None` for a renewal or a backup, in which only the generation changes.
     pub change: Option<SignedChange>,
     /// The signed headers of the snapshots whose merge gives `genesis`.
     #[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")]
     pub snapshots: Vec<SignedBytes>,
-    pub genesis: Genesis,
+    /// `None` for a light change or a backup, in which the replicas keep their state.
+    pub genesis: Option<Genesis>,
 }
 
 /// A decided successor. Any process that knows a configuration can verify from it which configuration comes next.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Transition {
-    /// The genesis of the generation that ended. With it, a process can skip the renewals before this transition.
+    /// The number of the generation that begins.
+    pub generation: u64,
+    /// The genesis of the generation that ended. With it, a process can skip the renewals and backups before this transition.
     pub ended: Option<Genesis>,
     /// The number of the stop within that generation, from 0.
     pub stop: u64,
@@ -105,6 +108,8 @@ pub enum InvalidChange {
     TooFewApprovals { given: usize, needed: usize },
     #[error("the cluster has reached its last generation: move its data to a new cluster")]
     LastGeneration,
+    #[error("the change needs a new initial state")]
+    NotLight,
     #[error("the votes are for another change")]
     WrongVotes,
     #[error(transparent)]
@@ -156,7 +161,18 @@ impl ConfigurationChange {
         if operators < needed {
             return Err(InvalidChange::TooFewOperators { needed, operators });
         }
-        Ok(self.configuration(None).map(drop)?)
+        Ok(self.configuration().map(drop)?)
+    }
+
+    /// Returns whether the replicas can make this change without stopping. A change that keeps the policy is not light,
+    /// because operators use it to give a replica a new copy of the data.
+    pub fn is_light(&self, ending: &Configuration) -> bool {
+        let keys = self.replicas.iter().map(|replica| &replica.key);
+        keys.eq(ending.keys())
+            && self.faults == ending.size().faults()
+            && self.drops.is_empty()
+            && self.policy != *ending.policy()
+            && self.policy.extends(ending.policy())
     }
 
     /// Returns the hash that operators sign.
@@ -165,17 +181,10 @@ impl ConfigurationChange {
         hasher.part(&codec::encode(self)).finish()
     }
 
-    fn configuration(&self, genesis: Option<Genesis>) -> Result<Configuration, ConfigurationError> {
+    fn configuration(&self) -> Result<Configuration, ConfigurationError> {
         let keys = self.replicas.iter().map(|replica| replica.key).collect();
         let policy = self.policy.clone();
-        Configuration::with_genesis(
-            self.cluster,
-            self.number,
-            keys,
-            self.faults,
-            policy,
-            genesis,
-        )
+        Configuration::new(self.cluster, self.number, keys, self.faults, policy)
     }
 }
 
@@ -234,12 +243,39 @@ impl Resumption {
 }
 
 impl Successor {
-    /// Verifies that the generation may end, and that enough operators have approved the change, if there is one.
+    /// Creates the successor for a light change, or else for a backup.
+    pub fn light(change: Option<SignedChange>) -> Self {
+        Self {
+            change,
+            snapshots: Vec::new(),
+            genesis: None,
+        }
+    }
+
+    pub fn is_light(&self) -> bool {
+        self.genesis.is_none()
+    }
+
+    pub fn is_backup(&self) -> bool {
+        self.is_light() && self.change.is_none()
+    }
+
+    /// Verifies that the generation may end, and that enough operators have approved the change, if there is one. Only a light
+    /// change may keep the state.
     pub fn verify(&self, ending: &Verifier) -> Result<(), InvalidChange> {
         if ending.configuration().generation().is_last() {
             return Err(InvalidChange::LastGeneration);
         }
-        self.change.iter().try_for_each(|it| it.verify(ending))
+        if self.is_light() && !self.snapshots.is_empty() {
+            return Err(InvalidChange::NotLight);
+        }
+        let Some(signed) = &self.change else {
+            return Ok(());
+        };
+        if self.is_light() && !signed.change.is_light(ending.configuration()) {
+            return Err(InvalidChange::NotLight);
+        }
+        signed.verify(ending)
     }
 
     /// Returns the hash by which votes name this value.
@@ -250,20 +286,16 @@ impl Successor {
 }
 
 impl Transition {
-    /// Returns the change, or `None` for a renewal.
+    /// Returns the change, or `None` for a renewal or a backup.
     pub fn change(&self) -> Option<&ConfigurationChange> {
         self.successor.change.as_ref().map(|it| &it.change)
     }
 
-    /// Returns the number of the generation that begins.
-    pub fn generation(&self) -> u64 {
-        self.successor.genesis.generation.number
-    }
-
-    /// Verifies that this transition ends the `known` configuration or a renewal of it, and returns the next one.
+    /// Verifies that this transition ends the `known` configuration, in this generation or a later one, and returns the next one.
     pub fn verify(&self, known: &Configuration) -> Result<Configuration, InvalidChange> {
-        let ending = Arc::new(known.renewed(self.ended));
-        if *ending != *known && ending.generation().number <= known.generation().number {
+        let ending = Arc::new(known.at(self.generation.saturating_sub(1), self.ended));
+        let is_later = ending.generation().number > known.generation().number;
+        if self.generation == 0 || (*ending != *known && !is_later) {
             return Err(InvalidChange::OtherConfiguration);
         }
         self.successor.verify(&Verifier::new(Arc::clone(&ending)))?;
@@ -281,15 +313,15 @@ impl Transition {
         &self,
         known: &Configuration,
     ) -> Result<Configuration, ConfigurationError> {
-        let genesis = Some(self.successor.genesis);
+        let genesis = self.successor.genesis.or(self.ended);
         match self.change() {
-            Some(change) => change.configuration(genesis),
-            None => Ok(known.renewed(genesis)),
+            Some(change) => Ok(change.configuration()?.at(self.generation, genesis)),
+            None => Ok(known.at(self.generation, genesis)),
         }
     }
 }
 
-/// The transitions that a replica keeps: those of all changes, and that of the last renewal if no change has followed.
+/// The transitions that a replica keeps: those of all changes, and the last one.
 #[derive(Clone, Debug, Default)]
 pub struct Transitions(Vec<Transition>);
 
@@ -298,12 +330,12 @@ impl Transitions {
     pub fn add(&mut self, transition: Transition) -> Option<u64> {
         let needless = self.0.pop_if(|last| last.change().is_none());
         self.0.push(transition);
-        needless.map(|it| it.generation())
+        needless.map(|it| it.generation)
     }
 
     /// Returns the transition that leads on from this generation, if it has ended.
     pub fn after(&self, generation: u64) -> Option<&Transition> {
-        self.0.iter().find(|it| it.generation() > generation)
+        self.0.iter().find(|it| it.generation > generation)
     }
 }
 

@@ -32,10 +32,22 @@ pub enum ChangeRequest {
         offset: u64,
         length: u64,
     },
-    /// An operator asks the replica to wish for a renewal, for a backup. The replica replies as it does to `Status`.
-    Renew(ConfigurationId),
+    /// An operator asks the replica to end this generation for a backup. The replica replies as it does to `Status`.
+    Backup(ConfigurationId),
     /// A replica wishes for a stop, or has stopped. The receiver replies `Resumed`, or as it does to `Status`.
     Wish(ConfigurationId, Box<Wishes>),
+    /// An operator asks for the snapshot of the backup with which this generation began. The replica replies `Snapshot`, or as it
+    /// does to `Status`.
+    Snapshot(ConfigurationId),
+}
+
+/// What a replica wishes for. This is the payload of a wish.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub enum Wish {
+    /// A stop, for a full change or a renewal.
+    Full,
+    /// The agreement of that stop, while the replicas keep serving: for a light change or a backup.
+    Light,
 }
 
 /// Wishes for one stop. Nothing in them has been verified.
@@ -43,7 +55,7 @@ pub enum ChangeRequest {
 pub struct Wishes {
     /// The end of the previous stop of this generation, if there was one.
     pub after: Option<Resumption>,
-    #[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")]
+    #[serde(deserialize_with = "codec::at_most::<{ 2 * REPLICAS_MAX }, _, _>")]
     pub signed: Vec<SignedBytes>,
     /// The approved change that the sender would propose.
     pub change: Option<SignedChange>,
@@ -85,7 +97,7 @@ pub enum ChangeReply {
         /// Whether it has the disk space for a change.
         has_capacity: bool,
     },
-    /// The replica has stopped. Only its peers get the details.
+    /// The replica has stopped. Only its peers get the details, and also while it agrees on a light change.
     Stopped(Option<Box<StoppedStatus>>),
     /// The configuration has ended with this transition.
     Ended(Box<Transition>),
@@ -104,18 +116,20 @@ pub enum ChangeReply {
     Approved(Option<Obstacle>),
     /// The replicas have given up the stop.
     Resumed(Resumption),
+    /// The signed header of the replica's snapshot for a backup.
+    Snapshot(SignedBytes),
 }
 
-/// Everything that a stopped replica tells its peers. The replica stores it before it sends it.
+/// Everything that a replica tells its peers in the agreement. The replica stores it before it sends it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StoppedStatus {
-    /// Why the replica has stopped.
+    /// Why the replica takes part. It has stopped if these are full wishes.
     pub wishes: Wishes,
-    /// The signed header of its snapshot, unless its disk had no room.
+    /// The signed header of its snapshot, unless it still serves, or its disk had no room.
     pub snapshot: Option<SignedBytes>,
     /// The limit of its store, from which its limits in this stop follow.
     pub store_bytes: u64,
-    /// How many processes of the replica have taken part in this stop.
+    /// How many processes of the replica have taken part in this stop. 0 while it still serves.
     pub starts: u8,
     pub ballots: Ballots,
 }
@@ -155,6 +169,8 @@ pub enum Input {
         /// The limit of the store.
         store_bytes: u64,
     },
+    /// The answer to [`Action::Continue`] for a backup: the stored snapshot, or `None` if this has failed.
+    Saved(Option<FileId>),
     /// The driver reports the condition of the running replica.
     Condition(Condition),
     /// Only time has passed: the deadline is reached.
@@ -191,6 +207,13 @@ pub enum Action {
     Stop,
     /// Moves on to the configuration after this verified transition. The replica stops if it still runs.
     Enter(Box<Transition>),
+    /// Moves on to the configuration after this verified light transition. In one step, the running replica closes all its
+    /// connections, copies its live records if `saves` is set, and gets the input `Reconfigured`. If `saves` is set, the driver
+    /// then stores the copy as a snapshot, and passes [`Input::Saved`].
+    Continue {
+        transition: Box<Transition>,
+        saves: bool,
+    },
     /// Creates a write-ahead log for the current configuration from its [initial state](super::read_initial_state), and starts
     /// the replica.
     Start,

@@ -58,7 +58,7 @@ pub struct Unreadable(pub FileId);
 /// A file that is being fetched from one replica.
 #[derive(Debug)]
 pub struct Download {
-    pub(super) file: FileId,
+    pub file: FileId,
     bytes: Vec<u8>,
 }
 

@@ -16,6 +16,7 @@ impl MergedState {
     pub fn forget(&mut self, ending: &Verifier, drops: &[Selection]) -> Generation {
         let mut next = ending.configuration().generation();
         next.number += 1;
+        next.first_recent = ending.configuration().initial_generation();
         let mut removed = RemovedRanges::from_ranges(std::mem::take(&mut self.removed));
         self.drop_selected(ending, drops, &mut removed);
         self.removed = removed.into_ranges().collect();

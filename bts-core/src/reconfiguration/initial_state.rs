@@ -9,6 +9,7 @@ use std::sync::Arc;
 use super::archive::{ArchiveWriter, List, Manifest, Note, ranges_in};
 use super::files::{Files, Unreadable};
 use super::merge::MergedState;
+use super::selection::Selection;
 use crate::codec;
 use crate::configuration::{Configuration, Genesis};
 use crate::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
@@ -22,6 +23,17 @@ use crate::replica::Record;
 use crate::verified::{Verified, Verifier};
 
 impl MergedState {
+    /// Forgets what the generation after `ending` need not know, and stores its initial state.
+    pub(super) fn begin_generation(
+        mut self,
+        ending: &Verifier,
+        drops: &[Selection],
+        files: &dyn Files,
+    ) -> Genesis {
+        let generation = self.forget(ending, drops);
+        self.store(generation, ending.configuration().signing_context(), files)
+    }
+
     /// Stores this state as the initial state of a generation. The result depends only on the state, and on the cluster in `context`.
     pub fn store(
         self,

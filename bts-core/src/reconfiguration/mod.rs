@@ -1,4 +1,4 @@
-//! Reconfiguration: how a cluster changes its replicas, `f` and its policy, and how it forgets.
+//! Reconfiguration: how a cluster changes its replicas, `f` and its policy, and how it forgets.
 //!
 //! | step | file |
 //! |---|---|
@@ -7,15 +7,17 @@
 //! | The snapshots are merged into the initial state of the next configuration. | `merge.rs`, `held_entries.rs`, `forget.rs`, `initial_state.rs` |
 //! | The replicas agree on one change and one initial state, or on giving up. | `agreement.rs`, `attempt.rs`, `bounded_merge.rs` |
 //! | The new replicas fetch this state, and start. | `files.rs`, `source.rs` |
-//! | An operator saves an initial state as a backup, and begins a new cluster with it. | `restore.rs` |
+//! | For a light change or a backup, the replicas only agree, and keep serving. | `light.rs` |
+//! | An operator merges snapshots into a backup, and begins a new cluster with it. | `backup.rs`, `restore.rs` |
 //!
 //! [`Reconfigurer`] is the state machine that takes these steps. It runs beside the [`Replica`](crate::replica::Replica), which
-//! knows nothing about changes: the driver stops the old `Replica`, and starts a new one.
+//! knows little about changes: after a full one, the driver stops the old `Replica`, and starts a new one.
 
 mod agreement;
 mod approvals;
 mod archive;
 mod attempt;
+mod backup;
 mod bounded_merge;
 mod change;
 mod effects;
@@ -23,6 +25,7 @@ mod files;
 mod forget;
 mod held_entries;
 mod initial_state;
+mod light;
 mod merge;
 mod merge_error;
 mod reconfigurer;
@@ -36,13 +39,14 @@ mod wishes;
 pub use agreement::{Agreement, Ballots, StopProposal, Values};
 pub use archive::{ArchiveWriter, List, Manifest, Note};
 pub use attempt::STOP_BUDGET_MIN;
+pub use backup::{BackupMerge, BackupProgress};
 pub use change::{
     ConfigurationChange, InvalidChange, Resumption, SignedChange, StopOutcome, Successor,
     Transition, Transitions,
 };
 pub use effects::{
     Action, ChangeReply, ChangeRequest, Condition, Input, Obstacle, Outputs, StopReport,
-    StoppedStatus, Wishes,
+    StoppedStatus, Wish, Wishes,
 };
 pub use files::{Download, DownloadProgress, FileName, FileOp, Files, PartLength, Unreadable};
 pub use initial_state::read_initial_state;

@@ -1,18 +1,20 @@
 //! The state machine that moves a replica from one configuration to the next.
 //!
 //! ```text
-//! Serving --wishes--> Stopping --snapshot--> Stopped --resumption--> Serving
+//! Serving --full wishes--> Stopping --snapshot--> Stopped --resumption or light transition--> Serving
 //!
-//! any phase --transition--> Fetching --initial state--> Serving     if the replica is in the next configuration
-//!                           Standby                                 otherwise
+//! any phase --full transition--> Fetching --initial state--> Serving     if the replica is in the next configuration
+//!                                Standby                                 otherwise
 //! ```
+//!
+//! A replica joins the agreement when it has stopped. After light wishes it joins earlier, and keeps serving.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use ed25519_dalek::SigningKey;
 
-use super::agreement::{Agreement, Ballots};
+use super::agreement::Agreement;
 use super::approvals::{Approvals, Count};
 use super::archive::{Fetch, keep_only};
 use super::attempt::{Attempt, Outcomes};
@@ -21,15 +23,18 @@ use super::change::{
 };
 use super::effects::{
     Action, ChangeReply, ChangeRequest, Condition, Input, Obstacle, Outputs, StopReport,
-    StoppedStatus, Wishes,
+    StoppedStatus, Wish, Wishes,
 };
 use super::files::{FileName, FileOp, Files, PART_BYTES_MAX};
+use super::light::LightValues;
 use super::snapshot::sign_snapshot;
 use super::snapshots::Snapshots;
 use super::source::{REPEAT_AFTER, Source};
 use super::wishes::NextStop;
 use crate::codec;
 use crate::configuration::{Configuration, ConfigurationError, ConfigurationId};
+use crate::consensus::certificate::QuorumCertificate;
+use crate::crypto::sign::{SignedBytes, Signer};
 use crate::hash::{Digest, FileId};
 use crate::ids::{PublicKey, ReplicaId};
 use crate::time::{Span, Time};
@@ -51,8 +56,12 @@ pub struct Reconfigurer {
     phase: Phase,
     sources: BTreeMap<PublicKey, Source>,
     stop: NextStop,
-    /// Whether an operator has asked for a renewal of the current generation.
-    is_renewal_requested: bool,
+    /// The replica's part in the agreement of the current stop, once it has joined.
+    part: Option<Box<Part>>,
+    /// Whether an operator has asked to end the current generation for a backup.
+    is_backup_requested: bool,
+    /// The header of the snapshot for the backup with which the current generation began.
+    saved: Option<SignedBytes>,
     condition: Condition,
     report: StopReport,
 }
@@ -74,8 +83,8 @@ enum Phase {
     Serving,
     /// The reconfigurer waits until the driver has stopped the replica.
     Stopping,
-    /// The replica takes part in the agreement.
-    Stopped(Box<Stopped>),
+    /// The replica computes the next initial state, and agrees on it.
+    Stopped(Box<Attempt>),
     /// The replica fetches the initial state.
     Fetching(Fetch),
     /// The replica does not belong to the configuration. It passes on transitions and files.
@@ -83,12 +92,11 @@ enum Phase {
 }
 
 #[derive(Debug)]
-struct Stopped {
-    /// The status that is on disk.
+struct Part {
     status: StoppedStatus,
-    starts: u8,
+    /// The status that is on disk. Peers see only this one.
+    stored: Option<StoppedStatus>,
     agreement: Agreement,
-    attempt: Attempt,
 }
 
 impl Reconfigurer {
@@ -106,18 +114,20 @@ impl Reconfigurer {
             phase: Phase::Standby,
             sources: BTreeMap::new(),
             stop: NextStop::new(&given, None),
-            is_renewal_requested: false,
+            part: None,
+            is_backup_requested: false,
+            saved: None,
             report: StopReport::default(),
             condition: Condition::default(),
         };
         machine.enter(given);
         for transition in stored.transitions {
-            if transition.generation() > machine.configuration().generation().number {
+            if transition.generation > machine.configuration().generation().number {
                 machine.enter(Arc::new(transition.configuration(machine.configuration())?));
             }
             machine.transitions.add(transition);
         }
-        let generation = machine.configuration().generation().number;
+        let generation = machine.configuration().initial_generation();
         // The stored resumption and status may belong to an earlier generation or stop.
         let after = stored
             .resumption
@@ -130,15 +140,14 @@ impl Reconfigurer {
         {
             let _ = machine.count_approvals(machine.public_key(), change);
         }
-        match stored
-            .status
-            .filter(|it| machine.stop.count(it.wishes.signed.clone()))
-        {
-            Some(status) => machine.join_agreement(status),
-            None if machine.me().is_some() && stored.newest_store == generation => {
-                machine.serve();
+        if machine.me().is_some() && stored.newest_store == generation {
+            machine.serve();
+        }
+        if let Some(status) = stored.status {
+            machine.stop.add(status.wishes.signed.clone());
+            if machine.stop.is_wished(Wish::Full) || machine.stop.is_wished(Wish::Light) {
+                machine.join_agreement(status);
             }
-            None => {}
         }
         Ok(machine)
     }
@@ -173,7 +182,8 @@ impl Reconfigurer {
             Input::Stopped {
                 snapshot,
                 store_bytes,
-            } => self.on_stopped(snapshot, store_bytes),
+            } => self.on_stopped(snapshot, store_bytes, files, out),
+            Input::Saved(snapshot) => self.on_saved(snapshot, files, out),
             Input::Condition(condition) => self.condition = condition,
             Input::Tick => {}
         }
@@ -224,11 +234,15 @@ impl Reconfigurer {
                     length,
                 };
             }
-            ChangeRequest::Renew(of) if is_operator => {
-                self.is_renewal_requested |= of == current;
+            ChangeRequest::Backup(of) if is_operator => {
+                self.is_backup_requested |= of == current;
                 self.status(of, is_peer)
             }
-            ChangeRequest::Fetch { .. } | ChangeRequest::Renew(_) => {
+            ChangeRequest::Snapshot(of) if is_operator => match &self.saved {
+                Some(header) if of == current => ChangeReply::Snapshot(header.clone()),
+                _ => self.status(of, is_peer),
+            },
+            ChangeRequest::Fetch { .. } | ChangeRequest::Backup(_) | ChangeRequest::Snapshot(_) => {
                 ChangeReply::Refused("only operators may make a backup".into())
             }
         })
@@ -246,12 +260,14 @@ impl Reconfigurer {
         if let Some(transition) = self.transitions.after(configuration.generation) {
             return ChangeReply::Ended(Box::new(transition.clone()));
         }
+        if configuration != self.configuration().id() {
+            return ChangeReply::Waiting;
+        }
+        if is_peer && let Some(stored) = self.part.as_ref().and_then(|it| it.stored.clone()) {
+            return ChangeReply::Stopped(Some(Box::new(stored)));
+        }
         match &self.phase {
-            _ if configuration != self.configuration().id() => ChangeReply::Waiting,
             Phase::Serving => self.serving(0),
-            Phase::Stopped(it) if is_peer => {
-                ChangeReply::Stopped(Some(Box::new(it.status.clone())))
-            }
             Phase::Stopping | Phase::Stopped(_) => ChangeReply::Stopped(None),
             Phase::Fetching(_) | Phase::Standby => ChangeReply::Waiting,
         }
@@ -262,6 +278,7 @@ impl Reconfigurer {
             Err(invalid) => ChangeReply::Refused(invalid.to_string()),
             Ok(_) if !self.is_serving() => self.status(self.configuration().id(), false),
             Ok(Count::TooFew(given)) => self.serving(given as u16),
+            Ok(_) if self.light_change().is_some() => ChangeReply::Approved(None),
             Ok(_) if self.condition.lacks_capacity => ChangeReply::Approved(Some(Obstacle::NoRoom)),
             Ok(_) => ChangeReply::Approved(self.report.given_up),
         }
@@ -280,7 +297,7 @@ impl Reconfigurer {
         Ok(count)
     }
 
-    /// Counts the wishes that a peer shows, and stops when there are enough (R-9.1).
+    /// Counts the wishes that a peer shows, and obeys them when there are enough (R-9.1, R-9.16).
     fn on_wishes(
         &mut self,
         now: Time,
@@ -304,45 +321,107 @@ impl Reconfigurer {
         {
             return ChangeReply::Resumed(later.clone());
         }
-        if self.is_serving() && self.stop.count(wishes.signed) {
-            self.phase = Phase::Stopping;
-            self.sources.clear();
-            out.actions.push(Action::Stop);
+        if self.is_serving() {
+            self.stop.add(wishes.signed);
+            self.obey_wishes(out);
         }
         self.status(self.configuration().id(), true)
     }
 
-    /// A serving replica polls all replicas while it wishes for a stop.
+    fn obey_wishes(&mut self, out: &mut Outputs) {
+        if self.stop.is_wished(Wish::Full) {
+            self.phase = Phase::Stopping;
+            self.sources.clear();
+            out.actions.push(Action::Stop);
+        } else if self.part.is_none() && self.stop.is_wished(Wish::Light) {
+            self.join_agreement(self.new_status(None, 0));
+        }
+    }
+
+    /// Returns the approved change, if it is light.
+    fn light_change(&self) -> Option<&SignedChange> {
+        let approved = self.approvals.approved.as_ref();
+        approved.filter(|it| it.change.is_light(self.configuration()))
+    }
+
+    /// A serving replica polls all replicas while it has a wish.
     fn update_wish(&mut self, now: Time) {
         let Some(me) = self.me().filter(|_| self.is_serving()) else {
             return;
         };
         let condition = self.condition;
-        let has_cause = condition.wants_renewal
-            || self.is_renewal_requested
-            || self.approvals.approved.is_some();
-        let is_able =
-            condition.allows_stop && !condition.lacks_capacity && !condition.has_lost_records;
-        if !has_cause || !is_able || now < self.stop.not_before {
-            self.sources.clear();
-        } else if self.sources.is_empty() {
-            self.stop.wish(me, &self.key);
+        let has_light_change = self.light_change().is_some();
+        let has_full_change = self.approvals.approved.is_some() && !has_light_change;
+        let wants_light = has_light_change || self.is_backup_requested;
+        let wants_full = (has_full_change || condition.wants_renewal)
+            && !condition.lacks_capacity
+            && now >= self.stop.not_before;
+        let is_able = condition.allows_stop && !condition.has_lost_records;
+        if !is_able || !(wants_light || wants_full) {
+            if self.part.is_none() {
+                self.sources.clear();
+            }
+            return;
+        }
+        if wants_light {
+            self.stop.wish(Wish::Light, me, &self.key);
+        }
+        if wants_full {
+            self.stop.wish(Wish::Full, me, &self.key);
+        }
+        if self.sources.is_empty() {
             let current = Arc::clone(self.configuration());
             self.poll_only(current.keys().iter());
         }
     }
 
-    fn on_stopped(&mut self, snapshot: Option<FileId>, store_bytes: u64) {
+    fn on_stopped(
+        &mut self,
+        snapshot: Option<FileId>,
+        store_bytes: u64,
+        files: &dyn Files,
+        out: &mut Outputs,
+    ) {
         if let Phase::Stopping = self.phase {
-            let signer = self.stop.signer(&self.key);
-            self.join_agreement(StoppedStatus {
-                wishes: self.stop.shown(self.approvals.approved.clone()),
-                snapshot: snapshot.map(|it| sign_snapshot(&signer, it)),
-                store_bytes,
-                starts: 0,
-                ballots: Ballots::default(),
-            });
+            // The snapshot of a backup makes room for those of the peers.
+            if self.saved.take().is_some() {
+                self.keep_state_and(snapshot, files, out);
+            }
+            self.join_agreement(self.new_status(snapshot, store_bytes));
         }
+    }
+
+    /// Returns the status with which the replica joins the agreement. It keeps the votes that it gave while it served.
+    fn new_status(&self, snapshot: Option<FileId>, store_bytes: u64) -> StoppedStatus {
+        let signer = self.stop.signer(&self.key);
+        let ballots = self.part.as_ref().map(|it| it.agreement.own.clone());
+        StoppedStatus {
+            wishes: self.stop.shown(self.approvals.approved.clone()),
+            snapshot: snapshot.map(|it| sign_snapshot(&signer, it)),
+            store_bytes,
+            starts: 0,
+            ballots: ballots.unwrap_or_default(),
+        }
+    }
+
+    /// Offers the snapshot of a backup to operators, and deletes that of the previous backup (R-9.12).
+    fn on_saved(&mut self, snapshot: Option<FileId>, files: &dyn Files, out: &mut Outputs) {
+        let context = *self.configuration().for_backup().signing_context();
+        let signer = Signer::new(self.key.clone(), context);
+        self.saved = snapshot.map(|it| sign_snapshot(&signer, it));
+        self.keep_state_and(snapshot, files, out);
+    }
+
+    /// Deletes all archives except these and the initial state, which peers may still fetch.
+    fn keep_state_and(
+        &self,
+        others: impl IntoIterator<Item = FileId>,
+        files: &dyn Files,
+        out: &mut Outputs,
+    ) {
+        let state = self.configuration().genesis().map(|it| it.state);
+        let kept = others.into_iter().chain(state).filter(|it| files.has(*it));
+        out.files.extend(keep_only(kept, files));
     }
 
     /// Moves on to the next stop, and lets a stopped replica serve again (R-9.14). Ignores old and invalid resumptions.
@@ -362,21 +441,17 @@ impl Reconfigurer {
         }
         let stored = FileOp::Write(FileName::Resumption, codec::encode(&resumption));
         self.stop = NextStop::new(self.configuration(), Some(resumption));
-        if let Phase::Stopped(stopped) = &self.phase {
-            let Stopped {
-                status, attempt, ..
-            } = &**stopped;
+        let part = self.part.take();
+        if let (Phase::Stopped(attempt), Some(part)) = (&self.phase, part) {
             let obstacle = attempt.obstacle();
-            // Peers may still fetch the initial state. On slow links, the next attempt continues with the fetched chunks.
-            let state = self.configuration().genesis().map(|it| it.state);
+            // On slow links, the next attempt continues with the fetched chunks.
             let fetched = attempt
                 .snapshots
                 .admitted()
                 .filter(|_| obstacle == Obstacle::OutOfTime);
-            let kept = fetched.chain(state).filter(|it| files.has(*it));
-            out.files.extend(keep_only(kept, files));
+            self.keep_state_and(fetched, files, out);
             out.actions.push(Action::Resume);
-            if status.wishes.change == self.approvals.approved {
+            if part.status.wishes.change == self.approvals.approved {
                 self.stop.back_off(now, attempt.took(now));
             }
             self.report.given_up = Some(obstacle);
@@ -414,17 +489,19 @@ impl Reconfigurer {
             }
             ChangeReply::Stopped(Some(status)) => {
                 let sender = self.configuration().replica_of(&from);
-                if let (Phase::Stopped(stopped), Some(sender)) = (&mut self.phase, sender) {
-                    if let Some(header) = &status.snapshot {
-                        stopped.attempt.snapshots.announce(header);
-                    }
-                    stopped.agreement.on_ballots(sender, status.ballots);
+                if let (Phase::Stopped(attempt), Some(header)) = (&mut self.phase, &status.snapshot)
+                {
+                    attempt.snapshots.announce(header);
+                }
+                if let (Some(part), Some(sender)) = (&mut self.part, sender) {
+                    part.agreement.on_ballots(sender, status.ballots);
                 }
             }
             ChangeReply::Stopped(None)
             | ChangeReply::Serving { .. }
             | ChangeReply::Waiting
             | ChangeReply::Approved(_)
+            | ChangeReply::Snapshot(_)
             | ChangeReply::Refused(_) => {}
         }
         let Some(source) = self.sources.get_mut(&from) else {
@@ -439,7 +516,7 @@ impl Reconfigurer {
     /// Plans the next request to a source: for this file at once, or for its status after a pause.
     fn ask_next(&mut self, now: Time, from: PublicKey, file: Option<FileId>) {
         let pause = match self.phase {
-            Phase::Serving | Phase::Standby => REPEAT_AFTER,
+            Phase::Serving | Phase::Standby if self.part.is_none() => REPEAT_AFTER,
             _ => POLL_PAUSE,
         };
         if let Some(source) = self.sources.get_mut(&from) {
@@ -456,7 +533,10 @@ impl Reconfigurer {
                 state.update(files);
                 state.next(files, &underway)
             }
-            Phase::Stopped(stopped) => stopped.file_to_fetch(sender?, files, &underway),
+            Phase::Stopped(attempt) => {
+                let proposed = self.part.as_ref()?.agreement.proposed_by(sender?);
+                attempt.file_to_fetch(sender?, proposed, files, &underway)
+            }
             Phase::Serving | Phase::Stopping | Phase::Standby => None,
         }
     }
@@ -480,7 +560,7 @@ impl Reconfigurer {
             return self.ask_next(now, from, next);
         }
         match &mut self.phase {
-            Phase::Stopped(stopped) => stopped.attempt.give_up(Obstacle::NoRoom),
+            Phase::Stopped(attempt) => attempt.give_up(Obstacle::NoRoom),
             // The snapshots make room for the decided state.
             Phase::Fetching(state) => {
                 let kept = state.manifest.as_ref().map(|_| state.archive);
@@ -510,55 +590,83 @@ impl Reconfigurer {
         files: &dyn Files,
         out: &mut Outputs,
     ) -> bool {
-        let Ok(next) = transition.verify(self.configuration()) else {
+        // The driver has yet to answer `Action::Stop`. The sender shows the transition again.
+        if let Phase::Stopping = self.phase {
+            return false;
+        }
+        let Ok(next) = transition.verify(self.configuration()).map(Arc::new) else {
             return false;
         };
-        let (name, state) = (
-            FileName::Transition(transition.generation()),
-            transition.successor.genesis.state,
-        );
+        let name = FileName::Transition(transition.generation);
         out.files
             .push(FileOp::Write(name, codec::encode(&transition)));
-        out.files.extend(keep_only([state], files));
+        let needless = self.transitions.add(transition.clone());
+        out.files
+            .extend(needless.map(FileName::Transition).map(FileOp::Delete));
         if transition.change().is_some() {
             self.approvals = Approvals::default();
         }
-        out.actions
-            .push(Action::Enter(Box::new(transition.clone())));
-        let needless = self.transitions.add(transition).map(FileName::Transition);
-        out.files.extend(needless.map(FileOp::Delete));
-        self.enter(Arc::new(next));
+        // A light transition may follow a renewal that this replica has missed.
+        let keeps_state = next.genesis() == self.configuration().genesis();
+        let transition = Box::new(transition);
+        match self.phase {
+            Phase::Serving if keeps_state => self.continue_after(transition, &next, files, out),
+            Phase::Stopped(_) if keeps_state => {
+                out.actions.push(Action::Enter(transition));
+                out.actions.push(Action::Resume);
+                self.begin_generation(&next);
+                self.keep_state_and([], files, out);
+                self.serve();
+            }
+            _ => {
+                let state = next.genesis().map(|it| it.state);
+                out.files.extend(keep_only(state, files));
+                out.actions.push(Action::Enter(transition));
+                self.enter(next);
+            }
+        }
         true
+    }
+
+    /// Lets the running replica continue after a light transition (R-9.16).
+    fn continue_after(
+        &mut self,
+        transition: Box<Transition>,
+        next: &Arc<Configuration>,
+        files: &dyn Files,
+        out: &mut Outputs,
+    ) {
+        let saves = transition.successor.is_backup() && !self.condition.lacks_capacity;
+        if !saves && self.saved.is_some() {
+            self.keep_state_and([], files, out);
+        }
+        out.actions.push(Action::Continue { transition, saves });
+        let not_before = self.stop.not_before;
+        self.begin_generation(next);
+        self.stop.not_before = not_before;
+        self.condition.allows_stop = false;
+        self.sources.clear();
     }
 
     /// Continues the agreement, and stores the new promises and votes of this replica.
     fn agree(&mut self, now: Time, files: &dyn Files, out: &mut Outputs) {
-        let Phase::Stopped(stopped) = &mut self.phase else {
+        let Some(mut part) = self.part.take() else {
             return;
         };
-        let attempt = &mut stopped.attempt;
-        attempt.update(now, &stopped.agreement, &self.approvals.approved, files);
-        let decided = stopped
-            .agreement
-            .advance(now, &mut Outcomes { attempt, files });
-        let ending = self.verifier.configuration();
-        let discarded = attempt.snapshots.discarded.iter();
-        self.report
-            .discarded
-            .extend(discarded.filter_map(|it| ending.key_of(*it)));
-        if stopped.status.ballots != stopped.agreement.own
-            || stopped.status.starts != stopped.starts
-        {
-            stopped.status.starts = stopped.starts;
-            stopped.status.ballots = stopped.agreement.own.clone();
-            let bytes = codec::encode(&stopped.status);
+        let decided = self.advance(now, &mut part.agreement, files);
+        part.status.ballots.clone_from(&part.agreement.own);
+        if part.stored.as_ref() != Some(&part.status) {
+            part.stored = Some(part.status.clone());
+            let bytes = codec::encode(&part.status);
             out.files.push(FileOp::Write(FileName::Status, bytes));
         }
+        self.part = Some(part);
         let stop = self.stop.number;
         match decided {
             Some((StopOutcome::Successor(successor), certificate)) => {
                 let transition = Transition {
-                    ended: ending.genesis(),
+                    generation: self.configuration().generation().number + 1,
+                    ended: self.configuration().genesis(),
                     stop,
                     successor: *successor,
                     certificate,
@@ -569,6 +677,36 @@ impl Reconfigurer {
                 self.on_resumption(now, Resumption { stop, certificate }, files, out)
             }
             None => {}
+        }
+    }
+
+    /// Takes the steps of the agreement with the values of the current phase. Returns the decision, if there is one.
+    fn advance(
+        &mut self,
+        now: Time,
+        agreement: &mut Agreement,
+        files: &dyn Files,
+    ) -> Option<(StopOutcome, QuorumCertificate)> {
+        match &mut self.phase {
+            Phase::Serving => {
+                let wishes_stop = self.stop.has_wish(Wish::Full, self.me()?);
+                let mut values = LightValues {
+                    ending: &self.verifier,
+                    change: self.light_change(),
+                    awaits_stop: wishes_stop && agreement.doublings() == 0,
+                };
+                agreement.advance(now, &mut values)
+            }
+            Phase::Stopped(attempt) => {
+                attempt.update(now, agreement, &self.approvals.approved, files);
+                let decided = agreement.advance(now, &mut Outcomes { attempt, files });
+                let ending = self.verifier.configuration();
+                let discarded = attempt.snapshots.discarded.iter();
+                let keys = discarded.filter_map(|it| ending.key_of(*it));
+                self.report.discarded.extend(keys);
+                decided
+            }
+            Phase::Stopping | Phase::Fetching(_) | Phase::Standby => None,
         }
     }
 
@@ -591,9 +729,8 @@ impl Reconfigurer {
     /// Enters a configuration. The phase becomes `Fetching` if the configuration has an initial state and contains this replica,
     /// and otherwise `Standby`.
     fn enter(&mut self, next: Arc<Configuration>) {
-        let previous = std::mem::replace(&mut self.verifier, Verifier::new(Arc::clone(&next)));
-        self.stop = NextStop::new(&next, None);
-        self.is_renewal_requested = false;
+        let previous = Arc::clone(self.configuration());
+        self.begin_generation(&next);
         self.report.given_up = None;
         self.report
             .discarded
@@ -602,8 +739,16 @@ impl Reconfigurer {
         let fetching = genesis.map(|genesis| Phase::Fetching(Fetch::new(genesis.state)));
         self.phase = fetching.unwrap_or(Phase::Standby);
         // At first, only replicas of the previous configuration have the initial state.
-        let holders = genesis.map(|_| previous.configuration().keys());
+        let holders = genesis.map(|_| previous.keys());
         self.poll_only(next.keys().iter().chain(holders.unwrap_or_default()));
+    }
+
+    fn begin_generation(&mut self, next: &Arc<Configuration>) {
+        self.verifier = Verifier::new(Arc::clone(next));
+        self.stop = NextStop::new(next, None);
+        self.part = None;
+        self.is_backup_requested = false;
+        self.saved = None;
     }
 
     fn serve(&mut self) {
@@ -614,34 +759,31 @@ impl Reconfigurer {
     }
 
     /// Begins or continues the agreement. The replica polls itself too, like any other.
-    fn join_agreement(&mut self, status: StoppedStatus) {
+    fn join_agreement(&mut self, mut status: StoppedStatus) {
         let ending = Arc::clone(self.configuration());
         let me = self
             .me()
-            .expect("only a replica of the configuration stops");
-        let agreement = Agreement::new(
-            &ending,
-            self.stop.number,
-            me,
-            self.key.clone(),
-            status.ballots.clone(),
-        );
-        let of_stop = Arc::clone(self.stop.verifier.configuration());
-        let snapshots = Snapshots::new(of_stop, me, status.store_bytes);
-        let mut attempt = Attempt::new(&ending, self.stop.number, snapshots);
-        match &status.snapshot {
-            Some(header) => drop(attempt.snapshots.announce(header)),
-            None => attempt.give_up(Obstacle::NoRoom),
+            .expect("only a replica of the configuration agrees");
+        let ballots = status.ballots.clone();
+        let agreement = Agreement::new(&ending, self.stop.number, me, self.key.clone(), ballots);
+        if self.stop.is_wished(Wish::Full) {
+            let of_stop = Arc::clone(self.stop.verifier.configuration());
+            let snapshots = Snapshots::new(of_stop, Some(me), status.store_bytes);
+            let mut attempt = Attempt::new(&ending, self.stop.number, snapshots);
+            match &status.snapshot {
+                Some(header) => drop(attempt.snapshots.announce(header)),
+                None => attempt.give_up(Obstacle::NoRoom),
+            }
+            status.starts = status.starts.saturating_add(1);
+            if status.starts > STARTS_MAX {
+                attempt.give_up(Obstacle::Restarts);
+            }
+            self.phase = Phase::Stopped(Box::new(attempt));
         }
-        let starts = status.starts.saturating_add(1);
-        if starts > STARTS_MAX {
-            attempt.give_up(Obstacle::Restarts);
-        }
-        self.phase = Phase::Stopped(Box::new(Stopped {
-            starts,
+        self.part = Some(Box::new(Part {
             status,
+            stored: None,
             agreement,
-            attempt,
         }));
         self.poll_only(ending.keys().iter());
     }
@@ -656,27 +798,5 @@ impl Reconfigurer {
 
     fn public_key(&self) -> PublicKey {
         PublicKey(self.key.verifying_key().to_bytes())
-    }
-}
-
-impl Stopped {
-    /// Returns a file to fetch from a replica: one of its own snapshot, or of a snapshot in the value that it has proposed.
-    fn file_to_fetch(
-        &mut self,
-        from: ReplicaId,
-        files: &dyn Files,
-        underway: &[FileId],
-    ) -> Option<FileId> {
-        if self.attempt.has_given_up() {
-            return None;
-        }
-        let proposed = match self.agreement.proposed_by(from) {
-            Some(StopOutcome::Successor(successor)) => self.attempt.choice_of(successor),
-            Some(StopOutcome::Resume) | None => None,
-        };
-        let snapshots = &mut self.attempt.snapshots;
-        snapshots.update(files);
-        let mut wanted = [from].into_iter().chain(proposed.into_iter().flatten());
-        wanted.find_map(|of| snapshots.file_to_fetch(of, files, underway))
     }
 }

@@ -47,8 +47,10 @@ pub fn restore(
     let manifest = manifest.transpose()?.unwrap_or_default();
     let mut state = read_decisions(&manifest, &trusting, backup)?;
     let (micros, before) = (now.less(EPOCH).as_micros(), saved.generation());
+    let number = (micros / MINUTE_MICROS).max(before.number + 1);
     let next = Generation {
-        number: (micros / MINUTE_MICROS).max(before.number + 2),
+        number,
+        first_recent: number,
         key_floor: micros,
     };
     let keys = state.swapped.iter().filter(|id| id.is_key());

@@ -1,4 +1,4 @@
-//! The snapshots that a stopped replica fetches, and their limits.
+//! The snapshots that a stopped replica or an operator fetches, and their limits.
 //!
 //! A chunk is *rare* if at most `f` snapshots have it. Only rare chunks can be the invention of faulty replicas, so the limits
 //! count their bytes.
@@ -25,7 +25,8 @@ const MANIFEST_FRACTION: u64 = 1000;
 /// Tracks at most one snapshot of each replica.
 #[derive(Debug)]
 pub(super) struct Snapshots {
-    me: ReplicaId,
+    /// `None` for an operator who makes a backup.
+    me: Option<ReplicaId>,
     /// The verifier for this stop.
     verifier: Verifier,
     store_bytes: u64,
@@ -55,7 +56,11 @@ enum Admission {
 }
 
 impl Snapshots {
-    pub(super) fn new(of_stop: Arc<Configuration>, me: ReplicaId, store_bytes: u64) -> Self {
+    pub(super) fn new(
+        of_stop: Arc<Configuration>,
+        me: Option<ReplicaId>,
+        store_bytes: u64,
+    ) -> Self {
         Self {
             me,
             verifier: Verifier::new(of_stop),
@@ -184,8 +189,8 @@ impl Snapshots {
     /// Returns the length of this replica's snapshot, without certificates.
     pub(super) fn own_length(&self) -> u64 {
         let own = self
-            .announced
-            .get(&self.me)
+            .me
+            .and_then(|me| self.announced.get(&me))
             .and_then(|it| it.fetch.manifest.as_ref());
         own.map_or(0, |it| {
             length_of(it.all()) - length_of(it.chunks(List::Certificates))
@@ -228,7 +233,7 @@ impl Snapshots {
         for (replica, announced) in &mut self.announced {
             announced.admission = match costs.get(replica) {
                 None => Admission::Unknown,
-                Some(_) if over_limit.contains(replica) && *replica != self.me => {
+                Some(_) if over_limit.contains(replica) && Some(*replica) != self.me => {
                     Admission::OverLimit
                 }
                 Some(cost) => Admission::Costs(*cost),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use ed25519_dalek::SigningKey;
 
 use super::change::{Resumption, SignedChange};
-use super::effects::Wishes;
+use super::effects::{Wish, Wishes};
 use crate::codec;
 use crate::configuration::Configuration;
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
@@ -25,8 +25,8 @@ pub(super) struct NextStop {
     /// The proof for the number, unless it is 0.
     pub(super) after: Option<Resumption>,
     pub(super) verifier: Verifier,
-    wishes: BTreeMap<ReplicaId, SignedBytes>,
-    /// This replica does not wish for the stop earlier.
+    wishes: BTreeMap<(Wish, ReplicaId), SignedBytes>,
+    /// This replica gives no full wish earlier.
     pub(super) not_before: Time,
 }
 
@@ -57,16 +57,30 @@ impl NextStop {
     }
 
     /// Adds this replica's own wish.
-    pub(super) fn wish(&mut self, me: ReplicaId, key: &SigningKey) {
-        let wish = self.signer(key).sign(Kind::Wish, codec::encode(&()));
-        self.wishes.insert(me, wish);
+    pub(super) fn wish(&mut self, wish: Wish, me: ReplicaId, key: &SigningKey) {
+        if !self.has_wish(wish, me) {
+            let signed = self.signer(key).sign(Kind::Wish, codec::encode(&wish));
+            self.wishes.insert((wish, me), signed);
+        }
     }
 
-    /// Adds wishes, up to the first invalid one. Returns whether the replica must stop.
-    pub(super) fn count(&mut self, received: Vec<SignedBytes>) -> bool {
-        let verify = |wish: SignedBytes| Some((self.verifier.wish(wish.clone()).ok()?, wish));
+    pub(super) fn has_wish(&self, wish: Wish, of: ReplicaId) -> bool {
+        self.wishes.contains_key(&(wish, of))
+    }
+
+    /// Adds wishes, up to the first invalid one.
+    pub(super) fn add(&mut self, received: Vec<SignedBytes>) {
+        let verify = |signed: SignedBytes| {
+            let (replica, wish) = self.verifier.wish::<Wish>(signed.clone()).ok()?;
+            Some(((*wish, replica), signed))
+        };
         self.wishes.extend(received.into_iter().map_while(verify));
-        self.wishes.len() >= self.verifier.configuration().size().all_but_f()
+    }
+
+    /// Returns whether `n-f` replicas have this wish.
+    pub(super) fn is_wished(&self, wish: Wish) -> bool {
+        let equal = self.wishes.keys().filter(|(kind, _)| *kind == wish);
+        equal.count() >= self.verifier.configuration().size().all_but_f()
     }
 
     /// Returns what the replica shows its peers.

@@ -29,6 +29,7 @@ mod writes;
 
 use std::sync::Arc;
 
+use crate::configuration::Configuration;
 use crate::content::{Content, ContentProof, DecidedTake, Decision, HeldContent};
 use crate::crypto::sign::SignedBytes;
 use crate::ids::{ClientId, ContentHash, Lsn, PublicKey, ReplicaId, RequestId, VersionId};
@@ -88,6 +89,9 @@ pub enum Input {
     Capacity { quota_bytes: u64, store_bytes: u64 },
     /// The replica begins to serve, and continues the timers of the previous generation.
     ResumeTtls(RemainingTtls),
+    /// A light change or a backup has led to this configuration. The caller has verified the transition, and has closed
+    /// all connections.
+    Reconfigured(Arc<Configuration>),
 }
 
 #[derive(Debug)]
@@ -198,6 +202,7 @@ impl Replica {
             Input::Tick => self.on_tick(),
             Input::Behind(span) => self.ctx.backlog.set_behind(span),
             Input::ResumeTtls(ttls) => self.expiries.resume(&mut self.ctx, ttls),
+            Input::Reconfigured(next) => self.ctx.enter(next),
             Input::Disk(disk) => self.on_disk_state(disk),
             Input::Capacity {
                 quota_bytes,
@@ -282,8 +287,9 @@ impl Replica {
         self.expiries.remaining(self.ctx.now)
     }
 
-    /// Returns the records for a [snapshot](crate::reconfiguration::write_snapshot) of the replica, which must have stopped.
-    pub fn live_records(&self) -> impl Iterator<Item = Record> {
+    /// Returns the records for a [snapshot](crate::reconfiguration::write_snapshot) of the replica at this instant. The call only
+    /// copies pointers, so another thread can write the snapshot while the replica continues.
+    pub fn live_records(&self) -> impl Iterator<Item = Record> + Send + use<> {
         self.ctx.state().live_records()
     }
 

@@ -95,6 +95,7 @@ fn enter(harness: &mut Harness, number: u64) {
     let genesis = Genesis {
         generation: Generation {
             number,
+            first_recent: number - 1,
             key_floor: 0,
         },
         decisions_root: Digest([0; 32]),

@@ -34,7 +34,8 @@ impl Samples {
                     length: 1 << 16,
                 },
             ),
-            ("change.backup", ChangeRequest::Renew(current)),
+            ("change.backup", ChangeRequest::Backup(current)),
+            ("change.ask_snapshot", ChangeRequest::Snapshot(current)),
         ]
     }
 
@@ -53,17 +54,19 @@ impl Samples {
         };
         let successor = Successor {
             change: Some(self.approved()),
-            snapshots: vec![snapshot],
-            genesis: Genesis {
+            snapshots: vec![snapshot.clone()],
+            genesis: Some(Genesis {
                 generation: Generation {
                     number: 2,
+                    first_recent: 1,
                     key_floor: 7,
                 },
                 decisions_root: Digest([5; 32]),
                 state,
-            },
+            }),
         };
         let transition = Transition {
+            generation: 2,
             ended: None,
             stop: 1,
             successor,
@@ -100,6 +103,7 @@ impl Samples {
                     certificate: self.inherited(),
                 }),
             ),
+            ("change.snapshot", ChangeReply::Snapshot(snapshot)),
             ("change.refused", ChangeReply::Refused("no".into())),
         ]
     }

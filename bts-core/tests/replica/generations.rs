@@ -143,9 +143,11 @@ fn generation_r910_the_last_one_never_ends() {
         (last - 1, None),
         (last, Some(InvalidChange::LastGeneration)),
     ] {
-        let key_floor = 0;
         let keys = Keys::of_four().renewed(Genesis {
-            generation: Generation { number, key_floor },
+            generation: Generation {
+                number,
+                ..Generation::default()
+            },
             decisions_root: FileId::of(&[]).hash,
             state: FileId::of(&[]),
         });
@@ -156,7 +158,7 @@ fn generation_r910_the_last_one_never_ends() {
         let renewal = Successor {
             change: None,
             snapshots: Vec::new(),
-            genesis: keys.configuration.genesis().expect("it is renewed"),
+            genesis: keys.configuration.genesis(),
         };
         assert_eq!(renewal.verify(&keys.verifier).err(), expected);
     }

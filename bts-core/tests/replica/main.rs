@@ -3,6 +3,7 @@
 
 mod anti_entropy;
 mod archives;
+mod backups;
 mod catch_up;
 mod churn;
 mod compaction;

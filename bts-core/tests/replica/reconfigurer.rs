@@ -4,12 +4,16 @@ use std::convert::Infallible;
 
 use bts_core::codec;
 use bts_core::configuration::{Policy, ReplicaInfo};
+use bts_core::consensus::acceptor::Acceptor;
+use bts_core::consensus::promise::PromisePayload;
+use bts_core::crypto::sign::{Kind, Signer};
 use bts_core::hash::{Digest, FileId};
+use bts_core::ids::Ballot;
 use bts_core::limits::SIGNED_CHANGE_BYTES_MAX;
 use bts_core::reconfiguration::{
-    Action, Ballots, ChangeReply, ChangeRequest, Condition, ConfigurationChange, Files, Input,
-    List, Outputs, Reconfigurer, SignedChange, StoppedStatus, Stored, Wishes, sign_snapshot,
-    write_snapshot,
+    Action, Agreement, Ballots, ChangeReply, ChangeRequest, Condition, ConfigurationChange, Files,
+    Input, List, Outputs, Reconfigurer, SignedChange, StoppedStatus, Stored, Wish, Wishes,
+    sign_snapshot, write_snapshot,
 };
 use bts_core::time::{Span, Time};
 use bts_test_signing::archives::MemoryFiles;
@@ -193,9 +197,9 @@ fn reconfigurer_a8_of_a_replica_without_its_records_does_not_stop() {
     }
 }
 
-/// A backup bypasses access lists, and stops the cluster for a moment.
+/// A backup bypasses access lists.
 #[test]
-fn reconfigurer_r912_renews_and_shows_files_only_for_operators() {
+fn reconfigurer_r912_backs_up_and_shows_files_only_for_operators() {
     for (seed, is_operator) in [(OPERATOR, true), (50, false)] {
         let (mut fixture, from) = (Fixture::serving(), public(&key(seed)));
         let (file, offset) = (Digest([1; 32]), 0);
@@ -215,8 +219,8 @@ fn reconfigurer_r912_renews_and_shows_files_only_for_operators() {
             }],
             is_operator
         );
-        let renew = ChangeRequest::Renew(fixture.keys.configuration.id());
-        fixture.handle(Input::Request(from, renew));
+        let backup = ChangeRequest::Backup(fixture.keys.configuration.id());
+        fixture.handle(Input::Request(from, backup));
         for allows_stop in [false, true] {
             let wishes = fixture.handle(Input::Condition(Condition {
                 allows_stop,
@@ -225,6 +229,60 @@ fn reconfigurer_r912_renews_and_shows_files_only_for_operators() {
             assert_eq!(!wishes.is_empty(), is_operator && allows_stop);
         }
     }
+}
+
+/// Otherwise it could vote twice in one ballot: once while it serves, and once after it has stopped.
+#[test]
+fn reconfigurer_r916_keeps_its_promise_when_it_stops() {
+    let mut fixture = Fixture::serving();
+    let of_stop = fixture.keys.for_stop(0);
+    let sign = |it: &Signer| it.sign(Kind::Wish, codec::encode(&Wish::Light));
+    let light = Wishes {
+        signed: of_stop.replicas.iter().map(sign).collect(),
+        ..Wishes::default()
+    };
+    let id = fixture.keys.configuration.id();
+    let request = ChangeRequest::Wish(id, Box::new(light));
+    assert!(
+        !fixture
+            .handle(Input::Request(fixture.keys.key(1), request))
+            .contains(&Action::Stop)
+    );
+    for peer in [1, 2] {
+        let promise = PromisePayload::of(
+            &Agreement::id(),
+            &Acceptor::default(),
+            Ballot(5),
+            Vec::new(),
+        );
+        let status = StoppedStatus {
+            wishes: Wishes::default(),
+            snapshot: None,
+            store_bytes: 0,
+            starts: 0,
+            ballots: Ballots {
+                promise: Some((of_stop.promise(peer, &promise), None)),
+                ..Ballots::default()
+            },
+        };
+        let reply = ChangeReply::Stopped(Some(Box::new(status)));
+        fixture.handle(Input::Reply(fixture.keys.key(peer), reply));
+    }
+    let promise = |fixture: &mut Fixture| {
+        let request = Input::Request(fixture.keys.key(1), ChangeRequest::Status(id));
+        match fixture.handle(request).pop() {
+            Some(Action::Reply(ChangeReply::Stopped(Some(status)))) => status.ballots.promise,
+            other => panic!("{other:?}"),
+        }
+    };
+    let before = promise(&mut fixture);
+    assert!(fixture.machine.is_serving());
+    assert!(fixture.wish().contains(&Action::Stop));
+    fixture.handle(Input::Stopped {
+        snapshot: None,
+        store_bytes: 0,
+    });
+    assert_eq!(promise(&mut fixture), before);
 }
 
 #[test]

@@ -4,18 +4,21 @@ use std::convert::Infallible;
 use std::ops::Range;
 
 use bts_core::codec;
+use bts_core::configuration::Allow;
+use bts_core::consensus::certificate::VoteKind;
+use bts_core::consensus::promise::PromisePayload;
 use bts_core::hash::FileId;
-use bts_core::ids::{Session, SpaceName};
+use bts_core::ids::{PublicKey, Session, SpaceName};
 use bts_core::reconfiguration::{
-    Action, Ballots, ChangeReply, ChangeRequest, Condition, FileName, FileOp, Input, Obstacle,
-    Outputs, Reconfigurer, STOP_BUDGET_MIN, Selection, SignedChange, StoppedStatus, Stored, Wishes,
-    sign_snapshot,
+    Action, Ballots, ChangeReply, ChangeRequest, Condition, ConfigurationChange, FileName, FileOp,
+    Input, InvalidChange, Obstacle, Outputs, Reconfigurer, STOP_BUDGET_MIN, Selection,
+    SignedChange, StopOutcome, StoppedStatus, Stored, Successor, Wishes, sign_snapshot,
 };
 use bts_core::replica::Record;
 use bts_core::time::{Span, Time};
 use bts_core::tuple::Tuple;
 use bts_test_signing::archives::MemoryFiles;
-use bts_test_signing::{Keys, key, public};
+use bts_test_signing::{CLUSTER, Keys, key, public, statement};
 
 use crate::reconfigurer::{OPERATOR, unchanged, with_operator};
 
@@ -30,6 +33,8 @@ struct Cluster {
     /// Edits the status that replica 3 shows to the replica with this number.
     lie: fn(&Keys, usize, &mut StoppedStatus),
     condition: Condition,
+    /// Only this many replicas wish for a renewal.
+    wishing: usize,
     store_bytes: u64,
     /// The speed of each link.
     bytes_per_second: u64,
@@ -43,6 +48,8 @@ struct Host {
     stored: Stored,
     records: Vec<Record>,
     peak_bytes: u64,
+    /// How often the replica has stopped.
+    stops: usize,
 }
 
 impl Cluster {
@@ -55,6 +62,7 @@ impl Cluster {
             stored: Stored::default(),
             records: Vec::new(),
             peak_bytes: 0,
+            stops: 0,
         };
         Self {
             hosts: (0..4).map(host).collect(),
@@ -66,6 +74,7 @@ impl Cluster {
                 allows_stop: true,
                 ..Condition::default()
             },
+            wishing: 4,
             store_bytes: 1 << 30,
             bytes_per_second: u64::MAX,
             sent_bytes: 0,
@@ -129,6 +138,7 @@ impl Cluster {
             }
             for replica in 0..4 {
                 let mut condition = self.condition;
+                condition.wants_renewal &= replica < self.wishing;
                 condition.wants_renewal &= self.hosts[replica]
                     .machine
                     .configuration()
@@ -185,6 +195,7 @@ impl Cluster {
                     (asker, Input::Reply(me, part))
                 }
                 Action::Stop => {
+                    host.stops += 1;
                     let snapshot = host
                         .files
                         .snapshot_of_records(&self.keys.configuration, host.records.clone());
@@ -197,7 +208,9 @@ impl Cluster {
                         },
                     )
                 }
-                Action::Enter(_) | Action::Start | Action::Resume => continue,
+                Action::Enter(_) | Action::Continue { .. } | Action::Start | Action::Resume => {
+                    continue;
+                }
             };
             self.underway.extend(to.map(|to| (at, to, input)));
         }
@@ -210,6 +223,17 @@ impl Cluster {
             .iter()
             .filter(|it| matches!(it, Record::Entry(..)))
             .count()
+    }
+
+    /// Returns an approved change that adds a client.
+    fn grant(&self) -> SignedChange {
+        let mut change = unchanged(&self.keys);
+        change.policy.clients.insert(PublicKey([7; 32]));
+        change.approve(&self.keys.client(OPERATOR))
+    }
+
+    fn stops(&self) -> usize {
+        self.hosts.iter().map(|it| it.stops).sum()
     }
 
     fn reason_of(&self, replica: usize) -> Option<Obstacle> {
@@ -431,4 +455,102 @@ fn stop_r914_is_given_up_by_replicas_that_keep_restarting() {
     }
     cluster.until_all_serve(0, 1);
     assert_eq!(cluster.reason_of(0), Some(Obstacle::Restarts));
+}
+
+#[test]
+fn stop_r916_is_not_needed_for_a_new_client_even_with_full_disks() {
+    let mut cluster = Cluster::new();
+    cluster.condition.wants_renewal = false;
+    cluster.condition.lacks_capacity = true;
+    cluster.approve(cluster.grant());
+    cluster.until_all_serve(1, 0);
+    let next = cluster.hosts[3].machine.configuration();
+    assert!(next.policy().admits(&PublicKey([7; 32])));
+    assert_eq!(
+        next.signing_context(),
+        cluster.keys.configuration.signing_context()
+    );
+    assert_eq!(cluster.stops(), 0);
+}
+
+#[test]
+fn stop_r916_is_needed_for_all_changes_but_grants() {
+    let jobs = SpaceName::new("jobs").expect("a name");
+    let [alice, bob] = [50, 51].map(|seed| public(&key(seed)));
+    let mut policy = with_operator().configuration.policy().clone();
+    policy.others.take = Allow::Keys([alice].into());
+    policy.spaces.insert(jobs.clone(), policy.others.clone());
+    let keys = Keys::of(0..4, 1, CLUSTER, 0, policy, None);
+    let is_light = |edit: &dyn Fn(&mut ConfigurationChange)| {
+        let mut change = unchanged(&keys);
+        change.policy.others.take = Allow::Keys([alice, bob].into());
+        edit(&mut change);
+        let light = Successor::light(Some(change.approve(&keys.client(OPERATOR))));
+        light.verify(&keys.verifier) != Err(InvalidChange::NotLight)
+    };
+    assert!(is_light(&|_| {}));
+    assert!(is_light(&|it| it.policy.others.take = Allow::All));
+    let edits: [&dyn Fn(&mut ConfigurationChange); 10] = [
+        &|it| it.policy = keys.configuration.policy().clone(),
+        &|it| it.policy.remove(&public(&key(52))),
+        &|it| it.policy.others.take = Allow::Keys([bob].into()),
+        &|it| it.policy.others.read = Allow::Keys([alice, bob].into()),
+        &|it| it.policy.others.insert = Allow::Keys([alice, bob].into()),
+        &|it| it.policy.spaces.entry(jobs.clone()).or_default().sealed = true,
+        &|it| it.policy.spaces.clear(),
+        &|it| it.drops.push(Selection::Space(jobs.clone())),
+        &|it| it.replicas.swap(0, 1),
+        &|it| it.faults = 0,
+    ];
+    for (number, edit) in edits.into_iter().enumerate() {
+        assert!(!is_light(edit), "edit {number}");
+    }
+}
+
+/// One operator asks for a backup, and the faulty replica proposes it in the place of each renewal.
+#[test]
+fn stop_r916_is_not_displaced_by_a_backup() {
+    let mut cluster = Cluster::new();
+    cluster.lie = |keys, _, status| {
+        let Some(proposal) = &mut status.ballots.proposal else {
+            return;
+        };
+        proposal.outcome = StopOutcome::Successor(Box::new(Successor::light(None)));
+        let promise = &status.ballots.promise.as_ref().expect("it proposes").0;
+        let promise: PromisePayload = codec::decode_payload(&promise.payload).expect("a promise");
+        let voted = statement(&promise.id, promise.ballot.0, proposal.outcome.hash());
+        status.ballots.prepare = Some(keys.for_stop(0).vote(3, VoteKind::Prepare, &voted));
+    };
+    // Replica 3 is the first proposer of generation 2.
+    let keys = cluster.keys.at(2);
+    for (number, host) in (0..).zip(&mut cluster.hosts) {
+        host.machine = start(&keys, number, Stored::default());
+    }
+    cluster.keys = keys;
+    for replica in 0..4 {
+        let request = ChangeRequest::Backup(cluster.keys.configuration.id());
+        cluster.handle(replica, Input::Request(public(&key(OPERATOR)), request));
+    }
+    cluster.until_all_serve(3, 0);
+    assert_eq!(
+        cluster.hosts[0]
+            .machine
+            .configuration()
+            .initial_generation(),
+        3
+    );
+}
+
+#[test]
+fn stop_r916_gets_two_ballots_before_a_backup() {
+    let backup_beside = |wishing| {
+        let mut cluster = Cluster::new();
+        cluster.wishing = wishing;
+        for replica in 0..4 {
+            let request = ChangeRequest::Backup(cluster.keys.configuration.id());
+            cluster.handle(replica, Input::Request(public(&key(OPERATOR)), request));
+        }
+        cluster.until_all_serve(1, 0)
+    };
+    assert!(backup_beside(2).less(backup_beside(0)) >= Span::from_millis(900));
 }

@@ -22,12 +22,15 @@ use bts_core::replica::{Event, Input, Outgoing, Outputs, Principal, RemainingTtl
 use bts_core::supervisor::{Action, Supervisor};
 use bts_core::time::{Span, Time};
 use bts_link::SendError;
+use bts_link::cluster::Cluster;
 use tokio::time::{Instant, sleep_until};
 
 use crate::event_log::EventKind;
 use crate::handshake::WalPositions;
 use crate::monitor::Monitor;
-use crate::shared::{Arrival, Connection, ConnectionId, PositionsRequest, Shared, WAL_REJECTED};
+use crate::shared::{
+    Arrival, Connection, ConnectionId, PositionsRequest, STOPPED, Shared, WAL_REJECTED,
+};
 use crate::state_machine::{MachineFactory, Start, StateMachine};
 use crate::store::StoreError;
 use crate::writer::Writer;
@@ -134,6 +137,22 @@ where
         }
     }
 
+    /// Continues in the configuration after a light transition. Returns the machine, whose state is that at the end of
+    /// the previous generation. No later message leaves on a connection of that generation, so a backup has one instant.
+    pub(crate) fn continue_in(&mut self, next: &Cluster) -> &M {
+        self.disconnect_clients(STOPPED);
+        for peer in self.peers.keys().copied().collect::<Vec<_>>() {
+            if let Some(connection) = self.drop_peer(peer) {
+                connection.closer.close(STOPPED);
+            }
+        }
+        self.factory.options.configuration = Arc::clone(next.configuration());
+        self.handle(Input::Reconfigured(Arc::clone(next.configuration())));
+        let handshake = &self.shared.handshake;
+        handshake.send_modify(|it| it.cluster = next.clone());
+        &self.machine
+    }
+
     /// Runs the timers and the background work of the machine. The next tick waits for as long as this one took, so ticks leave at
     /// least half of the time to the inbox.
     fn on_tick(&mut self) {
@@ -173,6 +192,11 @@ where
 
     fn on_arrival(&mut self, arrival: Arrival) {
         match arrival {
+            Arrival::ClientOpened(_, connection) | Arrival::PeerOpened(_, connection, _)
+                if connection.generation != self.shared.handshake.borrow().generation() =>
+            {
+                connection.closer.close(STOPPED);
+            }
             Arrival::ClientOpened(client, connection) => self.on_client_opened(client, connection),
             Arrival::Client(client, id, request) => {
                 if is_current(&self.clients, &client, id) {

@@ -116,7 +116,7 @@ where
     pub(super) fn publish(&mut self) -> Instant {
         if self.observed.sample_at <= Instant::now() {
             let running = Phase::Running(Box::new(self.sample(self.machine.summary(), |_| true)));
-            let cluster = &self.shared.settings.cluster;
+            let cluster = &self.shared.cluster();
             self.observed.monitor.enter(cluster, running);
             let problems = self.observed.monitor.unlogged_problems();
             for new in problems
@@ -158,7 +158,7 @@ where
 
     /// Adds to a status report what only the server knows.
     pub(super) fn complete_report(&mut self, client: ClientId, report: &mut StatusReport) {
-        let cluster = &self.shared.settings.cluster;
+        let cluster = &self.shared.cluster();
         let may_know = |key: &_| cluster.configuration().may_know(&client.key, key);
         let sample = self.sample(report.clone(), may_know);
         report.problems = self.observed.monitor.problems(cluster, sample);

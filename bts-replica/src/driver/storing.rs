@@ -74,7 +74,7 @@ where
         tracing::error!(
             "{error}. Until disk space is freed, this replica stores nothing: it does not vote, and only answers reads"
         );
-        let cluster = &self.shared.settings.cluster;
+        let cluster = &self.shared.cluster();
         self.observed.monitor.enter(cluster, Phase::Replaying);
         self.out = Outputs::default();
         let now = self.now();

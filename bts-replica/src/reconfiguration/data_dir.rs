@@ -3,8 +3,8 @@
 //! | path | content |
 //! |---|---|
 //! | (the directory itself) | the store of generation 0 |
-//! | `generation-N` | the store of generation N. Its name is `generation.new` until it is complete |
-//! | `changes` | the transitions, and the archives of the last reconfiguration |
+//! | `generation-N` | the store that began in generation N. Its name is `generation.new` until it is complete |
+//! | `changes` | the transitions, and the archives of the last reconfiguration and backup |
 
 use std::cell::OnceCell;
 use std::collections::BTreeSet;
@@ -19,7 +19,7 @@ use bts_core::hash::{Digest, FileId};
 use bts_core::reconfiguration::{
     FileName, FileOp, Files, Stored, Unreadable, read_initial_state, write_snapshot,
 };
-use bts_core::replica::Replica;
+use bts_core::replica::Record;
 
 use crate::settings::Settings;
 use crate::store::{
@@ -30,6 +30,9 @@ use crate::store::{
 const STORE_PREFIX: &str = "generation-";
 /// Archives leave this much of the disk free, so that the replica can still store its votes.
 const RESERVE_BYTES: u64 = 4 << 20;
+
+/// A copy of a replica's live records.
+pub(crate) type LiveRecords = Box<dyn Iterator<Item = Record> + Send>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct DataDir(pub(crate) PathBuf);
@@ -188,9 +191,9 @@ impl DataDir {
         read.map(|_| bytes).unwrap_or_default()
     }
 
-    /// Stores the snapshot of a stopped replica.
-    pub(crate) fn snapshot(&self, replica: &Replica) -> Result<FileId, StoreError> {
-        self.with_archives(|files| Ok(write_snapshot(replica.live_records(), files)))
+    /// Stores the live records of a replica as a snapshot.
+    pub(super) fn snapshot(&self, records: LiveRecords) -> Result<FileId, StoreError> {
+        self.with_archives(|files| Ok(write_snapshot(records, files)))
     }
 
     /// Creates the store of a configuration from its initial state. Deletes the older stores first, to make room: their
@@ -200,7 +203,7 @@ impl DataDir {
         configuration: &Arc<Configuration>,
         owner: &StoreIdentity,
     ) -> Result<(), StoreError> {
-        let number = configuration.generation().number;
+        let number = configuration.initial_generation();
         for older in numbers_in(&self.0, STORE_PREFIX)? {
             if older < number {
                 remove_dir(&self.store(older))?;

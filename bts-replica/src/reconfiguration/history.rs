@@ -48,7 +48,7 @@ impl History {
             }
             history.add(transition);
         }
-        match stored.newest_store > history.generation() {
+        match stored.newest_store > history.store_number() {
             true => Err(wrong(
                 "the data is newer than the cluster file: use the newest cluster file",
             )),
@@ -61,6 +61,11 @@ impl History {
         self.settings.cluster.configuration().generation().number
     }
 
+    /// Returns the number of the generation in which the current store began.
+    pub(crate) fn store_number(&self) -> u64 {
+        self.settings.cluster.configuration().initial_generation()
+    }
+
     /// Returns the data directory, unless the replica stores nothing.
     pub(crate) fn dir(&self) -> Option<DataDir> {
         match &self.settings.durability {
@@ -71,7 +76,7 @@ impl History {
 
     /// Measures the store of the current configuration. Returns `None` if there is none.
     pub(crate) fn sizes(&self) -> Option<Sizes> {
-        sizes(&self.dir()?.store(self.generation())).ok()
+        sizes(&self.dir()?.store(self.store_number())).ok()
     }
 
     pub(super) fn add(&mut self, transition: &Transition) {

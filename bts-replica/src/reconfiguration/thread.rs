@@ -11,7 +11,7 @@ use bts_core::reconfiguration::{
 use bts_core::time::Time;
 use tokio::sync::{mpsc, oneshot, watch};
 
-use super::data_dir::{Archives, DataDir};
+use super::data_dir::{Archives, DataDir, LiveRecords};
 use super::handle::{Handle, Inputs};
 use super::history::History;
 use super::pollers::Pollers;
@@ -23,7 +23,6 @@ use crate::store::{DiskStore, Store, StoreError, StoreIdentity};
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A running reconfigurer.
-#[derive(Debug)]
 pub(crate) struct Reconfiguration {
     pub(crate) handle: Handle,
     pub(crate) instructions: mpsc::UnboundedReceiver<Instruction>,
@@ -31,16 +30,17 @@ pub(crate) struct Reconfiguration {
 }
 
 /// An instruction for the task that runs the replica.
-#[derive(Debug)]
 pub(crate) enum Instruction {
     /// Runs the replica in the current configuration.
     Serve,
     /// Stops the replica if it runs, and closes its store. The sender is dropped when this is done.
     Stop(oneshot::Sender<()>),
-    /// Like `Stop`, and stores the snapshot of the replica. The sender is dropped if this fails.
-    Snapshot(oneshot::Sender<FileId>),
+    /// Like `Stop`, and sends the live records of the replica. The sender is dropped if this fails.
+    Snapshot(oneshot::Sender<LiveRecords>),
     /// Makes this the current configuration.
     Enter(Box<History>),
+    /// Lets the running replica continue in this configuration. If there is a sender, it gets the live records of this instant.
+    Continue(Box<History>, Option<oneshot::Sender<LiveRecords>>),
 }
 
 /// Owns the reconfigurer on its thread.
@@ -198,6 +198,9 @@ impl ReconfigurerThread {
                 self.instruct(Instruction::Serve)?;
             }
             Action::Enter(transition) => self.enter(&transition)?,
+            Action::Continue { transition, saves } => {
+                inputs.extend(self.continue_after(&transition, saves)?);
+            }
             Action::Start => {
                 let (owner, next) = (owner(), settings.cluster.configuration());
                 self.pollers.clear();
@@ -212,33 +215,57 @@ impl ReconfigurerThread {
     fn stop(&self, owner: &StoreIdentity) -> Result<Input, Shutdown> {
         let number = self.history.generation();
         tracing::info!("generation {number} ends, for a change by the operators or for a renewal");
-        let (sender, stored) = oneshot::channel();
+        let (sender, copied) = oneshot::channel();
         self.instruct(Instruction::Snapshot(sender))?;
-        let snapshot = match stored.blocking_recv() {
-            Ok(snapshot) => Ok(snapshot),
+        let records = match copied.blocking_recv() {
+            Ok(records) => Ok(records),
             Err(_) if self.instructions.is_closed() => return Err(Shutdown),
-            Err(_) => self.snapshot_from_log(owner),
+            Err(_) => self.records_from_log(owner),
         };
-        let snapshot =
-            snapshot.inspect_err(|error| tracing::error!("cannot store a snapshot: {error}"));
+        let snapshot = self.snapshot(records);
         let sizes = self.history.sizes().unwrap_or_default();
         let limit = self.dir.store_limit(&self.history.settings);
         Ok(Input::Stopped {
-            snapshot: snapshot.ok(),
+            snapshot,
             store_bytes: limit.with(sizes.used.saturating_add(sizes.free)),
         })
     }
 
-    /// Restores the stopped replica from its store, and stores its snapshot.
-    fn snapshot_from_log(&self, owner: &StoreIdentity) -> Result<FileId, StoreError> {
-        let (mut store, _) = DiskStore::open(&self.dir.store(self.history.generation()), owner)?;
+    /// Moves the running replica on after a light transition. For a backup, stores its snapshot while it serves.
+    fn continue_after(
+        &mut self,
+        transition: &Transition,
+        saves: bool,
+    ) -> Result<Option<Input>, Shutdown> {
+        self.pollers.clear();
+        self.history.add(transition);
+        let history = Box::new(self.history.clone());
+        let (sender, copied) = oneshot::channel();
+        self.instruct(Instruction::Continue(history, saves.then_some(sender)))?;
+        if !saves {
+            return Ok(None);
+        }
+        let records = copied.blocking_recv().ok();
+        let snapshot = records.and_then(|it| self.snapshot(Ok(it)));
+        Ok(Some(Input::Saved(snapshot)))
+    }
+
+    fn snapshot(&self, records: Result<LiveRecords, StoreError>) -> Option<FileId> {
+        let stored = records.and_then(|it| self.dir.snapshot(it));
+        let log = |error: &StoreError| tracing::error!("cannot store a snapshot: {error}");
+        stored.inspect_err(log).ok()
+    }
+
+    /// Restores the stopped replica from its store, and returns its live records.
+    fn records_from_log(&self, owner: &StoreIdentity) -> Result<LiveRecords, StoreError> {
+        let (mut store, _) = DiskStore::open(&self.dir.store(self.history.store_number()), owner)?;
         let mut factory = MachineFactory {
             options: options(&self.history.settings),
             make: crate::restore::replica,
         };
         let (replica, _) = factory.make(&mut store, Time::ZERO, &mut Default::default())?;
         Box::new(store).close()?;
-        self.dir.snapshot(&replica)
+        Ok(Box::new(replica.live_records()))
     }
 
     fn enter(&mut self, transition: &Transition) -> Result<(), Shutdown> {

@@ -24,8 +24,10 @@ pub(super) type FrameHash = u128;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct StoreIdentity {
     pub(crate) cluster: ClusterId,
-    /// Hash of the configuration.
+    /// The hash of the configuration that votes sign.
     pub(crate) configuration: Digest,
+    /// The number and the terms of the configuration when the store was created. Light changes lead to higher numbers.
+    pub(crate) terms: (u64, Digest),
     pub(crate) replica: ReplicaId,
     pub(crate) key: PublicKey,
 }
@@ -149,17 +151,27 @@ impl fmt::Display for SegmentId {
     }
 }
 
+impl StoreIdentity {
+    /// Returns whether a store with this identity belongs to the replica `ours`.
+    pub(super) fn belongs_to(&self, ours: &Self) -> bool {
+        let terms = self.terms;
+        let has_terms = terms == ours.terms || terms.0 < ours.terms.0;
+        has_terms && *self == Self { terms, ..*ours }
+    }
+}
+
 impl fmt::Display for StoreIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self {
             cluster,
             configuration,
+            terms: (_, terms),
             replica,
             key,
         } = self;
         write!(
             f,
-            "replica {replica} (key {key}) of cluster {cluster}, configuration {configuration}"
+            "replica {replica} (key {key}) of cluster {cluster}, configuration {configuration} with the terms {terms}"
         )
     }
 }

@@ -66,7 +66,7 @@ impl Cluster {
         ConfigurationChange::new(current, self.replicas.clone(), faults, policy)
     }
 
-    /// Verifies that a transition ends this configuration or a renewal of it, and returns the next one.
+    /// Verifies that a transition ends this configuration, in this generation or a later one, and returns the next one.
     pub fn after(&self, transition: &Transition) -> Result<Self, InvalidChange> {
         transition.verify(&self.configuration)?;
         Ok(self.after_verified(transition)?)
@@ -87,19 +87,30 @@ impl Cluster {
     /// is that of `saved`, because the signatures of clients cover it. The number of the configuration follows from the clock, like
     /// the floor. So no approval or transition from after the backup fits it.
     pub fn restored(&self, saved: &Self, genesis: Genesis) -> Result<Self, FileError> {
-        let (own, start) = (
-            &self.configuration,
-            (genesis.generation.key_floor / 1000, genesis),
-        );
+        let own = &self.configuration;
+        let history = History {
+            number: genesis.generation.key_floor / 1000,
+            generation: genesis.generation.number,
+            genesis: Some(genesis),
+        };
         let faults = own.size().faults();
         let text = render(
             Some(&saved.id()),
-            Some(start),
+            Some(history),
             faults,
             &self.replicas,
             own.policy(),
         );
         Self::parse(&TomlFile::given("cluster.toml", text))
+    }
+
+    /// Returns the same replicas and policy at the start of another genesis.
+    #[must_use]
+    pub fn renewed(&self, genesis: Genesis) -> Self {
+        Self {
+            replicas: self.replicas.clone(),
+            configuration: Arc::new(self.configuration.renewed(Some(genesis))),
+        }
     }
 
     pub fn load(path: &Path) -> Result<Self, FileError> {
@@ -119,10 +130,11 @@ impl Cluster {
             Some(id) => ClusterId(bytes_of_hex(file, id)?),
             None => derive_id(&keys, faults, &policy),
         };
-        let number = content.genesis.as_ref().map_or(0, |it| it.number);
-        let genesis = content.genesis.map(|table| table.parse(file)).transpose()?;
-        let configuration = Configuration::with_genesis(id, number, keys, faults, policy, genesis)
-            .map_err(|error| wrong_size(error.to_string()))?;
+        let history = content.history.map(|table| table.parse(file)).transpose()?;
+        let history = history.unwrap_or_default();
+        let configuration = Configuration::new(id, history.number, keys, faults, policy)
+            .map_err(|error| wrong_size(error.to_string()))?
+            .at(history.generation, history.genesis);
         Ok(Self {
             replicas,
             configuration: Arc::new(configuration),
@@ -132,13 +144,14 @@ impl Cluster {
     /// Returns the text of the cluster file.
     pub fn to_toml(&self) -> String {
         let faults = self.configuration.size().faults();
-        let number = self.configuration.number();
-        let genesis = self
-            .configuration
-            .genesis()
-            .map(|genesis| (number, genesis));
+        let history = History {
+            number: self.configuration.number(),
+            generation: self.configuration.generation().number,
+            genesis: self.configuration.genesis(),
+        };
+        let history = (history.generation > 0).then_some(history);
         let policy = self.configuration.policy();
-        render(Some(&self.id()), genesis, faults, &self.replicas, policy)
+        render(Some(&self.id()), history, faults, &self.replicas, policy)
     }
 
     pub fn id(&self) -> ClusterId {
@@ -173,19 +186,45 @@ fn derive_id(replicas: &[PublicKey], faults: usize, policy: &Policy) -> ClusterI
 #[serde(deny_unknown_fields)]
 struct ClusterFile {
     id: Option<Spanned<String>>,
-    genesis: Option<GenesisTable>,
+    history: Option<HistoryTable>,
     faults: Spanned<usize>,
     #[serde(rename = "replica")]
     replicas: Vec<ReplicaEntry>,
     policy: Option<PolicyFile>,
 }
 
-/// The table `[genesis]`. The first generation of a cluster has none.
+/// How far a cluster has come since its first generation.
+#[derive(Clone, Copy, Default)]
+struct History {
+    number: u64,
+    generation: u64,
+    genesis: Option<Genesis>,
+}
+
+/// The table `[history]`. The first generation of a cluster has none.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct HistoryTable {
+    number: u64,
+    generation: NonZeroU64,
+    genesis: Option<GenesisTable>,
+}
+
+impl HistoryTable {
+    fn parse(self, file: &TomlFile) -> Result<History, FileError> {
+        Ok(History {
+            number: self.number,
+            generation: self.generation.get(),
+            genesis: self.genesis.map(|table| table.parse(file)).transpose()?,
+        })
+    }
+}
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct GenesisTable {
-    number: u64,
     generation: NonZeroU64,
+    first_recent: u64,
     key_floor: u64,
     decisions_root: Spanned<String>,
     state_hash: Spanned<String>,
@@ -197,6 +236,7 @@ impl GenesisTable {
         Ok(Genesis {
             generation: Generation {
                 number: self.generation.get(),
+                first_recent: self.first_recent,
                 key_floor: self.key_floor,
             },
             decisions_root: Digest(bytes_of_hex(file, &self.decisions_root)?),
@@ -291,7 +331,7 @@ pub fn check_address(address: &str) -> Result<(), String> {
 
 fn render(
     id: Option<&ClusterId>,
-    genesis: Option<(u64, Genesis)>,
+    history: Option<History>,
     faults: usize,
     replicas: &[ReplicaInfo],
     policy: &Policy,
@@ -305,11 +345,19 @@ fn render(
         replicas.len(),
         ClusterSize::faults_max(replicas.len()),
     );
-    if let Some((number, genesis)) = genesis {
+    if let Some(history) = history {
         text.push_str(&format!(
-            "\n# The number of this configuration, and the state with which its generation began. Do not edit this table.\n\
-             [genesis]\nnumber = {number}\ngeneration = {}\nkey_floor = {}\ndecisions_root = \"{}\"\nstate_hash = \"{}\"\nstate_bytes = {}\n",
+            "\n# The numbers of this configuration and its generation. Do not edit this table.\n\
+             [history]\nnumber = {}\ngeneration = {}\n",
+            history.number, history.generation,
+        ));
+    }
+    if let Some(genesis) = history.and_then(|it| it.genesis) {
+        text.push_str(&format!(
+            "\n# The state after the last full change or renewal. Do not edit this table.\n\
+             [history.genesis]\ngeneration = {}\nfirst_recent = {}\nkey_floor = {}\ndecisions_root = \"{}\"\nstate_hash = \"{}\"\nstate_bytes = {}\n",
             genesis.generation.number,
+            genesis.generation.first_recent,
             genesis.generation.key_floor,
             hex(&genesis.decisions_root.0),
             hex(&genesis.state.hash.0),

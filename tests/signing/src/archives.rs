@@ -180,6 +180,7 @@ impl Merged {
     pub fn unforgotten(&self, ending: &Configuration) -> InitialState {
         let mut next = ending.generation();
         next.number += 1;
+        next.first_recent = ending.initial_generation();
         self.initial_state(ending, next)
     }
 }

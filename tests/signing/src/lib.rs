@@ -17,6 +17,7 @@ use bts_core::crypto::sign::{Kind, SignedBytes, Signer};
 use bts_core::generation::Generation;
 use bts_core::hash::{Digest, FileId};
 use bts_core::ids::{Ballot, ClusterId, PublicKey, ReplicaId, Session, TakeHash, VersionId};
+use bts_core::reconfiguration::Wish;
 use bts_core::time::Span;
 use bts_core::verified::{VerifiedRoots, Verifier};
 use bts_core::{client, codec, replica};
@@ -57,13 +58,19 @@ impl Keys {
         let signers = self.for_stop(stop).replicas;
         signers
             .iter()
-            .map(|it| it.sign(Kind::Wish, Vec::new()))
+            .map(|it| it.sign(Kind::Wish, codec::encode(&Wish::Full)))
             .collect()
     }
 
     /// Returns the same replicas in another generation.
     pub fn renewed(&self, genesis: Genesis) -> Self {
         Self::with(self.first_seed, self.configuration.renewed(Some(genesis)))
+    }
+
+    /// Returns the same replicas after backups have led to this generation.
+    pub fn at(&self, generation: u64) -> Self {
+        let genesis = self.configuration.genesis();
+        Self::with(self.first_seed, self.configuration.at(generation, genesis))
     }
 
     fn with(first_seed: u8, configuration: Configuration) -> Self {
@@ -92,6 +99,7 @@ impl Keys {
         let genesis = root.map(|decisions_root| Genesis {
             generation: Generation {
                 number: 1,
+                first_recent: 0,
                 key_floor: 0,
             },
             decisions_root,

@@ -42,7 +42,8 @@ enum Lie {
     Huge,
     /// Proposes different valid values in one ballot, also against a prepared certificate.
     Equivocate,
-    /// Proposes a wrong genesis, a change that only the stolen operator key approves, or a renewal instead of a change.
+    /// Proposes a wrong genesis, a change that only the stolen operator key approves, a renewal or a backup instead of
+    /// a change, or a full change without a new state.
     ProposeInvalid,
     /// Shows transitions that were not decided.
     ForgeTransition,
@@ -189,7 +190,7 @@ impl ChangeLiar {
             state: FileId::of(&[]),
         };
         if let Some(mut transition) = genuine {
-            transition.successor.genesis = genesis;
+            transition.successor.genesis = Some(genesis);
             return Some(transition);
         }
         if self.statuses.is_empty() {
@@ -198,7 +199,7 @@ impl ChangeLiar {
         let successor = Successor {
             change: self.change.clone(),
             snapshots: Vec::new(),
-            genesis,
+            genesis: Some(genesis),
         };
         let statement = Statement {
             id: bts_core::key::id(&shared(), "", 0),
@@ -212,6 +213,7 @@ impl ChangeLiar {
         };
         let certificate = certificate(&Vec::from_iter(ended.replicas().map(of)))?;
         Some(Transition {
+            generation: ended.generation().number + 1,
             ended: ended.genesis(),
             stop: self.stop,
             successor,
@@ -291,14 +293,20 @@ impl ChangeLiar {
             return;
         }
         // The kind of invalid value depends on the replica's private key, so that all peers see the same one.
-        match (self.key.as_bytes()[0] % 5, &mut successor.change) {
+        match (self.key.as_bytes()[0] % 7, &mut successor.change) {
             (0 | 1, Some(approved)) => {
                 let mut change = approved.change.clone();
                 change.replicas.iter_mut().for_each(|it| it.name.clear());
                 *approved = change.approve(&signer(ending, self.stolen.clone()));
             }
             (2, Some(_)) => successor.change = None,
-            _ => successor.genesis.state = FileId::of(b"wrong"),
+            (3, change) => *successor = Successor::light(change.take()),
+            (4, _) => *successor = Successor::light(None),
+            _ => {
+                if let Some(genesis) = &mut successor.genesis {
+                    genesis.state = FileId::of(b"wrong");
+                }
+            }
         }
     }
 

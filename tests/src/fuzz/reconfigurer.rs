@@ -82,7 +82,10 @@ pub(super) fn messages() -> BTreeMap<&'static str, Vec<u8>> {
                 inputs.push_back(match action {
                     Action::Send(peer, request) => (to, place(peer).0, Input::Request(me, request)),
                     Action::Reply(reply) => (to, from, Input::Reply(me, reply)),
-                    Action::Enter(next) => (to, to, Input::Reply(me, ChangeReply::Ended(next))),
+                    Action::Enter(next)
+                    | Action::Continue {
+                        transition: next, ..
+                    } => (to, to, Input::Reply(me, ChangeReply::Ended(next))),
                     Action::Stop | Action::Resume | Action::Start | Action::ReplyPart { .. } => {
                         continue;
                     }
@@ -160,6 +163,7 @@ impl Fixture {
                 Action::Reply(_) | Action::ReplyPart { .. } => replies_due -= 1,
                 Action::Stop => assert!(is_wished, "it stops without enough wishes"),
                 Action::Resume => panic!("it resumes without votes"),
+                Action::Continue { .. } => panic!("it continues without votes"),
                 Action::Enter(transition) => {
                     assert_eq!(transition.change(), Some(&self.approved.change));
                     has_entered = true;

@@ -1,6 +1,6 @@
 //! Checks the changes of the configuration for violations of these invariants:
 //!
-//! * Correct replicas stop only for an approved change or a wished renewal, and a restart does not undo that.
+//! * Correct replicas stop only for an approved full change or a wished renewal, and a restart does not undo that.
 //! * No stop is both given up and completed, and faulty replicas alone cannot make the others give up.
 //! * Correct replicas fetch no snapshot that exceeds their stores, and discard none of a correct replica.
 //! * An initial state has every acknowledged entry that was not taken, and none that was removed or is forbidden.
@@ -35,9 +35,10 @@ impl World {
     /// Checks that a replica stops only if operators have approved a change of this configuration.
     pub(super) fn check_stop(&mut self, id: ReplicaId, ending: &Configuration) {
         let check = &self.changes.check;
-        let is_approved = check.approved.iter().any(|it| it.after == ending.terms());
-        if !is_approved && !check.renewed.contains(&ending.hash()) {
-            self.violation(format!("{id} stops without an approved change"));
+        let mut approved = check.approved.iter();
+        let is_approved = approved.any(|it| it.after == ending.terms() && !it.is_light(ending));
+        if !is_approved && !check.renewed.contains(&ending.initial_generation()) {
+            self.violation(format!("{id} stops without an approved full change"));
         }
     }
 
@@ -111,7 +112,9 @@ impl World {
         let agreement = agreements
             .entry((current.generation().number, stop))
             .or_default();
-        let earlier = agreement.snapshots.insert(id, status.snapshot.clone());
+        let has_stopped = status.starts > 0;
+        let snapshot = has_stopped.then(|| agreement.snapshots.insert(id, status.snapshot.clone()));
+        let earlier = snapshot.flatten();
         let checked = match earlier.is_none_or(|earlier| earlier == status.snapshot) {
             true => agreement.on_ballots(id, &status.ballots, current.size()),
             false => Err("announces two snapshots"),
@@ -151,9 +154,9 @@ impl World {
     pub(super) fn check_transition(&mut self, by: Node, transition: &Transition) {
         let (check, change) = (&mut self.changes.check, transition.change());
         let successor = transition.successor.clone();
-        let stop = (transition.generation().saturating_sub(1), transition.stop);
+        let stop = (transition.generation.saturating_sub(1), transition.stop);
         check.completed.insert(stop);
-        let checked = match check.decided.insert(transition.generation(), successor) {
+        let checked = match check.decided.insert(transition.generation, successor) {
             _ if check.given_up.contains(&stop) => {
                 Err("completes a stop that was given up".to_owned())
             }
@@ -165,7 +168,7 @@ impl World {
             None => Err("was not approved".to_owned()),
         };
         if let Err(why) = checked {
-            let number = transition.generation();
+            let number = transition.generation;
             self.violation(format!("the transition of {by} to {number} {why}"));
         }
     }
@@ -177,10 +180,16 @@ impl World {
         transition
             .verify(&self.configuration)
             .map_err(|why| why.to_string())?;
+        if self.changes.hardship.is_some() {
+            self.changes.check.hard.insert(transition.generation);
+        }
+        let Some(genesis) = transition.successor.genesis else {
+            return self.end_lightly(transition, next);
+        };
         let floor = (next.generation().key_floor, self.now_us());
         self.contents.floors.push(floor);
         let ending = std::mem::replace(&mut self.configuration, Arc::new(next));
-        let state = transition.successor.genesis.state;
+        let state = genesis.state;
         let hosts = self.replicas.iter().map(|(id, node)| (*id, &node.host));
         let hosts = hosts.filter(|(_, host)| host.liar.is_none());
         let mut holders = hosts.filter(|(_, host)| host.archives.has_archive(state));
@@ -226,6 +235,23 @@ impl World {
         self.check_entries(&records)
     }
 
+    fn end_lightly(&mut self, transition: &Transition, next: Configuration) -> Result<(), String> {
+        let ending = std::mem::replace(&mut self.configuration, Arc::new(next));
+        if transition.change().is_none() {
+            self.begin_backup();
+            return Ok(());
+        }
+        self.observer.coverage.mark("light change");
+        // Simulated light changes only add clients.
+        let (next, mut expected) = (&self.configuration, ending.policy().clone());
+        expected.clients.extend(&next.policy().clients);
+        match (next.keys(), next.size(), next.policy()) == (ending.keys(), ending.size(), &expected)
+        {
+            true => Ok(()),
+            false => Err("keeps the state, although its change is not light".into()),
+        }
+    }
+
     /// Returns the records of the merge behind a transition, before anything is forgotten.
     fn merged(
         &self,
@@ -258,11 +284,11 @@ impl World {
                 .iter()
                 .filter_map(|(_, it)| entry_in(it));
             let holds =
-                node.host.newest_store == within.generation().number && log.any(|it| it.1 == *id);
+                node.host.newest_store == within.initial_generation() && log.any(|it| it.1 == *id);
             holds
                 || is_taken
                 || !node.correct
-                || node.host.newest_store > within.generation().number
+                || node.host.newest_store > within.initial_generation()
         };
         self.members(within).iter().filter(may_hold).count()
     }
@@ -273,7 +299,7 @@ impl World {
             if self.observer.decided_on(&id).is_some() {
                 return Err(format!("revives {id}"));
             }
-            // Simulated changes never add rights, so the first policy suffices for this check.
+            // Simulated changes add only clients that never write, so the first policy suffices for this check.
             if !self.first.policy().may_insert(&writer, id.space()) {
                 return Err(format!("adds {id}, which the policy forbids"));
             }
@@ -322,7 +348,7 @@ fn numbered(records: Vec<Record>) -> Vec<(Lsn, Record)> {
 }
 
 /// Returns the author and the id of the entry in a record.
-fn entry_in(record: &Record) -> Option<(PublicKey, VersionId)> {
+pub(super) fn entry_in(record: &Record) -> Option<(PublicKey, VersionId)> {
     let Record::Entry(signed, _) = record else {
         return None;
     };

@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use bts_core::codec;
 use bts_core::consensus::certificate::{SignedVote, Statement};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::hash::Digest;
 use bts_core::ids::{Ballot, ReplicaId, TakeHash};
 use bts_core::quorum::ClusterSize;
 use bts_core::reconfiguration::{Ballots, ChangeReply, ConfigurationChange, Input, Successor};
 use bts_core::replica::Record;
+
+use super::backups::Backup;
 
 /// The limit of each store. All snapshots of correct replicas together are much shorter.
 pub(super) const STORE_BYTES: u64 = 4 << 20;
@@ -36,6 +37,8 @@ pub(super) struct Changes {
     pub(super) commits_from: Ballot,
     /// The records of all generations that have ended, which attackers replay.
     pub(super) past: Vec<Record>,
+    /// The last backup, until it is checked.
+    pub(super) backup: Option<Backup>,
 }
 
 impl Changes {
@@ -68,8 +71,8 @@ impl Changes {
 #[derive(Debug, Default)]
 pub(super) struct ChangeCheck {
     pub(super) approved: Vec<ConfigurationChange>,
-    /// The hashes of the configurations in which correct replicas have wished for a renewal.
-    pub(super) renewed: Vec<Digest>,
+    /// The initial generations of the stores that correct replicas have wished to renew.
+    pub(super) renewed: Vec<u64>,
     /// The decided successors, by the generation that each begins.
     pub(super) decided: BTreeMap<u64, Successor>,
     /// The generations in which there was a hardship, or a replica that restarted too often.
@@ -96,7 +99,10 @@ impl ChangeCheck {
 
     /// Returns whether this version is the floor of some generation, at which unwritten keys are.
     pub(super) fn is_floor(&self, version: u64) -> bool {
-        let mut generations = self.decided.values().map(|it| it.genesis.generation);
+        let mut generations = self
+            .decided
+            .values()
+            .filter_map(|it| Some(it.genesis?.generation));
         version == 0 || generations.any(|it| it.key_floor == version)
     }
 

@@ -1,11 +1,10 @@
-//! The stage of a run in which operators change the configuration and replicas renew it, 1 to 5 times in all.
-//! Clients work meanwhile, and faults continue.
+//! The stage of a run in which operators change the configuration or make backups, and replicas renew it
+//! 1 to 5 times in all. Clients work meanwhile, and faults continue.
 
 use std::num::NonZeroU16;
 use std::sync::Arc;
 
-use bts_core::configuration::ReplicaInfo;
-use bts_core::hash::Digest;
+use bts_core::configuration::{ConfigurationId, ReplicaInfo};
 use bts_core::ids::{Ballot, PublicKey, ReplicaId, Session};
 use bts_core::reconfiguration::{ChangeRequest, ConfigurationChange, Input, SignedChange};
 use bts_test_signing::signer;
@@ -89,32 +88,42 @@ impl Run {
         });
     }
 
-    /// Plans a change or a renewal, or both, and runs until a process knows the next configuration. Then adds a [`StaleClient`].
+    /// Plans changes, a renewal or a backup, or several of them, and runs until a process knows the next configuration. Then adds a [`StaleClient`].
     fn change(&mut self, unreliable: &[ReplicaId], absent: &[Node], rng: &mut Rng) {
         let ending = Arc::clone(&self.world.configuration);
         self.plan_work_and_faults(rng);
         let stolen = self.draw_change(unreliable, rng);
         self.world.plan_theft(stolen, rng);
         self.run(rng.below(100_000), |_| false);
-        let logs = self.world.logs_of(ending.generation().number);
+        let logs = self.world.logs_of(ending.initial_generation());
         self.world.changes.past.extend(logs.into_iter().flatten());
         if rng.chance(HARDSHIPS_PER_MILLE) {
             self.world.begin_hardship(rng);
         }
-        let renews = rng.chance(600);
-        if renews {
-            self.world.changes.check.renewed.push(ending.hash());
-            self.world.keep_wishing(ending.hash());
+        let backs_up = rng.chance(300);
+        if backs_up {
+            self.world.keep_asking_for_backup(ending.id());
         }
-        let groups = usize::from(!renews) + usize::from(rng.chance(300));
+        let renews = rng.chance(if backs_up { 300 } else { 550 });
+        if renews {
+            let store = ending.initial_generation();
+            self.world.changes.check.renewed.push(store);
+            self.world.keep_wishing(store);
+        }
+        let groups = usize::from(!renews && !backs_up) + usize::from(rng.chance(300));
         for group in GROUPS.iter().take(groups) {
-            let change = self.draw_change(unreliable, rng);
+            let change = match rng.chance(300) {
+                true => self.draw_light_change(rng),
+                false => self.draw_change(unreliable, rng),
+            };
             self.world.plan_approvals(*group, &change, unreliable, rng);
         }
-        // Approvals outlast a renewal.
-        let has_ended = |world: &World| match groups {
-            0 => world.configuration.hash() != ending.hash(),
-            _ => world.configuration.number() > ending.number(),
+        // Approvals outlast a renewal, and the wish for a renewal outlasts a light change.
+        let has_ended = |world: &World| {
+            let current = &world.configuration;
+            current.hash() != ending.hash()
+                && (groups == 0 || current.number() > ending.number())
+                && (!renews || current.genesis() != ending.genesis())
         };
         self.run(rng.below(FAULTS_US), has_ended);
         self.heal_all_but(absent);
@@ -143,6 +152,12 @@ impl Run {
         let stale = self.world.add_client_machine(machine, identity, false);
         self.world.clients[stale].configuration = next;
         self.world.connect_client(stale, 5_000);
+        if self.world.changes.backup.is_some() {
+            self.plan_work_and_faults(rng);
+            self.run(FAULTS_US, |_| false);
+            self.heal_all_but(absent);
+            self.world.check_backup(rng);
+        }
     }
 
     fn heal_all_but(&mut self, absent: &[Node]) {
@@ -169,6 +184,18 @@ impl Run {
         changes.commits_from = Ballot(rng.sometimes(250, 0, 4) as u32);
     }
 
+    /// Draws a change that only adds a client.
+    fn draw_light_change(&self, rng: &mut Rng) -> ConfigurationChange {
+        let ending = &self.world.configuration;
+        let members = self.world.members(ending).into_iter();
+        let members = members.map(|id| self.world.info_of(id));
+        let mut added = PublicKey([0; 32]);
+        added.0[..8].copy_from_slice(&rng.number().to_be_bytes());
+        let mut policy = ending.policy().clone();
+        policy.clients.insert(added);
+        ConfigurationChange::new(ending, members.collect(), ending.size().faults(), policy)
+    }
+
     /// Draws a change. It may replace replicas, change the size of the cluster, and exclude a client.
     fn draw_change(&self, unreliable: &[ReplicaId], rng: &mut Rng) -> ConfigurationChange {
         let (world, ending) = (&self.world, &self.world.configuration);
@@ -192,17 +219,16 @@ impl Run {
         }
         let mut allowed = 0..size.1;
         ids.retain(|id| !unreliable.contains(id) || allowed.next().is_some());
-        let member = |id: &ReplicaId| ReplicaInfo {
-            name: id.to_string(),
-            address: String::new(),
-            key: world.replicas[id].host.key,
-        };
         let mut policy = ending.policy().clone();
         if rng.chance(300) {
             let excluded = rng.index(self.params.clients + self.params.malicious_clients);
             policy.remove(&world.clients[excluded].identity.key);
         }
-        let members = ids.iter().take(size.0).map(member).collect();
+        let members = ids
+            .iter()
+            .take(size.0)
+            .map(|id| world.info_of(*id))
+            .collect();
         ConfigurationChange::new(ending, members, size.1, policy)
     }
 }
@@ -223,6 +249,14 @@ impl World {
         let rng = Rng::new(!self.setup.seed ^ u64::from(number)).fork();
         let liar = ChangeLiar::new(kind.clone(), key, stolen, rng);
         self.node(ReplicaId(number)).host.liar = Some(liar);
+    }
+
+    fn info_of(&self, id: ReplicaId) -> ReplicaInfo {
+        ReplicaInfo {
+            name: id.to_string(),
+            address: String::new(),
+            key: self.replicas[&id].host.key,
+        }
     }
 
     fn begin_hardship(&mut self, rng: &mut Rng) {
@@ -253,14 +287,26 @@ impl World {
         }
     }
 
-    /// Lets the replicas report their condition again and again, until this configuration has ended.
-    fn keep_wishing(&mut self, ending: Digest) {
-        if self.configuration.hash() == ending {
+    /// Lets the replicas report their condition again and again, until the store of this generation has ended.
+    fn keep_wishing(&mut self, ending: u64) {
+        if self.configuration.initial_generation() == ending {
             for id in self.members(&self.configuration) {
                 let delay_us = self.rng.below(REPEAT_US);
                 self.deliver_to_host(id, delay_us, Input::Tick);
             }
             self.after(REPEAT_US, move |world| world.keep_wishing(ending));
+        }
+    }
+
+    fn keep_asking_for_backup(&mut self, ending: ConfigurationId) {
+        if self.configuration.id() == ending {
+            let operator = public(&self.setup.operator_key(THIEF));
+            for id in self.members(&self.configuration) {
+                let delay_us = self.rng.below(REPEAT_US);
+                let request = Input::Request(operator, ChangeRequest::Backup(ending));
+                self.deliver_to_host(id, delay_us, request);
+            }
+            self.after(REPEAT_US, move |world| world.keep_asking_for_backup(ending));
         }
     }
 

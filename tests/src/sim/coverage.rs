@@ -88,6 +88,8 @@ pub const REQUIRED: &[&str] = &[
     "client excluded",
     "configuration skipped",
     "generation renewed",
+    "light change",
+    "backup merged",
     "key forgotten",
     "renewal skipped",
     "crash at a file of a change",

@@ -86,7 +86,7 @@ impl World {
         let remembers = |(other, node): &(&ReplicaId, &ReplicaNode)| {
             let known = node.disk.peers().get(&id).map(|known| known.incarnation);
             let is_faulty = !node.correct || node.lost || node.supervisor.is_none();
-            let has_moved_on = node.host.newest_store > configuration.generation().number;
+            let has_moved_on = node.host.newest_store > configuration.initial_generation();
             **other != id && members.contains(other) && (is_faulty || has_moved_on || known == own)
         };
         let count = self.replicas.iter().filter(remembers).count();

@@ -15,7 +15,7 @@ use bts_core::reconfiguration::{
 };
 use bts_core::replica::Record;
 use bts_core::time::Time;
-use bts_core::{client, codec};
+use bts_core::{client, codec, replica};
 
 use super::disk::Disk;
 use super::host::decode;
@@ -101,7 +101,7 @@ impl World {
         self.replicas.get_mut(&id).expect("a replica of this world")
     }
 
-    /// Returns the durable records of the correct replicas in a generation.
+    /// Returns the durable records of the correct replicas whose stores began in this generation.
     pub fn logs_of(&self, number: u64) -> Vec<Vec<Record>> {
         let nodes = self.replicas.values();
         let nodes = nodes.filter(|node| node.correct && node.host.newest_store == number);
@@ -118,7 +118,11 @@ impl World {
         let node = self.node(id);
         let asker = match &input {
             Input::Request(from, _) => Some(*from),
-            Input::Reply(..) | Input::Stopped { .. } | Input::Condition(_) | Input::Tick => None,
+            Input::Reply(..)
+            | Input::Stopped { .. }
+            | Input::Saved(_)
+            | Input::Condition(_)
+            | Input::Tick => None,
         };
         if !node.alive {
             return;
@@ -127,7 +131,8 @@ impl World {
             has_lost_records: node.wal_verdict() == WalVerdict::Rejected,
             lacks_capacity: false,
             allows_stop: true,
-            wants_renewal: renewed == Some(node.host.reconfigurer.configuration().hash()),
+            wants_renewal: renewed
+                == Some(node.host.reconfigurer.configuration().initial_generation()),
         };
         node.host.tick_us.take_if(|at_us| *at_us <= now_us);
         let (mut out, mut writes) = (Outputs::default(), Vec::new());
@@ -204,13 +209,9 @@ impl World {
             }
             Action::Stop => {
                 self.stop_replica(id);
+                let ending = Arc::clone(self.node(id).host.reconfigurer.configuration());
+                self.check_stop(id, &ending);
                 let snapshot = self.snapshot(id);
-                let snapshot = self
-                    .node(id)
-                    .host
-                    .archives
-                    .has_archive(snapshot)
-                    .then_some(snapshot);
                 let store_bytes = self.changes.store_bytes();
                 self.drive_host(
                     id,
@@ -224,6 +225,7 @@ impl World {
                 self.stop_replica(id);
                 self.dial_all_of(id);
             }
+            Action::Continue { saves, .. } => self.continue_replica(id, saves),
             Action::Start => self.start_replica(id),
             Action::Resume => self.resume_replica(id),
         }
@@ -272,13 +274,33 @@ impl World {
         }
     }
 
-    fn snapshot(&mut self, id: ReplicaId) -> FileId {
+    /// Lets a replica continue after a light transition, on new connections.
+    fn continue_replica(&mut self, id: ReplicaId, saves: bool) {
+        let host = &mut self.node(id).host;
+        if host.liar.as_ref().is_some_and(ChangeLiar::stays) {
+            return;
+        }
+        let next = Arc::clone(host.reconfigurer.configuration());
+        let is_correct = host.liar.is_none();
+        host.serves = Some(Arc::clone(&next));
+        self.trace(|| format!("{id} continues"));
+        self.end_links_of(Node::Replica(id));
+        self.supervise(id, replica::Input::Reconfigured(next));
+        if saves && is_correct {
+            let snapshot = self.snapshot(id);
+            self.on_saved(id, snapshot);
+            self.drive_host(id, Input::Saved(snapshot));
+        }
+        self.dial_all_of(id);
+    }
+
+    /// Stores the snapshot of a replica. Returns `None` if its disk is full.
+    fn snapshot(&mut self, id: ReplicaId) -> Option<FileId> {
         let ending = Arc::clone(self.node(id).host.reconfigurer.configuration());
-        self.check_stop(id, &ending);
-        let (logs, mut rng) = (self.logs_of(ending.generation().number), self.rng.fork());
+        let (logs, mut rng) = (self.logs_of(ending.initial_generation()), self.rng.fork());
         let options = self.setup.replica_options(&ending, id.0);
         let node = self.node(id);
-        match &mut node.host.liar {
+        let snapshot = match &mut node.host.liar {
             Some(liar) => liar.snapshot(&ending, logs, &node.host.archives),
             None => {
                 let mut disk = node.disk.copy();
@@ -286,7 +308,8 @@ impl World {
                 let log: Vec<_> = disk.records().collect();
                 node.host.archives.snapshot_of_log(options, &log)
             }
-        }
+        };
+        node.host.archives.has_archive(snapshot).then_some(snapshot)
     }
 
     fn start_replica(&mut self, id: ReplicaId) {
@@ -296,7 +319,7 @@ impl World {
         if host.liar.as_ref().is_some_and(ChangeLiar::stays) {
             return;
         }
-        let generation = next.generation().number;
+        let generation = next.initial_generation();
         if generation > std::mem::replace(&mut host.newest_store, generation) + 1 {
             self.observer.coverage.mark("configuration skipped");
         }
@@ -349,7 +372,8 @@ impl World {
         if self.unfinished().any(|open| open.client == number) {
             self.observer.coverage.mark("operation spans a change");
         }
-        if let Some(watch) = self.watches.get_mut(&number) {
+        let is_light = next.genesis() == self.clients[number].configuration.genesis();
+        if let Some(watch) = self.watches.get_mut(&number).filter(|_| !is_light) {
             watch.on_reconfigured(&next);
         }
         let node = &mut self.clients[number];

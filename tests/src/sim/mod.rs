@@ -8,6 +8,7 @@
 //! * [`run`], [`params`], [`workload`]: random runs, each determined by a seed.
 //! * [`observer`], [`coverage`]: check and count all messages.
 
+mod backups;
 pub mod batching_client;
 pub mod clock;
 pub mod cluster;

@@ -123,7 +123,7 @@ impl From<AdminError> for Failure {
             }
             AdminError::Invalid(_) | AdminError::File(_) => Exit::Usage,
             AdminError::NoQuorum(_) | AdminError::NotStarted(_) => Exit::NoQuorum,
-            AdminError::Incomplete(_) | AdminError::NotRenewed(_) => Exit::Timeout,
+            AdminError::Incomplete(_) | AdminError::NoBackup(_) => Exit::Timeout,
             _ => Exit::Failed,
         };
         Self::new(exit, error)

@@ -1,8 +1,14 @@
 //! `bts admin`, as the operators of a cluster use it.
 
-use bts_cluster::{Cluster, durable, in_memory};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use crate::site::Site;
+use bts_client::{Error, Event, Space, template};
+use bts_cluster::{Cluster, append_settings, durable, in_memory};
+use futures_util::TryStreamExt;
+
+use crate::site::{Outcome, PATIENCE, Site};
 
 #[test]
 fn admin_changes_need_a_majority_of_the_operators() {
@@ -84,4 +90,48 @@ fn admin_changes_are_remembered_by_the_clients_that_saw_them() {
     site.stop(0);
     site.expect("ann out '(1)' && ben inp '(1)'", 0, "(1)");
     assert!(!site.shell("eve --timeout 1 out '(2)'").status.success());
+}
+
+/// R-9.16, R-9.12: the replicas keep their logs, so a watch goes on, and a lock stays held.
+#[tokio::test(flavor = "multi_thread")]
+async fn admin_grants_and_backups_disturb_no_client() -> Outcome {
+    let mut site = Site::create(durable(4, &["ann", "ben"], &["ann"]));
+    append_settings(site.path(), 4, "[timing]\ngeneration_ms = 500")?;
+    site.threads = Some(Cluster::open_with_faulty(site.path(), 4, 1)?);
+    let space = site.client("ben").await.space("default")?;
+    let lock = space.mutex("held").lock().await?;
+    let mut watch = space.watch(template!["row", ?u64]).await?;
+    let script = "code=$(bts certs client . --name carol 2>&1 | grep -o 'client/carol/[a-z0-9]*')
+        ann admin change --add $code --dry-run && ann admin change --add $code && ann backup one && ann backup two &&
+        bts --config carol.toml out '(0)' && ann status";
+    let is_done = Arc::new(AtomicBool::new(false));
+    let writer = tokio::spawn(write_until(space.clone(), Arc::clone(&is_done)));
+    let shown = tokio::task::block_in_place(|| site.expect(script, 0, "would not pause"));
+    assert!(!shown.contains("last paused"), "{shown}");
+    is_done.store(true, Ordering::Relaxed);
+    let mut missing: BTreeSet<_> = (0..writer.await??).collect();
+    while !missing.is_empty() {
+        let event = tokio::time::timeout(PATIENCE, watch.try_next()).await??;
+        let Some(Event::Written((_, row))): Option<Event<(String, u64)>> = event else {
+            panic!("{event:?}");
+        };
+        assert!(missing.remove(&row));
+    }
+    lock.release().await?;
+    assert!(!site.file("replica-1.data/generation-1").exists());
+    // The replicas start again with the old cluster file, and with their logs.
+    site.threads = None;
+    site.threads = Some(Cluster::open_with_faulty(site.path(), 4, 1)?);
+    site.expect("bts --config carol.toml inp '(0)'", 0, "(0)");
+    Ok(())
+}
+
+/// Writes rows, and returns their number.
+async fn write_until(space: Space, is_done: Arc<AtomicBool>) -> Result<u64, Error> {
+    let mut rows = 0;
+    while !is_done.load(Ordering::Relaxed) {
+        space.out(("row", rows)).await?;
+        rows += 1;
+    }
+    Ok(rows)
 }

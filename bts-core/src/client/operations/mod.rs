@@ -55,6 +55,11 @@ pub(super) trait Operation: Debug + Send {
     /// Continues with the replicas of the next configuration. Answers of the old replicas no longer count.
     fn restart(&mut self, step: &mut Step<'_>);
 
+    /// Like [`restart`](Self::restart), but after a light change, in which the replicas keep their journals.
+    fn resume(&mut self, step: &mut Step<'_>) {
+        self.restart(step);
+    }
+
     /// Returns whether the operation has sent an entry or a take request that is old in the new generation. Such an operation ends,
     /// because replicas may have forgotten its effect.
     fn abandon_if_old(&mut self, _: &mut Step<'_>) -> bool {

@@ -212,6 +212,15 @@ impl Operation for Watch {
         };
     }
 
+    /// Continues at the same cursors.
+    fn resume(&mut self, step: &mut Step<'_>) {
+        self.request = step.ask(step.everyone(), ClientBody::Watch(self.first.clone()));
+        for progress in self.journals.values_mut() {
+            progress.is_answered = true;
+            progress.has_more = true;
+        }
+    }
+
     fn take_events(&mut self) -> Vec<WatchEvent> {
         self.unconsumed += self.tally.events.len();
         std::mem::take(&mut self.tally.events)

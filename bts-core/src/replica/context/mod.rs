@@ -19,6 +19,7 @@ use super::kernel::{DurableState, Kernel, Outgoing};
 use super::options::{Options, PublicOptions};
 use super::outputs::{Effects, Outputs, Principal};
 use super::quota::accounts::Accounts;
+use crate::configuration::Configuration;
 use crate::ids::{ClientId, PublicKey, ReplicaId, ReplicaSet, RequestId, VersionId};
 use crate::message::{PeerMessage, ReplyBody};
 use crate::quorum::ClusterSize;
@@ -108,6 +109,13 @@ impl Context {
             rejections: Rejections::default(),
             options: options.into(),
         }
+    }
+
+    /// Continues after a light change. The accounts need no update, because the zones stay the same.
+    pub(super) fn enter(&mut self, next: Arc<Configuration>) {
+        self.kernel.enter(&next);
+        self.verifier.enter(&next);
+        self.options.configuration = next;
     }
 
     pub(super) fn state(&self) -> &DurableState {

@@ -96,6 +96,14 @@ impl Kernel {
         }
     }
 
+    /// Continues after a light change. Panics after any other, because the votes would be void.
+    pub(crate) fn enter(&mut self, next: &Arc<Configuration>) {
+        let context = self.configuration().signing_context();
+        assert_eq!(context, next.signing_context(), "the change is not light");
+        self.verifier.enter(next);
+        self.state.enter(next.generation());
+    }
+
     pub(crate) fn state(&self) -> &DurableState {
         &self.state
     }

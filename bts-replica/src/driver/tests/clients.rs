@@ -84,6 +84,7 @@ async fn connect(shared: &Shared) -> (Connection, Authenticated, impl Sized + us
         tokio::join!(dialer.connect_at(address, "replica-0"), listener.accept());
     let (reader, writer, closer) = accepted.expect("a link").link.split();
     let connection = Connection {
+        generation: 0,
         id: shared.connection_id(),
         name: "alice".into(),
         writer,

@@ -196,7 +196,7 @@ impl DiskStore {
 
     /// Fails if the store belongs to another replica, cluster or configuration.
     pub(crate) fn check_identity(&self, ours: &StoreIdentity) -> Result<(), StoreError> {
-        if self.identity() == ours {
+        if self.identity().belongs_to(ours) {
             return Ok(());
         }
         Err(StoreError::Foreign {

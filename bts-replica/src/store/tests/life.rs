@@ -66,6 +66,10 @@ fn store_is_for_one_process_one_replica_and_one_configuration() {
             ..identity()
         },
         StoreIdentity {
+            terms: (1, Digest([6; 32])),
+            ..identity()
+        },
+        StoreIdentity {
             configuration: Digest([9; 32]),
             ..identity()
         },

@@ -24,6 +24,7 @@ use sim::Sim;
 
 fn identity() -> StoreIdentity {
     StoreIdentity {
+        terms: (1, Digest([5; 32])),
         cluster: ClusterId([1; 32]),
         configuration: Digest([2; 32]),
         replica: ReplicaId(3),

@@ -72,6 +72,7 @@ impl StateMachine for Echo {
             | Input::Disk(_)
             | Input::Capacity { .. }
             | Input::ResumeTtls(_)
+            | Input::Reconfigured(_)
             | Input::Behind(_) => return,
         });
         if let Input::Client(client, ClientRequest { request, body, .. }) = input {

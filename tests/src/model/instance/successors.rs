@@ -1,7 +1,7 @@
 //! The agreement on a successor. The model asks a real [`Agreement`] which proposals it accepts, and what it may still do after
 //! it has taken the steps of an acceptor. It restarts before each step and each probe.
 //!
-//! One of the values is to resume. The stop follows one that was given up, and a liar shows everything that was signed for that one.
+//! The first value is to resume, and the third a backup. The stop follows one that was given up, and a liar shows everything that was signed for that one.
 
 use std::sync::Arc;
 
@@ -57,14 +57,15 @@ impl Successors {
         let successor = |pick: Pick| Successor {
             change: None,
             snapshots: Vec::new(),
-            genesis: Genesis {
+            genesis: Some(Genesis {
                 generation: Generation::default(),
                 decisions_root: Digest([pick; 32]),
                 state: FileId::of(&[]),
-            },
+            }),
         };
         let value = |pick| match pick {
             0 => StopOutcome::Resume,
+            2 => StopOutcome::Successor(Box::new(Successor::light(None))),
             _ => StopOutcome::Successor(Box::new(successor(pick))),
         };
         let previous = Self {

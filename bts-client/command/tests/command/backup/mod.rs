@@ -104,8 +104,8 @@ async fn backup_keeps_every_kind_of_data_and_ends_leases() -> Outcome {
         compare_sealed(&site).await?;
         (version, token) = (space.key("plain").set("later").await?, next_token);
     }
-    // The restored state survives a further generation.
-    site.expect("ann backup again", 0, "saved");
+    // The restored state survives a further backup and a full change.
+    site.expect("ann backup again && ann admin change", 0, "done");
     site.expect("bob --space shop key get motd", 0, "hello");
     Ok(())
 }

@@ -97,18 +97,21 @@ impl DurableState {
     }
 
     /// Returns the records that a snapshot needs: none is obsolete, and entries and decisions are in the order of their ids.
-    pub(crate) fn live_records(&self) -> impl Iterator<Item = Record> {
-        let entries = self.present.all().filter_map(|held| held.signed_entry());
-        let decided = self.removed.kept_in_order();
+    pub(crate) fn live_records(&self) -> impl Iterator<Item = Record> + Send + use<> {
+        let contents: Vec<_> = self.present.all().cloned().collect();
+        let kept = self.removed.kept_in_order();
+        let decided: Vec<_> = kept.map(|kept| Arc::clone(&kept.decided)).collect();
         let open = self.acceptors.keys().filter(|id| !self.is_removed(id));
-        let votes = open.filter_map(|id| self.acceptor_state(id));
+        let acceptors = open.filter_map(|id| self.acceptor_state(id));
+        let votes: Vec<_> = acceptors.flat_map(AcceptorState::votes).collect();
         let removed = self.tombstones().clone().into_ranges();
-        let settled = self.settled.iter();
+        let settled = self.settled.clone().into_iter();
+        let entries = contents.into_iter().filter_map(|held| held.signed_entry());
         (entries.map(|entry| Record::Entry(entry, None)))
-            .chain(decided.map(|kept| Record::Decided(kept.decided.to_wire())))
-            .chain(votes.flat_map(AcceptorState::votes))
+            .chain(decided.into_iter().map(|it| Record::Decided(it.to_wire())))
+            .chain(votes)
             .chain(removed.map(|(session, ranges)| Record::Collected(session, ranges)))
-            .chain(settled.map(|(session, (below, _))| Record::Settled(*session, *below)))
+            .chain(settled.map(|(session, (below, _))| Record::Settled(session, below)))
     }
 
     /// Returns how a replay treats a mutation. Obsolete records are deleted one by one, so any of them may be missing.

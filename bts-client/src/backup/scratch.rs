@@ -1,0 +1,75 @@
+//! A temporary directory for the snapshots of a backup, and for their merge. Only its owner may read it.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use bts_core::hash::FileId;
+use bts_core::reconfiguration::{FileName, Files, Unreadable};
+use tempfile::TempDir;
+
+use super::error::BackupError;
+use super::file::{directory_of, failed};
+use crate::mutex::lock;
+
+pub(super) struct Scratch {
+    directory: TempDir,
+    /// The error of the first write that has failed.
+    failure: Mutex<Option<io::Error>>,
+}
+
+impl Scratch {
+    pub(super) fn beside(path: &Path) -> Result<Self, BackupError> {
+        let mut builder = tempfile::Builder::new();
+        #[cfg(unix)]
+        builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
+        let directory = builder.tempdir_in(directory_of(path));
+        Ok(Self {
+            directory: directory.map_err(failed(path))?,
+            failure: Mutex::default(),
+        })
+    }
+
+    /// Fails if a write has failed.
+    pub(super) fn check(&self) -> Result<(), BackupError> {
+        let failure = lock(&self.failure).take();
+        failure.map_or(Ok(()), |error| Err(failed(self.directory.path())(error)))
+    }
+
+    pub(super) fn read_stored(&self, file: FileId) -> Result<Vec<u8>, BackupError> {
+        self.read(file).map_err(|it| self.lost(it))
+    }
+
+    pub(super) fn lost(&self, unreadable: Unreadable) -> BackupError {
+        failed(self.directory.path())(io::Error::other(unreadable))
+    }
+
+    fn path(&self, file: FileId) -> PathBuf {
+        let name = FileName::Records(file.hash).to_string();
+        self.directory.path().join(name)
+    }
+}
+
+impl Files for Scratch {
+    fn has(&self, file: FileId) -> bool {
+        fs::metadata(self.path(file)).is_ok_and(|it| it.len() == file.length)
+    }
+
+    fn read(&self, file: FileId) -> Result<Vec<u8>, Unreadable> {
+        let bytes = fs::read(self.path(file)).ok();
+        let intact = bytes.filter(|it| FileId::of(it) == file);
+        intact.ok_or(Unreadable(file))
+    }
+
+    fn write(&self, file: FileId, bytes: &[u8]) {
+        if !self.has(file)
+            && let Err(error) = fs::write(self.path(file), bytes)
+        {
+            lock(&self.failure).get_or_insert(error);
+        }
+    }
+
+    /// The files disappear with the directory.
+    fn delete(&self, _: FileId) {}
+}

@@ -1,0 +1,116 @@
+//! Merges the snapshots of a backup. The operator does this, while the replicas serve the next generation.
+//!
+//! Each correct replica copies its state when it ends the generation. A faulty one can write its snapshot later. Later entries and
+//! take requests name a later generation, so they are invalid in the merge. But no client signs an expiry, so each needs `f+1`
+//! snapshots.
+
+use std::sync::Arc;
+
+use super::files::{Files, Unreadable};
+use super::merge::merge;
+use super::merge_error::MergeError;
+use super::snapshot::Snapshot;
+use super::snapshots::Snapshots;
+use crate::configuration::{Configuration, Genesis};
+use crate::crypto::sign::SignedBytes;
+use crate::hash::FileId;
+use crate::ids::ReplicaId;
+use crate::verified::Verifier;
+
+/// An operator does not know the limit of the stores. Snapshots of correct replicas may exceed this one.
+const STORE_BYTES: u64 = 64 << 30;
+
+/// Chooses the files that an operator fetches, and merges them.
+#[derive(Debug)]
+pub struct BackupMerge {
+    ending: Verifier,
+    snapshots: Snapshots,
+    /// The snapshots that did not suffice for the last merge.
+    too_few: Vec<ReplicaId>,
+}
+
+/// The result of [`BackupMerge::merge`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum BackupProgress {
+    /// The merge needs further files.
+    Incomplete,
+    /// The files have the initial state of this genesis, which is the backup.
+    Complete(Genesis),
+}
+
+impl BackupMerge {
+    /// Begins the backup with which the generation of `next` began.
+    pub fn new(next: &Configuration) -> Self {
+        let ended = next.generation().number.saturating_sub(1);
+        Self {
+            ending: Verifier::new(Arc::new(next.at(ended, next.genesis()))),
+            snapshots: Snapshots::new(Arc::new(next.for_backup()), None, STORE_BYTES),
+            too_few: Vec::new(),
+        }
+    }
+
+    /// Notes the header of a snapshot. Ignores an invalid one.
+    pub fn announce(&mut self, header: &SignedBytes) {
+        self.snapshots.announce(header);
+    }
+
+    /// Returns a file to fetch from a replica, preferably one that is not `underway` from another.
+    pub fn file_to_fetch(
+        &mut self,
+        from: ReplicaId,
+        files: &dyn Files,
+        underway: &[FileId],
+    ) -> Option<FileId> {
+        self.snapshots.update(files);
+        self.snapshots.file_to_fetch(from, files, underway)
+    }
+
+    /// Admits larger snapshots. Call this if nothing arrives, because the merge may need a correct replica that has fallen behind.
+    pub fn raise_limits(&mut self) {
+        self.snapshots.raise_limits();
+    }
+
+    /// Merges the snapshots that have arrived, if they suffice. Those of all correct replicas do.
+    pub fn merge(&mut self, files: &dyn Files) -> Result<BackupProgress, Unreadable> {
+        self.snapshots.update(files);
+        let usable = self.snapshots.usable();
+        let mut choice = usable.clone();
+        let least = self.ending.configuration().size().all_but_f();
+        while usable != self.too_few && choice.len() >= least {
+            let doubtful = match self.merge_choice(&choice, files) {
+                Ok(genesis) => return Ok(BackupProgress::Complete(genesis)),
+                Err(MergeError::Unreadable(unreadable)) => return Err(unreadable),
+                Err(MergeError::LacksCertificates(lacking)) => {
+                    for (replica, chunks) in lacking {
+                        self.snapshots.want(replica, &chunks);
+                    }
+                    return Ok(BackupProgress::Incomplete);
+                }
+                Err(MergeError::Invalid(replica)) => {
+                    self.snapshots.discard(replica);
+                    replica
+                }
+                Err(MergeError::UnconfirmedExpiry(replica)) => replica,
+                Err(
+                    MergeError::TooFew
+                    | MergeError::UnconfirmedRemoval(_)
+                    | MergeError::TooManyFaults(_),
+                ) => break,
+            };
+            choice.retain(|it| *it != doubtful);
+        }
+        self.too_few = usable;
+        Ok(BackupProgress::Incomplete)
+    }
+
+    fn merge_choice(&self, choice: &[ReplicaId], files: &dyn Files) -> Result<Genesis, MergeError> {
+        let name = |replica: &ReplicaId| (*replica, self.snapshots.of(*replica).1);
+        let named: Vec<_> = choice.iter().map(name).collect();
+        let mut snapshots = Snapshot::read_all(&self.ending, &named, files)?;
+        let size = self.ending.configuration().size();
+        Snapshot::confirm_expiries(&mut snapshots, size.weak_quorum())?;
+        let merged = merge(&self.ending, &Vec::from_iter(&snapshots), &[], files)?;
+        drop(snapshots);
+        Ok(merged.begin_generation(&self.ending, &[], files))
+    }
+}

@@ -1,0 +1,43 @@
+//! What a replica proposes and accepts while it keeps serving: a light change or a backup.
+
+use super::agreement::Values;
+use super::change::{SignedChange, StopOutcome, Successor};
+use crate::time::Span;
+use crate::verified::Verifier;
+
+/// The values of a replica that has not stopped, while the reconfigurer handles one input.
+pub(super) struct LightValues<'a> {
+    pub(super) ending: &'a Verifier,
+    /// The approved change, if it is light.
+    pub(super) change: Option<&'a SignedChange>,
+    /// Whether the replica gives its peers time to join its wish for a stop. Otherwise one operator and one faulty proposer could
+    /// put backups in the place of every full change.
+    pub(super) awaits_stop: bool,
+}
+
+impl LightValues<'_> {
+    fn allows_backup(&self) -> bool {
+        self.change.is_none() && !self.awaits_stop
+    }
+}
+
+impl Values for LightValues<'_> {
+    fn propose(&mut self) -> Option<StopOutcome> {
+        let successor = Successor::light(self.change.cloned());
+        let outcome = StopOutcome::Successor(Box::new(successor));
+        self.accept(&outcome).then_some(outcome)
+    }
+
+    fn merge_time(&self) -> Span {
+        Span::default()
+    }
+
+    fn accept(&mut self, outcome: &StopOutcome) -> bool {
+        let StopOutcome::Successor(successor) = outcome else {
+            return false;
+        };
+        successor.is_light()
+            && (self.allows_backup() || !successor.is_backup())
+            && successor.verify(self.ending).is_ok()
+    }
+}

@@ -1,0 +1,125 @@
+//! The merge of a backup, beside a faulty replica that writes its snapshot late.
+
+use std::sync::Arc;
+
+use bts_core::configuration::Configuration;
+use bts_core::consensus::certificate::VoteKind;
+use bts_core::content::HeldContent;
+use bts_core::crypto::sign::SignedBytes;
+use bts_core::ids::{Session, SpaceName};
+use bts_core::reconfiguration::{BackupMerge, BackupProgress, MergedState, sign_snapshot};
+use bts_core::replica::Record;
+use bts_core::tuple::Tuple;
+use bts_test_signing::archives::MemoryFiles;
+use bts_test_signing::forge::ClientForge;
+use bts_test_signing::{Keys, key, signer};
+
+/// The backup that ends generation 0. The correct replicas hold one entry.
+struct Fixture {
+    keys: Keys,
+    next: Configuration,
+    client: ClientForge,
+    entry: SignedBytes,
+    merge: BackupMerge,
+    files: MemoryFiles,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let keys = Keys::of_four();
+        let next = keys.configuration.at(1, None);
+        let client = keys.session(50, Session(1));
+        Self {
+            entry: entry(&client, 1),
+            merge: BackupMerge::new(&next),
+            files: MemoryFiles::default(),
+            client,
+            next,
+            keys,
+        }
+    }
+
+    /// Adds a snapshot. Returns the entries of the backup once it is complete.
+    fn add(&mut self, replica: u8, records: Vec<Record>) -> Option<Vec<Record>> {
+        let snapshot = self.files.snapshot_of_records(&self.next, records);
+        let signer = signer(&self.next.for_backup(), key(replica));
+        self.merge.announce(&sign_snapshot(&signer, snapshot));
+        let BackupProgress::Complete(genesis) = self.merge.merge(&self.files).ok()? else {
+            return None;
+        };
+        let saved = Arc::new(self.next.renewed(Some(genesis)));
+        let mut records = self.files.initial_records(&saved);
+        records.retain(|it| matches!(it, Record::Entry(..)));
+        Some(records)
+    }
+
+    fn held(&self) -> Vec<Record> {
+        vec![Record::Entry(self.entry.clone(), None)]
+    }
+
+    fn expiry(&self) -> SignedBytes {
+        let entry = self.keys.verifier.entry(self.entry.clone());
+        let content = HeldContent::from_entry(entry.expect("it is valid"));
+        self.keys.verifier.expiry_take(&content).signed().clone()
+    }
+
+    fn decided(&self, take: &SignedBytes) -> Record {
+        Record::Decided(self.keys.decision(take, VoteKind::Commit, 1, 0..3))
+    }
+}
+
+fn entry(client: &ClientForge, seq: u64) -> SignedBytes {
+    let space = SpaceName::new("jobs").expect("a name");
+    client.entry(client.id(&space, seq), Tuple(vec![seq.into()]))
+}
+
+#[test]
+fn backup_r912_has_nothing_that_happened_after_it() {
+    let later_entry = |it: &Fixture| Record::Entry(entry(&it.client, 1 << 40), None);
+    let later_take = |it: &Fixture| {
+        let mut take = (*it.keys.verifier.take(it.expiry()).expect("valid")).clone();
+        take.client = it.client.public();
+        take.session = it.client.session();
+        take.number.0 = 1;
+        take.generation = 1;
+        it.decided(&it.client.sign_take(&take))
+    };
+    let later_expiry = |it: &Fixture| it.decided(&it.expiry());
+    let later_prepared = |it: &Fixture| {
+        let prepared = it.keys.decision(&it.expiry(), VoteKind::Prepare, 1, 0..3);
+        Record::CommitVote(prepared.certificate, prepared.take)
+    };
+    let lies: [fn(&Fixture) -> Record; 4] = [later_entry, later_take, later_expiry, later_prepared];
+    for (number, lie) in lies.into_iter().enumerate() {
+        let mut fixture = Fixture::new();
+        let held = fixture.held();
+        fixture.add(0, vec![lie(&fixture)]);
+        let saved = (1..4).find_map(|replica| fixture.add(replica, held.clone()));
+        assert_eq!(saved, Some(held), "lie {number}");
+    }
+}
+
+#[test]
+fn backup_r912_needs_no_fourth_snapshot_for_an_expiry_that_one_replica_has_applied() {
+    let mut fixture = Fixture::new();
+    let voted = [fixture.held(), vec![Record::FirstVote(fixture.expiry())]].concat();
+    fixture.add(0, vec![fixture.decided(&fixture.expiry())]);
+    fixture.add(1, voted.clone());
+    assert_eq!(fixture.add(2, voted), Some(Vec::new()));
+}
+
+/// Replicas may have voted for the expiry before the backup, and their votes stay.
+#[test]
+fn backup_r916_does_not_alter_an_expiry_request() {
+    let mut fixture = Fixture::new();
+    let before = fixture.expiry();
+    fixture.keys = fixture.keys.at(1);
+    assert_eq!(fixture.expiry(), before);
+}
+
+#[test]
+fn backup_r98_makes_no_request_old() {
+    let after_backups = Keys::of_four().at(5);
+    let renewed = MergedState::default().forget(&after_backups.verifier, &[]);
+    assert!(!renewed.is_old(0));
+}

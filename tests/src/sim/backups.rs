@@ -1,0 +1,153 @@
+//! Merges the snapshots of a backup like an operator. Faulty replicas write theirs late, from what has happened since.
+//!
+//! * The snapshots of all correct replicas suffice.
+//! * The backup has each entry that was acknowledged before it began, unless an earlier take request or expiry has removed it.
+//! * It has no entry, take request or expiry from after it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bts_core::codec;
+use bts_core::configuration::{Configuration, Genesis};
+use bts_core::content::TakeRequest;
+use bts_core::generation::Generation;
+use bts_core::hash::FileId;
+use bts_core::ids::{ReplicaId, VersionId};
+use bts_core::reconfiguration::{BackupMerge, BackupProgress, sign_snapshot};
+use bts_core::replica::Record;
+use bts_test_signing::archives::MemoryFiles;
+use bts_test_signing::signer;
+
+use super::change_check::entry_in;
+use super::world::World;
+use crate::check::history::Moment;
+use crate::kit::rng::Rng;
+
+#[derive(Debug)]
+pub(super) struct Backup {
+    /// The configuration that began with it.
+    next: Arc<Configuration>,
+    acknowledged: Vec<VersionId>,
+    snapshots: BTreeMap<ReplicaId, FileId>,
+    files: MemoryFiles,
+    /// When the last correct replica took its snapshot.
+    ended_at: Moment,
+}
+
+impl World {
+    pub(super) fn begin_backup(&mut self) {
+        let sent = self.observer.sent_entries().iter().map(|it| it.id.clone());
+        self.changes.backup = Some(Backup {
+            next: Arc::clone(&self.configuration),
+            acknowledged: sent.filter(|id| self.is_acknowledged(id)).collect(),
+            snapshots: BTreeMap::new(),
+            files: MemoryFiles::default(),
+            ended_at: self.moment,
+        });
+    }
+
+    /// Copies the snapshot of a correct replica.
+    pub(super) fn on_saved(&mut self, id: ReplicaId, snapshot: Option<FileId>) {
+        let host = &self.replicas[&id].host;
+        if let (Some(backup), Some(snapshot)) = (&mut self.changes.backup, snapshot)
+            && host.is_serving(&backup.next)
+        {
+            let stored = host.archives.0.borrow().clone();
+            backup.files.0.borrow_mut().extend(stored);
+            backup.snapshots.insert(id, snapshot);
+            backup.ended_at = self.moment;
+        }
+    }
+
+    pub(super) fn check_backup(&mut self, rng: &mut Rng) {
+        let Some(mut backup) = self.changes.backup.take() else {
+            return;
+        };
+        let members = self.members(&backup.next);
+        let is_liar = |id: &ReplicaId| self.replicas[id].host.liar.is_some();
+        let (liars, correct): (Vec<_>, Vec<_>) = members.into_iter().partition(is_liar);
+        let has_all = correct.iter().all(|id| backup.snapshots.contains_key(id));
+        for liar in liars {
+            let late = self.late_snapshot(&backup, liar, rng);
+            backup.snapshots.insert(liar, late);
+        }
+        let checked = match self.merge_backup(&backup, rng) {
+            Some(genesis) => self.check_merged(&backup, genesis),
+            None if has_all => Err("cannot be merged".into()),
+            None => Ok(()),
+        };
+        if let Err(why) = checked {
+            let generation = backup.next.generation().number;
+            self.violation(format!("the backup before generation {generation} {why}"));
+        }
+    }
+
+    /// Returns a snapshot of the present state. A careful liar leaves out what names a later generation.
+    fn late_snapshot(&self, backup: &Backup, liar: ReplicaId, rng: &mut Rng) -> FileId {
+        let logs = self.logs_of(backup.next.initial_generation());
+        let mut log = rng.pick(&logs).cloned().unwrap_or_default();
+        if rng.chance(700) {
+            let next = backup.next.generation().number;
+            log.retain(|it| generation_of(it).is_none_or(|it| it < next));
+        }
+        let options = self.setup.replica_options(&backup.next, liar.0);
+        backup.files.snapshot_of_log(options, &log)
+    }
+
+    /// Lets the snapshots arrive in a random order, until they suffice.
+    fn merge_backup(&self, backup: &Backup, rng: &mut Rng) -> Option<Genesis> {
+        let mut merge = BackupMerge::new(&backup.next);
+        let mut snapshots = Vec::from_iter(&backup.snapshots);
+        rng.shuffle(&mut snapshots);
+        snapshots.into_iter().find_map(|(id, snapshot)| {
+            let signer = signer(&backup.next.for_backup(), self.setup.replica_key(id.0));
+            merge.announce(&sign_snapshot(&signer, *snapshot));
+            match merge.merge(&backup.files) {
+                Ok(BackupProgress::Complete(genesis)) => Some(genesis),
+                Ok(BackupProgress::Incomplete) | Err(_) => None,
+            }
+        })
+    }
+
+    fn check_merged(&mut self, backup: &Backup, genesis: Genesis) -> Result<(), String> {
+        self.observer.coverage.mark("backup merged");
+        let next = backup.next.generation().number;
+        let saved = Arc::new(backup.next.renewed(Some(genesis)));
+        let records = backup.files.initial_records(&saved);
+        if records.iter().any(|it| generation_of(it) >= Some(next)) {
+            return Err("has a later entry or take request".into());
+        }
+        let kept: Vec<_> = records.iter().filter_map(take_in).collect();
+        let is_late = |take: &TakeRequest| take.is_expiry() && kept.contains(take);
+        let mut seen = self.observer.takes().map(|(_, seen)| seen);
+        if let Some(late) = seen.find(|it| it.since > backup.ended_at && is_late(&it.payload)) {
+            return Err(format!("has the later expiry of {}", late.payload.id));
+        }
+        let present: BTreeSet<_> = records.iter().filter_map(entry_in).map(|it| it.1).collect();
+        let may_be_taken = |id: &VersionId| {
+            let mut takes = self.observer.takes().map(|(_, seen)| &seen.payload);
+            takes.any(|it| it.id == *id && it.generation < next)
+        };
+        let mut missing = backup
+            .acknowledged
+            .iter()
+            .filter(|id| !present.contains(id));
+        let lost = missing.find(|id| !may_be_taken(id));
+        lost.map_or(Ok(()), |id| Err(format!("loses {id}")))
+    }
+}
+
+/// Returns the generation that the entry or the take request in a record names.
+fn generation_of(record: &Record) -> Option<u64> {
+    let of_entry = entry_in(record).map(|(_, id)| Generation::of(id.seq()));
+    of_entry.or_else(|| Some(take_in(record)?.generation))
+}
+
+fn take_in(record: &Record) -> Option<TakeRequest> {
+    let signed = match record {
+        Record::FirstVote(take) | Record::CommitVote(_, take) => take,
+        Record::Decided(decision) => &decision.take,
+        _ => return None,
+    };
+    codec::decode_payload(&signed.payload).ok()
+}
