@@ -405,6 +405,9 @@ impl Queue {
         if let Err(why) = self.check_task(older) {
             return Ok(Err(why));
         }
+        if older.spec.is_line != new.spec.is_line {
+            return Ok(Err("only one of the two inputs is a line".into()));
+        }
         Ok(match self.download(&older.input).await? {
             Ok(input) if is_same_value(&input, &new.input) => Ok(()),
             Ok(_) => Err("the task has another input".into()),

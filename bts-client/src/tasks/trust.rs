@@ -112,7 +112,7 @@ impl Queue {
     /// Returns why this handle must not run a task that it has claimed.
     pub(super) fn check_claimed(&self, claimed: &Stored) -> Result<(), String> {
         self.check_task(&claimed.task)?;
-        if self.trusted.is_some() && claimed.task.spec.access != hash_of(&claimed.access) {
+        if self.trusted.is_some() && !claimed.has_signed_access() {
             return Err("the task has other access lists than its submitter has signed".into());
         }
         Ok(())
@@ -209,6 +209,12 @@ impl Queue {
         let push = (&task.id, spec, &task.input, &task.after);
         let hash = Sha256::digest(codec::encode(&(queue, push, signed)));
         [b"BTS signed task 2", &hash[..]].concat()
+    }
+}
+
+impl Stored {
+    pub(super) fn has_signed_access(&self) -> bool {
+        self.task.spec.access == hash_of(&self.access)
     }
 }
 

@@ -7,8 +7,11 @@
 mod lossless;
 mod sorted;
 
+use std::collections::BTreeMap;
+
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use serde_json::value::RawValue;
 
 use crate::tuple::{Field, ToTupleError, Tuple, from_tuple, to_tuple};
 use sorted::Sorted;
@@ -42,13 +45,28 @@ pub(crate) fn to_task_field<T: Serialize + ?Sized>(
 
 /// Returns whether two fields are equal, except for the order of maps.
 pub(crate) fn is_same_value(one: &Field, other: &Field) -> bool {
-    let parse = |field: &Field| match field {
-        Field::Text(text) if text.contains('{') => {
-            serde_json::from_str::<serde_json::Value>(text).ok()
+    match (one, other) {
+        _ if one == other => true,
+        (Field::Text(one), Field::Text(other)) if one.contains('{') => {
+            // This parser limits the depth, and so the recursion below.
+            serde_json::from_str::<serde_json::Value>(one).is_ok() && is_same_json(one, other)
         }
-        _ => None,
-    };
-    one == other || parse(one).is_some_and(|it| Some(it) == parse(other))
+        _ => false,
+    }
+}
+
+/// Compares numbers as texts, because a parser would round long ones.
+fn is_same_json(one: &str, other: &str) -> bool {
+    let object = serde_json::from_str::<BTreeMap<String, &RawValue>>;
+    let array = serde_json::from_str::<Vec<&RawValue>>;
+    let is_same = |(one, other): (&&RawValue, &&RawValue)| is_same_json(one.get(), other.get());
+    if let (Ok(one), Ok(other)) = (object(one), object(other)) {
+        return one.keys().eq(other.keys()) && one.values().zip(other.values()).all(is_same);
+    }
+    if let (Ok(one), Ok(other)) = (array(one), array(other)) {
+        return one.len() == other.len() && one.iter().zip(&other).all(is_same);
+    }
+    one == other
 }
 
 pub(crate) fn from_field<T: DeserializeOwned>(field: &Field) -> Result<T, String> {
@@ -183,6 +201,8 @@ mod tests {
             &sorted(&ordered),
             &r#"{"9":0,"10":0}"#.into()
         ));
+        let long = |last| Field::from(format!(r#"{{"n":[1844674407370955161{last}]}}"#));
+        assert!(!is_same_value(&long(6), &long(7)));
         is_stored_as(ordered, r#"{"9":0,"10":0}"#);
         assert!(to_field(&HashMap::from([((1, 2), 3)])).is_err());
     }

@@ -4,7 +4,7 @@
 //! owner: an ordinary task that only this owner can take, and that ends with the entry of the checked task.
 //!
 //! Any client can write tuples that look like these, and a malicious owner can swap its run for anything. So fields only serve to
-//! find tuples. A task counts only if the submitter is its author and has signed it with its roster. A run counts only if the
+//! find tuples. A task counts only if the submitter is its author, and has signed its roster and its access lists. A run counts only if the
 //! submitter has signed it, and the roster has the id of its entry.
 //!
 //! Only the submitter can decrypt the answers. Each client with its key copies new answers into the roster when it looks at the
@@ -234,7 +234,9 @@ impl Queue {
 
     fn checked_submitter(&self, stored: &Stored) -> Option<PublicKey> {
         let author = stored.author.filter(|_| stored.task.is_checked())?;
-        self.submitter_of(&stored.task).filter(|it| *it == author)
+        // A copy that the submitter has loaded from a dump has the signature, but not the access lists.
+        let submitter = self.submitter_of(&stored.task);
+        submitter.filter(|it| *it == author && stored.has_signed_access())
     }
 
     /// Fails if this is the checked task of another client.

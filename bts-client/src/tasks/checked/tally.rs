@@ -187,8 +187,10 @@ impl Queue {
     ) -> Result<Ended<Field>, Error> {
         let tally = self.tally(stored, true).await?;
         let (task, verdict) = (&tally.stored.task, self.verdict(&tally));
-        let result = match tally.leader().0 {
-            Some(agreed) if task.state == TaskState::Done => {
+        let result = match tally.leader() {
+            (Some(agreed), votes)
+                if task.state == TaskState::Done && votes >= tally.roster.agree =>
+            {
                 let output = self.any_output(&tally, agreed).await?;
                 output.map_err(|why| Failed::new(format!("cannot read the agreed result: {why}")))
             }

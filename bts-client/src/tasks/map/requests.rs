@@ -26,7 +26,8 @@ pub(super) async fn run_once(
         false => drop(queue.write(task.clone(), false).await?),
     }
     let (id, is_checked) = (task.id.clone(), task.is_checked());
-    let Some(mut finished) = queue.until_ended(&task).await? else {
+    let ended = queue.until_ended(&task).await?;
+    let Some(mut finished) = ended.filter(|it| it.task.spec.nonce == task.spec.nonce) else {
         return Ok((id, None, None));
     };
     if unexpected.get().is_none()

@@ -354,8 +354,8 @@ async fn client_does_not_submit_a_checked_task_by_writing_its_tuple() -> Outcome
     let foreign = eve.space.take(&checked).await?;
     alice.submit("a", &[&alice]).await?.cancel().await?;
     let own = alice.space.take(&checked).await?;
-    let with_other_owners = with(own, vec![(OUTPUT, foreign.0[OUTPUT].clone())]);
-    for forged in [&foreign, &with_other_owners] {
+    let with_other_owners = with(own.clone(), vec![(OUTPUT, foreign.0[OUTPUT].clone())]);
+    for forged in [&foreign, &with_other_owners, &own] {
         alice.space.out(forged).await?;
         assert_eq!(alice.queue.retry_failed().await?, 0);
         assert!(alice.queue.task("a").retry().await.is_err());
