@@ -55,6 +55,7 @@ pub struct Operator {
     change_timeout: Duration,
     /// The replicas that report too little disk space for a change.
     lacking_resources: Vec<String>,
+    expected_pause: Option<Duration>,
 }
 
 /// The result of an approval.
@@ -131,11 +132,20 @@ impl Operator {
             connect_timeout: config.connect_timeout,
             change_timeout: config.timeout.duration().unwrap_or(OPERATION_TIMEOUT),
             lacking_resources: Vec::new(),
+            expected_pause: None,
         };
         let is_known = |reply: &ChangeReply| {
             matches!(reply, ChangeReply::Serving { .. } | ChangeReply::Stopped(_))
         };
         let mut replies = operator.catch_up(config.connect_timeout, is_known).await?;
+        let estimates = replies.values().filter_map(|reply| match reply {
+            Ok(ChangeReply::Serving {
+                expected_pause_ms, ..
+            }) => Some(*expected_pause_ms),
+            _ => None,
+        });
+        let weak_quorum = operator.cluster.configuration().size().weak_quorum();
+        operator.expected_pause = reached_by(weak_quorum, estimates).map(Duration::from_millis);
         replies.retain(|_, it| {
             matches!(
                 it,
@@ -152,6 +162,12 @@ impl Operator {
     /// Returns the latest configuration that this operator knows.
     pub fn cluster(&self) -> &Cluster {
         &self.cluster
+    }
+
+    /// Returns the replicas' estimate of how long clients wait during a change that is not
+    /// [light](ConfigurationChange::is_light). There is none while the cluster pauses.
+    pub fn expected_pause(&self) -> Option<Duration> {
+        self.expected_pause
     }
 
     /// Approves a change. If this approval is the last one that is needed, waits until the cluster runs in the new configuration.

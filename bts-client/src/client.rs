@@ -9,6 +9,7 @@ use bts_core::client::{self as machine, Handle, Op, Options, Outcome};
 use bts_core::content::NewTuple;
 use bts_core::ids::{ContentHash, PublicKey, ReplicaId, Session, SpaceName};
 use bts_core::limits::CANDIDATES_MAX;
+use bts_core::message::Pause;
 use bts_core::message::{Refused, StatusReport};
 use bts_core::time::Span;
 use bts_link::cluster::Cluster;
@@ -109,21 +110,45 @@ impl Client {
     ///
     /// Fails after the connect timeout of the settings, which is 10 seconds by default. Fails earlier if so many replicas refuse
     /// the client that no quorum is left. The error contains the reason for each replica.
+    ///
+    /// If the cluster pauses for a change or a renewal, the client logs a warning and waits for the end. Only
+    /// [`Config::with_timeout`] limits this wait.
     pub async fn connect(config: Config) -> Result<Self, ConnectError> {
-        let timeout = config.connect_timeout;
+        let within = config.connect_timeout;
+        let in_a_pause = match config.timeout {
+            Timeout::Total(total) => total,
+            Timeout::ExceptWaiting(_) | Timeout::Never => Duration::MAX,
+        };
         let client = Self::start(config)?;
-        client.connected(timeout).await?;
+        client.wait_for_quorum(within, in_a_pause).await?;
         Ok(client)
     }
 
     /// Waits until a quorum of the replicas has accepted the client. Fails like [`connect`](Self::connect), but the client keeps
     /// trying.
     pub async fn connected(&self, within: Duration) -> Result<(), ConnectError> {
-        let (sender, mut connected) = oneshot::channel();
-        self.shared.send(Command::Ready(within, sender));
+        self.wait_for_quorum(within, within).await
+    }
+
+    async fn wait_for_quorum(
+        &self,
+        within: Duration,
+        in_a_pause: Duration,
+    ) -> Result<(), ConnectError> {
+        let (answer, mut connected) = oneshot::channel();
+        self.shared.send(Command::Ready {
+            within,
+            in_a_pause,
+            answer,
+        });
         let ended = || Err(std::io::Error::other("the thread of the client has ended").into());
         let answer = self.shared.commands.answer(&mut connected).await?;
         answer.unwrap_or_else(ended)
+    }
+
+    /// Returns the pause of the cluster for a change or a renewal, if there is one now.
+    pub fn pause(&self) -> Option<Pause> {
+        self.shared.connections.pause()
     }
 
     /// Starts a client without waiting for any replica. The operations wait for the connections instead, within their timeouts.

@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use bts_core::ids::{PublicKey, ReplicaId};
+use bts_core::message::Pause;
 use bts_link::LinkError;
 use thiserror::Error;
 
@@ -276,6 +277,8 @@ pub enum LinkState {
     Connecting,
     /// The replica has accepted the client.
     Connected,
+    /// The replica pauses for a change or a renewal. It accepts the client afterwards.
+    Paused(Pause),
     /// There is no connection, for this reason. The client tries again.
     Unreachable(String),
     /// The replica refuses the client, for this reason. The certificate or the cluster file of the client may be wrong. The
@@ -310,6 +313,7 @@ impl fmt::Display for LinkState {
         match self {
             Self::Connecting => f.write_str("not reached yet"),
             Self::Connected => f.write_str("connected"),
+            Self::Paused(pause) => write!(f, "has been pausing {pause}"),
             Self::Unreachable(reason) => write!(f, "unreachable: {reason}"),
             Self::RefusesUs(reason) => write!(f, "refuses this client: {reason}"),
             Self::NotTrusted(reason) => write!(f, "not the replica in the cluster file: {reason}"),

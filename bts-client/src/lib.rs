@@ -65,7 +65,7 @@ mod watch;
 pub use access::Access;
 pub use bts_core::ids::{BadSpaceName, PublicKey, ReplicaId, SpaceName, VersionId};
 pub use bts_core::message::{
-    AntiEntropyProgress, NearLimit, Problem, ReportedWaiter, StatusReport,
+    AntiEntropyProgress, NearLimit, Pause, PauseCause, Problem, ReportedWaiter, StatusReport,
 };
 pub use calls::as_one_call;
 pub use client::{Client, ReplicaStatus};

@@ -18,8 +18,7 @@ use crate::verified::check_signature;
 /// Two signed statements, of which a correct signer makes at most one. They have not been verified.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Evidence {
-    /// The hash of the configuration for which the statements are signed. With it, evidence can be verified after a
-    /// reconfiguration.
+    /// The hash in the signing context of the statements. With it, evidence can be verified after a reconfiguration.
     pub configuration: Digest,
     pub kind: Kind,
     pub statements: [SignedBytes; 2],
@@ -51,7 +50,7 @@ impl Evidence {
     /// Joins two statements that are signed for this configuration.
     pub(crate) fn new(of: &Configuration, kind: Kind, statements: [&SignedBytes; 2]) -> Self {
         Self {
-            configuration: of.hash(),
+            configuration: of.signing_context().configuration,
             kind,
             statements: statements.map(SignedBytes::clone),
         }

@@ -34,7 +34,10 @@ pub(crate) fn condition(
     });
     let settings = &history.settings;
     let is_last = settings.cluster.configuration().generation().is_last();
+    let log_bytes = sizes.map_or(0, |it| it.used);
+    let expected_pause = monitor.pauses.borrow().expected(log_bytes);
     Condition {
+        expected_pause_ms: expected_pause.as_millis() as u64,
         has_lost_records: *running.wal_verdict.borrow() == WalVerdict::Rejected,
         lacks_capacity,
         wants_renewal: is_due && running.started.elapsed() >= settings.generation,

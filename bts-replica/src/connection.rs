@@ -18,7 +18,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval_at, timeout};
 use crate::event_log::EventKind;
 use crate::handshake::{Admitted, HelloError, WalPositions};
 use crate::inbox::{CHUNK_BYTES, Chunk, Lane, Sender};
-use crate::session_registry::HandshakeGuard;
+use crate::session_registry::{HandshakeGuard, SessionGuard};
 use crate::shared::{Arrival, Connection, PositionsRequest, Shared};
 
 /// Maximum length of a Hello. A real one has about 130 bytes.
@@ -33,13 +33,20 @@ const LAST_REPLY_TIMEOUT: Duration = Duration::from_millis(500);
 /// minutes.
 const FRAME_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// The limit against which a connection counts until the running replica admits it.
+#[derive(Debug)]
+pub(crate) enum Waiting {
+    Handshake {
+        _guard: HandshakeGuard,
+    },
+    /// A client has waited for the end of a pause.
+    Session {
+        _guard: SessionGuard,
+    },
+}
+
 /// Serves a connection that has sent this Hello, until it ends.
-pub(crate) async fn serve(
-    shared: &Shared,
-    peer: Authenticated,
-    hello: Hello,
-    handshake: HandshakeGuard,
-) {
+pub(crate) async fn serve(shared: &Shared, peer: Authenticated, hello: Hello, handshake: Waiting) {
     let Authenticated { identity, link } = peer;
     let generation = hello.configuration.generation;
     let admitted = shared.handshake.borrow().admit(&identity, &hello);
@@ -60,7 +67,7 @@ async fn serve_client(
     generation: u64,
     identity: &Identity,
     link: Link,
-    handshake: HandshakeGuard,
+    handshake: Waiting,
 ) {
     if shared.settings.identity.has_authority() {
         shared.registry.note_certificate(identity);
@@ -110,7 +117,7 @@ async fn serve_peer(
     reported: ReportedWal,
     identity: &Identity,
     link: Link,
-    handshake: HandshakeGuard,
+    handshake: Waiting,
 ) {
     let lane = shared.inbox.lane(Sender::Replica(peer));
     let Some(checked) = check_wal(&lane, peer, reported).await else {
@@ -285,7 +292,10 @@ async fn refuse(shared: &Shared, identity: &Identity, link: Link, reply: HelloRe
     let key = PublicKey(identity.key);
     let why = match &reply {
         HelloReply::Refused(why) | HelloReply::WalRejected(why) => why.clone(),
-        HelloReply::Ack { .. } | HelloReply::Ended(_) | HelloReply::Changing => String::new(),
+        HelloReply::Ack { .. }
+        | HelloReply::Ended(_)
+        | HelloReply::Changing
+        | HelloReply::Paused(_) => String::new(),
     };
     shared.record_sent_reason(EventKind::ConnectionRefused, key, identity, &why);
     reply_and_close(link, &reply, &why).await;

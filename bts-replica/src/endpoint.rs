@@ -5,30 +5,32 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bts_core::codec;
-use bts_core::ids::PublicKey;
+use bts_core::ids::{ClientId, PublicKey};
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
 use bts_core::message::{Hello, HelloReply, HelloRole};
 use bts_core::reconfiguration::{ChangeReply, ChangeRequest, Condition};
 use bts_link::{Authenticated, Link, LinkLimits, Listener};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::condition::condition;
-use crate::connection::{HELLO_BYTES_MAX, NoHello, read_hello, reply_and_close, serve};
+use crate::connection::{HELLO_BYTES_MAX, NoHello, Waiting, read_hello, reply_and_close, serve};
 use crate::event_log::EventKind;
 use crate::handshake::{CHANGING, check_cluster};
 use crate::host::Host;
 use crate::monitor::Monitor;
 use crate::reconfiguration::{Handle, History, Throttle};
 use crate::run_error::RunError;
-use crate::session_registry::SessionRegistry;
+use crate::session_registry::{SessionGuard, SessionRegistry};
 use crate::settings::Settings;
 use crate::shared::{STOPPED, Shared};
 
-/// How long a Hello waits while no replica runs, for example during a change of the configuration. Then its sender is told to try
+/// How long a Hello waits while no replica runs, unless it is that of a client during a pause. Then its sender is told to try
 /// again.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(4);
+/// How often a replica tells waiting clients about its pause.
+const PAUSED_INTERVAL: Duration = Duration::from_secs(1);
 /// Nobody can make a generation shorter than this, so that the operations of the previous one can end before they become old.
 const GENERATION_MIN: Duration = Duration::from_secs(5);
 
@@ -152,6 +154,14 @@ impl Endpoint {
             return self.serve_reconfiguration(key, &hello, peer.link).await;
         }
         let generation = hello.configuration.generation;
+        let mut handshake = Waiting::Handshake { _guard: handshake };
+        // Many processes may share a key, and the limit on its handshakes is low.
+        if let Some(_guard) = self.begin_waiting(key, &hello) {
+            handshake = Waiting::Session { _guard };
+            if !self.wait_out_pause(&peer.link, generation).await {
+                return closer.close(CHANGING);
+            }
+        }
         let has_ended = |state: &ServerState| state.history.transitions.after(generation).is_some();
         // The other side may have learnt of a light change a moment earlier.
         let has_begun = |state: &ServerState| {
@@ -176,6 +186,53 @@ impl Endpoint {
                 }
             }
             (None, None) => reply_and_close(peer.link, &HelloReply::Changing, CHANGING).await,
+        }
+    }
+
+    /// Lets an admitted client wait for the end of a pause, within the limits on sessions.
+    fn begin_waiting(&self, key: PublicKey, hello: &Hello) -> Option<SessionGuard> {
+        let HelloRole::Client { session } = hello.role else {
+            return None;
+        };
+        let state = self.state.borrow();
+        let cluster = &state.history.settings.cluster;
+        let may_wait = self.monitor.pauses.borrow().current().is_some()
+            && check_cluster(hello, cluster.id()).is_ok()
+            && cluster.configuration().policy().admits(&key);
+        may_wait.then(|| {
+            self.handshakes
+                .begin_session(ClientId { key, session })
+                .ok()
+        })?
+    }
+
+    /// Tells a client about the pause, until it is over or the client's generation has ended. Returns false if the connection
+    /// or the process ends first.
+    async fn wait_out_pause(&mut self, link: &Link, generation: u64) -> bool {
+        let mut pauses = self.monitor.pauses.subscribe();
+        loop {
+            let has_ended =
+                |state: &ServerState| state.history.transitions.after(generation).is_some();
+            let Some(pause) = pauses
+                .borrow()
+                .current()
+                .filter(|_| !has_ended(&self.state.borrow()))
+            else {
+                return true;
+            };
+            if link
+                .writer
+                .try_send(codec::encode(&HelloReply::Paused(pause)))
+                .is_err()
+            {
+                return false;
+            }
+            tokio::select! {
+                ended = self.state.wait_for(has_ended) => return ended.is_ok(),
+                _ = pauses.wait_for(|it| it.current().is_none()) => {}
+                _ = link.closer.closed() => return false,
+                () = sleep(PAUSED_INTERVAL) => {}
+            }
         }
     }
 

@@ -172,7 +172,9 @@ impl Handshake {
         match reply {
             HelloReply::Refused(reason) => Err(HelloError::RefusedUs(reason)),
             HelloReply::WalRejected(reason) => Err(HelloError::RejectedOurWal(reason)),
-            HelloReply::Changing => Err(HelloError::RefusedUs(CHANGING.into())),
+            HelloReply::Changing | HelloReply::Paused(_) => {
+                Err(HelloError::RefusedUs(CHANGING.into()))
+            }
             HelloReply::Ended(transition) => Err(HelloError::Ended(transition)),
             HelloReply::Ack { version, .. } if version != PROTOCOL_VERSION => {
                 Err(HelloError::Version(version))

@@ -35,6 +35,7 @@ mod inbox;
 mod liar;
 mod memory;
 mod monitor;
+mod pauses;
 mod peers;
 mod reconfiguration;
 mod restore;

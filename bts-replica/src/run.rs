@@ -56,8 +56,12 @@ pub async fn run<M: StateMachine>(
     let (mut reconfiguration, history) = match settings.durability.clone() {
         Durability::Memory => (None, History::new(settings)),
         Durability::Sync(dir) => {
-            let (reconfiguration, history) =
-                Reconfiguration::start(settings, DataDir(dir), monitor.stops.clone())?;
+            let (reconfiguration, history) = Reconfiguration::start(
+                settings,
+                DataDir(dir),
+                monitor.stops.clone(),
+                monitor.pauses.clone(),
+            )?;
             (Some(reconfiguration), history)
         }
     };

@@ -27,8 +27,12 @@ pub(crate) enum Command {
     PutBack(FoundVersion),
     /// Asks why work in the background has not ended within this time. The work continues.
     Explain(CallState, Duration, oneshot::Sender<Overdue>),
-    /// Waits for the connections to a quorum, at most for this time.
-    Ready(Duration, oneshot::Sender<Result<(), ConnectError>>),
+    /// Waits for the connections to a quorum, at most for the time `within`, or for `in_a_pause` while the cluster pauses.
+    Ready {
+        within: Duration,
+        in_a_pause: Duration,
+        answer: oneshot::Sender<Result<(), ConnectError>>,
+    },
     /// Closes the client. The driver answers when this is done.
     Close(oneshot::Sender<()>),
 }

@@ -42,6 +42,8 @@ pub(crate) enum Event {
     Connected(ReplicaId, FrameWriter),
     /// Replies that arrived together.
     Replies(ReplicaId, Vec<Reply>),
+    /// A replica has said that it pauses.
+    Paused,
     /// The connection ended, or could not be made.
     Disconnected(ReplicaId),
     /// The replica with this name has proved that the cluster has moved on.
@@ -163,38 +165,56 @@ impl Connection {
         writer
             .try_send(codec::encode(&self.hello))
             .map_err(|error| LinkState::Unreachable(error.to_string()))?;
+        loop {
+            match self.hello_reply(&mut reader).await? {
+                HelloReply::Paused(pause) => {
+                    self.table.set_state(self.replica, LinkState::Paused(pause));
+                    let _ = self.events.send(Event::Paused).await;
+                }
+                reply => {
+                    return self
+                        .check_hello_reply(reply)
+                        .await
+                        .map(|()| (reader, writer));
+                }
+            }
+        }
+    }
+
+    async fn hello_reply(&self, reader: &mut FrameReader) -> Result<HelloReply, LinkState> {
         let answer = timeout(HELLO_TIMEOUT, reader.next())
             .await
             .map_err(|_| {
                 LinkState::Unreachable("it accepted the connection, but does not answer".into())
             })?
-            .map_err(of)?
+            .map_err(|error| LinkState::of(&error))?
             .ok_or_else(|| {
                 LinkState::Unreachable("it closed the connection without an answer".into())
             })?;
-        self.check_hello_reply(&answer).await?;
-        Ok((reader, writer))
+        codec::decode_client(&answer)
+            .map_err(|error| LinkState::NotTrusted(format!("its answer is invalid: {error}")))
     }
 
-    async fn check_hello_reply(&self, answer: &[u8]) -> Result<(), LinkState> {
+    async fn check_hello_reply(&self, reply: HelloReply) -> Result<(), LinkState> {
         let untrusted = |what: String| Err(LinkState::NotTrusted(what));
-        match codec::decode_client(answer) {
-            Ok(HelloReply::Ack {
+        match reply {
+            HelloReply::Ack {
                 version, replica, ..
-            }) => match (version, replica) {
+            } => match (version, replica) {
                 (PROTOCOL_VERSION, replica) if replica == self.replica => Ok(()),
                 (PROTOCOL_VERSION, other) => untrusted(format!("it claims to be {other}")),
                 (other, _) => untrusted(format!(
                     "it uses version {other} of the protocol, and this client version {PROTOCOL_VERSION}"
                 )),
             },
-            Ok(HelloReply::Refused(reason) | HelloReply::WalRejected(reason)) => {
+            HelloReply::Refused(reason) | HelloReply::WalRejected(reason) => {
                 Err(LinkState::RefusesUs(printable(&reason)))
             }
-            Ok(HelloReply::Changing) => Err(LinkState::Unreachable(
+            HelloReply::Paused(pause) => Err(LinkState::Paused(pause)),
+            HelloReply::Changing => Err(LinkState::Unreachable(
                 "it waits for a change of the configuration".into(),
             )),
-            Ok(HelloReply::Ended(transition)) => match self.next_cluster(&transition) {
+            HelloReply::Ended(transition) => match self.next_cluster(&transition) {
                 Ok(next) => {
                     let event = Event::Reconfigured(self.info.name.clone(), Box::new(next));
                     let _ = self.events.send(event).await;
@@ -202,7 +222,6 @@ impl Connection {
                 }
                 Err(error) => untrusted(format!("it sent an invalid transition: {error}")),
             },
-            Err(error) => untrusted(format!("its answer is invalid: {error}")),
         }
     }
 

@@ -80,7 +80,14 @@ impl Encoded {
     }
 }
 
-type QuorumWaiter = oneshot::Sender<Result<(), ConnectError>>;
+/// A caller that waits for connections to a quorum.
+struct QuorumWaiter {
+    answer: oneshot::Sender<Result<(), ConnectError>>,
+    within: Duration,
+    deadline: Time,
+    /// A pause of the cluster extends the deadline up to this time.
+    deadline_max: Time,
+}
 
 pub(crate) struct Driver {
     identity: LocalIdentity,
@@ -103,7 +110,9 @@ pub(crate) struct Driver {
     deadlines: BTreeSet<(Time, Handle)>,
     /// The calls of `Client::inspect` in progress.
     inspections: BTreeSet<Handle>,
-    quorum_waiters: Vec<(Time, QuorumWaiter)>,
+    quorum_waiters: Vec<QuorumWaiter>,
+    /// Whether the client has logged the current pause of the cluster.
+    has_logged_pause: bool,
     /// If the client is closing: the deadline for its background work, and the callers of `close`.
     closing: Option<(Time, Vec<oneshot::Sender<()>>)>,
     /// Whether the client has sent its last watermark.
@@ -139,6 +148,7 @@ impl Driver {
             deadlines: BTreeSet::new(),
             inspections: BTreeSet::new(),
             quorum_waiters: Vec::new(),
+            has_logged_pause: false,
             closing: None,
             settling: false,
         })
@@ -207,9 +217,17 @@ impl Driver {
                 let step = self.calls.iter().find(|(_, it)| it.call.is(&work));
                 let _ = answer.send(self.overdue(step.map(|(handle, _)| *handle), after));
             }
-            Command::Ready(within, waiter) => {
-                self.quorum_waiters
-                    .push((self.deadline_after(within), waiter));
+            Command::Ready {
+                within,
+                in_a_pause,
+                answer,
+            } => {
+                self.quorum_waiters.push(QuorumWaiter {
+                    answer,
+                    within,
+                    deadline: self.deadline_after(within),
+                    deadline_max: self.deadline_after(in_a_pause.max(within)),
+                });
                 self.answer_quorum_waiters();
             }
             Command::Close(closed) => self.close(Some(closed)),
@@ -233,6 +251,7 @@ impl Driver {
                     self.input(Input::Reply(replica, reply));
                 }
             }
+            Event::Paused => self.on_paused(),
             Event::Disconnected(replica) => {
                 if self.writers.remove(&replica).is_some() {
                     self.track_quorum();

@@ -1,11 +1,13 @@
 //! The state of the connections to all replicas. Connections update it, and errors and status reports read it.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bts_core::ids::ReplicaId;
+use bts_core::message::Pause;
 use bts_link::cluster::Cluster;
 use tokio::sync::Notify;
 
@@ -135,6 +137,21 @@ impl ConnectionTable {
             .iter()
             .filter(|link| link.refusals >= PERSISTENT_REFUSALS_MIN)
             .count()
+    }
+
+    /// Returns the pause of the cluster, if `f+1` replicas pause, and a quorum answers. Such a pause ends by itself.
+    pub(crate) fn pause(&self) -> Option<Pause> {
+        let size = self.cluster().configuration().size();
+        let states = self.states();
+        let connected = states.iter().filter(|it| **it == LinkState::Connected);
+        let pause_of = |state: &LinkState| match state {
+            LinkState::Paused(pause) => Some(*pause),
+            _ => None,
+        };
+        let mut pauses: Vec<_> = states.iter().filter_map(pause_of).collect();
+        pauses.sort_by_key(|it| Reverse(it.duration_ms));
+        let has_quorum = connected.count() + pauses.len() >= size.quorum();
+        pauses.get(size.faults()).copied().filter(|_| has_quorum)
     }
 
     /// Returns whether the first attempt to reach each replica has ended.

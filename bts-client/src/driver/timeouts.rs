@@ -33,9 +33,27 @@ impl Driver {
     pub(super) fn track_quorum(&mut self) {
         if self.has_quorum() {
             self.no_quorum_since = None;
+            self.has_logged_pause = false;
         } else {
             self.no_quorum_since = self.no_quorum_since.or(Some(self.now()));
             self.table.doubt();
+        }
+    }
+
+    /// Says why the client waits, and lets the callers of `connect` wait for the end of a pause.
+    pub(super) fn on_paused(&mut self) {
+        let Some(pause) = self.table.pause() else {
+            return;
+        };
+        let now = self.now();
+        for waiter in &mut self.quorum_waiters {
+            waiter.deadline = waiter.deadline_max.min(now + span(waiter.within));
+        }
+        let is_waiting =
+            !self.quorum_waiters.is_empty() || self.calls.len() > self.inspections.len();
+        if is_waiting && !std::mem::replace(&mut self.has_logged_pause, true) {
+            let cause = pause.cause.name();
+            tracing::warn!("waiting for the cluster, which pauses for a {cause}");
         }
     }
 
@@ -141,17 +159,17 @@ impl Driver {
         let refused = accepting < size.quorum();
         let (finished, waiting) = std::mem::take(&mut self.quorum_waiters)
             .into_iter()
-            .partition(|(at, _)| connected || refused || *at <= now);
+            .partition(|it| connected || refused || it.deadline <= now);
         self.quorum_waiters = waiting;
-        let finished: Vec<(Time, QuorumWaiter)> = finished;
-        for (_, waiter) in finished {
+        let finished: Vec<QuorumWaiter> = finished;
+        for waiter in finished {
             let answers = || self.table.answers(self.writers.keys().copied().collect());
             let result = match (connected, refused) {
                 (true, _) => Ok(()),
                 (false, true) => Err(ConnectError::Refused(answers())),
                 (false, false) => Err(ConnectError::NoQuorum(answers())),
             };
-            let _ = waiter.send(result);
+            let _ = waiter.answer.send(result);
         }
     }
 
@@ -160,7 +178,7 @@ impl Driver {
         let due = self.machine.deadline().map(|(at, _)| at).into_iter();
         let due = due.chain(self.machine.batch_until());
         let due = due.chain(self.deadlines.first().map(|(at, _)| *at));
-        let due = due.chain(self.quorum_waiters.iter().map(|(at, _)| *at));
+        let due = due.chain(self.quorum_waiters.iter().map(|it| it.deadline));
         let due = due.chain(self.closing.iter().map(|(at, _)| *at));
         let now = self.now();
         let wait_us = due.map(|at| at.since(now).as_micros()).min();

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::Pause;
 use crate::configuration::ConfigurationId;
 use crate::ids::{ClusterId, Incarnation, Lsn, ReplicaId, Session};
 
@@ -61,6 +62,9 @@ pub enum HelloReply {
     /// The connecting side names a configuration that has ended, with this encoded
     /// [`Transition`](crate::reconfiguration::Transition).
     Ended(#[serde(with = "serde_bytes")] Vec<u8>),
-    /// The replica waits for a change of the configuration. The connecting side should try again.
+    /// The replica is starting, or on standby. The connecting side should try again.
     Changing,
+    /// The replica has stopped for a change or a renewal. It repeats this reply to a client every second, and sends another one
+    /// after the pause.
+    Paused(Pause),
 }

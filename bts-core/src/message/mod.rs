@@ -31,7 +31,7 @@ pub use count::{CountPage, CountRequest};
 pub use disclosed::Disclosed;
 pub use hello::{Hello, HelloReply, HelloRole};
 pub(crate) use properties::{BuiltBy, Leaves};
-pub use report::{NearLimit, Problem, ReportedWaiter, StatusReport};
+pub use report::{NearLimit, Pause, PauseCause, Problem, ReportedWaiter, StatusReport};
 pub use spaces::{SpaceUsage, SpacesPage};
 pub use watch::{Cursor, JournalEvent, JournalPage, Position, WatchRequest};
 

@@ -1,5 +1,7 @@
 //! The state of a replica, as operators and clients see it.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 use super::AntiEntropyProgress;
@@ -54,8 +56,45 @@ pub struct StatusReport {
     pub problems: Vec<Problem>,
     /// The wall clock of the replica, in milliseconds since 1970. The driver adds it.
     pub clock_ms: u64,
+    /// The last pause since the process of the replica started. The driver adds it.
+    pub last_pause: Option<Pause>,
     /// The progress of anti-entropy with each connected peer.
     pub anti_entropy: Vec<AntiEntropyProgress>,
+}
+
+/// A time in which a replica serves no clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Pause {
+    pub cause: PauseCause,
+    /// How long the pause took, or has taken so far, in milliseconds.
+    pub duration_ms: u64,
+}
+
+/// Why replicas pause.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PauseCause {
+    /// A full change by the operators.
+    Change,
+    Renewal,
+}
+
+impl PauseCause {
+    pub const ALL: [Self; 2] = [Self::Change, Self::Renewal];
+
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Change => "change",
+            Self::Renewal => "renewal",
+        }
+    }
+}
+
+impl fmt::Display for Pause {
+    /// `1.5 s for a renewal`
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let seconds = self.duration_ms as f64 / 1000.0;
+        write!(f, "{seconds:.1} s for a {}", self.cause.name())
+    }
 }
 
 impl StatusReport {

@@ -96,6 +96,8 @@ pub enum ChangeReply {
         approvals: u16,
         /// Whether it has the disk space for a change.
         has_capacity: bool,
+        /// For how many milliseconds it expects to pause in a full change.
+        expected_pause_ms: u64,
     },
     /// The replica has stopped. Only its peers get the details, and also while it agrees on a light change.
     Stopped(Option<Box<StoppedStatus>>),
@@ -189,6 +191,8 @@ pub struct Condition {
     pub wants_renewal: bool,
     /// The replica runs, and operations of the previous generation have had time to end.
     pub allows_stop: bool,
+    /// For how many milliseconds the replica expects to pause in a full change.
+    pub expected_pause_ms: u64,
 }
 
 /// A task for the driver. The driver completes each before it passes the next input.

@@ -12,12 +12,12 @@ pub(super) struct LightValues<'a> {
     pub(super) change: Option<&'a SignedChange>,
     /// Whether the replica gives its peers time to join its wish for a stop. Otherwise one operator and one faulty proposer could
     /// put backups in the place of every full change.
-    pub(super) awaits_stop: bool,
+    pub(super) expects_stop: bool,
 }
 
 impl LightValues<'_> {
     fn allows_backup(&self) -> bool {
-        self.change.is_none() && !self.awaits_stop
+        self.change.is_none() && !self.expects_stop
     }
 }
 

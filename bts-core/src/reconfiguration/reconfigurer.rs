@@ -37,6 +37,7 @@ use crate::consensus::certificate::QuorumCertificate;
 use crate::crypto::sign::{SignedBytes, Signer};
 use crate::hash::{Digest, FileId};
 use crate::ids::{PublicKey, ReplicaId};
+use crate::message::PauseCause;
 use crate::time::{Span, Time};
 use crate::verified::Verifier;
 
@@ -161,6 +162,23 @@ impl Reconfigurer {
         matches!(self.phase, Phase::Serving)
     }
 
+    /// Returns why the replica does not serve, if it belongs to the configuration.
+    pub fn pause_cause(&self) -> Option<PauseCause> {
+        let is_change = match self.phase {
+            Phase::Serving | Phase::Standby => return None,
+            Phase::Stopping | Phase::Stopped(_) => self.approvals.approved.is_some(),
+            Phase::Fetching(_) => {
+                let ended = self.configuration().generation().number.saturating_sub(1);
+                let last = self.transitions.after(ended);
+                last.is_none_or(|it| it.change().is_some())
+            }
+        };
+        Some(match is_change {
+            true => PauseCause::Change,
+            false => PauseCause::Renewal,
+        })
+    }
+
     pub fn report(&self) -> &StopReport {
         &self.report
     }
@@ -253,6 +271,7 @@ impl Reconfigurer {
         ChangeReply::Serving {
             approvals,
             has_capacity,
+            expected_pause_ms: self.condition.expected_pause_ms,
         }
     }
 
@@ -693,7 +712,7 @@ impl Reconfigurer {
                 let mut values = LightValues {
                     ending: &self.verifier,
                     change: self.light_change(),
-                    awaits_stop: wishes_stop && agreement.doublings() == 0,
+                    expects_stop: wishes_stop && agreement.doublings() == 0,
                 };
                 agreement.advance(now, &mut values)
             }

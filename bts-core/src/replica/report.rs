@@ -55,6 +55,7 @@ pub(super) fn summary(ctx: &Context, readers: &Readers, repair: &Repair) -> Stat
         near_limits: near_limits(ctx, |_| true),
         problems: Vec::new(),
         clock_ms: 0,
+        last_pause: None,
         anti_entropy: repair.anti_entropy.progress(ctx.connected),
     }
 }

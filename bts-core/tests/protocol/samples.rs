@@ -14,9 +14,9 @@ use bts_core::ids::{
 };
 use bts_core::message::{
     Candidate, ClientBody, ClientRequest, CountPage, CountRequest, Disclosed, FetchReply,
-    FetchTarget, Hello, HelloReply, HelloRole, NearLimit, PeerMessage, Problem, Proposal, ReadMode,
-    ReadRequest, Refused, Reply, ReplyBody, ReportedWaiter, Since, StatusReport, TakeMessage,
-    VersionStatus,
+    FetchTarget, Hello, HelloReply, HelloRole, NearLimit, Pause, PauseCause, PeerMessage, Problem,
+    Proposal, ReadMode, ReadRequest, Refused, Reply, ReplyBody, ReportedWaiter, Since,
+    StatusReport, TakeMessage, VersionStatus,
 };
 use bts_core::template::{Pattern, Template};
 use bts_core::tuple::{FieldType, Tuple};
@@ -173,9 +173,14 @@ impl Samples {
             position: Lsn(1 << 20),
             run: 5,
         };
+        let pause = Pause {
+            cause: PauseCause::Renewal,
+            duration_ms: 1500,
+        };
         vec![
             ("hello.ack", ack),
             ("hello.changing", HelloReply::Changing),
+            ("hello.paused", HelloReply::Paused(pause)),
             ("hello.ended", HelloReply::Ended(vec![9])),
             (
                 "hello.log-rejected",

@@ -83,6 +83,7 @@ impl Samples {
                 ChangeReply::Serving {
                     approvals: 1,
                     has_capacity: true,
+                    expected_pause_ms: 1500,
                 },
             ),
             (

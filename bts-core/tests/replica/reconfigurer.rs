@@ -190,6 +190,7 @@ fn reconfigurer_a8_of_a_replica_without_its_records_does_not_stop() {
         let warning = Action::Reply(ChangeReply::Serving {
             approvals: 0,
             has_capacity: false,
+            expected_pause_ms: 0,
         });
         let actions = fixture.handle(Input::Request(fixture.keys.key(1), status));
         assert_eq!(actions.contains(&warning), !has_lost_records);

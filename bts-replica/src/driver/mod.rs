@@ -334,6 +334,7 @@ where
                         "enough peers have accepted the write-ahead log: this replica starts to vote and to serve clients"
                     );
                     self.shared.wal_verdict.send_replace(WalVerdict::Accepted);
+                    self.observed.monitor.end_pause(self.observed.usage.bytes);
                     if let Some(ttls) = self.paused_ttls.take() {
                         self.supervisor.on_input(Input::ResumeTtls(ttls));
                     }
@@ -346,6 +347,7 @@ where
                         self.shared.configuration().size().weak_quorum()
                     );
                     self.shared.wal_verdict.send_replace(WalVerdict::Rejected);
+                    self.observed.monitor.end_pause(0);
                     self.disconnect_clients(WAL_REJECTED);
                 }
             }

@@ -163,6 +163,7 @@ where
         let sample = self.sample(report.clone(), may_know);
         report.problems = self.observed.monitor.problems(cluster, sample);
         report.clock_ms = now_ms();
+        report.last_pause = self.observed.monitor.pauses.borrow().last;
         self.shared.event_log.add_to(report, may_know);
         self.observed.add_to(report);
     }

@@ -5,6 +5,7 @@ use std::time::UNIX_EPOCH;
 
 use bts_core::counters;
 use bts_core::ids::PublicKey;
+use bts_core::message::{Pause, PauseCause};
 use prometheus_client::collector::Collector;
 use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
 use prometheus_client::metrics::TypedMetric;
@@ -15,12 +16,14 @@ use super::Monitor;
 use super::status::{Phase, Sample, State, Status};
 use super::warnings::Warning;
 use crate::memory::resident_memory;
+use crate::pauses::Pauses;
 
 impl Collector for Monitor {
     fn encode(&self, encoder: DescriptorEncoder<'_>) -> Result {
         let (mut out, status) = (Metrics(encoder), self.status());
         out.process(self)?;
         out.status(self, &status)?;
+        out.pauses(&self.pauses.borrow().clone())?;
         if let Phase::Running(sample) = &status.phase {
             out.peers(&status, sample)?;
             out.gauges(sample)?;
@@ -87,6 +90,24 @@ impl Metrics<'_> {
         self.gauge("bts_tolerated_faults", help, size.faults() as u64)?;
         let help = "Replicas in a quorum (q)";
         self.gauge("bts_quorum", help, size.quorum() as u64)
+    }
+
+    fn pauses(&mut self, pauses: &Pauses) -> Result {
+        let by_cause = |pause: Option<Pause>| {
+            PauseCause::ALL.map(|cause| {
+                let of_cause = pause.filter(|it| it.cause == cause);
+                let seconds = of_cause.map_or(0.0, |it| it.duration_ms as f64 / 1000.0);
+                ([("cause", cause.name())], ConstGauge::new(seconds))
+            })
+        };
+        let help = "For how long this replica has been pausing, or 0";
+        self.family("bts_pause_seconds", help, by_cause(pauses.current()))?;
+        let help = "How long the last pause took";
+        self.family("bts_last_pause_seconds", help, by_cause(pauses.last))?;
+        let help = "Pauses for changes and renewals that have ended";
+        self.one("bts_pauses", help, &ConstCounter::new(pauses.count))?;
+        let total = ConstCounter::new(pauses.total.as_secs_f64());
+        self.one("bts_paused_seconds", "Duration of these pauses", &total)
     }
 
     fn peers(&mut self, status: &Status, sample: &Sample) -> Result {

@@ -22,6 +22,7 @@ use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
 use tokio::sync::watch;
 
 use crate::host::Host;
+use crate::pauses::Pauses;
 use crate::settings::Settings;
 
 pub(crate) use health::{HealthError, health};
@@ -36,6 +37,7 @@ pub(crate) struct Monitor {
     pub(crate) tracer: Option<Tracer>,
     pub(crate) host: watch::Sender<Host>,
     pub(crate) stops: watch::Sender<StopReport>,
+    pub(crate) pauses: watch::Sender<Pauses>,
     identity: Identity,
     status: watch::Sender<Arc<Status>>,
     wal_sync_seconds: Histogram,
@@ -49,6 +51,7 @@ impl Monitor {
             tracer: Tracer::from_env(Side::Replica, &identity.name),
             host: watch::Sender::new(Host::new(settings)),
             stops: watch::Sender::default(),
+            pauses: watch::Sender::default(),
             identity,
             status: watch::Sender::new(Arc::new(status)),
             // From 0.125 ms to 4 s.
@@ -90,6 +93,11 @@ impl Monitor {
     pub(crate) fn enter(&self, cluster: &Cluster, phase: Phase) {
         let status = Status::new(cluster, &self.identity, phase);
         self.status.send_replace(Arc::new(status));
+    }
+
+    /// Ends the current pause, if there is one. The log now has this length.
+    pub(crate) fn end_pause(&self, log_bytes: u64) {
+        self.pauses.send_modify(|pauses| pauses.end(log_bytes));
     }
 
     pub(crate) fn on_wal_sync(&self, took: Duration) {

@@ -15,6 +15,7 @@ use super::data_dir::{Archives, DataDir, LiveRecords};
 use super::handle::{Handle, Inputs};
 use super::history::History;
 use super::pollers::Pollers;
+use crate::pauses::Pauses;
 use crate::settings::Settings;
 use crate::state_machine::{MachineFactory, options};
 use crate::store::{DiskStore, Store, StoreError, StoreIdentity};
@@ -50,7 +51,8 @@ struct ReconfigurerThread {
     history: History,
     pollers: Pollers,
     instructions: mpsc::UnboundedSender<Instruction>,
-    report: watch::Sender<StopReport>,
+    stops: watch::Sender<StopReport>,
+    pauses: watch::Sender<Pauses>,
     started: Instant,
 }
 
@@ -62,7 +64,8 @@ impl Reconfiguration {
     pub(crate) fn start(
         settings: Settings,
         dir: DataDir,
-        report: watch::Sender<StopReport>,
+        stops: watch::Sender<StopReport>,
+        pauses: watch::Sender<Pauses>,
     ) -> Result<(Self, History), StoreError> {
         let stored = dir.stored()?;
         let (key, given) = (
@@ -80,7 +83,8 @@ impl Reconfiguration {
             history: history.clone(),
             pollers: Pollers::new(handle.clone()),
             instructions: sender,
-            report,
+            stops,
+            pauses,
             started: Instant::now(),
         };
         let thread = std::thread::Builder::new().name("reconfigurer".into());
@@ -146,7 +150,7 @@ impl ReconfigurerThread {
             if let Err(error) = archives.close() {
                 tracing::error!("{error}");
             }
-            self.report.send_replace(self.machine.report().clone());
+            self.publish();
             for action in out.persist(|file| retry(&self.instructions, || self.dir.apply(&file)))? {
                 match self.execute(action, &mut inputs)? {
                     Some(reply) if is_own => inputs.push_back(Input::Reply(me, reply)),
@@ -156,6 +160,18 @@ impl ReconfigurerThread {
             }
         }
         Ok(answer)
+    }
+
+    /// Tells the monitor about past stops, and about a pause. The driver ends the pause when the replica serves again.
+    fn publish(&self) {
+        let report = self.machine.report().clone();
+        self.stops.send_replace(report);
+        let me = self.history.settings.public_key();
+        if let Some(cause) = self.machine.pause_cause() {
+            self.pauses.send_modify(|it| it.begin(cause));
+        } else if self.machine.configuration().replica_of(&me).is_none() {
+            self.pauses.send_modify(|it| it.end(0));
+        }
     }
 
     fn execute(

@@ -104,13 +104,20 @@ async fn readyz_fails_during_a_change() {
     // The replica belongs to configuration 1, and no peer gives it the initial state.
     let (first, hash) = (fixture.cluster.to_toml(), "ab".repeat(32));
     let next = format!(
-        "{first}[genesis]\nnumber = 1\ngeneration = 1\nkey_floor = 0\ndecisions_root = '{hash}'\nstate_hash = '{hash}'\nstate_bytes = 1"
+        "{first}[history]\nnumber = 1\ngeneration = 1\n[history.genesis]\ngeneration = 1\nfirst_recent = 0\nkey_floor = 0\ndecisions_root = '{hash}'\nstate_hash = '{hash}'\nstate_bytes = 1"
     );
     settings.cluster = Cluster::parse(&TomlFile::given("next.toml", next)).expect("a cluster");
     let _running = Running::real(settings);
     wait_for(http, "/readyz", 503, "changing: ").await;
     wait_for(http, "/livez", 200, "changing: ").await;
     wait_for(http, "/metrics", 200, "bts_configuration 1\n").await;
+    wait_for(
+        http,
+        "/metrics",
+        200,
+        "bts_pause_seconds{cause=\"change\"} ",
+    )
+    .await;
 }
 
 #[tokio::test]

@@ -97,7 +97,7 @@ impl ScriptedClient {
             Ok(HelloReply::Refused(reason) | HelloReply::WalRejected(reason)) => {
                 return Err(reason);
             }
-            Ok(HelloReply::Ended(_) | HelloReply::Changing) => {
+            Ok(HelloReply::Ended(_) | HelloReply::Changing | HelloReply::Paused(_)) => {
                 return Err("the configuration has ended".into());
             }
             Err(error) => return Err(error.to_string()),

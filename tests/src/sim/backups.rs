@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bts_core::codec;
-use bts_core::configuration::{Configuration, Genesis};
+use bts_core::configuration::Genesis;
 use bts_core::content::TakeRequest;
 use bts_core::generation::Generation;
 use bts_core::hash::FileId;
@@ -19,20 +19,9 @@ use bts_test_signing::archives::MemoryFiles;
 use bts_test_signing::signer;
 
 use super::change_check::entry_in;
+use super::change_state::Backup;
 use super::world::World;
-use crate::check::history::Moment;
 use crate::kit::rng::Rng;
-
-#[derive(Debug)]
-pub(super) struct Backup {
-    /// The configuration that began with it.
-    next: Arc<Configuration>,
-    acknowledged: Vec<VersionId>,
-    snapshots: BTreeMap<ReplicaId, FileId>,
-    files: MemoryFiles,
-    /// When the last correct replica took its snapshot.
-    ended_at: Moment,
-}
 
 impl World {
     pub(super) fn begin_backup(&mut self) {

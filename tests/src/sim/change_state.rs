@@ -1,16 +1,20 @@
 //! The simulator's state for changes of the configuration: the planned faults, and what its checks have seen.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use bts_core::codec;
+use bts_core::configuration::Configuration;
 use bts_core::consensus::certificate::{SignedVote, Statement};
 use bts_core::crypto::sign::SignedBytes;
-use bts_core::ids::{Ballot, ReplicaId, TakeHash};
+use bts_core::hash::FileId;
+use bts_core::ids::{Ballot, ReplicaId, TakeHash, VersionId};
 use bts_core::quorum::ClusterSize;
 use bts_core::reconfiguration::{Ballots, ChangeReply, ConfigurationChange, Input, Successor};
 use bts_core::replica::Record;
+use bts_test_signing::archives::MemoryFiles;
 
-use super::backups::Backup;
+use crate::check::history::Moment;
 
 /// The limit of each store. All snapshots of correct replicas together are much shorter.
 pub(super) const STORE_BYTES: u64 = 4 << 20;
@@ -24,6 +28,18 @@ pub(super) enum Hardship {
     SlowLinks {
         bytes_per_second: u64,
     },
+}
+
+/// A backup that the replicas have decided.
+#[derive(Debug)]
+pub(super) struct Backup {
+    /// The configuration that began with it.
+    pub(super) next: Arc<Configuration>,
+    pub(super) acknowledged: Vec<VersionId>,
+    pub(super) snapshots: BTreeMap<ReplicaId, FileId>,
+    pub(super) files: MemoryFiles,
+    /// When the last correct replica took its snapshot.
+    pub(super) ended_at: Moment,
 }
 
 /// The faults and the checks of the changes in a run.

@@ -130,6 +130,7 @@ impl World {
         let condition = Condition {
             has_lost_records: node.wal_verdict() == WalVerdict::Rejected,
             lacks_capacity: false,
+            expected_pause_ms: 0,
             allows_stop: true,
             wants_renewal: renewed
                 == Some(node.host.reconfigurer.configuration().initial_generation()),

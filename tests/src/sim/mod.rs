@@ -8,7 +8,6 @@
 //! * [`run`], [`params`], [`workload`]: random runs, each determined by a seed.
 //! * [`observer`], [`coverage`]: check and count all messages.
 
-mod backups;
 pub mod batching_client;
 pub mod clock;
 pub mod cluster;
@@ -28,6 +27,7 @@ pub mod watch_check;
 pub mod workload;
 pub mod world;
 
+mod backups;
 mod change_check;
 mod change_state;
 mod changes;

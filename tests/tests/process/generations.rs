@@ -190,13 +190,16 @@ async fn renewals_free_a_client_whose_live_data_nearly_fills_its_quota() -> Outc
     space
         .out_all((0..16).map(|_| ("x".repeat(59_000),)))
         .await?;
-    for name in 0..60 {
-        space
-            .mutex(&format!("job-{name}"))
-            .lock()
-            .await?
-            .release()
-            .await?;
+    let mut released = 0;
+    for name in 0..70 {
+        let mutex = space.mutex(&format!("job-{name}"));
+        match async { mutex.lock().await?.release().await }.await {
+            Ok(_) => released += 1,
+            // Only the second renewal frees garbage. A write that has waited for both is old by then.
+            Err(bts_client::Error::Forgotten) => {}
+            Err(error) => return Err(error.into()),
+        }
     }
+    assert!(released >= 60, "only {released} locks were released");
     Ok(())
 }

@@ -28,8 +28,8 @@ pub(crate) enum Admin {
     ///
     /// The command prints the change and approves it at once. You cannot withdraw an approval, so use --dry-run first.
     ///
-    /// Each operator runs the same command. When enough have done so, the replicas make the change. Clients wait until the change
-    /// is complete.
+    /// Each operator runs the same command. When enough have done so, the replicas make the change. Clients keep working if
+    /// the change only adds clients or rights. Otherwise they wait until it is complete.
     ///
     /// Without options, the cluster gets a new configuration with the same replicas and clients. A replica that has lost its data
     /// then gets a new copy.
@@ -60,7 +60,7 @@ pub(crate) struct ChangeArgs {
     /// Use the replicas, faults and rights in this file, an edited output of `bts admin show`
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
-    /// Print the change and the amount of data that it would drop, but do not approve it
+    /// Print the change, the data that it would drop and its pause, but do not approve it
     #[arg(long)]
     dry_run: bool,
 }
@@ -100,6 +100,7 @@ pub(crate) async fn run(
     }
     print_drops(config, &drops, policy, options.dry_run, output).await?;
     if options.dry_run {
+        output.line(&describe_pause(&operator, &change))?;
         return Ok(Exit::Done);
     }
     output.line(&match operator.approve(change).await? {
@@ -109,6 +110,18 @@ pub(crate) async fn run(
         ApprovalOutcome::Done => format!("done: the cluster serves in configuration {number}"),
     })?;
     Ok(Exit::Done)
+}
+
+fn describe_pause(operator: &Operator, change: &ConfigurationChange) -> String {
+    let is_light = change.is_light(operator.cluster().configuration());
+    match operator.expected_pause() {
+        _ if is_light => "the cluster would not pause for this change".into(),
+        Some(pause) => format!(
+            "the cluster would pause for about {} s",
+            pause.as_secs_f64().ceil()
+        ),
+        None => "the cluster pauses now, and would pause again for this change".into(),
+    }
 }
 
 /// Prints what a change drops. Only a dry run measures it, because a change must also work while the cluster serves no clients.

@@ -103,7 +103,7 @@ async fn admin_grants_and_backups_disturb_no_client() -> Outcome {
     let mut watch = space.watch(template!["row", ?u64]).await?;
     let script = "code=$(bts certs client . --name carol 2>&1 | grep -o 'client/carol/[a-z0-9]*')
         ann admin change --add $code --dry-run && ann admin change --add $code && ann backup one && ann backup two &&
-        bts --config carol.toml out '(0)' && ann status";
+        bts --config carol.toml out '(0)' && ann status | cat";
     let is_done = Arc::new(AtomicBool::new(false));
     let writer = tokio::spawn(write_until(space.clone(), Arc::clone(&is_done)));
     let shown = tokio::task::block_in_place(|| site.expect(script, 0, "would not pause"));
@@ -123,6 +123,35 @@ async fn admin_grants_and_backups_disturb_no_client() -> Outcome {
     site.threads = None;
     site.threads = Some(Cluster::open_with_faulty(site.path(), 4, 1)?);
     site.expect("bts --config carol.toml inp '(0)'", 0, "(0)");
+    Ok(())
+}
+
+/// Replica 0 cannot store its votes, and replica 3 is down. So the pause lasts until the test ends it.
+#[test]
+fn admin_pauses_are_visible_and_new_clients_wait() -> Outcome {
+    let mut site = Site::create(durable(4, &["ann", "ben"], &["ann"]));
+    site.threads = Some(Cluster::open_with_faulty(site.path(), 4, 0)?);
+    site.expect("ann admin change --dry-run", 0, "would pause for about 1 s");
+    site.stop(3);
+    let in_the_way = site.file("replica-0.data/changes/status");
+    std::fs::create_dir_all(&in_the_way)?;
+    site.expect(
+        "(exec >changed 2>&1; ann --timeout 300 admin change) &",
+        0,
+        "",
+    );
+    site.until("ann status | cat", 0, "s for a change: clients wait");
+    site.until("ann --json status | cat", 0, r#""health":"paused""#);
+    site.expect(
+        "(exec >waited 2>&1; ben out '(1)' && echo written) &",
+        0,
+        "",
+    );
+    site.until("cat waited", 0, "pauses for a change");
+    std::fs::remove_dir(&in_the_way)?;
+    site.until("cat waited", 0, "written");
+    site.until("ann status | cat", 0, "the cluster last paused");
+    site.until("cat changed", 0, "done");
     Ok(())
 }
 

@@ -117,6 +117,8 @@ fn overview(
         "quorum": size.quorum(),
         "answered": reports.len(),
         "replicas": replicas.iter().map(show_replica).collect::<Value>(),
+        "pause": client.pause().map(|it| it.to_string()),
+        "lastPause": status::last_pause(client, replicas).map(|it| it.to_string()),
         "problems": status::problems(client, replicas),
         "blocked": blocked(size, &reports).into_iter().map(show_blocked).collect::<Value>(),
         "evidence": proofs.iter().map(show_proof).collect::<Value>(),

@@ -2,10 +2,11 @@
 //!
 //! Faulty replicas may lie in their status reports. So an accusation affects the exit code only if `f + 1` replicas agree.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use bts_client::{Client, LinkState, Problem, PublicKey, ReplicaStatus, StatusReport};
+use bts_client::{Client, LinkState, Pause, Problem, PublicKey, ReplicaStatus, StatusReport};
 use bts_core::limits::CLOCK_TOLERANCE_MS;
 use bts_link::hex;
 use serde_json::{Value, json};
@@ -30,14 +31,19 @@ pub(crate) async fn run(
         Exit::Done => (Exit::found(ignores_warnings), "warning"),
         Exit::NotFound => (readiness, "degraded"),
         Exit::Refused => (readiness, "refused"),
+        _ if client.pause().is_some() => (readiness, "paused"),
         _ => (readiness, "no quorum"),
     };
     if output.json {
         let json = |one| replica_as_json(one, progress(one, &replicas, size.quorum()));
-        let replicas = Value::from_iter(replicas.iter().map(json));
-        output.line(
-            &json!({ "health": health, "problems": problems, "replicas": replicas }).to_string(),
-        )?;
+        let status = json!({
+            "health": health,
+            "problems": problems,
+            "pause": client.pause().map(pause_as_json),
+            "last_pause": last_pause(client, &replicas).map(pause_as_json),
+            "replicas": Value::from_iter(replicas.iter().map(json)),
+        });
+        output.line(&status.to_string())?;
     } else {
         output.lines(as_text(
             &replicas,
@@ -46,6 +52,9 @@ pub(crate) async fn run(
             size.weak_quorum(),
         ))?;
         output.lines(problems)?;
+        if let Some(pause) = last_pause(client, &replicas) {
+            output.line(&format!("the cluster last paused {pause}"))?;
+        }
         if let number @ 1.. = client.cluster().configuration().number() {
             output.line(&format!("this is configuration {number} of the cluster"))?;
         }
@@ -70,7 +79,9 @@ pub(crate) fn problems(client: &Client, replicas: &[ReplicaStatus]) -> Vec<Strin
             .filter(|_| reports(replicas).count() == replicas.len());
         report.is_some_and(|it| Duration::from_millis(it.clock_ms).abs_diff(now) > tolerance)
     };
-    let mut lines = reported_problems(replicas);
+    let describe_pause = |pause| format!("the cluster has been pausing {pause}: clients wait");
+    let mut lines = Vec::from_iter(client.pause().map(describe_pause));
+    lines.extend(reported_problems(replicas));
     lines.extend(broken_links(replicas));
     if replicas.iter().filter(is_wrong).count()
         >= client.cluster().configuration().size().weak_quorum()
@@ -79,6 +90,18 @@ pub(crate) fn problems(client: &Client, replicas: &[ReplicaStatus]) -> Vec<Strin
     }
     lines.extend(client.config().expiry_warning());
     lines
+}
+
+/// Returns the `(f+1)`-th longest of the pauses that the replicas report as their last.
+pub(crate) fn last_pause(client: &Client, replicas: &[ReplicaStatus]) -> Option<Pause> {
+    let mut pauses = Vec::from_iter(reports(replicas).filter_map(|(_, it)| it.last_pause));
+    pauses.sort_by_key(|it| Reverse(it.duration_ms));
+    let faults = client.cluster().configuration().size().faults();
+    pauses.get(faults).copied()
+}
+
+fn pause_as_json(pause: Pause) -> Value {
+    json!({ "cause": pause.cause.name(), "duration_ms": pause.duration_ms })
 }
 
 /// Returns a line for each replica that cannot reach others that this client reaches. Each of them may still have a quorum, but the
@@ -248,6 +271,7 @@ pub(crate) fn state(replica: &ReplicaStatus) -> String {
             None => "warning",
         },
         (LinkState::Connected, None) => "silent",
+        (LinkState::Paused(_), None) => "paused",
         (LinkState::Connecting | LinkState::Unreachable(_), None) => "unreachable",
         (LinkState::RefusesUs(_), None) => "refuses you",
         (LinkState::NotTrusted(_), None) => "not trusted",

@@ -18,8 +18,8 @@ pub(crate) struct Pauses {
     /// The length of the log after the last pause.
     last_bytes: u64,
     /// The number and the duration of all pauses that have ended.
-    pub(super) count: u64,
-    pub(super) total: Duration,
+    pub(crate) count: u64,
+    pub(crate) total: Duration,
 }
 
 impl Pauses {
@@ -29,15 +29,17 @@ impl Pauses {
         self.current = Some((cause, began));
     }
 
-    /// Ends the current pause, if there is one, and returns it. The log now has this length.
-    pub(crate) fn end(&mut self, log_bytes: u64) -> Option<Pause> {
-        let ended = self.current()?;
+    /// Ends the current pause, if there is one. The log now has this length.
+    pub(crate) fn end(&mut self, log_bytes: u64) {
+        let Some(ended) = self.current() else {
+            return;
+        };
+        tracing::info!("this replica has paused {ended}");
         self.current = None;
         self.last = Some(ended);
         self.last_bytes = log_bytes;
         self.count += 1;
         self.total += Duration::from_millis(ended.duration_ms);
-        Some(ended)
     }
 
     pub(crate) fn current(&self) -> Option<Pause> {
