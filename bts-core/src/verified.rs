@@ -11,7 +11,7 @@ use ed25519_dalek::{Signature, VerifyingKey};
 use super::hash::Digest;
 use crate::codec;
 use crate::configuration::Configuration;
-use crate::crypto::batch;
+use crate::crypto::batch::{self, PathStep};
 pub use crate::crypto::roots::VerifiedRoots;
 use crate::crypto::sign::{BatchSignature, Kind, SignedBytes, SigningContext, root_message};
 use crate::ids::{PublicKey, ReplicaId};
@@ -248,6 +248,26 @@ impl Verifier {
         let root = batch::root(leaf, &signature.path).ok_or(InvalidMessage::PathTooLong)?;
         self.check_root(signer, root, &signature.of_root)?;
         Ok(leaf)
+    }
+
+    /// Returns whether a Merkle path leads from a statement to the root in the genesis. The path takes the place of signatures.
+    pub(crate) fn is_inherited(
+        &self,
+        statement: &[u8],
+        path: &[PathStep],
+    ) -> Result<bool, InvalidMessage> {
+        let Some(genesis) = self.configuration.genesis() else {
+            return Ok(false);
+        };
+        if self.signature_checks == SignatureChecks::Skipped {
+            return Ok(true);
+        }
+        let leaf = self
+            .configuration
+            .signing_context()
+            .inherited_leaf(statement);
+        let root = batch::root(leaf, path).ok_or(InvalidMessage::PathTooLong)?;
+        Ok(root == genesis.decisions_root)
     }
 
     fn check_root(

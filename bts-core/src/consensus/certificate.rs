@@ -10,7 +10,7 @@ use serde_bytes::ByteBuf;
 
 use crate::codec;
 use crate::codec::DecodeError;
-use crate::crypto::batch::{self, PathStep};
+use crate::crypto::batch::PathStep;
 use crate::crypto::sign::{BatchSignature, Kind, Signer};
 use crate::ids::{Ballot, ReplicaId, TakeHash, VersionId};
 use crate::invalid::{InvalidMessage, Malformed};
@@ -364,12 +364,8 @@ impl Verifier {
         certificate: QuorumCertificate,
         statement: Statement,
     ) -> Result<ValidQuorumCertificate, InvalidMessage> {
-        let context = self.configuration().signing_context();
-        let leaf = context.inherited_leaf(&certificate.payload);
         let path = certificate.inherited.as_deref().unwrap_or_default();
-        let root = batch::root(leaf, path).ok_or(InvalidMessage::PathTooLong)?;
-        let genesis = self.configuration().genesis();
-        let has_our_root = genesis.is_some_and(|genesis| genesis.decisions_root == root);
+        let has_our_root = self.is_inherited(&certificate.payload, path)?;
         let has_form = certificate.votes.is_empty() && certificate.kind == VoteKind::Commit;
         match has_our_root && has_form {
             true => Ok(self.valid(certificate, statement)),

@@ -6,32 +6,51 @@ use crate::hash::{Digest, Domain, Hasher};
 use crate::limits::MERKLE_PATH_MAX;
 
 /// One step on the path from a leaf to the root.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct PathStep {
     /// Whether the sibling is on the left.
     pub left: bool,
     pub sibling: Digest,
 }
 
-/// Returns the root of the tree over these leaves, and the path of each leaf. There must be at least one leaf. A node without a
-/// sibling moves up unchanged.
-pub fn build(leaves: &[Digest]) -> (Digest, Vec<Vec<PathStep>>) {
-    let depth = leaves.len().next_power_of_two().trailing_zeros() as usize;
-    let mut paths: Vec<_> = leaves.iter().map(|_| Vec::with_capacity(depth)).collect();
-    let mut level = leaves.to_vec();
-    for height in 0..depth {
-        for (leaf, path) in paths.iter_mut().enumerate() {
+/// A tree, as its levels from the leaves to the root. A node without a sibling moves up unchanged.
+#[derive(Debug)]
+pub(crate) struct Tree(Vec<Vec<Digest>>);
+
+impl Tree {
+    pub(crate) fn new(leaves: Vec<Digest>) -> Self {
+        let join = |pair: &[Digest]| pair.iter().copied().reduce(node);
+        let parents = |level: &Vec<Digest>| {
+            (level.len() > 1).then(|| level.chunks(2).filter_map(join).collect())
+        };
+        Self(std::iter::successors(Some(leaves), parents).collect())
+    }
+
+    /// Returns the root, or `None` if there is no leaf.
+    pub(crate) fn root(&self) -> Option<Digest> {
+        self.0.last()?.first().copied()
+    }
+
+    /// Returns the path of the leaf with this index.
+    pub(crate) fn path(&self, leaf: usize) -> Vec<PathStep> {
+        let mut path = Vec::with_capacity(self.0.len() - 1);
+        for (height, level) in self.0.iter().enumerate() {
             let own = leaf >> height;
             path.extend(level.get(own ^ 1).map(|&sibling| PathStep {
                 left: own % 2 == 1,
                 sibling,
             }));
         }
-        let join = |pair: &[Digest]| pair.iter().copied().reduce(node);
-        level = level.chunks(2).filter_map(join).collect();
+        path
     }
-    let root = level.first().expect("a batch has at least one message");
-    (*root, paths)
+}
+
+/// Returns the root of the tree over these leaves, and the path of each leaf. There must be at least one leaf.
+pub fn build(leaves: &[Digest]) -> (Digest, Vec<Vec<PathStep>>) {
+    let tree = Tree::new(leaves.to_vec());
+    let root = tree.root().expect("a batch has at least one message");
+    let paths = (0..leaves.len()).map(|leaf| tree.path(leaf));
+    (root, paths.collect())
 }
 
 /// Returns the root that follows from a leaf and its path, or `None` if the path is longer than allowed.

@@ -81,7 +81,7 @@ impl SigningContext {
 }
 
 /// The signature of a batch, with the path that proves that one message belongs to it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct BatchSignature {
     /// The Ed25519 signature of the root.
     #[serde(with = "serde_bytes")]

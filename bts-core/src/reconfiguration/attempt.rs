@@ -9,6 +9,7 @@ use super::change::{SignedChange, StopOutcome, Successor};
 use super::effects::Obstacle;
 use super::files::Files;
 use super::merge_error::MergeError;
+use super::snapshot::DecodedWinners;
 use super::snapshots::Snapshots;
 use crate::configuration::{Configuration, Genesis};
 use crate::hash::FileId;
@@ -54,6 +55,7 @@ pub(super) struct Attempt {
     invalid: Option<TakeHash>,
     /// The last valid value. The replica proposes it again, so replicas that have checked it need not merge again.
     valid: Option<Successor>,
+    decoded: DecodedWinners,
 }
 
 /// The result of one merge.
@@ -80,6 +82,7 @@ impl Attempt {
             checking: None,
             invalid: None,
             valid: None,
+            decoded: DecodedWinners::default(),
         }
     }
 
@@ -301,7 +304,7 @@ impl Attempt {
             self.snapshots.state_bytes_max(),
             checks,
         );
-        match merge.run(&named, drops, proposed) {
+        match merge.run(&named, drops, proposed, &mut self.decoded) {
             Ok(genesis) => return Merged::Stored(genesis),
             Err(Failure::Merge(MergeError::Unreadable(_))) => {
                 self.snapshots.start_over(files);

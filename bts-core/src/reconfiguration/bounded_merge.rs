@@ -8,7 +8,7 @@ use super::files::{Files, Unreadable};
 use super::merge::merge;
 use super::merge_error::MergeError;
 use super::selection::Selection;
-use super::snapshot::Snapshot;
+use super::snapshot::{DecodedWinners, Snapshot};
 use crate::configuration::Genesis;
 use crate::hash::FileId;
 use crate::ids::ReplicaId;
@@ -58,8 +58,9 @@ impl<'a> BoundedMerge<'a> {
         named: &[(ReplicaId, FileId)],
         drops: &[Selection],
         proposed: Option<Genesis>,
+        decoded: &mut DecodedWinners,
     ) -> Result<Genesis, Failure> {
-        let merged = self.merge(named, drops);
+        let merged = self.merge(named, drops, decoded);
         let failure = match (self.obstacle.get(), merged) {
             (Some(obstacle), _) => Failure::Obstacle(obstacle),
             (None, Err(error)) => Failure::Merge(error),
@@ -76,8 +77,9 @@ impl<'a> BoundedMerge<'a> {
         &self,
         named: &[(ReplicaId, FileId)],
         drops: &[Selection],
+        decoded: &mut DecodedWinners,
     ) -> Result<Genesis, MergeError> {
-        let snapshots = Snapshot::read_all(self.ending, named, self)?;
+        let snapshots = Snapshot::read_again(self.ending, named, self, decoded)?;
         let merged = merge(self.ending, &Vec::from_iter(&snapshots), drops, self)?;
         drop(snapshots);
         let genesis = merged.begin_generation(self.ending, drops, self);

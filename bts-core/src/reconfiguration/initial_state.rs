@@ -14,10 +14,10 @@ use crate::codec;
 use crate::configuration::{Configuration, Genesis};
 use crate::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
 use crate::content::{Decision, TakeRequest};
-use crate::crypto::batch::{self, PathStep};
+use crate::crypto::batch::Tree;
 use crate::crypto::sign::SigningContext;
 use crate::generation::Generation;
-use crate::hash::{Digest, Domain, Hasher};
+use crate::hash::{Domain, Hasher};
 use crate::ids::Ballot;
 use crate::replica::Record;
 use crate::verified::{Verified, Verifier};
@@ -53,9 +53,10 @@ impl MergedState {
         for (session, below) in &self.settled {
             archive.add(List::Notes, &Note::Settled(*session, *below));
         }
+        let root = merkle_tree(takes.into_values(), context).root();
         Genesis {
             generation,
-            decisions_root: merkle_tree(takes.into_values(), context).0,
+            decisions_root: root.unwrap_or_else(|| Hasher::new(Domain::Reconfiguration).finish()),
             state: archive.finish(),
         }
     }
@@ -77,13 +78,13 @@ pub fn read_initial_state<E: From<Unreadable>>(
     for take in manifest.items(List::Winners, files) {
         takes.extend(trusting.take_of_any_age(take?));
     }
-    let (_, paths) = merkle_tree(&takes, configuration.signing_context());
-    for (take, path) in takes.into_iter().zip(paths) {
+    let tree = merkle_tree(&takes, configuration.signing_context());
+    for (leaf, take) in takes.into_iter().enumerate() {
         let certificate = QuorumCertificate {
             kind: VoteKind::Commit,
             payload: statement_of(&take),
             votes: Vec::new(),
-            inherited: Some(path.into_boxed_slice()),
+            inherited: Some(tree.path(leaf).into_boxed_slice()),
         };
         let take = take.signed().clone();
         log(&codec::encode(&Record::Decided(Decision {
@@ -107,17 +108,13 @@ pub fn read_initial_state<E: From<Unreadable>>(
     Ok(())
 }
 
-/// Returns the root of the Merkle tree over the decisions with these winners, and the path of each.
+/// Returns the Merkle tree over the decisions with these winners.
 fn merkle_tree<'a>(
     takes: impl IntoIterator<Item = &'a Verified<TakeRequest>>,
     context: &SigningContext,
-) -> (Digest, Vec<Vec<PathStep>>) {
+) -> Tree {
     let leaf = |take| context.inherited_leaf(&statement_of(take));
-    let leaves: Vec<_> = takes.into_iter().map(leaf).collect();
-    match leaves.is_empty() {
-        true => (Hasher::new(Domain::Reconfiguration).finish(), Vec::new()),
-        false => batch::build(&leaves),
-    }
+    Tree::new(takes.into_iter().map(leaf).collect())
 }
 
 /// Returns the statement of the votes for a take request. Its ballot does not matter any more.

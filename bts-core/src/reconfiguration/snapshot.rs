@@ -4,6 +4,8 @@
 //!
 //! What `f+1` snapshots contain needs no check of signatures, because a correct replica has checked them.
 
+use std::cmp::Ordering;
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
@@ -15,7 +17,7 @@ use crate::consensus::certificate::{QuorumCertificate, Statement};
 use crate::consensus::choose::ReportedVotes;
 use crate::content::{Decision, PreparedTake, TakeRequest};
 use crate::crypto::sign::{Kind, SignedBytes, Signer};
-use crate::hash::{Digest, FileId};
+use crate::hash::FileId;
 use crate::ids::{Ballot, ClientId, ReplicaId, ReplicaSet, TakeHash, TakeNumber, VersionId};
 use crate::replica::Record;
 use crate::tombstones::RemovedRanges;
@@ -69,6 +71,9 @@ pub struct Snapshot {
     certificates_from: Vec<VersionId>,
 }
 
+/// The chunks of winners in the last merge. Most merges run twice, because the first run finds out which certificates it needs.
+pub(super) type DecodedWinners = BTreeMap<FileId, Vec<Verified<TakeRequest>>>;
+
 #[derive(Clone, Debug, Default)]
 struct Votes {
     first: Option<Verified<TakeRequest>>,
@@ -81,6 +86,16 @@ impl Snapshot {
         ending: &Verifier,
         named: &[(ReplicaId, FileId)],
         files: &dyn Files,
+    ) -> Result<Vec<Self>, MergeError> {
+        Self::read_again(ending, named, files, &mut DecodedWinners::default())
+    }
+
+    /// Like [`Self::read_all`], but reuses the chunks that the previous call has decoded.
+    pub(super) fn read_again(
+        ending: &Verifier,
+        named: &[(ReplicaId, FileId)],
+        files: &dyn Files,
+        decoded: &mut DecodedWinners,
     ) -> Result<Vec<Self>, MergeError> {
         let empty = |(replica, manifest): &(ReplicaId, FileId)| {
             Ok(Self {
@@ -96,10 +111,10 @@ impl Snapshot {
             })
         };
         let mut snapshots: Vec<_> = named.iter().map(empty).collect::<Result<_, Unreadable>>()?;
-        let winners = named_winners(ending, &snapshots, files)?;
+        let winners = named_winners(ending, &snapshots, files, decoded)?;
         let weak_quorum = ending.configuration().size().weak_quorum();
         for snapshot in &mut snapshots {
-            for (take, named_by) in winners.values() {
+            for (take, named_by) in &winners {
                 match (named_by.contains(snapshot.replica), named_by.len()) {
                     (true, names) if names >= weak_quorum => snapshot.decided.push(take.clone()),
                     (true, _) => drop(snapshot.unproven.insert(take.hash(), take.clone())),
@@ -272,12 +287,14 @@ impl Snapshot {
     }
 }
 
-/// Returns the winners, each with the replicas that name it in exactly this form. Signatures are not checked yet.
+/// Returns the winners in the order of their versions, each with the replicas that name it in exactly this form. Signatures are
+/// not checked yet.
 fn named_winners(
     ending: &Verifier,
     snapshots: &[Snapshot],
     files: &dyn Files,
-) -> Result<BTreeMap<Digest, (Verified<TakeRequest>, ReplicaSet)>, MergeError> {
+    decoded: &mut DecodedWinners,
+) -> Result<Vec<(Verified<TakeRequest>, ReplicaSet)>, MergeError> {
     let trusting = Verifier::assume_verified_signatures(Arc::clone(ending.configuration()));
     let mut chunks = BTreeMap::<_, Vec<_>>::new();
     for snapshot in snapshots {
@@ -285,17 +302,35 @@ fn named_winners(
             chunks.entry(chunk).or_default().push(snapshot.replica);
         }
     }
-    let mut winners = BTreeMap::new();
+    decoded.retain(|chunk, _| chunks.contains_key(chunk));
+    let mut winners = Vec::new();
     for (chunk, replicas) in chunks {
-        read_chunk(replicas[0], chunk, files, |signed: SignedBytes| {
-            let form = FileId::of(&codec::encode(&signed)).hash;
-            let take = trusting.take_of_any_age(signed).ok()?;
-            let (_, named_by) = winners.entry(form).or_insert((take, ReplicaSet::default()));
-            named_by.extend(replicas.iter().copied());
-            Some(())
-        })?;
+        if let Entry::Vacant(lacking) = decoded.entry(chunk) {
+            let mut takes = Vec::new();
+            read_chunk(replicas[0], chunk, files, |signed| {
+                takes.push(trusting.take_of_any_age(signed).ok()?);
+                Some(())
+            })?;
+            lacking.insert(takes);
+        }
+        let named_by = ReplicaSet::from_iter(replicas);
+        winners.extend(decoded[&chunk].iter().map(|take| (take.clone(), named_by)));
     }
+    winners.sort_by(|(one, _), (other, _)| compare_forms(one, other));
+    winners.dedup_by(|(take, replicas), (kept, named_by)| {
+        let is_same = compare_forms(take, kept).is_eq();
+        if is_same {
+            named_by.extend(replicas.iter());
+        }
+        is_same
+    });
     Ok(winners)
+}
+
+/// Orders take requests by version, hash and signature. The hash covers all other signed bytes.
+fn compare_forms(one: &Verified<TakeRequest>, other: &Verified<TakeRequest>) -> Ordering {
+    let order = (&one.id, one.hash()).cmp(&(&other.id, other.hash()));
+    order.then_with(|| one.signed().signature.cmp(&other.signed().signature))
 }
 
 /// Passes the items in a chunk of a replica's snapshot to `add`, which returns `None` for an invalid one.
