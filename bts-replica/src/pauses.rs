@@ -7,7 +7,7 @@ use bts_core::message::{Pause, PauseCause};
 /// The part of a pause that does not depend on the size of the store.
 const FIXED: Duration = Duration::from_millis(500);
 /// The assumed speed of a pause, until the replica has measured one.
-const BYTES_PER_SECOND: f64 = 40e6;
+const BYTES_PER_SECOND: f64 = 20e6;
 /// The pause of a smaller store says little about the speed.
 const MEASURED_BYTES_MIN: u64 = 16 << 20;
 
@@ -74,6 +74,6 @@ mod tests {
             ..Pauses::default()
         };
         assert_eq!(after(64 << 20).expected(128 << 20).as_secs(), 16);
-        assert_eq!(after(1 << 20).expected(128 << 20).as_secs(), 3);
+        assert_eq!(after(1 << 20).expected(128 << 20).as_secs(), 7);
     }
 }

@@ -193,6 +193,7 @@ impl Process {
                 None => return Ok(()),
                 Some(Instruction::Serve) => true,
                 Some(Instruction::Stop(_stopped)) => false,
+                Some(Instruction::Copy(_unanswered)) => false,
                 Some(Instruction::Snapshot(copy)) => {
                     if let Some(stopped) = &stopped {
                         send_records(stopped, Some(copy));
@@ -263,10 +264,11 @@ impl Process {
             };
             match instruction {
                 Ok(Some(Instruction::Continue(history, copy))) => {
-                    let machine = driver.continue_in(&history.settings.cluster);
-                    send_records(machine, copy);
+                    driver.continue_in(&history.settings.cluster);
+                    send_records(driver.machine(), copy);
                     self.on_continued(*history);
                 }
+                Ok(Some(Instruction::Copy(copy))) => send_records(driver.machine(), Some(copy)),
                 other => break other,
             }
         };

@@ -162,6 +162,11 @@ impl Reconfigurer {
         matches!(self.phase, Phase::Serving)
     }
 
+    /// Returns whether the reconfigurer has asked the driver to stop the replica, and waits for the snapshot.
+    pub fn is_stopping(&self) -> bool {
+        matches!(self.phase, Phase::Stopping)
+    }
+
     /// Returns why the replica does not serve, if it belongs to the configuration.
     pub fn pause_cause(&self) -> Option<PauseCause> {
         let is_change = match self.phase {
@@ -451,8 +456,7 @@ impl Reconfigurer {
         files: &dyn Files,
         out: &mut Outputs,
     ) {
-        let is_stopping = matches!(self.phase, Phase::Stopping);
-        if is_stopping
+        if self.is_stopping()
             || resumption.stop < self.stop.number
             || resumption.verify(self.configuration()).is_err()
         {

@@ -137,9 +137,9 @@ where
         }
     }
 
-    /// Continues in the configuration after a light transition. Returns the machine, whose state is that at the end of
+    /// Continues in the configuration after a light transition. The state of the machine is then that at the end of
     /// the previous generation. No later message leaves on a connection of that generation, so a backup has one instant.
-    pub(crate) fn continue_in(&mut self, next: &Cluster) -> &M {
+    pub(crate) fn continue_in(&mut self, next: &Cluster) {
         self.disconnect_clients(STOPPED);
         for peer in self.peers.keys().copied().collect::<Vec<_>>() {
             if let Some(connection) = self.drop_peer(peer) {
@@ -150,6 +150,9 @@ where
         self.handle(Input::Reconfigured(Arc::clone(next.configuration())));
         let handshake = &self.shared.handshake;
         handshake.send_modify(|it| it.cluster = next.clone());
+    }
+
+    pub(crate) fn machine(&self) -> &M {
         &self.machine
     }
 

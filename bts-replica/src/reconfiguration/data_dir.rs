@@ -6,7 +6,7 @@
 //! | `generation-N` | the store that began in generation N. Its name is `generation.new` until it is complete |
 //! | `changes` | the transitions, and the archives of the last reconfiguration and backup |
 
-use std::cell::OnceCell;
+use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
@@ -17,7 +17,7 @@ use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::hash::{Digest, FileId};
 use bts_core::reconfiguration::{
-    FileName, FileOp, Files, Stored, Unreadable, read_initial_state, write_snapshot,
+    FileName, FileOp, Files, Manifest, Stored, Unreadable, read_initial_state, write_snapshot,
 };
 use bts_core::replica::Record;
 
@@ -42,12 +42,16 @@ pub(super) struct Archives<'a> {
     dir: &'a DataDir,
     /// The error of the first write that has failed. Nothing is written after it.
     failure: OnceCell<StoreError>,
+    created: RefCell<Vec<FileId>>,
 }
 
 impl<'a> Archives<'a> {
     pub(super) fn new(dir: &'a DataDir) -> Self {
-        let failure = OnceCell::new();
-        Self { dir, failure }
+        Self {
+            dir,
+            failure: OnceCell::new(),
+            created: RefCell::default(),
+        }
     }
 
     /// Fails if a write has failed.
@@ -93,6 +97,9 @@ impl Files for Archives<'_> {
             Ok(stored) if stored == bytes => return,
             // Otherwise the damaged file would count as stored if the write fails.
             Ok(_) => self.delete(file),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                self.created.borrow_mut().push(file);
+            }
             Err(_) => {}
         }
         if self.failure.get().is_none()
@@ -194,6 +201,27 @@ impl DataDir {
     /// Stores the live records of a replica as a snapshot.
     pub(super) fn snapshot(&self, records: LiveRecords) -> Result<FileId, StoreError> {
         self.with_archives(|files| Ok(write_snapshot(records, files)))
+    }
+
+    /// Stores as much of a snapshot as the disk allows. Returns the files that did not exist before.
+    pub(super) fn draft(&self, records: LiveRecords) -> Vec<FileId> {
+        let archives = Archives::new(self);
+        write_snapshot(records, &archives);
+        archives.created.take()
+    }
+
+    /// Deletes the files of a draft, except those of the snapshot that has followed it.
+    pub(super) fn delete_draft(&self, draft: Vec<FileId>, snapshot: Option<FileId>) {
+        let archives = Archives::new(self);
+        let manifest = snapshot.map(|it| Manifest::read(it, &archives));
+        let Ok(manifest) = manifest.transpose() else {
+            return;
+        };
+        let chunks = manifest.iter().flat_map(Manifest::all);
+        let kept: BTreeSet<_> = chunks.chain(snapshot).collect();
+        for file in draft.into_iter().filter(|it| !kept.contains(it)) {
+            archives.delete(file);
+        }
     }
 
     /// Creates the store of a configuration from its initial state. Deletes the older stores first, to make room: their
@@ -336,4 +364,35 @@ fn names_in(dir: &Path) -> Result<Vec<String>, StoreError> {
     let name = |entry: io::Result<fs::DirEntry>| Ok(entry?.file_name().to_string_lossy().into());
     let names = fs::read_dir(dir).and_then(|entries| entries.map(name).collect());
     names.map_err(io_error(dir, "read"))
+}
+
+#[cfg(test)]
+mod tests {
+    use bts_core::crypto::sign::SignedBytes;
+
+    use super::*;
+
+    /// Returns records with one entry and one vote, each in a chunk of its own.
+    fn records(entry: u8, vote: u8) -> LiveRecords {
+        let signed = |byte| SignedBytes::unsigned(vec![byte]);
+        let records = [
+            Record::Entry(signed(entry), None),
+            Record::FirstVote(signed(vote)),
+        ];
+        Box::new(records.into_iter())
+    }
+
+    #[test]
+    fn draft_leaves_only_earlier_files_and_those_of_the_snapshot() {
+        let files_after = |has_draft: bool| {
+            let root = tempfile::tempdir().expect("a directory");
+            let dir = DataDir(root.path().to_owned());
+            dir.snapshot(records(1, 1)).expect("there is room");
+            let draft = has_draft.then(|| dir.draft(records(1, 2)));
+            let snapshot = dir.snapshot(records(3, 2)).expect("there is room");
+            dir.delete_draft(draft.unwrap_or_default(), Some(snapshot));
+            BTreeSet::from_iter(names_in(&dir.changes()).expect("it is readable"))
+        };
+        assert_eq!(files_after(true), files_after(false));
+    }
 }

@@ -38,6 +38,8 @@ pub(crate) enum Instruction {
     Stop(oneshot::Sender<()>),
     /// Like `Stop`, and sends the live records of the replica. The sender is dropped if this fails.
     Snapshot(oneshot::Sender<LiveRecords>),
+    /// Sends the live records of the running replica, which continues.
+    Copy(oneshot::Sender<LiveRecords>),
     /// Makes this the current configuration.
     Enter(Box<History>),
     /// Lets the running replica continue in this configuration. If there is a sender, it gets the live records of this instant.
@@ -53,6 +55,8 @@ struct ReconfigurerThread {
     instructions: mpsc::UnboundedSender<Instruction>,
     stops: watch::Sender<StopReport>,
     pauses: watch::Sender<Pauses>,
+    /// The files that only the draft of a snapshot has created.
+    draft: Vec<FileId>,
     started: Instant,
 }
 
@@ -85,6 +89,7 @@ impl Reconfiguration {
             instructions: sender,
             stops,
             pauses,
+            draft: Vec::new(),
             started: Instant::now(),
         };
         let thread = std::thread::Builder::new().name("reconfigurer".into());
@@ -150,6 +155,9 @@ impl ReconfigurerThread {
             if let Err(error) = archives.close() {
                 tracing::error!("{error}");
             }
+            if self.machine.is_stopping() {
+                self.write_draft()?;
+            }
             self.publish();
             for action in out.persist(|file| retry(&self.instructions, || self.dir.apply(&file)))? {
                 match self.execute(action, &mut inputs)? {
@@ -205,7 +213,10 @@ impl ReconfigurerThread {
                         .send((&settings.identity, settings.cluster.id()), to, request);
                 }
             }
-            Action::Stop => inputs.push_back(self.stop(&owner())?),
+            Action::Stop => {
+                let owner = owner();
+                inputs.push_back(self.stop(&owner)?);
+            }
             Action::Resume => {
                 tracing::warn!(
                     "generation {number} continues: the replicas have given up, and will try again later"
@@ -227,8 +238,18 @@ impl ReconfigurerThread {
         Ok(None)
     }
 
+    /// Writes a snapshot while the replica still serves. Clients then wait only for the chunks that change until the stop.
+    fn write_draft(&mut self) -> Result<(), Shutdown> {
+        let (sender, copied) = oneshot::channel();
+        self.instruct(Instruction::Copy(sender))?;
+        if let Ok(records) = copied.blocking_recv() {
+            self.draft = self.dir.draft(records);
+        }
+        Ok(())
+    }
+
     /// Stops the replica, and stores its snapshot if the disk allows it.
-    fn stop(&self, owner: &StoreIdentity) -> Result<Input, Shutdown> {
+    fn stop(&mut self, owner: &StoreIdentity) -> Result<Input, Shutdown> {
         let number = self.history.generation();
         tracing::info!("generation {number} ends, for a change by the operators or for a renewal");
         let (sender, copied) = oneshot::channel();
@@ -239,6 +260,8 @@ impl ReconfigurerThread {
             Err(_) => self.records_from_log(owner),
         };
         let snapshot = self.snapshot(records);
+        self.dir
+            .delete_draft(std::mem::take(&mut self.draft), snapshot);
         let sizes = self.history.sizes().unwrap_or_default();
         let limit = self.dir.store_limit(&self.history.settings);
         Ok(Input::Stopped {
