@@ -210,7 +210,10 @@ impl Reconfigurer {
             Input::Condition(condition) => self.condition = condition,
             Input::Tick => {}
         }
-        self.agree(now, files, out);
+        // A merge writes its files at once. A pending deletion, which was planned without them, would include them.
+        if !out.files.iter().any(|it| matches!(it, FileOp::KeepOnly(_))) {
+            self.agree(now, files, out);
+        }
         self.start_if_fetched(files, out);
         self.update_wish(now);
         self.poll(now, out);

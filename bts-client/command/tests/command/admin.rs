@@ -126,6 +126,17 @@ async fn admin_grants_and_backups_disturb_no_client() -> Outcome {
     Ok(())
 }
 
+/// A single replica can merge in the step in which it deletes the snapshot of the backup.
+#[test]
+fn admin_changes_after_a_backup_keep_the_data_of_a_single_replica() -> Outcome {
+    let mut site = Site::create(durable(1, &["ann"], &["ann"]));
+    append_settings(site.path(), 1, "[timing]\ngeneration_ms = 500")?;
+    site.threads = Some(Cluster::open_with_faulty(site.path(), 1, 0)?);
+    site.expect("ann key set a kept && ann backup one", 0, "saved");
+    site.expect("ann admin change && ann key get a", 0, "kept");
+    Ok(())
+}
+
 /// Replica 0 cannot store its votes, and replica 3 is down. So the pause lasts until the test ends it.
 #[test]
 fn admin_pauses_are_visible_and_new_clients_wait() -> Outcome {
