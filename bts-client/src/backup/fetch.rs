@@ -1,6 +1,6 @@
 //! Fetches the snapshots of a backup from all replicas at once, until they can be merged.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bts_core::configuration::{ConfigurationId, Genesis};
@@ -23,7 +23,7 @@ use crate::admin::Operator;
 
 /// Pause before a replica is asked for its snapshot again.
 const POLL_PAUSE: Duration = Duration::from_millis(50);
-/// The limits on snapshots grow each time that nothing has arrived for this part of the timeout.
+/// The limits on snapshots grow each time that at most `f` replicas have delivered something in this part of the timeout.
 const SILENCE_FRACTION: u32 = 8;
 
 /// One replica, and the file that it delivers.
@@ -32,6 +32,17 @@ struct Source {
     poller: Poller,
     download: Option<Download>,
     part_length: PartLength,
+    /// Whether a file has had the wrong hash or length. Only complete files count as progress from then on.
+    has_failed: bool,
+}
+
+/// Who has delivered something, and when. Faulty replicas can always deliver a little, so they must not decide when limits grow.
+struct Progress {
+    timeout: Duration,
+    faults: usize,
+    heard_at: Instant,
+    period_began: Instant,
+    heard_in_period: BTreeSet<ReplicaId>,
 }
 
 /// What a request has brought.
@@ -53,37 +64,37 @@ pub(super) async fn merged(operator: &Operator, files: &Scratch) -> Result<Genes
             poller,
             download: None,
             part_length: PartLength::default(),
+            has_failed: false,
         };
         requests.push(source.ask(next.id()));
     }
     let mut underway = BTreeMap::new();
-    let mut heard_at = Instant::now();
-    let mut silences = 0;
-    while silences < SILENCE_FRACTION {
-        if heard_at.elapsed() / (silences + 1) > operator.timeout() / SILENCE_FRACTION {
-            silences += 1;
+    let mut progress = Progress::new(operator.timeout(), next.size().faults(), Instant::now());
+    while !progress.has_timed_out(Instant::now()) {
+        if let Some(delivering) = progress.stall(Instant::now()) {
             merge.raise_limits();
+            if delivering == 0 {
+                merge.raise_length_limit();
+            }
         }
         let Ok(Some((mut source, arrived))) = timeout(POLL_PAUSE, requests.next()).await else {
             continue;
         };
-        let is_progress = matches!(arrived, Arrived::Part | Arrived::File(..));
+        if matches!(arrived, Arrived::Part | Arrived::File(..)) {
+            progress.hear(source.replica, Instant::now());
+        }
         match arrived {
             Arrived::Header(header) => merge.announce(&header),
             Arrived::File(file, bytes) => files.write(file, &bytes),
             Arrived::Part | Arrived::Nothing => {}
         }
         let merging_since = Instant::now();
-        let progress = merge.merge(files);
+        let merged = merge.merge(files);
         files.check()?;
-        if let BackupProgress::Complete(genesis) = progress.map_err(|it| files.lost(it))? {
+        if let BackupProgress::Complete(genesis) = merged.map_err(|it| files.lost(it))? {
             return Ok(genesis);
         }
-        heard_at += merging_since.elapsed();
-        if is_progress {
-            heard_at = Instant::now();
-            silences = 0;
-        }
+        progress.skip(merging_since.elapsed());
         if source.download.is_none() {
             underway.remove(&source.replica);
             let others: Vec<_> = underway.values().copied().collect();
@@ -94,6 +105,43 @@ pub(super) async fn merged(operator: &Operator, files: &Scratch) -> Result<Genes
         requests.push(source.ask(next.id()));
     }
     Err(BackupError::Unavailable)
+}
+
+impl Progress {
+    fn new(timeout: Duration, faults: usize, now: Instant) -> Self {
+        Self {
+            timeout,
+            faults,
+            heard_at: now,
+            period_began: now,
+            heard_in_period: BTreeSet::new(),
+        }
+    }
+
+    fn hear(&mut self, from: ReplicaId, now: Instant) {
+        self.heard_at = now;
+        self.heard_in_period.insert(from);
+    }
+
+    /// Ignores time in which the operator did not listen.
+    fn skip(&mut self, time: Duration) {
+        self.heard_at += time;
+        self.period_began += time;
+    }
+
+    fn has_timed_out(&self, now: Instant) -> bool {
+        now - self.heard_at > self.timeout
+    }
+
+    /// Ends the period if it is over. Returns how many replicas have delivered in it, if these are at most `f`.
+    fn stall(&mut self, now: Instant) -> Option<usize> {
+        if now - self.period_began <= self.timeout / SILENCE_FRACTION {
+            return None;
+        }
+        self.period_began = now;
+        let delivering = std::mem::take(&mut self.heard_in_period).len();
+        (delivering <= self.faults).then_some(delivering)
+    }
 }
 
 impl Source {
@@ -129,10 +177,34 @@ impl Source {
         match download.with_part(&bytes) {
             DownloadProgress::Incomplete(rest) => {
                 self.download = Some(rest);
-                Arrived::Part
+                match self.has_failed {
+                    true => Arrived::Nothing,
+                    false => Arrived::Part,
+                }
             }
             DownloadProgress::Complete(bytes) => Arrived::File(file, bytes),
-            DownloadProgress::Failed => Arrived::Nothing,
+            DownloadProgress::Failed => {
+                self.has_failed = true;
+                Arrived::Nothing
+            }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_stalls_although_f_replicas_deliver() {
+        let began = Instant::now();
+        let after = |seconds| began + Duration::from_secs(seconds);
+        let mut progress = Progress::new(Duration::from_secs(8), 1, began);
+        progress.hear(ReplicaId(0), after(1));
+        progress.hear(ReplicaId(1), after(1));
+        assert_eq!(progress.stall(after(2)), None);
+        progress.hear(ReplicaId(1), after(3));
+        assert_eq!(progress.stall(after(4)), Some(1));
+        assert!(!progress.has_timed_out(after(11)) && progress.has_timed_out(after(12)));
     }
 }

@@ -17,8 +17,9 @@ use crate::hash::FileId;
 use crate::ids::ReplicaId;
 use crate::verified::Verifier;
 
-/// An operator does not know the limit of the stores. Snapshots of correct replicas may exceed this one.
-const STORE_BYTES: u64 = 64 << 30;
+/// An operator does not know the limit of the stores, and assumes these. Snapshots of the usual length may exceed them.
+const STORE_BYTES: u64 = 256 << 20;
+const STORE_BYTES_AFTER_SILENCE: u64 = 64 << 30;
 
 /// Chooses the files that an operator fetches, and merges them.
 #[derive(Debug)]
@@ -68,6 +69,11 @@ impl BackupMerge {
     /// Admits larger snapshots. Call this if nothing arrives, because the merge may need a correct replica that has fallen behind.
     pub fn raise_limits(&mut self) {
         self.snapshots.raise_limits();
+    }
+
+    /// Admits snapshots that are much longer than usual. Call this only if nothing arrives, because they may fill the disk.
+    pub fn raise_length_limit(&mut self) {
+        self.snapshots.set_store_bytes(STORE_BYTES_AFTER_SILENCE);
     }
 
     /// Merges the snapshots that have arrived, if they suffice. Those of all correct replicas do.

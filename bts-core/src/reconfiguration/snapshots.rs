@@ -126,6 +126,11 @@ impl Snapshots {
         }
     }
 
+    pub(super) fn set_store_bytes(&mut self, store_bytes: u64) {
+        self.store_bytes = store_bytes;
+        self.admit();
+    }
+
     /// Returns a file of a replica's snapshot that is lacking, and within the limits.
     pub(super) fn file_to_fetch(
         &mut self,
