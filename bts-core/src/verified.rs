@@ -87,6 +87,7 @@ pub struct Verifier {
     configuration: Arc<Configuration>,
     roots: VerifiedRoots,
     checks: Cell<u64>,
+    checks_max: Cell<u64>,
     signature_checks: SignatureChecks,
 }
 
@@ -110,6 +111,7 @@ impl Verifier {
             configuration,
             roots,
             checks: Cell::new(0),
+            checks_max: Cell::new(u64::MAX),
             signature_checks: SignatureChecks::All,
         }
     }
@@ -135,6 +137,15 @@ impl Verifier {
     /// Returns how many Ed25519 signatures were checked, without those found in the cache.
     pub fn checks(&self) -> u64 {
         self.checks.get()
+    }
+
+    /// Runs a job that may check this many signatures. Returns `None` if it has needed more: those looked invalid to the job.
+    pub(crate) fn with_checks<T>(&self, most: u64, job: impl FnOnce() -> T) -> Option<T> {
+        let checks_max = self.checks().saturating_add(most);
+        self.checks_max.set(checks_max);
+        let done = job();
+        self.checks_max.set(u64::MAX);
+        (self.checks() <= checks_max).then_some(done)
     }
 
     /// Wraps a payload that this process has just signed, or an expiry request that it has computed. Does not check the signature.
@@ -279,6 +290,9 @@ impl Verifier {
         let signed = (root, *signer, *signature);
         if !self.roots.contains(&signed) {
             self.checks.set(self.checks.get() + 1);
+            if self.checks() > self.checks_max.get() {
+                return Err(InvalidMessage::BadSignature(*signer));
+            }
             strict(signer, &root, signature)?;
             self.roots.remember(signed);
         }

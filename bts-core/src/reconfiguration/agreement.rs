@@ -26,7 +26,7 @@ use crate::time::{Span, Time};
 use crate::verified::Verifier;
 
 /// The minimum ballot timeout. Large snapshots need a longer one.
-const BALLOT_TIMEOUT: Span = Span::from_millis(500);
+pub(super) const BALLOT_TIMEOUT: Span = Span::from_millis(500);
 /// The timeout doubles at most this many times, so that it cannot overflow.
 const DOUBLINGS_MAX: u32 = 20;
 
@@ -59,6 +59,10 @@ pub trait Values {
     fn merge_time(&self) -> Span;
     /// Returns whether the replica may vote for a value.
     fn accept(&mut self, outcome: &StopOutcome) -> bool;
+    /// Returns whether a value depends on a replica that has proved faulty, so that waiting for votes is pointless.
+    fn is_refuted(&mut self, _outcome: &StopOutcome) -> bool {
+        false
+    }
 }
 
 /// One replica's part in the instance.
@@ -169,7 +173,7 @@ impl Agreement {
         now: Time,
         values: &mut impl Values,
     ) -> Option<(StopOutcome, QuorumCertificate)> {
-        self.change_ballot(now, values.merge_time());
+        self.change_ballot(now, values);
         self.propose(values);
         self.prepare(values);
         self.commit();
@@ -220,13 +224,17 @@ impl Agreement {
     }
 
     /// Only a proposer that has stopped gets the time for a merge. Often a change replaces a replica that is down.
-    fn change_ballot(&mut self, now: Time, merge_time: Span) {
+    fn change_ballot(&mut self, now: Time, values: &mut impl Values) {
         let first_timeout = match self.stopped.contains(self.proposer()) {
-            true => BALLOT_TIMEOUT.max(merge_time),
+            true => BALLOT_TIMEOUT.max(values.merge_time()),
             false => BALLOT_TIMEOUT,
         };
         let (size, timeout) = (self.size(), first_timeout.times(1 << self.doublings()));
-        let has_timed_out = self.reached_at.is_some_and(|at| at + timeout <= now);
+        let proposed = self.proposed_by(self.proposer());
+        let is_refuted = proposed.is_some_and(|it| values.is_refuted(it));
+        let has_timed_out = self
+            .reached_at
+            .is_some_and(|at| is_refuted || at + timeout <= now);
         if let Some((next, _)) =
             self.instance
                 .next_ballot(size, &self.acceptor, has_timed_out, None)

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use super::agreement::{Agreement, Values};
+use super::agreement::{Agreement, BALLOT_TIMEOUT, Values};
 use super::bounded_merge::{BoundedMerge, Failure};
 use super::change::{SignedChange, StopOutcome, Successor};
 use super::effects::Obstacle;
@@ -56,12 +56,14 @@ pub(super) struct Attempt {
     /// The last valid value. The replica proposes it again, so replicas that have checked it need not merge again.
     valid: Option<Successor>,
     decoded: DecodedWinners,
+    /// The choice of the last merge if it was interrupted, and the number of signature checks that it was allowed.
+    interrupted: Option<(Choice, u64)>,
 }
 
 /// The result of one merge.
 enum Merged {
     Stored(Genesis),
-    /// Further files must arrive first.
+    /// Further files must arrive first, or the merge was interrupted.
     NotYet,
     Failed,
 }
@@ -83,6 +85,7 @@ impl Attempt {
             invalid: None,
             valid: None,
             decoded: DecodedWinners::default(),
+            interrupted: None,
         }
     }
 
@@ -171,10 +174,15 @@ impl Attempt {
         self.took(now) >= self.budget() || self.deadline_after_merge.is_some_and(|at| at <= now)
     }
 
-    /// Returns the time after which the replica gives up, if all rare bytes are short items.
+    /// Returns the time after which the replica gives up.
     fn budget(&self) -> Span {
+        self.budget_with(self.usual_check_time())
+    }
+
+    /// Returns the time for the signature checks of one merge, if all rare bytes are short items.
+    fn usual_check_time(&self) -> Span {
         let of_one = Span::from_micros(self.snapshots.usual_cost / RARE_BYTES_PER_MICROSECOND);
-        self.budget_with(of_one.times(self.size().all_but_f() as u64))
+        of_one.times(self.size().all_but_f() as u64)
     }
 
     /// Returns the budget if the signature checks of one merge take this long.
@@ -297,7 +305,10 @@ impl Attempt {
             .map(|it| (*it, self.snapshots.of(*it).1))
             .collect();
         let drops = change.map_or(&[][..], |it| &it.change.drops);
-        let checks = self.budget().as_micros() / self.merges_per_budget() / MICROSECONDS_PER_CHECK;
+        let checks_max =
+            self.budget().as_micros() / self.merges_per_budget() / MICROSECONDS_PER_CHECK;
+        let checks = self.checks_for(choice).min(checks_max);
+        self.interrupted = None;
         let merge = BoundedMerge::new(
             &self.ending,
             files,
@@ -316,12 +327,26 @@ impl Attempt {
                 }
                 return Merged::NotYet;
             }
+            Err(Failure::Obstacle(Obstacle::OutOfTime)) if checks < checks_max => {
+                self.interrupted = Some((choice.clone(), checks));
+                return Merged::NotYet;
+            }
             Err(Failure::Merge(MergeError::Invalid(replica))) => self.snapshots.discard(replica),
             Err(Failure::Obstacle(Obstacle::NoRoom)) => self.give_up(Obstacle::NoRoom),
             Err(Failure::Obstacle(Obstacle::TooLarge)) => self.was_too_large = true,
             Err(Failure::Merge(_) | Failure::Obstacle(_) | Failure::OtherResult) => {}
         }
         Merged::Failed
+    }
+
+    /// Returns how many signatures a merge may check before it is interrupted. The first run has time for correct snapshots, and
+    /// each repetition doubles this. So an expensive choice cannot hold up the replica for long after its ballot has ended.
+    fn checks_for(&self, choice: &Choice) -> u64 {
+        if let Some((_, checks)) = self.interrupted.as_ref().filter(|(it, _)| it == choice) {
+            return checks.saturating_mul(2);
+        }
+        let usual = self.merge_time().max(self.usual_check_time());
+        usual.as_micros().max(BALLOT_TIMEOUT.as_micros() / 4) / MICROSECONDS_PER_CHECK
     }
 
     fn size(&self) -> ClusterSize {
@@ -353,5 +378,9 @@ impl Values for Outcomes<'_> {
             StopOutcome::Successor(successor) => self.attempt.accept(successor, self.files),
             StopOutcome::Resume => self.attempt.may_resume(),
         }
+    }
+
+    fn is_refuted(&mut self, outcome: &StopOutcome) -> bool {
+        matches!(outcome, StopOutcome::Successor(it) if self.attempt.choice_of(it).is_none())
     }
 }

@@ -66,7 +66,7 @@ impl BackupMerge {
         self.snapshots.file_to_fetch(from, files, underway)
     }
 
-    /// Admits larger snapshots. Call this if nothing arrives, because the merge may need a correct replica that has fallen behind.
+    /// Admits larger snapshots. Call this if little arrives, because the merge may need a correct replica that has fallen behind.
     pub fn raise_limits(&mut self) {
         self.snapshots.raise_limits();
     }

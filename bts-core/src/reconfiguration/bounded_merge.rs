@@ -22,12 +22,11 @@ pub(super) enum Failure {
     OtherResult,
 }
 
-/// One merge. It accesses the files through this value, which refuses to read the next chunk once a limit is exceeded.
+/// One merge. It accesses the files through this value, which refuses to read the next chunk once the disk space is used up.
 pub(super) struct BoundedMerge<'a> {
     ending: &'a Verifier,
     files: &'a dyn Files,
     bytes_max: u64,
-    /// The limit on [`Verifier::checks`].
     checks_max: u64,
     created: RefCell<Vec<FileId>>,
     created_bytes: Cell<u64>,
@@ -39,13 +38,13 @@ impl<'a> BoundedMerge<'a> {
         ending: &'a Verifier,
         files: &'a dyn Files,
         bytes_max: u64,
-        checks: u64,
+        checks_max: u64,
     ) -> Self {
         Self {
             ending,
             files,
             bytes_max,
-            checks_max: ending.checks().saturating_add(checks),
+            checks_max,
             created: RefCell::default(),
             created_bytes: Cell::new(0),
             obstacle: Cell::new(None),
@@ -60,12 +59,17 @@ impl<'a> BoundedMerge<'a> {
         proposed: Option<Genesis>,
         decoded: &mut DecodedWinners,
     ) -> Result<Genesis, Failure> {
-        let merged = self.merge(named, drops, decoded);
+        let merged = self
+            .ending
+            .with_checks(self.checks_max, || self.merge(named, drops, decoded));
         let failure = match (self.obstacle.get(), merged) {
             (Some(obstacle), _) => Failure::Obstacle(obstacle),
-            (None, Err(error)) => Failure::Merge(error),
-            (None, Ok(genesis)) if proposed.is_some_and(|it| it != genesis) => Failure::OtherResult,
-            (None, Ok(genesis)) => return Ok(genesis),
+            (None, None) => Failure::Obstacle(Obstacle::OutOfTime),
+            (None, Some(Err(error))) => Failure::Merge(error),
+            (None, Some(Ok(genesis))) if proposed.is_some_and(|it| it != genesis) => {
+                Failure::OtherResult
+            }
+            (None, Some(Ok(genesis))) => return Ok(genesis),
         };
         for file in self.created.take() {
             self.files.delete(file);
@@ -100,9 +104,6 @@ impl Files for BoundedMerge<'_> {
     }
 
     fn read(&self, file: FileId) -> Result<Vec<u8>, Unreadable> {
-        if self.ending.checks() > self.checks_max {
-            self.fail(Obstacle::OutOfTime);
-        }
         match self.obstacle.get() {
             None => self.files.read(file),
             Some(_) => Err(Unreadable(file)),

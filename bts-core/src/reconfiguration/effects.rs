@@ -134,6 +134,9 @@ pub struct StoppedStatus {
     /// How many processes of the replica have taken part in this stop. 0 while it still serves.
     pub starts: u8,
     pub ballots: Ballots,
+    /// The headers of the snapshots that it has discarded, at most two of each signer.
+    #[serde(deserialize_with = "codec::at_most::<REPLICAS_MAX, _, _>")]
+    pub discarded: Vec<SignedBytes>,
 }
 
 impl StoppedStatus {

@@ -428,6 +428,7 @@ impl Reconfigurer {
             store_bytes,
             starts: 0,
             ballots: ballots.unwrap_or_default(),
+            discarded: Vec::new(),
         }
     }
 
@@ -515,9 +516,10 @@ impl Reconfigurer {
             }
             ChangeReply::Stopped(Some(status)) => {
                 let sender = self.configuration().replica_of(&from);
-                if let (Phase::Stopped(attempt), Some(header)) = (&mut self.phase, &status.snapshot)
-                {
-                    attempt.snapshots.announce(header);
+                if let Phase::Stopped(attempt) = &mut self.phase {
+                    for header in status.snapshot.iter().chain(&status.discarded) {
+                        attempt.snapshots.announce(header);
+                    }
                 }
                 if let (Some(part), Some(sender)) = (&mut self.part, sender) {
                     part.agreement.on_ballots(sender, status.ballots);
@@ -681,6 +683,9 @@ impl Reconfigurer {
         };
         let decided = self.advance(now, &mut part.agreement, files);
         part.status.ballots.clone_from(&part.agreement.own);
+        if let Phase::Stopped(attempt) = &self.phase {
+            part.status.discarded = attempt.snapshots.discarded_headers();
+        }
         if part.stored.as_ref() != Some(&part.status) {
             part.stored = Some(part.status.clone());
             let bytes = codec::encode(&part.status);

@@ -12,6 +12,7 @@ use crate::configuration::Configuration;
 use crate::crypto::sign::SignedBytes;
 use crate::hash::FileId;
 use crate::ids::ReplicaId;
+use crate::limits::REPLICAS_MAX;
 use crate::quorum::{ClusterSize, reached_by};
 use crate::verified::Verifier;
 
@@ -33,6 +34,8 @@ pub(super) struct Snapshots {
     announced: BTreeMap<ReplicaId, Announced>,
     /// The replicas whose snapshots prove them faulty.
     pub(super) discarded: BTreeSet<ReplicaId>,
+    /// The first two different headers of each replica.
+    headers: BTreeMap<ReplicaId, BTreeMap<FileId, SignedBytes>>,
     /// The factor by which the limits on rare bytes have grown.
     growth: u64,
     /// The rare bytes that `f+1` snapshots reach, without certificates.
@@ -67,6 +70,7 @@ impl Snapshots {
             store_bytes,
             announced: BTreeMap::new(),
             discarded: BTreeSet::new(),
+            headers: BTreeMap::new(),
             growth: 1,
             usual_cost: 0,
         }
@@ -75,6 +79,10 @@ impl Snapshots {
     /// Notes a header from a status or a proposal. Returns its signer, unless the header is invalid or the snapshot is discarded.
     pub(super) fn announce(&mut self, header: &SignedBytes) -> Option<ReplicaId> {
         let (replica, file) = self.verifier.snapshot::<FileId>(header.clone()).ok()?;
+        let headers = self.headers.entry(replica).or_default();
+        if headers.len() < 2 {
+            headers.entry(*file).or_insert_with(|| header.clone());
+        }
         if self.discarded.contains(&replica) {
             return None;
         }
@@ -94,6 +102,13 @@ impl Snapshots {
         self.discarded.insert(replica);
         self.announced.remove(&replica);
         self.admit();
+    }
+
+    /// Returns the headers of the discarded snapshots. Peers then discard a replica that has shown them another one.
+    pub(super) fn discarded_headers(&self) -> Vec<SignedBytes> {
+        let of_discarded = self.discarded.iter().filter_map(|it| self.headers.get(it));
+        let headers = of_discarded.flat_map(BTreeMap::values);
+        headers.take(REPLICAS_MAX).cloned().collect()
     }
 
     /// Notes the files that have arrived.
@@ -224,8 +239,11 @@ impl Snapshots {
         let mut over_limit: BTreeSet<_> = too_long.map(|(replica, _)| *replica).collect();
         let mut costs = BTreeMap::<ReplicaId, u64>::new();
         for list in List::ALL {
-            let rare = rare_bytes(&manifests, list, self.size().faults());
-            let limit = with_margin(self.usual(rare.values().copied())).saturating_mul(self.growth);
+            let faults = self.size().faults();
+            let rare = bytes_held_by_at_most(faults, &manifests, list);
+            // A faulty replica can make chunks look common by naming them, but it cannot hide that `f+1` snapshots lack them.
+            let missed = bytes_held_by_at_most(manifests.len() - faults - 1, &manifests, list);
+            let limit = with_margin(self.usual(missed.into_values())).saturating_mul(self.growth);
             for (replica, bytes) in rare {
                 over_limit.extend((bytes > limit).then_some(replica));
                 if list != List::Certificates {
@@ -260,20 +278,20 @@ fn with_margin(usual: u64) -> u64 {
     usual.saturating_add(MARGIN_BYTES).saturating_mul(2)
 }
 
-/// Returns the length of each snapshot's rare chunks in one list.
-fn rare_bytes(
+/// Returns for each snapshot the length of those chunks in one list that at most `most` snapshots have.
+fn bytes_held_by_at_most(
+    most: usize,
     manifests: &BTreeMap<ReplicaId, &Manifest>,
     list: List,
-    faults: usize,
 ) -> BTreeMap<ReplicaId, u64> {
     let mut holders = BTreeMap::<FileId, usize>::new();
     for chunk in manifests.values().flat_map(|it| it.chunks(list)) {
         *holders.entry(chunk).or_default() += 1;
     }
-    let rare =
-        |manifest: &Manifest| length_of(manifest.chunks(list).filter(|it| holders[it] <= faults));
+    let length =
+        |manifest: &Manifest| length_of(manifest.chunks(list).filter(|it| holders[it] <= most));
     manifests
         .iter()
-        .map(|(replica, it)| (*replica, rare(it)))
+        .map(|(replica, it)| (*replica, length(it)))
         .collect()
 }

@@ -43,6 +43,7 @@ impl Samples {
         let state = FileId::of(&[9]);
         let snapshot = sign_snapshot(&self.cluster.replicas[0], state);
         let status = StoppedStatus {
+            discarded: Vec::new(),
             wishes: self.wishes(),
             snapshot: Some(snapshot.clone()),
             store_bytes: 1 << 30,

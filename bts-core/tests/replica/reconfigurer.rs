@@ -101,6 +101,7 @@ impl Fixture {
         }
         self.files.write(FileId::of(&manifest), &manifest);
         let status = StoppedStatus {
+            discarded: Vec::new(),
             wishes: self.wishes(),
             snapshot: Some(sign_snapshot(
                 &self.keys.for_stop(0).replicas[usize::from(peer)],
@@ -257,6 +258,7 @@ fn reconfigurer_r916_keeps_its_promise_when_it_stops() {
             Vec::new(),
         );
         let status = StoppedStatus {
+            discarded: Vec::new(),
             wishes: Wishes::default(),
             snapshot: None,
             store_bytes: 0,

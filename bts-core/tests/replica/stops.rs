@@ -32,6 +32,10 @@ struct Cluster {
     underway: Vec<(Time, usize, Input)>,
     /// Edits the status that replica 3 shows to the replica with this number.
     lie: fn(&Keys, usize, &mut StoppedStatus),
+    /// Whether the headers of discarded snapshots reach the peers.
+    relays_discarded: bool,
+    /// Whether replica 3 delivers only short files, such as its manifest.
+    withholds_chunks: bool,
     condition: Condition,
     /// Only this many replicas wish for a renewal.
     wishing: usize,
@@ -69,6 +73,8 @@ impl Cluster {
             keys,
             underway: Vec::new(),
             lie: |_, _, _| {},
+            relays_discarded: true,
+            withholds_chunks: false,
             condition: Condition {
                 wants_renewal: true,
                 allows_stop: true,
@@ -176,6 +182,9 @@ impl Cluster {
                     )
                 }
                 Action::Reply(mut reply) => {
+                    if let ChangeReply::Stopped(Some(status)) = &mut reply {
+                        status.discarded.retain(|_| self.relays_discarded);
+                    }
                     if let (3, Some(to), ChangeReply::Stopped(Some(status))) =
                         (replica, asker, &mut reply)
                     {
@@ -190,6 +199,9 @@ impl Cluster {
                 } => {
                     let part = host.files.part(file, offset, length);
                     let bytes = codec::encoded_len(&part) as u64;
+                    if replica == 3 && self.withholds_chunks && bytes > 10_000 {
+                        continue;
+                    }
                     self.sent_bytes += bytes;
                     at = at + Span::from_millis(1000 * bytes / self.bytes_per_second);
                     (asker, Input::Reply(me, part))
@@ -404,6 +416,8 @@ fn stop_r915_leaves_out_an_expensive_snapshot_of_the_first_proposer() {
 fn stop_r915_ends_although_replicas_disagree_about_a_snapshot() {
     let mut cluster = Cluster::new();
     cluster.give(2, 0..60);
+    // Headers prove nothing in other cases, such as a false certificate that only some merges need.
+    cluster.relays_discarded = false;
     cluster.lie = |keys, to, status| {
         status.ballots = Ballots::default();
         if to == 2 {
@@ -415,6 +429,65 @@ fn stop_r915_ends_although_replicas_disagree_about_a_snapshot() {
     };
     assert!(cluster.until_all_serve(1, 0) < STOP_BUDGET_MIN);
     assert_eq!(cluster.entries(), 60);
+}
+
+/// Replicas 1 and 2 propose first, and find the empty snapshot of replica 3 the cheapest. Replica 0 has seen another one.
+#[test]
+fn stop_r915_loses_no_ballot_timeout_to_a_replica_with_two_snapshots() {
+    let took = |lie| {
+        let mut cluster = Cluster::new();
+        cluster.give_each_its_own(1);
+        cluster.hosts[3].records.clear();
+        cluster.lie = lie;
+        cluster.until_all_serve(1, 0)
+    };
+    let silent = took(|_, _, status| status.ballots = Ballots::default());
+    let lying = took(|keys, to, status| {
+        status.ballots = Ballots::default();
+        if to == 0 {
+            let signer = &keys.for_stop(0).replicas[3];
+            status.snapshot = Some(sign_snapshot(signer, FileId::of(b"other")));
+        }
+    });
+    assert!(
+        lying.less(silent) < Span::from_millis(500),
+        "{lying:?} and {silent:?}"
+    );
+}
+
+/// Replica 3 names the chunks of replicas 0 and 1, so that only replica 2 seems to have rare ones.
+#[test]
+fn stop_r915_admits_a_correct_snapshot_whatever_a_faulty_one_names() {
+    let took = |named: Range<u64>| {
+        let mut cluster = Cluster::new();
+        cluster.give_each_its_own(150);
+        cluster.withholds_chunks = true;
+        cluster.hosts[3].records.clear();
+        cluster.give(3, named);
+        cluster.lie = |_, _, status| status.ballots = Ballots::default();
+        cluster.until_all_serve(1, 0)
+    };
+    let plain = took(450..600);
+    let masking = took(0..301);
+    assert!(
+        masking.less(plain) < Span::from_millis(1_000),
+        "{masking:?} and {plain:?}"
+    );
+}
+
+/// The first proposer has 3,000 entries with a signature each. Its peers have time for 2,500 checks in one step.
+#[test]
+fn stop_r915_interrupts_a_long_merge_and_continues_it() {
+    let mut cluster = Cluster::new();
+    let client = cluster.keys.session(CLIENT, Session(1));
+    let space = SpaceName::new("jobs").expect("a name");
+    let entry = |seq| client.entry(client.id(&space, seq), Tuple(vec![seq.into()]));
+    cluster.hosts[1].records = (0..3_000)
+        .map(|it| Record::Entry(entry(it), None))
+        .collect();
+    cluster.lie = |_, _, status| status.snapshot = None;
+    cluster.until_all_serve(1, 0);
+    assert_eq!(cluster.entries(), 3_000);
 }
 
 #[test]

@@ -196,7 +196,7 @@ async fn renewals_free_a_client_whose_live_data_nearly_fills_its_quota() -> Outc
         match async { mutex.lock().await?.release().await }.await {
             Ok(_) => released += 1,
             // Only the second renewal frees garbage. A write that has waited for both is old by then.
-            Err(bts_client::Error::Forgotten) => {}
+            Err(Error::Forgotten) => {}
             Err(error) => return Err(error.into()),
         }
     }
