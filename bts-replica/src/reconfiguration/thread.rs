@@ -130,8 +130,10 @@ impl ReconfigurerThread {
             };
             match received {
                 Ok(Some((input, sender))) => {
-                    let reply = self.handle(input)?;
-                    reply.map(|reply| sender.send(reply));
+                    if let Some(reply) = self.handle(input)? {
+                        // The connection may have ended.
+                        let _ = sender.send(reply);
+                    }
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Ok(None) | Err(RecvTimeoutError::Disconnected) => return Ok(()),
