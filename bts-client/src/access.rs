@@ -1,11 +1,13 @@
 //! The access lists and the time to live (TTL) that a handle gives to everything that it writes.
 
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use bts_core::content::{self, NewTuple};
 use bts_core::expiry::Expiry;
 use bts_core::ids::{PublicKey, VersionId};
 use bts_core::tuple::Tuple;
+
+use crate::clock::since_1970;
 
 /// The clients that may read and take a tuple. `None` allows all clients. Clients also need the rights for the space.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -46,14 +48,12 @@ impl WriteOptions {
 
 /// Returns the milliseconds since 1970.
 pub(crate) fn now_ms() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    millis(now.unwrap_or_default())
+    millis(since_1970())
 }
 
 /// Returns the microseconds since 1970.
 pub(crate) fn now_us() -> u64 {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH);
-    u64::try_from(now.unwrap_or_default().as_micros()).unwrap_or(u64::MAX)
+    u64::try_from(since_1970().as_micros()).unwrap_or(u64::MAX)
 }
 
 /// Rounds up, so that nothing expires early. The maximum is 584 million years.

@@ -27,6 +27,7 @@ use crate::driver::connection::printable;
 use crate::driver::process::Process;
 use crate::driver::replicas::ConnectionTable;
 use crate::error::{ConnectError, Effect, Error, Forked, LinkState};
+use crate::host;
 use crate::memo::Memo;
 use crate::transitions::Follower;
 
@@ -154,6 +155,11 @@ impl Client {
     /// Starts a client without waiting for any replica. The operations wait for the connections instead, within their timeouts.
     /// Use this to examine a cluster that may be broken.
     pub fn start(config: Config) -> Result<Self, ConnectError> {
+        if host::simulated().is_some() {
+            let (client, driving) = Self::start_here(config)?;
+            client.shared.spawn(driving)?;
+            return Ok(client);
+        }
         // Otherwise processes that were forked from the same parent could choose the same session.
         rand::rng().reseed().map_err(std::io::Error::other)?;
         let thread = Process::current().threads.assign()?;
@@ -371,7 +377,7 @@ impl Shared {
         task: impl Future<Output = T> + Send + 'static,
     ) -> Result<JoinHandle<T>, Forked> {
         self.commands.check_process()?;
-        Ok(self.runtime.spawn(task))
+        Ok(self.runtime.spawn(host::inherit(task)))
     }
 
     /// Sleeps with a timer of the driver's runtime, so that the caller need not use tokio.
@@ -474,7 +480,7 @@ fn refusal_error(refused: &Refused) -> Error {
 /// Returns the number of a new session: the time in microseconds, and random low bits. So later sessions of a client key have
 /// greater numbers, unless clocks disagree or go back.
 fn new_session() -> Session {
-    let random = rand::random_range(0..1u64 << SESSION_RANDOM_BITS);
+    let random = host::random::<u64>() % (1 << SESSION_RANDOM_BITS);
     Session(now_us().wrapping_shl(SESSION_RANDOM_BITS) | random)
 }
 

@@ -1,9 +1,11 @@
 //! The clock of the client. The clock also runs while the computer is suspended: the leases of a suspended client
 //! expire, and the client must notice how long it was suspended.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use bts_core::time::Time;
+
+use crate::host;
 
 /// Measures the time since its creation.
 #[derive(Debug)]
@@ -20,8 +22,19 @@ impl Clock {
     }
 }
 
-#[cfg(unix)]
+/// Returns the time since the start of the computer.
 pub(crate) fn uptime() -> Duration {
+    host::simulated().map_or_else(system_uptime, |it| it.uptime())
+}
+
+/// Returns the wall clock.
+pub(crate) fn since_1970() -> Duration {
+    let of_system = || UNIX_EPOCH.elapsed().unwrap_or_default();
+    host::simulated().map_or_else(of_system, |it| it.since_1970())
+}
+
+#[cfg(unix)]
+fn system_uptime() -> Duration {
     use rustix::time::{ClockId, clock_gettime};
 
     // On Linux, the monotonic clock stops during a suspension.
@@ -35,7 +48,7 @@ pub(crate) fn uptime() -> Duration {
 }
 
 #[cfg(not(unix))]
-pub(crate) fn uptime() -> Duration {
+fn system_uptime() -> Duration {
     use std::sync::LazyLock;
     use std::time::Instant;
 

@@ -6,13 +6,15 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bts_core::client::{Counts, KeyVersion, Op, Outcome, TakeCallback};
+use bts_core::client::{Counts, KeyVersion, ListedPart, Op, Outcome, TakeCallback};
 use bts_core::content::NewTuple;
 use bts_core::hash::Digest;
 use bts_core::ids::{ContentHash, SpaceName, VersionId};
 use bts_core::key;
 use bts_core::limits::FIELDS_MAX;
 use bts_core::message::FoundVersion;
+use bts_core::rank;
+use bts_core::template::{Origin, Pattern};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 
 use crate::access::WriteOptions;
@@ -26,6 +28,9 @@ use crate::tuple::Tuple;
 
 /// How long a call that has waited in vain may take to undo its earlier steps.
 const UNDO_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Number of changed entries that a listing reads at the same time.
+const READS_AT_ONCE: usize = 64;
 
 /// The entries of one space, and the settings of the handle that uses them.
 #[derive(Clone, Debug)]
@@ -304,7 +309,8 @@ impl Entries {
         }
     }
 
-    /// Lists the matching entries, except for [placeholders](placeholder).
+    /// Lists the matching entries, except for [placeholders](placeholder). Misses none that matches throughout and keeps its rank,
+    /// however often it is swapped.
     pub(crate) fn list(
         &self,
         template: Template,
@@ -336,13 +342,49 @@ impl Entries {
     ) -> Result<(Vec<FoundVersion>, Option<Digest>), Error> {
         let op = Op::List {
             space: self.name.clone(),
-            template,
+            template: template.clone(),
             after,
         };
-        match self.run(op).await? {
-            Outcome::Listed(part, end) => Ok((part, end)),
+        let ListedPart {
+            mut found,
+            changed,
+            end,
+        } = match self.run(op).await? {
+            Outcome::Listed(part) => part,
             other => unexpected(&other),
+        };
+        let arity = template.arity();
+        let reads =
+            stream::iter(changed).map(|id| async move { self.find_entry(&id, arity).await });
+        let current: Vec<_> = reads.buffered(READS_AT_ONCE).try_collect().await?;
+        let position = |it: &FoundVersion| {
+            let rank = it.attributes.as_ref().and_then(|it| it.rank);
+            rank::position(&it.id, rank)
+        };
+        let belongs_here = |it: &FoundVersion| {
+            let is_in_part =
+                after < Some(position(it)) && end.is_none_or(|end| position(it) <= end);
+            is_in_part
+                && template.matches(&it.tuple)
+                && template.origin.accepts(&it.id, it.author())
+        };
+        let confirmed = found.len();
+        found.extend(current.into_iter().flatten().filter(belongs_here));
+        if found.len() > confirmed {
+            found.sort_by_cached_key(position);
         }
+        Ok((found, end))
+    }
+
+    /// Reads the current version of the entry to which `id` belongs, if it has this number of fields. No other entry can hide it.
+    pub(crate) async fn find_entry(
+        &self,
+        id: &VersionId,
+        arity: usize,
+    ) -> Result<Option<FoundVersion>, Error> {
+        let any = Template::new(vec![Pattern::Any; arity]);
+        let entry = Origin::Entry(Box::new(id.at(0)));
+        self.find(any.with_origin(entry), false).await
     }
 
     /// Runs a write that must not be interrupted, and waits for it until the timeout. `write` gets a handle without a timeout.

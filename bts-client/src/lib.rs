@@ -45,6 +45,8 @@ mod driver;
 mod entries;
 mod error;
 pub mod evidence;
+#[doc(hidden)]
+pub mod host;
 pub mod keys;
 mod large;
 mod lease;

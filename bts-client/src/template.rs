@@ -309,7 +309,7 @@ macro_rules! template_fields {
             #[allow(non_snake_case)]
             fn template(self) -> Template {
                 let ($($field,)*) = self;
-                Template(vec![$($field.0),*])
+                Template::new(vec![$($field.0),*])
             }
         }
     };
@@ -377,7 +377,7 @@ mod tests {
     fn template_macro_makes_each_kind_of_field() {
         let name = String::from("task");
         let template = template![&name, 17, -3i8, ?String, b"ab", 0.5, _,].template();
-        let expected = Template(vec![
+        let expected = Template::new(vec![
             Pattern::Exact("task".into()),
             Pattern::Exact(17.into()),
             Pattern::Exact((-3).into()),
@@ -387,10 +387,10 @@ mod tests {
             Pattern::Any,
         ]);
         assert_eq!(template, expected);
-        assert_eq!(template![].template(), Template(Vec::new()));
+        assert_eq!(template![].template(), Template::new(Vec::new()));
         assert_eq!(
             template![1 + 1].template(),
-            Template(vec![Pattern::Exact(2.into())])
+            Template::new(vec![Pattern::Exact(2.into())])
         );
     }
 

@@ -1,8 +1,6 @@
 //! The caller's side of a watch of entries.
 
-use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bts_core::client::{Op, WatchEvent};
 use bts_core::message::JournalEvent;
@@ -10,7 +8,6 @@ use bts_core::template::Template;
 use tokio::sync::mpsc;
 
 use crate::client::Shared;
-use crate::config::Timeout;
 use crate::driver::call::Call;
 use crate::entries::{Entries, unexpected};
 use crate::error::Error;
@@ -18,8 +15,6 @@ use crate::error::Error;
 /// The caller acknowledges events to the driver in batches of this size. A watch pauses if too many events are unacknowledged, so
 /// the size must be below that limit.
 const ACKNOWLEDGED_AT_ONCE: usize = 64;
-/// How long a watch continues after a listing, because its events arrive later than the parts of the listing.
-const WATCH_LAG: Duration = Duration::from_millis(50);
 
 /// The events that a watch reports besides new tuples.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -103,36 +98,5 @@ impl Watch {
     /// Returns whether [`Watch::next`] would return an event at once.
     pub(crate) fn has_event(&self) -> bool {
         !self.events.is_empty()
-    }
-}
-
-/// Runs a listing, and passes the matches that clients write meanwhile to `note`, because a listing can miss an entry that is
-/// swapped. Returns false if the watch has missed some.
-pub(crate) async fn while_watching(
-    space: &Entries,
-    template: Template,
-    mut note: impl FnMut(JournalEvent),
-    listing: impl Future<Output = Result<(), Error>>,
-) -> Result<bool, Error> {
-    let timeout = match space.timeout {
-        Timeout::Total(limit) => Timeout::ExceptWaiting(limit),
-        other => other,
-    };
-    let watched = space.with_timeout(timeout);
-    let mut watch = Watch::start(&watched, template, WatchOptions::default()).await?;
-    let mut listing = pin!(async {
-        listing.await?;
-        space.shared.sleep(WATCH_LAG).await;
-        Ok(())
-    });
-    let mut has_seen_all = true;
-    loop {
-        tokio::select! {
-            done = &mut listing => return done.map(|()| has_seen_all),
-            event = watch.next() => match event? {
-                Observed::Event(change) => note(change),
-                Observed::Missed => has_seen_all = false,
-            },
-        }
     }
 }

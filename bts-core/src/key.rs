@@ -72,7 +72,7 @@ pub fn deleted_tuple(id: &VersionId, current: &Tuple) -> Option<Tuple> {
 
 /// Returns the template that matches all keys with this name.
 pub fn template(name: &str) -> Template {
-    Template(vec![
+    Template::new(vec![
         Pattern::Exact(name.into()),
         Pattern::Any,
         Pattern::Any,

@@ -1,6 +1,7 @@
 //! Ranks, and the order of the matches of a template.
 //!
-//! The *position* of a content is the hash of its version's id, with other first 8 bytes. These are its *head*:
+//! The *position* of a content is the hash of its entry's id, with other first 8 bytes. So a swap that keeps the rank keeps
+//! the position. These are its *head*:
 //!
 //! | content | the bits of its head |
 //! |---|---|
@@ -39,7 +40,7 @@ impl Rank {
 
 /// Returns the position of a content of this version. Listings return contents in the order of their positions.
 pub fn position(id: &VersionId, rank: Option<Rank>) -> Digest {
-    let hash = id_hash(&codec::encode(id));
+    let hash = id_hash(&codec::encode(&id.at(0)));
     hash.with_head(head(&hash, rank))
 }
 

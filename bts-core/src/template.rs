@@ -2,7 +2,9 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::attributes::Attributes;
 use crate::codec;
+use crate::ids::{PublicKey, VersionId};
 use crate::invalid::Malformed;
 use crate::limits::FIELDS_MAX;
 use crate::tuple::{Field, FieldType, Tuple, TupleError, check_size};
@@ -28,41 +30,101 @@ impl Pattern {
     }
 }
 
-/// A list of patterns. It matches a tuple of the same length if each field fulfils its pattern.
+/// The condition on where a version comes from. Any client can write any tuple, but none can forge this.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
-pub struct Template(
-    #[serde(deserialize_with = "codec::at_most::<FIELDS_MAX, _, _>")] pub Vec<Pattern>,
-);
+pub enum Origin {
+    #[default]
+    Any,
+    /// This client key has written version 0 of the entry.
+    Creator(PublicKey),
+    /// This client key has written the version, and not anonymously.
+    Author(PublicKey),
+    /// The version belongs to the same entry as this one.
+    Entry(Box<VersionId>),
+}
+
+/// Where a content comes from.
+#[derive(Clone, Debug)]
+pub(crate) struct Provenance {
+    pub(crate) id: VersionId,
+    pub(crate) author: Option<PublicKey>,
+}
+
+impl Provenance {
+    pub(crate) fn new(id: VersionId, signer: PublicKey, attributes: Option<&Attributes>) -> Self {
+        let author = (!Attributes::are_anonymous(attributes)).then_some(signer);
+        Self { id, author }
+    }
+}
+
+impl Origin {
+    /// Returns whether a version with this id and this author fulfils the condition.
+    pub fn accepts(&self, id: &VersionId, author: Option<PublicKey>) -> bool {
+        match self {
+            Self::Any => true,
+            Self::Creator(key) => id.creator() == Some(key),
+            Self::Author(key) => author == Some(*key),
+            Self::Entry(entry) => id.at(0) == entry.at(0),
+        }
+    }
+}
+
+/// A list of patterns, and an origin. It matches a tuple of the same length if each field fulfils its pattern.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct Template {
+    #[serde(deserialize_with = "codec::at_most::<FIELDS_MAX, _, _>")]
+    pub patterns: Vec<Pattern>,
+    pub origin: Origin,
+}
 
 impl Template {
+    /// Returns the template for tuples of any origin.
+    pub const fn new(patterns: Vec<Pattern>) -> Self {
+        Self {
+            patterns,
+            origin: Origin::Any,
+        }
+    }
+
+    /// Returns the same patterns for the versions of this origin.
+    #[must_use]
+    pub fn with_origin(self, origin: Origin) -> Self {
+        Self { origin, ..self }
+    }
+
     pub fn patterns(&self) -> &[Pattern] {
-        &self.0
+        &self.patterns
     }
 
     /// Returns the number of fields of the tuples that it matches.
     pub fn arity(&self) -> usize {
-        self.0.len()
+        self.patterns.len()
     }
 
+    /// Returns whether the tuple fulfils the patterns, whatever its origin.
     pub fn matches(&self, tuple: &Tuple) -> bool {
-        self.arity() == tuple.arity()
-            && self
-                .0
-                .iter()
-                .zip(tuple.fields())
-                .all(|(pattern, field)| pattern.accepts(field))
+        let mut pairs = self.patterns.iter().zip(tuple.fields());
+        self.arity() == tuple.arity() && pairs.all(|(pattern, field)| pattern.accepts(field))
+    }
+
+    /// Returns whether a content fulfils the patterns and the origin.
+    pub(crate) fn selects(&self, tuple: &Tuple, from: &Provenance) -> bool {
+        self.origin.accepts(&from.id, from.author) && self.matches(tuple)
     }
 
     /// Checks the limits on the number of fields and on the encoded length.
     pub fn check(&self) -> Result<(), TupleError> {
         // The tag of each pattern is not counted, so that every tuple can be used as a template.
-        check_size(self.arity(), codec::encoded_len(self) - self.arity())
+        check_size(
+            self.arity(),
+            codec::encoded_len(&self.patterns) - self.arity(),
+        )
     }
 
     /// Checks the positions by which a count groups the matches.
     pub(crate) fn check_grouping(&self, by: &[u8]) -> Result<(), Malformed> {
         let is_wildcard = |position: &u8| {
-            let pattern = self.0.get(usize::from(*position));
+            let pattern = self.patterns.get(usize::from(*position));
             matches!(pattern, Some(Pattern::Any | Pattern::Typed(_)))
         };
         match by.is_sorted_by(|one, next| one < next) && by.iter().all(is_wildcard) {
@@ -75,13 +137,13 @@ impl Template {
 impl From<Tuple> for Template {
     /// Returns the template that matches only equal tuples.
     fn from(tuple: Tuple) -> Self {
-        Self(tuple.0.into_iter().map(Pattern::Exact).collect())
+        Self::new(tuple.0.into_iter().map(Pattern::Exact).collect())
     }
 }
 
 impl FromIterator<Pattern> for Template {
     fn from_iter<I: IntoIterator<Item = Pattern>>(patterns: I) -> Self {
-        Self(patterns.into_iter().collect())
+        Self::new(patterns.into_iter().collect())
     }
 }
 
@@ -97,11 +159,11 @@ mod tests {
     fn template_matches_values_types_and_wildcards() {
         let exact = Pattern::Exact("task".into());
         let typed = Pattern::Typed(FieldType::Uint);
-        assert!(Template(vec![exact.clone(), typed, Pattern::Any]).matches(&tuple()));
+        assert!(Template::new(vec![exact.clone(), typed, Pattern::Any]).matches(&tuple()));
         let other = Pattern::Typed(FieldType::Float);
-        assert!(!Template(vec![exact.clone(), other, Pattern::Any]).matches(&tuple()));
+        assert!(!Template::new(vec![exact.clone(), other, Pattern::Any]).matches(&tuple()));
         assert!(
-            !Template(vec![exact, Pattern::Any]).matches(&tuple()),
+            !Template::new(vec![exact, Pattern::Any]).matches(&tuple()),
             "other length"
         );
         assert!(Template::from(tuple()).matches(&tuple()));
@@ -109,7 +171,7 @@ mod tests {
 
     #[test]
     fn template_integers_match_by_value_and_types_by_range() {
-        let one = Template(vec![Pattern::Exact(1u64.into())]);
+        let one = Template::new(vec![Pattern::Exact(1u64.into())]);
         assert!(one.matches(&Tuple(vec![1i8.into()])));
         let int = Pattern::Typed(FieldType::Int);
         let uint = Pattern::Typed(FieldType::Uint);
@@ -129,9 +191,9 @@ mod tests {
 
     #[test]
     fn template_floats_match_by_bits() {
-        let nan = Template(vec![Pattern::Exact(f64::NAN.into())]);
+        let nan = Template::new(vec![Pattern::Exact(f64::NAN.into())]);
         assert!(nan.matches(&Tuple(vec![f64::NAN.into()])));
-        let zero = Template(vec![Pattern::Exact(0.0.into())]);
+        let zero = Template::new(vec![Pattern::Exact(0.0.into())]);
         assert!(!zero.matches(&Tuple(vec![(-0.0).into()])));
     }
 }

@@ -108,6 +108,19 @@ impl Authority {
         })
     }
 
+    /// Makes a certificate for an existing private key, which is given as PKCS #8 in PEM.
+    pub fn issue_for(
+        &self,
+        key_pem: &str,
+        subject: &Subject,
+        validity: Validity,
+    ) -> Result<Issued, IssueError> {
+        Ok(Issued {
+            certificate_pem: self.sign(&KeyPair::from_pem(key_pem)?, subject, validity)?,
+            key_pem: key_pem.into(),
+        })
+    }
+
     /// Issues and loads an identity, for clusters within one process.
     pub fn issue_identity(
         &self,

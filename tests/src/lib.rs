@@ -2,6 +2,7 @@
 //!
 //! * [`kit`]: random numbers, nodes, messages and tuples for all other modules
 //! * [`sim`]: a deterministic simulator, with the state machines of the real programs
+//! * [`library`]: runs the tasks and locks of the real client library on this simulator
 //! * [`adversary`]: the behavior of malicious replicas and clients, as state machines that any driver can run
 //! * [`check`]: checks whether histories are linearizable
 //! * [`directed`]: tests that each execute one attack or accident, in a fixed order of messages and faults
@@ -18,6 +19,7 @@ pub mod directed;
 pub mod faulty;
 pub mod fuzz;
 pub mod kit;
+pub mod library;
 pub mod model;
 pub mod mutants;
 pub mod process;

@@ -64,7 +64,7 @@ pub(crate) fn tuple(tag: Tag, queue: usize, number: u64, size: u32) -> Tuple {
 
 /// Returns a template for the tuple with this number.
 pub(crate) fn with_number(tag: Tag, queue: usize, number: u64) -> Template {
-    Template(vec![
+    Template::new(vec![
         Pattern::Exact(tag.name().into()),
         Pattern::Exact((queue as u64).into()),
         Pattern::Exact(number.into()),
@@ -74,7 +74,7 @@ pub(crate) fn with_number(tag: Tag, queue: usize, number: u64) -> Template {
 
 /// Returns a template for all tuples of a queue.
 pub(crate) fn any_of(tag: Tag, queue: usize) -> Template {
-    Template(vec![
+    Template::new(vec![
         Pattern::Exact(tag.name().into()),
         Pattern::Exact((queue as u64).into()),
         Pattern::Typed(FieldType::Uint),
@@ -84,7 +84,7 @@ pub(crate) fn any_of(tag: Tag, queue: usize) -> Template {
 
 /// Returns a template for all tuples of the benchmark. It may match others too.
 pub(crate) fn everything() -> Template {
-    Template(vec![Pattern::Any; 4])
+    Template::new(vec![Pattern::Any; 4])
 }
 
 /// Returns whether the first field looks like a tag of the benchmark.

@@ -6,10 +6,10 @@ use std::time::Duration;
 
 use bts_core::codec;
 use bts_core::crypto::sign::PROTOCOL_VERSION;
-use bts_core::ids::{ReplicaId, Session};
+use bts_core::ids::{ClientId, PublicKey, ReplicaId, Session};
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
 use bts_core::message::{Hello, HelloReply, HelloRole, Reply};
-use bts_link::cluster::ReplicaInfo;
+use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::{FrameReader, FrameWriter, LinkError, LinkLimits, LocalIdentity, ReplicaDialer};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::process::Process;
 use super::replicas::ConnectionTable;
 use crate::error::LinkState;
+use crate::host::{self, LinkEvent, SimulatedHost};
 use crate::transitions::Shown;
 
 /// Maximum number of reply batches that wait for the driver, from all replicas together.
@@ -39,7 +40,7 @@ const REASON_CHARS_MAX: usize = 300;
 #[derive(Debug)]
 pub(crate) enum Event {
     /// The replica accepted the client. This writer sends requests to it.
-    Connected(ReplicaId, FrameWriter),
+    Connected(ReplicaId, Writer),
     /// Replies that arrived together.
     Replies(ReplicaId, Vec<Reply>),
     /// A replica has said that it pauses.
@@ -48,11 +49,21 @@ pub(crate) enum Event {
     Disconnected(ReplicaId),
     /// The replica with this name has proved that the cluster has moved on.
     Reconfigured(String, Box<Shown>),
+    /// The simulated network has followed a transition to this configuration.
+    Followed(Box<Cluster>),
+}
+
+/// The sending side of a connection.
+#[derive(Debug)]
+pub(crate) enum Writer {
+    Quic(FrameWriter),
+    Simulated(Arc<dyn SimulatedHost>),
 }
 
 /// The connections to all replicas of one configuration. Dropping them ends their tasks.
 pub(crate) struct Connections {
-    pub(crate) dialer: Arc<ReplicaDialer>,
+    /// `None` in the simulation.
+    dialer: Option<Arc<ReplicaDialer>>,
     pub(crate) events: mpsc::Receiver<Event>,
     _tasks: JoinSet<()>,
 }
@@ -60,12 +71,60 @@ pub(crate) struct Connections {
 impl Connections {
     /// Begins to connect to the replicas in the table. Must be called within the runtime of the driver.
     pub(crate) fn open(
-        dialer: Arc<ReplicaDialer>,
+        identity: &LocalIdentity,
         table: &Arc<ConnectionTable>,
         session: Session,
-    ) -> Self {
+    ) -> Result<Self, LinkError> {
+        let Some(host) = host::simulated() else {
+            return Ok(Self::dial(bind(identity)?, table, session));
+        };
+        let key = PublicKey(identity.identity().key);
         let (sender, events) = mpsc::channel(EVENTS_MAX);
-        let (cluster, mut tasks) = (table.cluster(), JoinSet::new());
+        let mut tasks = JoinSet::new();
+        let passing = pass_on(host, ClientId { key, session }, Arc::clone(table), sender);
+        tasks.spawn(host::inherit(passing));
+        Ok(Self {
+            dialer: None,
+            events,
+            _tasks: tasks,
+        })
+    }
+
+    /// Connects to the replicas of the next configuration instead. The events of the old connections are dropped with their
+    /// channel. After an error, nothing has changed.
+    pub(crate) fn reopen(
+        &mut self,
+        identity: &LocalIdentity,
+        table: &Arc<ConnectionTable>,
+        session: Session,
+        next: Cluster,
+    ) -> Result<(), LinkError> {
+        let dialer = self.dialer.as_ref().map(|_| bind(identity)).transpose()?;
+        self.close("the configuration has ended");
+        table.reconfigure(next);
+        if let Some(dialer) = dialer {
+            *self = Self::dial(dialer, table, session);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn close(&self, reason: &str) {
+        if let Some(dialer) = &self.dialer {
+            dialer.close(reason);
+        }
+    }
+
+    /// Waits until QUIC has forgotten the closed connections.
+    pub(crate) async fn shutdown(&self, reason: &str) {
+        if let Some(dialer) = &self.dialer {
+            dialer.shutdown(reason).await;
+        }
+    }
+
+    fn dial(dialer: Arc<ReplicaDialer>, table: &Arc<ConnectionTable>, session: Session) -> Self {
+        let (sender, events) = mpsc::channel(EVENTS_MAX);
+        let cluster = table.cluster();
+        let mut tasks = JoinSet::new();
         for (replica, info) in cluster.replicas() {
             let connection = Connection {
                 replica,
@@ -83,7 +142,7 @@ impl Connections {
             tasks.spawn(connection.run());
         }
         Self {
-            dialer,
+            dialer: Some(dialer),
             events,
             _tasks: tasks,
         }
@@ -91,12 +150,39 @@ impl Connections {
 }
 
 /// Binds the sockets of a client.
-pub(crate) fn bind(identity: &LocalIdentity) -> Result<Arc<ReplicaDialer>, LinkError> {
+fn bind(identity: &LocalIdentity) -> Result<Arc<ReplicaDialer>, LinkError> {
     let limits = LinkLimits {
         frame_bytes_max: CLIENT_FRAME_BYTES_MAX,
         ..LinkLimits::default()
     };
     ReplicaDialer::bind(identity, limits).map(Arc::new)
+}
+
+/// Passes the events of a simulated network to the driver.
+async fn pass_on(
+    host: Arc<dyn SimulatedHost>,
+    client: ClientId,
+    table: Arc<ConnectionTable>,
+    driver: mpsc::Sender<Event>,
+) {
+    let mut events = host.connect(client);
+    while let Some(event) = events.recv().await {
+        let event = match event {
+            LinkEvent::Connected(replica) => {
+                table.set_state(replica, LinkState::Connected);
+                Event::Connected(replica, Writer::Simulated(Arc::clone(&host)))
+            }
+            LinkEvent::Disconnected(replica) => {
+                table.set_state(replica, LinkState::Unreachable("connection lost".into()));
+                Event::Disconnected(replica)
+            }
+            LinkEvent::Reply(replica, reply) => Event::Replies(replica, vec![*reply]),
+            LinkEvent::Reconfigured(next) => Event::Followed(Box::new(next)),
+        };
+        if driver.send(event).await.is_err() {
+            return;
+        }
+    }
 }
 
 /// The task that keeps one replica connected.
@@ -237,7 +323,7 @@ impl Connection {
     async fn serve(&self, mut reader: FrameReader, writer: FrameWriter) -> Option<String> {
         tracing::info!(replica = %self.replica, address = self.info.address, "connected");
         self.table.set_state(self.replica, LinkState::Connected);
-        let connected = Event::Connected(self.replica, writer);
+        let connected = Event::Connected(self.replica, Writer::Quic(writer));
         self.events.send(connected).await.ok()?;
         loop {
             let mut replies = Vec::new();

@@ -22,7 +22,7 @@ use bts_core::message::{ClientRequest, FoundVersion, Refused, Reply, ReplyBody};
 use bts_core::quorum::ClusterSize;
 use bts_core::time::Time;
 use bts_link::cluster::Cluster;
-use bts_link::{FrameWriter, LinkError, LocalIdentity};
+use bts_link::{LinkError, LocalIdentity};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::yield_now;
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -33,7 +33,7 @@ use crate::config::Timeout;
 use crate::error::{ConnectError, Effect};
 use crate::transitions::Follower;
 use call::{Command, Ended, Invocation, WatchEvents};
-use connection::{Connections, Event, bind};
+use connection::{Connections, Event, Writer};
 use replicas::ConnectionTable;
 use spans::Spans;
 
@@ -99,7 +99,7 @@ pub(crate) struct Driver {
     machine: Client,
     outputs: Outputs,
     clock: Clock,
-    writers: BTreeMap<ReplicaId, FrameWriter>,
+    writers: BTreeMap<ReplicaId, Writer>,
     /// When the connections to a quorum were lost. `None` while they exist.
     no_quorum_since: Option<Time>,
     /// When a fault of each replica was last logged.
@@ -130,7 +130,7 @@ impl Driver {
         follower: Follower,
     ) -> Result<Self, LinkError> {
         Ok(Self {
-            connections: Connections::open(bind(&identity)?, &table, session),
+            connections: Connections::open(&identity, &table, session)?,
             size: table.cluster().configuration().size(),
             spans: Spans::from_env(identity.identity(), session),
             identity,
@@ -264,28 +264,25 @@ impl Driver {
                     self.reconfigure(followed.next);
                 }
             }
+            Event::Followed(next) => self.reconfigure(*next),
         }
     }
 
-    /// Connects to the replicas of the next configuration. The events of the old connections are dropped with their channel.
+    /// Connects to the replicas of the next configuration.
     fn reconfigure(&mut self, next: Cluster) {
         let identity = self.identity.clone().also_trusting(&next);
-        let dialer = match bind(&identity) {
-            Ok(dialer) => dialer,
-            // A replica sends the transition again at the next attempt to connect.
-            Err(error) => {
-                return tracing::warn!("cannot connect to the new configuration: {error}");
-            }
-        };
         let configuration = Arc::clone(next.configuration());
+        let connections = &mut self.connections;
+        if let Err(error) = connections.reopen(&identity, &self.table, self.session, next) {
+            // A replica sends the transition again at the next attempt to connect.
+            return tracing::warn!("cannot connect to the new configuration: {error}");
+        }
         tracing::info!(
             number = configuration.number(),
             "the cluster has a new configuration"
         );
-        self.connections.dialer.close("the configuration has ended");
-        self.table.reconfigure(next);
-        self.connections = Connections::open(dialer, &self.table, self.session);
-        (self.identity, self.size) = (identity, configuration.size());
+        self.identity = identity;
+        self.size = configuration.size();
         self.writers.clear();
         self.track_quorum();
         self.restart_timeouts();
@@ -444,8 +441,13 @@ impl Driver {
             {
                 spans.on_sent(handle, &request);
             }
-            let Some(writer) = self.writers.get(&replica) else {
-                continue;
+            let writer = match self.writers.get(&replica) {
+                Some(Writer::Quic(writer)) => writer,
+                Some(Writer::Simulated(host)) => {
+                    host.send(replica, request);
+                    continue;
+                }
+                None => continue,
             };
             let write = |frame: &mut Vec<u8>| frame.extend_from_slice(encoded.bytes(request));
             if let Err(error) = writer.try_send_with(write) {
@@ -498,7 +500,7 @@ impl Driver {
     /// Closes the connections gracefully. Dropping a writer ends its stream, and the replica ends its own side when it has
     /// received all messages.
     async fn disconnect(mut self) {
-        let Connections { events, dialer, .. } = &mut self.connections;
+        let events = &mut self.connections.events;
         self.table.close();
         let mut open = std::mem::take(&mut self.writers)
             .into_keys()
@@ -511,7 +513,7 @@ impl Driver {
                 Ok(None) | Err(_) => break,
             };
         }
-        dialer.close(CLOSE_REASON);
+        self.connections.close(CLOSE_REASON);
         // Yields to the tasks that send the last packets. They are queued before this task on the same thread.
         yield_now().await;
         if let Some(spans) = self.spans {
@@ -521,7 +523,7 @@ impl Driver {
             let _ = closed.send(());
         }
         // QUIC keeps a closed connection for three probe timeouts, to answer late packets. The caller need not wait for that.
-        dialer.shutdown(CLOSE_REASON).await;
+        self.connections.shutdown(CLOSE_REASON).await;
     }
 
     fn now(&self) -> Time {

@@ -1,23 +1,16 @@
 //! Lists the keys and the held locks of a space.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::pin::pin;
-use std::time::Instant;
+use std::future::ready;
 
 use bts_core::ids::{PublicKey, VersionId};
 use bts_core::key;
-use bts_core::message::JournalEvent;
+use bts_core::message::FoundVersion;
 use bts_core::template::{Pattern, Template};
-use bts_core::tuple::Tuple;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::TryStreamExt;
 
-use crate::calls;
 use crate::entries::Entries;
 use crate::error::Error;
-use crate::watch::while_watching;
 
-/// Number of changed keys that the client reads at the same time.
-const READS_AT_ONCE: usize = 64;
 /// The beginnings of the names under which replicas store locks.
 const LOCKS: [(&str, LockKind); 4] = [
     ("lock/", LockKind::Exclusive),
@@ -107,47 +100,20 @@ async fn list<T: Ord>(
     entries: &Entries,
     describe: impl Fn(&VersionId, &str, PublicKey, Option<PublicKey>) -> Option<T>,
 ) -> Result<Vec<T>, Error> {
-    let describe = |id: &VersionId, tuple: &Tuple, signer, author| {
-        let (name, _) = key::parse(tuple).filter(|(_, value)| value.is_some())?;
-        describe(id, name, signer, author)
+    let describe = |it: FoundVersion| {
+        let name = key::parse(&it.tuple).map(|(name, _)| name);
+        ready(Ok(name.and_then(|name| {
+            describe(&it.id, name, it.signer, it.author())
+        })))
     };
-    let (keys, began) = (entries.unrestricted(entries.name.keys()), Instant::now());
-    let with_value = Template(vec![
+    let keys = entries.unrestricted(entries.name.keys());
+    let with_value = Template::new(vec![
         Pattern::Any,
         Pattern::Exact(true.into()),
         Pattern::Any,
     ]);
-    let (mut listed, mut changed) = (BTreeMap::new(), BTreeSet::new());
-    let listing = async {
-        let mut all = pin!(keys.list(with_value.clone()));
-        while let Some(it) = all.try_next().await? {
-            let described = describe(&it.id, &it.tuple, it.signer, it.author());
-            listed.extend(described.map(|described| (it.id.at(0), described)));
-        }
-        Ok::<_, Error>(())
-    };
-    let note = |it: JournalEvent| {
-        changed.extend(describe(&it.id, &it.tuple, it.signer, None).map(|_| it.id.at(0)));
-    };
-    if !while_watching(&keys, with_value.clone(), note, listing).await? {
-        let name = format!("the keys in {}", entries.name);
-        return Err(Error::Contended {
-            name,
-            after: began.elapsed(),
-        });
-    }
-    listed.retain(|id, _| !changed.contains(id));
-    let mut all: Vec<_> = listed.into_values().collect();
-    let mut versions = stream::iter(changed)
-        .map(|id| keys.get(id))
-        .buffered(READS_AT_ONCE);
-    while let Some(it) = versions.try_next().await? {
-        calls::note_progress();
-        let written = it.content.as_ref().zip(it.signer);
-        all.extend(
-            written.and_then(|(new, signer)| describe(&it.id, &new.tuple, signer, it.author())),
-        );
-    }
+    let listed = keys.list(with_value).try_filter_map(describe);
+    let mut all: Vec<_> = listed.try_collect().await?;
     all.sort();
     Ok(all)
 }

@@ -6,13 +6,14 @@
 use std::future::ready;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bts_core::client::KeyVersion;
 use bts_core::content::{Attributes, NewTuple};
 use futures_util::{Stream, StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
 use super::group::{Changes, KeyGroup};
 use super::line::Place;

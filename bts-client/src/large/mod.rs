@@ -60,7 +60,7 @@ pub(crate) async fn upload(
     let value = bytes_of(field);
     let reference = Reference {
         size: value.len() as u64,
-        upload: rand::random(),
+        upload: crate::host::random(),
         author: entries.shared.public_key(),
         hash: calls::outside(|| Sha256::digest(value).into()),
     };

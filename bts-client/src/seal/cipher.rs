@@ -109,7 +109,7 @@ impl Cipher<'_> {
             }
         }
         stored.push(Pattern::Typed(FieldType::Bytes));
-        Ok(Template(stored))
+        Ok(Template::new(stored).with_origin(template.origin.clone()))
     }
 
     /// Returns the tuple, unless it was altered, or was not sealed by this author with one of the sealing keys.
@@ -163,7 +163,7 @@ pub(crate) fn key_number(stored: &Tuple) -> Option<usize> {
 
 /// Returns a random nonce, followed by the ciphertext.
 pub(crate) fn encrypt(key: &SymmetricKey, aad: &[u8], msg: &[u8]) -> Vec<u8> {
-    let nonce: [u8; 24] = rand::random();
+    let nonce: [u8; 24] = crate::host::random();
     let encrypted = aead(key).encrypt(&nonce.into(), Payload { msg, aad });
     [
         &nonce[..],

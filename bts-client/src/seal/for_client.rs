@@ -14,8 +14,15 @@ pub(crate) fn encrypt_for(client: &PublicKey, info: &[u8], plain: &[u8]) -> Opti
     let client = VerifyingKey::from_bytes(&client.0).ok()?.to_montgomery();
     let client = <X25519 as Kem>::PublicKey::from_bytes(client.as_bytes()).ok()?;
     let seal = hpke::single_shot_seal_with_rng::<ChaCha20Poly1305, HkdfSha256, X25519>;
-    let (encapsulated, encrypted) =
-        seal(&OpModeS::Base, &client, info, plain, &[], &mut rand::rng()).ok()?;
+    let (encapsulated, encrypted) = seal(
+        &OpModeS::Base,
+        &client,
+        info,
+        plain,
+        &[],
+        &mut crate::host::rng(),
+    )
+    .ok()?;
     Some([&encapsulated.to_bytes()[..], &encrypted].concat())
 }
 

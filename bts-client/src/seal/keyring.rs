@@ -246,7 +246,7 @@ impl Keyring {
 
     /// Returns a signed record with a new sealing key for the members in `state`.
     fn record(&self, state: State) -> Result<Vec<u8>, SealingKeyError> {
-        let key: SymmetricKey = rand::random();
+        let key: SymmetricKey = crate::host::random();
         let wrap = |member: &PublicKey| {
             let wrap = encrypt_for(member, &state.last_hash, &key);
             Ok((

@@ -6,12 +6,12 @@
 
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Instant;
 
 use bts_core::content::NewTuple;
 use bts_core::ids::{PublicKey, VersionId};
 use bts_core::message::FoundVersion;
 use futures_util::TryStreamExt;
+use tokio::time::Instant;
 
 use super::{Mode, Space};
 use crate::client::Suspect;

@@ -35,7 +35,7 @@ impl Space {
             let (name, me) = (&self.entries.name, self.entries.shared.public_key());
             // The anchors come first, because the listing of tuples may lack the tuple of a later upload.
             let (pieces, mut unused) = (of(name.pieces()), HashSet::new());
-            let mut anchors = pin!(pieces.list(Template(vec![Pattern::Any; 2])));
+            let mut anchors = pin!(pieces.list(Template::new(vec![Pattern::Any; 2])));
             while let Some(anchor) = anchors.try_next().await? {
                 let is_finished = anchor.signer == me && !is_lease(&anchor);
                 unused.extend(is_finished.then(|| bytes_of(&anchor.tuple.0[1]).to_vec()));
@@ -72,7 +72,11 @@ async fn remove_own(
     mut is_kept: impl FnMut(&FoundVersion) -> bool,
 ) -> Result<u64, Error> {
     let entries = &entries;
-    let list = |length| entries.list(Template(vec![Pattern::Any; length])).boxed();
+    let list = |length| {
+        entries
+            .list(Template::new(vec![Pattern::Any; length]))
+            .boxed()
+    };
     let is_own = |found: &FoundVersion| {
         ready(
             !is_kept(found)

@@ -16,13 +16,13 @@
 //! | received, but not returned to the program | [`Taken`], which can seal and upload the tuple again | `Taken::put_back` |
 
 use std::sync::{Arc, Mutex};
-use std::time::Instant;
 
 use bts_core::client::TakeCallback;
 use bts_core::content::NewTuple;
 use bts_core::message::FoundVersion;
 use serde::Serialize;
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::convert::{CallbackFailure, read_tuple};
 use super::{Mode, Space};

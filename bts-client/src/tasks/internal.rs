@@ -28,7 +28,7 @@ impl Space {
         fields: usize,
     ) -> Result<(Vec<Template>, u64), Error> {
         calls::run(async {
-            let (entries, all) = (&self.entries, Template(vec![Pattern::Any; fields]));
+            let (entries, all) = (&self.entries, Template::new(vec![Pattern::Any; fields]));
             // Without tasks, the replicas need not count the user's tuples, whose first fields may all differ.
             if fields != FIELDS || entries.find(task::template([]), false).await?.is_none() {
                 return Ok((vec![all], 0));
@@ -38,7 +38,7 @@ impl Space {
                 match values.into_iter().next() {
                     Some(first) if !is_internal(&first, fields) => {
                         let mut template = all.clone();
-                        template.0[0] = Pattern::Exact(first);
+                        template.patterns[0] = Pattern::Exact(first);
                         templates.push(template);
                     }
                     _ => left_out += count,

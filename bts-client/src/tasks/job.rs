@@ -1,9 +1,10 @@
 //! The handle through which a running task talks to its worker.
 
 use std::sync::{Arc, Mutex};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::stopper::Stopper;
 use super::task::Task;

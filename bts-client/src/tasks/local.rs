@@ -38,7 +38,7 @@ impl Queue {
     /// Restricts a template to the tasks that the workers of this handle claim.
     pub(super) fn claimable(&self, mut template: Template) -> Template {
         if let Some(token) = self.local_token {
-            template.0[Position::Size as usize] = Pattern::Exact(token_field(token));
+            template.patterns[Position::Size as usize] = Pattern::Exact(token_field(token));
         }
         template
     }

@@ -1,12 +1,13 @@
 //! Each worker keeps a tuple in the space, so that people and other workers can see it.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bts_core::ids::PublicKey;
 use bts_core::template::{Pattern, Template};
 use futures_util::TryStreamExt;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::error::TaskError;
 use crate::access::WriteOptions;
@@ -62,7 +63,7 @@ impl Space {
 
 pub(super) fn template(queue: Option<&str>) -> Template {
     let queue = queue.map_or(Pattern::Any, |it| Pattern::Exact(it.into()));
-    Template(vec![Pattern::Exact(WORKER.into()), queue, Pattern::Any])
+    Template::new(vec![Pattern::Exact(WORKER.into()), queue, Pattern::Any])
 }
 
 pub(super) async fn list(space: &Space, queue: Option<&str>) -> Result<Vec<WorkerInfo>, Error> {

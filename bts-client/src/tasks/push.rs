@@ -170,7 +170,7 @@ impl<T, R> Tasks<T, R> {
             .entries()
             .unrestricted(self.queue.entries().name.clone());
         entries.lease_ttl.get_or_insert(OWNER_TTL);
-        let token = self.queue.local_token.unwrap_or_else(rand::random);
+        let token = self.queue.local_token.unwrap_or_else(crate::host::random);
         let (entry, lease) = calls::run(Lease::write(
             &entries,
             Tuple(vec![OWNER.into(), token.into()]),

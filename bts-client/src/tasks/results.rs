@@ -3,7 +3,7 @@
 use std::collections::{HashSet, VecDeque};
 use std::marker::PhantomData;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bts_core::ids::{PublicKey, VersionId};
 use bts_core::template::Template;
@@ -11,6 +11,7 @@ use futures_util::future::try_join_all;
 use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt, TryStreamExt};
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
 use super::Tasks;
 use super::checked::Verdict;

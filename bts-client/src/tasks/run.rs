@@ -116,7 +116,10 @@ where
         let (worker, functions) = (Arc::new(self), Arc::new((ready, serve)));
         let mut slots = JoinSet::new();
         for _ in 0..shared.settings.slots {
-            slots.spawn(slot(Arc::clone(&worker), Arc::clone(&functions)));
+            slots.spawn(crate::host::inherit(slot(
+                Arc::clone(&worker),
+                Arc::clone(&functions),
+            )));
         }
         let mut error = None;
         let mut pacing = pin!(pace(&shared));

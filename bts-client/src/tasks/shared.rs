@@ -90,7 +90,10 @@ impl Shared {
     pub(super) fn new(queue: &Queue, settings: Settings, stopper: &Stopper) -> Self {
         let (client, host) = (queue.entries().shared.name(), presence::host_name());
         // Containers may have equal host names and process ids.
-        let (process, number) = (std::process::id(), rand::random_range(100_000..1_000_000));
+        let (process, number) = (
+            std::process::id(),
+            100_000 + crate::host::random::<u32>() % 900_000,
+        );
         Self {
             name: shortened(&format!("{client}@{host}:{process}/{number}"), 100),
             queue: queue.clone(),

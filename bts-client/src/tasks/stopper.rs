@@ -1,9 +1,10 @@
 //! Stops a worker in two steps.
 
 use std::sync::{Arc, OnceLock};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 /// A task that fails this soon after the first stop may have got the same signal as its worker.
 const SIGNAL_TIME: Duration = Duration::from_secs(2);

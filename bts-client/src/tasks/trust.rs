@@ -4,7 +4,7 @@
 //! Authorship never replaces a signature: a client also writes tuples that it has not chosen, for example when it loads a dump.
 
 use std::sync::Mutex;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bts_core::codec;
 use bts_core::ids::{PublicKey, VersionId};
@@ -14,6 +14,7 @@ use data_encoding::BASE64;
 use ed25519_dalek::{Signature, Signer, VerifyingKey};
 use serde::Serialize;
 use sha2::{Digest, Sha256};
+use tokio::time::Instant;
 
 use super::Tasks;
 use super::queue::{Queue, Stored};

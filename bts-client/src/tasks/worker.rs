@@ -282,7 +282,7 @@ impl Attempt {
             let task = match Task::parse(&found.tuple) {
                 Some(task) => task
                     .with_command(command)
-                    .claimed(&name, rand::random(), ttl),
+                    .claimed(&name, crate::host::random(), ttl),
                 None => Task::new(&queue, false.into(), Spec::default()).abandoned(&format!(
                     "client {} has stored a malformed task",
                     found.signer

@@ -121,7 +121,7 @@ mod tests {
 
         #[test]
         fn text_template_shown_reads_back(patterns in prop::collection::vec(any_pattern(), 0..9)) {
-            let template = Template(patterns);
+            let template = Template::new(patterns);
             prop_assert_eq!(parse_template(&show_template(&template)), Ok(template));
         }
 

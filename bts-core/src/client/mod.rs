@@ -28,7 +28,7 @@ use crate::message::{ClientRequest, Refused, Reply, ReplyBody};
 use crate::time::{Span, Time};
 use crate::verified::VerifiedRoots;
 
-pub use op::{Counts, KeyVersion, Op, Outcome, Replace, TakeCallback, WatchEvent};
+pub use op::{Counts, KeyVersion, ListedPart, Op, Outcome, Replace, TakeCallback, WatchEvent};
 
 use operations::{Cancelled, Operation};
 use replies::temporary_refusal;

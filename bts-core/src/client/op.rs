@@ -193,8 +193,8 @@ pub enum Outcome {
     Declined(FoundVersion),
     /// Nothing matched at some instant during the operation. For a compare-and-swap: the version is removed.
     None,
-    /// One part of the versions that match, and where this part ends. `None` means that it is the last part.
-    Listed(Vec<FoundVersion>, Option<Digest>),
+    /// One part of the versions that match.
+    Listed(ListedPart),
     /// The numbers of matches.
     Counted(Counts),
     /// One part of the spaces, and where it ends. `None` means that it is the last part. A space with 0 bytes may be invented, or
@@ -220,6 +220,18 @@ pub enum Outcome {
     /// The operation was cancelled, but may have an effect. An `out` may become visible, and a swap may replace a tuple. The
     /// client finishes an `in` or `inp` in the background, and puts the tuple back if it has won.
     Unknown,
+}
+
+/// One part of a listing.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ListedPart {
+    /// The versions that were present, in the order of their positions. Each entry occurs once.
+    pub found: Vec<FoundVersion>,
+    /// The other listed entries, whose versions were taken or swapped before the client could confirm them. A complete listing
+    /// reads each of them by its id.
+    pub changed: Vec<VersionId>,
+    /// Where the part ends. `None` means that it is the last one.
+    pub end: Option<Digest>,
 }
 
 /// The result of a count. Each number lies between those of two correct replicas.
@@ -291,7 +303,7 @@ mod tests {
     fn takes_have_the_names_of_linda_in_traces() {
         let name = |wait, with| {
             let space = SpaceName::new("jobs").expect("a legal name");
-            let template = Template(Vec::new());
+            let template = Template::new(Vec::new());
             Op::Take {
                 space,
                 template,

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use super::{Attributes, Content, DecidedTake, EntryPayload};
 use crate::ids::{ContentHash, PublicKey, VersionId};
+use crate::template::Provenance;
 use crate::tuple::Tuple;
 use crate::verified::Verified;
 
@@ -52,6 +53,10 @@ impl HeldContent {
             ContentProof::Entry(entry) => entry.signer(),
             ContentProof::Replacement(decided) => decided.take.client,
         }
+    }
+
+    pub(crate) fn provenance(&self) -> Provenance {
+        Provenance::new(self.id.clone(), self.author(), self.attributes.as_ref())
     }
 
     /// Returns the content in wire format.

@@ -380,7 +380,7 @@ pub(crate) fn space() -> SpaceName {
 
 /// Returns a template that matches all tuples of these tests. They have one field.
 pub(crate) fn any() -> Template {
-    Template(vec![Pattern::Any])
+    Template::new(vec![Pattern::Any])
 }
 
 pub(crate) fn rank(place: u64) -> Option<Rank> {

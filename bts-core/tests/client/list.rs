@@ -58,7 +58,7 @@ fn listing() -> (Harness, Vec<(u16, RequestId)>) {
 
 fn listed(outcome: Outcome) -> Vec<VersionId> {
     match outcome {
-        Outcome::Listed(found, _) => found.into_iter().map(|found| found.id).collect(),
+        Outcome::Listed(part) => part.found.into_iter().map(|found| found.id).collect(),
         other => panic!("{other:?}"),
     }
 }
@@ -95,7 +95,7 @@ fn list_part_ends_at_a_point_that_a_correct_replica_has_reached() {
     harness.reply(0, request, page_of(&all[1..], None));
     harness.pass_ms(25);
     let outcome = harness.outcome();
-    assert!(matches!(outcome, Outcome::Listed(_, end) if end == Some(all[1].0)));
+    assert!(matches!(&outcome, Outcome::Listed(part) if part.end == Some(all[1].0)));
     let expected = BTreeSet::from([all[0].1.id.clone(), all[1].1.id.clone()]);
     assert_eq!(BTreeSet::from_iter(listed(outcome)), expected);
 }
@@ -142,7 +142,10 @@ fn list_r47_part_has_the_ranks_in_its_range() {
         }
         harness.reply(replica, request, page(listed, None));
     }
-    let Outcome::Listed(found, None) = harness.outcome() else {
+    let Outcome::Listed(bts_core::client::ListedPart {
+        found, end: None, ..
+    }) = harness.outcome()
+    else {
         panic!("it is the last part");
     };
     let expected = [first, second, third, plain].map(|entry| entry.hash);

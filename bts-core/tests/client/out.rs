@@ -87,7 +87,10 @@ fn malformed_operations_are_not_sent() {
     let long = Tuple(vec![1u64.into(); FIELDS_MAX + 1]);
     harness.out(long);
     assert!(matches!(harness.outcome(), Outcome::Malformed(_)));
-    harness.invoke(read(Template(vec![Pattern::Any; FIELDS_MAX + 1]), true));
+    harness.invoke(read(
+        Template::new(vec![Pattern::Any; FIELDS_MAX + 1]),
+        true,
+    ));
     assert!(matches!(harness.outcome(), Outcome::Malformed(_)));
     assert!(harness.sent().is_empty());
 }

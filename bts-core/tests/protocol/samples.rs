@@ -138,7 +138,7 @@ impl Samples {
             Pattern::Typed(FieldType::Uint),
             Pattern::Any,
         ];
-        Template(patterns)
+        Template::new(patterns)
     }
 
     pub(crate) fn hellos(&self) -> Vec<Named<Hello>> {

@@ -152,7 +152,7 @@ fn flooding_long_templates_are_limited_by_their_bytes() {
     let mut client = world.client(1);
     let long = |number: u64| {
         let bytes = [vec![7; 60_000], number.to_be_bytes().to_vec()].concat();
-        Template(vec![Pattern::Exact(Field::Bytes(bytes))])
+        Template::new(vec![Pattern::Exact(Field::Bytes(bytes))])
     };
     let (mut registered, mut refused) = (0, 0);
     for session in 0..4 {
@@ -181,7 +181,7 @@ fn flooding_long_templates_are_limited_by_their_bytes() {
 #[test]
 fn flooding_renewed_reads_are_limited_by_their_bytes() {
     let (mut world, client) = World::with_client(&[0]);
-    let exact = |bytes| Template(vec![Pattern::Exact(Field::Bytes(bytes))]);
+    let exact = |bytes| Template::new(vec![Pattern::Exact(Field::Bytes(bytes))]);
     let requests: Vec<_> = (0..1000)
         .map(|_| world.send(&client, 0, read(exact(vec![1]), ReadMode::Rd)))
         .collect();
@@ -328,7 +328,7 @@ fn flooding_wildcards_of_all_lengths_share_one_index() {
         world.out(&client, length, tuple, &[0]);
     }
     for length in 0..=64 {
-        let template = Template(vec![Pattern::Any; length]);
+        let template = Template::new(vec![Pattern::Any; length]);
         let (candidates, _) = world.find(&client, template, ReadMode::Rd);
         assert_eq!(candidates.len(), usize::from((1..=20).contains(&length)));
     }

@@ -35,7 +35,7 @@ fn shaped(number: u64) -> Template {
     use FieldType::*;
     let types = [Float, Bool, Bytes, Int, Uint];
     let field = |digit: u64| Pattern::Typed(types[digit as usize % 5]);
-    Template(vec![field(number), field(number / 5)])
+    Template::new(vec![field(number), field(number / 5)])
 }
 
 /// Returns the number of candidates in the last answer, or None if there is no answer yet.
@@ -94,7 +94,7 @@ fn index_r42_incomplete_index_does_not_prove_absence() {
     let (mut world, client) = with_20_tasks();
     for number in 0..20 {
         let field = Pattern::Exact(number.into());
-        let template = Template(vec![Pattern::Typed(FieldType::Text), field]);
+        let template = Template::new(vec![Pattern::Typed(FieldType::Text), field]);
         let request = world.send(&client, 0, read(template, ReadMode::Rdp));
         assert_ne!(answered(&world, request), Some(0), "{number} is there");
         build_chunk(&mut world);
@@ -151,7 +151,7 @@ fn index_r73_long_build_delays_no_other_client() {
     let long = world.send(
         &greedy,
         0,
-        read(Template(vec![Pattern::Any]), ReadMode::Rdp),
+        read(Template::new(vec![Pattern::Any]), ReadMode::Rdp),
     );
     let short = world.send(&modest, 0, read(numbered(3), ReadMode::Rdp));
     (0..10).for_each(|_| assert!(build_chunk(&mut world)));

@@ -91,7 +91,7 @@ impl Fixture {
 
 /// Returns a request for all tuples with this many fields.
 fn list_all(fields: usize) -> ClientBody {
-    list(Template(vec![Pattern::Any; fields]), None)
+    list(Template::new(vec![Pattern::Any; fields]), None)
 }
 
 /// a client that asks for a swapped entry learns that it is removed, but not which tuple replaced it.
@@ -135,7 +135,7 @@ fn secrets_g1_pending_take_is_not_sent_to_readers() {
     assert_eq!(fixture.world.ask(&fixture.alice, 0, vote), VOTED);
     let reads = [
         read(any("task"), ReadMode::Rdp),
-        read(Template(vec![Pattern::Any]), ReadMode::Rdp),
+        read(Template::new(vec![Pattern::Any]), ReadMode::Rdp),
         fixture.target.write_back(),
     ];
     let requests = reads.map(|body| fixture.world.send(&fixture.bob, 0, body));

@@ -113,7 +113,7 @@ pub(crate) fn task(number: u64) -> Tuple {
 
 /// Returns a template for all pairs whose first field is `kind`.
 pub(crate) fn any(kind: &str) -> Template {
-    Template(vec![Pattern::Exact(kind.into()), Pattern::Any])
+    Template::new(vec![Pattern::Exact(kind.into()), Pattern::Any])
 }
 
 /// Returns the message of a peer that has garbage-collected all versions of an entry.

@@ -68,7 +68,7 @@ impl CostlyClient {
             true => Pattern::Typed(FieldType::Uint),
             false => Pattern::Any,
         });
-        self.read(Template(template), ReadMode::Rdp)
+        self.read(Template::new(template), ReadMode::Rdp)
     }
 
     /// Writes back many contents of one entry.

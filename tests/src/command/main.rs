@@ -3,6 +3,7 @@
 
 mod check_history;
 mod fuzz_seeds;
+mod library;
 mod model;
 mod mutants;
 mod sim;
@@ -18,6 +19,7 @@ use clap::Parser;
 #[derive(Debug, Parser)]
 enum Command {
     Sim(sim::Arguments),
+    Library(library::Arguments),
     Model(model::Arguments),
     Mutants(mutants::Arguments),
     #[command(subcommand)]
@@ -34,6 +36,7 @@ fn main() -> std::io::Result<ExitCode> {
     let program = std::env::current_exe()?;
     Ok(match Command::parse() {
         Command::Sim(it) => sim::run(it),
+        Command::Library(it) => library::run(it),
         Command::Model(it) => model::run(it),
         Command::Mutants(it) => mutants::run(it),
         Command::Run(it) => block_on(it.run(&program)),

@@ -345,10 +345,11 @@ fn listing_beside_a_replica_with_longer_pages() {
     let (mut listed, mut next) = (0, Some(None));
     while let Some(after) = next {
         let part = c.start(reader, list(template("doing *"), after));
-        let Outcome::Listed(found, end) = c.finish(part) else {
+        let Outcome::Listed(part) = c.finish(part) else {
             panic!("the listing has failed");
         };
-        (listed, next) = (listed + found.len(), end.map(Some));
+        listed += part.found.len();
+        next = part.end.map(Some);
     }
     assert_eq!(listed, 6, "a listing returns each entry once");
 }
@@ -368,7 +369,7 @@ fn listing_after_a_fast_swap() {
     c.world.release(between_replicas);
     let listed = c.finish(listing);
     assert!(
-        matches!(&listed, Outcome::Listed(found, None) if found.len() == 1),
+        matches!(&listed, Outcome::Listed(part) if part.found.len() == 1),
         "{listed:?}"
     );
 }

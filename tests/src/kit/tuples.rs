@@ -13,7 +13,7 @@ pub fn filler() -> Field {
 
 /// Returns a template that matches every tuple with this number of fields.
 pub fn anything(fields: usize) -> Template {
-    Template(vec![Pattern::Any; fields])
+    Template::new(vec![Pattern::Any; fields])
 }
 
 /// Returns a tuple with this number of fields.

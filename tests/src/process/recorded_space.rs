@@ -107,7 +107,7 @@ impl RecordedSpace {
 
 /// Returns a template for all tuples with this key.
 pub fn of_key(key: &str) -> Template {
-    Template(vec![
+    Template::new(vec![
         Pattern::Exact(key.into()),
         Pattern::Typed(FieldType::Uint),
     ])

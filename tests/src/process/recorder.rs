@@ -386,7 +386,7 @@ mod tests {
     }
 
     fn take(recorder: &HistoryRecorder, result: ClientResult) {
-        let all = Template(vec![Pattern::Any, Pattern::Any]);
+        let all = Template::new(vec![Pattern::Any, Pattern::Any]);
         recorder.note("c2", Call::Take(all), recorder.moment(), result);
     }
 }

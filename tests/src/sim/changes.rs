@@ -241,7 +241,7 @@ impl World {
     }
 
     /// Lets a faulty replica attack the changes too.
-    pub(super) fn add_change_liar(&mut self, number: u16, kind: &FaultKind) {
+    pub fn add_change_liar(&mut self, number: u16, kind: &FaultKind) {
         let (key, stolen) = (
             self.setup.replica_key(number),
             self.setup.operator_key(THIEF),
@@ -285,6 +285,15 @@ impl World {
         for node in self.replicas.values() {
             node.host.archives.set_capacity(None);
         }
+    }
+
+    /// Lets the replicas renew the cluster as soon as they can. Other faults may force them to give up some stops.
+    pub fn renew(&mut self) {
+        let store = self.configuration.initial_generation();
+        let generation = self.configuration.generation().number;
+        self.changes.check.hard.insert(generation);
+        self.changes.check.renewed.push(store);
+        self.keep_wishing(store);
     }
 
     /// Lets the replicas report their condition again and again, until the store of this generation has ended.

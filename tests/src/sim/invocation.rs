@@ -87,7 +87,7 @@ impl Invocation {
             }
             Outcome::Declined(found) => Answer::Declined(found.into()),
             Outcome::None => Answer::None,
-            Outcome::Listed(all, _) => Answer::Listed(all.iter().map(Into::into).collect()),
+            Outcome::Listed(all) => Answer::Listed(all.found.iter().map(Into::into).collect()),
             Outcome::Unknown | Outcome::Refused(_) => Answer::Open(Vec::new()),
             Outcome::Current(_)
             | Outcome::Dropped(_)

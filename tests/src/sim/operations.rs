@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use bts_core::client::ListedPart;
 use bts_core::client::{self, Handle, Op, Outcome};
 use bts_core::content::TakeRequest;
 use bts_core::ids::VersionId;
@@ -122,14 +123,18 @@ impl World {
 
     /// Continues a listing with its next part. Returns the outcome of the whole operation when there is one.
     fn join_parts(&mut self, handle: Handle, outcome: Outcome) -> Option<Outcome> {
-        let Outcome::Listed(part, after) = outcome else {
+        let Outcome::Listed(part) = outcome else {
             return Some(outcome);
         };
         let invocation = &mut self.invocations[handle.0 as usize];
-        invocation.listed.extend(part);
+        let after = part.end;
+        invocation.listed.extend(part.found);
         if after.is_none() {
             let all = std::mem::take(&mut invocation.listed);
-            return Some(Outcome::Listed(self.check_order(all), None));
+            return Some(Outcome::Listed(ListedPart {
+                found: self.check_order(all),
+                ..ListedPart::default()
+            }));
         }
         let (client, space) = (invocation.client, invocation.space.clone());
         let template = invocation.call.template().expect("a listing").clone();
@@ -169,7 +174,7 @@ impl World {
             | Outcome::Taken(it)
             | Outcome::Swapped(it, _)
             | Outcome::Declined(it) => std::slice::from_ref(it),
-            Outcome::Listed(all, _) => all,
+            Outcome::Listed(all) => &all.found,
             _ => &[],
         };
         for found in found {

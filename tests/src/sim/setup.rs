@@ -1,5 +1,6 @@
 //! The parameters, private keys and options of a simulated cluster.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use bts_core::configuration::{Configuration, Policy};
@@ -35,6 +36,8 @@ pub struct Setup {
     pub encoded_per_mille: u64,
     /// How much clocks may run fast or slow, in thousandths.
     pub skew_per_mille: u64,
+    /// What the wall clocks of the replicas may show at the start, in milliseconds since 1970.
+    pub wall_clocks_ms: Range<u64>,
     /// The timeout of ballot 0 (R-5.1a).
     pub ballot_timeout: Span,
     /// How long a version stays reserved.
@@ -65,6 +68,8 @@ impl Setup {
             sync_us: (500, 500),
             encoded_per_mille: 1000,
             skew_per_mille: 0,
+            // The wall clocks of replicas and clients differ by hours.
+            wall_clocks_ms: 0..WALL_CLOCK_MAX_MS,
             ballot_timeout: Span::from_millis(50),
             reservation: Span::from_millis(100),
             resend: Span::from_millis(50),
@@ -115,6 +120,8 @@ impl Setup {
     ) -> replica::Options {
         let key = self.replica_key(number);
         let place = configuration.replica_of(&public(&key));
+        let Range { start, end } = self.wall_clocks_ms;
+        let ahead_ms = Rng::new(self.seed ^ u64::from(number)).below(end - start);
         replica::Options {
             id: place.expect("a replica of this configuration"),
             configuration: Arc::clone(configuration),
@@ -124,10 +131,7 @@ impl Setup {
             reservation: self.reservation,
             limits: self.limits.clone(),
             roots: self.roots.clone(),
-            // The wall clocks of replicas and clients differ by hours.
-            started_at: Span::from_millis(
-                Rng::new(self.seed ^ u64::from(number)).below(WALL_CLOCK_MAX_MS),
-            ),
+            started_at: Span::from_millis(start + ahead_ms),
         }
     }
 

@@ -155,7 +155,7 @@ impl Workload {
         }
         let mut template = anything(fields);
         if rng.chance(800) {
-            template.0[0] = Pattern::Exact(place(number));
+            template.patterns[0] = Pattern::Exact(place(number));
             let wait = false;
             return Op::Read {
                 space,
@@ -198,12 +198,14 @@ impl Workload {
         match rng.below(4) {
             0 => anything(self.fields),
             _ => {
-                let mut template = Template(vec![key, number]);
-                template.0.resize_with(self.fields, || match rng.below(3) {
-                    0 => Pattern::Exact(filler()),
-                    1 => Pattern::Typed(FieldType::Uint),
-                    _ => Pattern::Any,
-                });
+                let mut template = Template::new(vec![key, number]);
+                template
+                    .patterns
+                    .resize_with(self.fields, || match rng.below(3) {
+                        0 => Pattern::Exact(filler()),
+                        1 => Pattern::Typed(FieldType::Uint),
+                        _ => Pattern::Any,
+                    });
                 template
             }
         }

@@ -238,6 +238,11 @@ impl World {
         self.now_us
     }
 
+    /// Returns the virtual time of the next event, in microseconds.
+    pub fn next_event_us(&self) -> Option<u64> {
+        self.schedule.next_us()
+    }
+
     /// Returns the number of events so far.
     pub fn steps(&self) -> u64 {
         self.steps

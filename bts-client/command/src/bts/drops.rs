@@ -145,7 +145,7 @@ impl Dropped {
                     .expect("a legal name")
                     .raw();
                 let mut with_value = key::template(&self.stored_name);
-                with_value.0[1] = bts_core::template::Pattern::Exact(true.into());
+                with_value.patterns[1] = bts_core::template::Pattern::Exact(true.into());
                 let count = keys.count(with_value).await?.min(*below);
                 Vec::from_iter((count > 0).then(|| format!("up to {count} values")))
             }

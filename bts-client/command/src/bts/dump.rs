@@ -20,7 +20,7 @@ pub(crate) async fn run<M: Mode>(
     output: &Output,
 ) -> Result<Exit, Failure> {
     // A template matches tuples of one length only, so there is one listing for each length.
-    let all = (0..=FIELDS_MAX).map(|length| Template(vec![Pattern::Any; length]));
+    let all = (0..=FIELDS_MAX).map(|length| Template::new(vec![Pattern::Any; length]));
     let templates: Vec<_> = template.map_or_else(|| all.collect(), |it| vec![it.clone()]);
     let mut listed =
         stream::iter(templates).flat_map_unordered(CONCURRENT, |it| space.rd_all_stream(it));

@@ -37,7 +37,7 @@ async fn tuples_survive_dump_and_load(site: &Site, client: &Client) -> Outcome {
     let lines = run(site, "--space second dump (_,_,_)", b"");
     assert_eq!(str::from_utf8(&lines)?.lines().count(), tuples.len());
     run(site, "--space third load -", &lines);
-    let all = Template(vec![Pattern::Any; 3]);
+    let all = Template::new(vec![Pattern::Any; 3]);
     let mut back = client.space("third")?.rd_all(all).await?;
     back.sort();
     assert_eq!(back, tuples);
@@ -138,7 +138,7 @@ async fn data_that_a_client_passes_on_has_no_author() -> Outcome {
 
     let (of_alice, of_bob) = (alice.space("farm")?, bob.space("farm")?);
     let author = async || {
-        let task = Template(vec![Pattern::Any; 12]).with_author();
+        let task = Template::new(vec![Pattern::Any; 12]).with_author();
         of_alice.rd(task).await.map(|it| it.author)
     };
     let producer = of_alice.tasks::<u8, u8>("q").backoff(Duration::ZERO);

@@ -75,7 +75,7 @@ impl Queue {
         let statement = Statement::new(self, id, *run.origin(), input, output);
         let signed = codec::encode(&(output, statement.sign(&self.signing_key())));
         let signed = Secret::Signature.encrypt(run, &signed)?;
-        let key: [u8; 32] = rand::random();
+        let key: [u8; 32] = crate::host::random();
         let Field::Bytes(mut bytes) = batch::pack([Ok(result)]) else {
             return None;
         };

@@ -122,7 +122,7 @@ impl<T: Serialize, R> Tasks<T, R> {
         let mut mapper = Mapper::new(tasks);
         let progress = Arc::clone(&mapper.progress);
         let unexpected_worker = Arc::clone(&mapper.unexpected_worker);
-        let running = tokio::spawn(async move {
+        let running = tokio::spawn(crate::host::inherit(async move {
             let mut closing = closing;
             let ended = tokio::select! {
                 ended = mapper.run(inputs, sender) => ended,
@@ -131,7 +131,7 @@ impl<T: Serialize, R> Tasks<T, R> {
             };
             let _ = tokio::time::timeout(CLEAN_UP_TIMEOUT, mapper.clean_up()).await;
             ended.map_err(CallError::after_write)
-        });
+        }));
         Ok(Map {
             outputs,
             verdict: None,

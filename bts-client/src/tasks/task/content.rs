@@ -94,7 +94,7 @@ pub(in crate::tasks) fn template(fields: impl IntoIterator<Item = (Position, Fie
     for (position, field) in [(Position::Kind, TASK.into())].into_iter().chain(fields) {
         patterns[position as usize] = Pattern::Exact(field);
     }
-    Template(patterns)
+    Template::new(patterns)
 }
 
 /// Returns the field by which a local worker finds the tasks of its owner. It differs from all sizes.

@@ -220,7 +220,9 @@ impl Task {
     pub(super) fn new(queue: &str, input: Field, spec: Spec) -> Self {
         Self {
             queue: queue.into(),
-            id: uuid::Uuid::now_v7().to_string(),
+            id: uuid::Builder::from_unix_timestamp_millis(now_ms(), &crate::host::random())
+                .into_uuid()
+                .to_string(),
             state: TaskState::Waiting,
             lost: 0,
             input,
@@ -228,7 +230,7 @@ impl Task {
             after: false.into(),
             spec: Spec {
                 place: place(),
-                nonce: rand::random(),
+                nonce: crate::host::random(),
                 ..spec
             },
             notes: Notes::default(),
@@ -304,7 +306,7 @@ impl Task {
         }
         let first = Duration::from_millis(limits.backoff_ms.unwrap_or(BACKOFF_MS));
         let delay = doubled(first, self.notes.failures - 1, BACKOFF_MAX.max(first));
-        let jitter = rand::random_range(0..=millis(delay) / 2);
+        let jitter = crate::host::random::<u64>() % (millis(delay) / 2 + 1);
         self.notes.due = Some((now_ms() + jitter).saturating_add(millis(delay)));
         self.queued()
     }
@@ -475,6 +477,9 @@ pub(super) fn hash_of(name: impl AsRef<[u8]>) -> u32 {
 /// Returns the current time as a place in a queue. The places of one process increase.
 fn place() -> u64 {
     static LAST: AtomicU64 = AtomicU64::new(0);
+    if crate::host::simulated().is_some() {
+        return now_ms() * PLACES_PER_MS;
+    }
     LAST.fetch_max(now_ms().saturating_mul(PLACES_PER_MS), Ordering::Relaxed);
     LAST.fetch_add(1, Ordering::Relaxed)
 }

@@ -121,6 +121,11 @@ impl Candidates {
         self.views.values().any(|view| view.owns(request))
     }
 
+    /// Returns whether a former candidate is no longer one because it was taken or swapped.
+    pub(super) fn was_removed(&self, id: &VersionId) -> bool {
+        !self.views.contains_key(id) && !matches!(self.dropped.get(id), Some(Dropped::Refused))
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.views.is_empty()
     }
@@ -367,7 +372,7 @@ mod tests {
     fn candidates_oldest_dropped_entry_is_evicted_first() {
         let space = SpaceName::new("jobs").expect("a name");
         let id = |seq| VersionId::written(space.clone(), PublicKey([1; 32]), Session(1), Seq(seq));
-        let mut candidates = Candidates::new(space.clone(), Template(Vec::new()), true);
+        let mut candidates = Candidates::new(space.clone(), Template::new(Vec::new()), true);
         let last = DROPPED_MAX as u64;
         for seq in (0..=last).rev() {
             candidates.remember(&id(seq), Dropped::Refused);

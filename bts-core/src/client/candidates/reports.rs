@@ -9,7 +9,7 @@ use crate::content::Content;
 use crate::ids::{ContentHash, ReplicaId, RequestId, VersionId};
 use crate::limits::CANDIDATES_MAX;
 use crate::message::{Candidate, ClientBody, Disclosed, Refused, Reply, ReplyBody};
-use crate::template::Template;
+use crate::template::{Provenance, Template};
 use crate::time::Time;
 
 /// The client ignores further new matches from a replica that has reported this many candidates.
@@ -279,7 +279,10 @@ fn add_content(
     let shared = &step.shared;
     let policy = shared.options.configuration.policy();
     let (space, attributes) = (view.id.space(), content.attributes.as_ref());
-    if template.matches(&content.tuple) && policy.may(&shared.me.key, space, attributes, is_take) {
+    let from = Provenance::new(view.id.clone(), content.author, attributes);
+    if template.selects(&content.tuple, &from)
+        && policy.may(&shared.me.key, space, attributes, is_take)
+    {
         match view.contents.get_mut(&expected) {
             Some(known) if known.has_proof() => known.add(content),
             _ => drop(view.contents.insert(expected, content)),

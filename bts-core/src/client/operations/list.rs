@@ -4,17 +4,17 @@
 //! The client requests pages in rounds, until `q` replicas have reached the end of the part. Otherwise a faulty replica that
 //! always has another page could keep the client busy forever.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Cancelled, Operation};
 use crate::client::candidates::Candidates;
-use crate::client::op::Outcome;
+use crate::client::op::{ListedPart, Outcome};
 use crate::client::optimizations::rtt::straggler_wait;
 use crate::client::replies::Refusals;
 use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::hash::Digest;
-use crate::ids::{ReplicaId, ReplicaSet, RequestId, SpaceName};
+use crate::ids::{ReplicaId, ReplicaSet, RequestId, SpaceName, VersionId};
 use crate::limits::PAGE_ENTRIES_MAX;
 use crate::message::{Candidate, ClientBody, Reply, ReplyBody};
 use crate::template::Template;
@@ -29,6 +29,8 @@ pub(super) struct List {
     candidates: Candidates,
     /// The progress of each replica. Empty once no more pages are requested.
     pages: BTreeMap<ReplicaId, ListProgress>,
+    /// The listed versions that this client has taken itself, and those that were candidates when the pages ended.
+    listed: Vec<VersionId>,
     refusals: Refusals,
     began: Time,
     /// When the client stops waiting for stragglers. `None` until `q` replicas have finished.
@@ -75,6 +77,7 @@ impl List {
             after,
             end: None,
             pages: BTreeMap::new(),
+            listed: Vec::new(),
             refusals: Refusals::default(),
             began: step.now,
             wait_until: None,
@@ -96,6 +99,7 @@ impl List {
         // A faulty replica may report versions of other parts, which the client would then return twice.
         let is_in_range = |hash| self.after < Some(hash) && Some(End::At(hash)) <= self.end;
         self.candidates.keep_listed(step, finished, is_in_range);
+        self.listed.extend(self.candidates.views.keys().cloned());
     }
 
     /// Returns the replicas that have answered the last request, and where the last page of each ends.
@@ -137,6 +141,11 @@ impl List {
         if candidates.len() > PAGE_ENTRIES_MAX || next.is_some_and(|next| after >= Some(next)) {
             return step.accuse(from, "sent a page that is too long or out of order");
         }
+        let taken_versions = &step.shared.taken_versions;
+        let own = candidates
+            .iter()
+            .filter(|it| taken_versions.has_taken(&it.id));
+        self.listed.extend(own.map(|it| it.id.clone()));
         let reports = &mut self.candidates;
         if reports
             .add_reports(step, from, candidates, Time::ZERO)
@@ -207,8 +216,20 @@ impl Operation for List {
         if self.candidates.has_unresolved(step) {
             return None;
         }
-        let found = self.candidates.all_present(step, wake);
-        Some(Outcome::Listed(found, self.end?.hash()))
+        let mut found = self.candidates.all_present(step, wake);
+        // The client may have confirmed two versions of an entry, one after the other.
+        let mut confirmed = BTreeSet::new();
+        found.retain(|it| confirmed.insert(it.id.at(0)));
+        let removed = self
+            .listed
+            .iter()
+            .filter(|it| self.candidates.was_removed(it));
+        let changed: BTreeSet<_> = removed.map(|it| it.at(0)).collect();
+        Some(Outcome::Listed(ListedPart {
+            found,
+            changed: changed.difference(&confirmed).cloned().collect(),
+            end: self.end?.hash(),
+        }))
     }
 
     fn restart(&mut self, step: &mut Step<'_>) {

@@ -10,7 +10,7 @@ use crate::client::step::Step;
 use crate::content::Attributes;
 use crate::ids::{ReplicaId, RequestId, SpaceName, VersionId};
 use crate::message::{ReadMode, Reply};
-use crate::template::Template;
+use crate::template::{Provenance, Template};
 use crate::time::Time;
 
 #[derive(Debug)]
@@ -134,7 +134,8 @@ impl TakePrefetch {
         let (id, (_, template)) = (take.id.next(), &self.query);
         let me = &step.shared.me.key;
         let policy = step.shared.options.configuration.policy();
-        let is_usable = template.matches(&replacement.tuple)
+        let from = Provenance::new(id.clone(), *me, replacement.attributes.as_ref());
+        let is_usable = template.selects(&replacement.tuple, &from)
             && Attributes::rank_of(replacement.attributes.as_ref()).is_none()
             && policy.may_take(me, id.space(), replacement.attributes.as_ref());
         is_usable.then(|| ReadyVersion::of_replacement(*me, replacement, id, hash, step.everyone()))

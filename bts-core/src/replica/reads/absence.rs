@@ -6,7 +6,7 @@ use std::ops::RangeInclusive;
 
 use super::Readers;
 use super::journal::Journal;
-use crate::content::{Attributes, NewTuple};
+use crate::content::{Attributes, TakeRequest};
 use crate::ids::{
     AbsenceCheckId, ClientId, Lsn, PublicKey, RequestId, Session, SpaceName, VersionId,
 };
@@ -14,7 +14,7 @@ use crate::message::{ReadRequest, ReplyBody, Since};
 use crate::replica::collections::Usage;
 use crate::replica::context::Context;
 use crate::replica::quota::charge_of_template;
-use crate::template::Template;
+use crate::template::{Provenance, Template};
 
 /// The absence checks of all clients. Clients never say that they are done with a check. So checks use only the memory that the
 /// waiters of their client key leave free, and the oldest check of the client key makes room for a new check or waiter.
@@ -176,11 +176,15 @@ pub(super) fn undecided_swap(
     until: Lsn,
 ) -> Option<VersionId> {
     let policy = ctx.options.configuration.policy();
-    let matches = |replacement: &NewTuple| {
-        template.matches(&replacement.tuple)
-            && policy.may(&client.key, space, replacement.attributes.as_ref(), is_take)
+    let matches = |swap: &TakeRequest| {
+        swap.replacement.as_ref().is_some_and(|replacement| {
+            let attributes = replacement.attributes.as_ref();
+            let from = Provenance::new(swap.id.next(), swap.client, attributes);
+            template.selects(&replacement.tuple, &from)
+                && policy.may(&client.key, space, attributes, is_take)
+        })
     };
     let mut swaps = ctx.state().undecided_swaps(space, until);
-    let swap = swaps.find(|swap| swap.replacement.as_ref().is_some_and(matches));
+    let swap = swaps.find(|swap| matches(swap));
     swap.map(|swap| swap.id.clone())
 }

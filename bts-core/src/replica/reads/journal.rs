@@ -11,7 +11,7 @@ use crate::ids::{Lsn, SpaceName};
 use crate::limits::{JOURNAL_BYTES_MAX, JOURNAL_REMOVALS_MAX};
 use crate::message::{Cursor, Position};
 use crate::replica::kernel::PresentContent;
-use crate::template::Template;
+use crate::template::{Provenance, Template};
 
 #[derive(Debug, Default)]
 pub(crate) struct Journal {
@@ -135,7 +135,8 @@ impl Journal {
     ) -> bool {
         let matches = |held: &PresentContent| {
             let (tuple, attributes) = held.body();
-            template.matches(&tuple) && sees(attributes.as_ref())
+            let from = Provenance::new(held.id(), held.author(), attributes.as_ref());
+            template.selects(&tuple, &from) && sees(attributes.as_ref())
         };
         let (cursor, mut bytes) = (Cursor::at(since), 0);
         let mut events = self.after(space, cursor.after).enumerate();

@@ -64,7 +64,7 @@ impl Readers {
         }
         let attributes = content.attributes.as_ref();
         let sees = |key: &PublicKey| configuration.policy().may_read(key, space, attributes);
-        let mut tuple = Projections::of(&content.tuple);
+        let mut tuple = Projections::of(&content.tuple, content.provenance());
         let named = Arc::new((content.id.clone(), content.hash));
         for waiter in self.waiters.matching(space, kind, &mut tuple, sees) {
             self.waiters.spend_credit(&waiter);
@@ -136,7 +136,12 @@ impl Readers {
         }
         let mut tuples: Vec<_> = contents
             .iter()
-            .map(|content| (content, Projections::of(&content.tuple)))
+            .map(|content| {
+                (
+                    content,
+                    Projections::of(&content.tuple, content.provenance()),
+                )
+            })
             .collect();
         let encoded = codec::encode(id);
         let start_of = |key: &PublicKey| start_of_turns(id, &encoded, key);

@@ -8,6 +8,7 @@ use crate::ids::{ClientId, RequestId, VersionId};
 use crate::limits::CONTENTS_PER_STATUS_MAX;
 use crate::message::{Cursor, JournalEvent, JournalPage, ReplyBody, WatchRequest};
 use crate::replica::context::Context;
+use crate::template::Provenance;
 
 impl Readers {
     pub(in crate::replica) fn on_watch(
@@ -93,7 +94,8 @@ fn read_journal(
         }
         bytes += item.held.bytes();
         let (tuple, attributes) = item.held.body();
-        if watch.template.matches(&tuple)
+        let from = Provenance::new(item.held.id(), item.held.author(), attributes.as_ref());
+        if watch.template.selects(&tuple, &from)
             && policy.may_read(&client.key, &watch.space, attributes.as_ref())
         {
             page.events.push(JournalEvent {

@@ -122,10 +122,10 @@ impl RandomMessages<'_> {
     pub(crate) fn template(&mut self) -> Template {
         match self.is_wide.then(|| self.rng.below(6)) {
             None | Some(0) => anything(self.adversaries.fields()),
-            Some(1) => Template(vec![Pattern::Exact("a".into()), Pattern::Any]),
-            Some(2) => Template(vec![Pattern::Any, Pattern::Typed(FieldType::Uint)]),
-            Some(3) => Template(vec![Pattern::Typed(FieldType::Bytes)]),
-            Some(4) => Template(Vec::new()),
+            Some(1) => Template::new(vec![Pattern::Exact("a".into()), Pattern::Any]),
+            Some(2) => Template::new(vec![Pattern::Any, Pattern::Typed(FieldType::Uint)]),
+            Some(3) => Template::new(vec![Pattern::Typed(FieldType::Bytes)]),
+            Some(4) => Template::new(Vec::new()),
             Some(_) => self.tuple().into(),
         }
     }

@@ -219,11 +219,11 @@ fn key(rng: &mut Rng) -> &'static str {
 }
 
 pub(super) fn all() -> Template {
-    Template(vec![Pattern::Any])
+    Template::new(vec![Pattern::Any])
 }
 
 pub(super) fn only(key: &str) -> Template {
-    Template(vec![Pattern::Exact(key.into())])
+    Template::new(vec![Pattern::Exact(key.into())])
 }
 
 pub(super) fn show(history: &[Operation]) -> String {

@@ -29,7 +29,7 @@ pub(super) async fn shapes(attacker: &Attacker) {
             0 => Pattern::Typed(FieldType::Bool),
             _ => Pattern::Any,
         }));
-        Template(patterns)
+        Template::new(patterns)
     };
     let mut scripted = begin_checks(attacker, SPACE, template).await;
     let all = attacker.replicas();
@@ -47,7 +47,7 @@ pub(super) async fn large_absence_checks(attacker: &Attacker) {
     let template = |number: u64| {
         let mut bytes = vec![7; LONG_BYTES];
         bytes[..8].copy_from_slice(&number.to_le_bytes());
-        Template(vec![Pattern::Exact(bytes.into())])
+        Template::new(vec![Pattern::Exact(bytes.into())])
     };
     let _session = begin_checks(attacker, SPACE, template).await;
     std::future::pending().await

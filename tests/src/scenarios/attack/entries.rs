@@ -42,7 +42,7 @@ pub(super) async fn listing(attacker: &Attacker) {
     let flood = |mut scripted: ScriptedClient, replica| async move {
         let list = ClientBody::List {
             space: space_name(SPACE),
-            template: Template(vec![Pattern::Any; 4]),
+            template: Template::new(vec![Pattern::Any; 4]),
             after: None,
         };
         let frame = scripted.frame(list);

@@ -15,7 +15,7 @@ pub(super) async fn indices(attacker: &Attacker) {
     let all = attacker.replicas();
     let mut scripted = attacker.session(&all).await;
     // This pattern matches the second and the third field of these tuples, which have the same type.
-    let typed = correct_client::jobs().0.swap_remove(1);
+    let typed = correct_client::jobs().patterns.swap_remove(1);
     for shape in (0..SHAPES).cycle() {
         if shape == SHAPES - 1 {
             attacker.ready();
@@ -25,7 +25,7 @@ pub(super) async fn indices(attacker: &Attacker) {
             1 => typed.clone(),
             _ => Pattern::Exact(correct_client::STOCK.into()),
         };
-        let template = Template((0..FIELDS).map(pattern).collect());
+        let template = Template::new((0..FIELDS).map(pattern).collect());
         let probe = read(correct_client::SPACE, template, ReadMode::Rdp, all[0]);
         let request = scripted.send_waiting(&all, probe).await;
         answered(&mut scripted, request, all.len()).await;

@@ -23,7 +23,7 @@ pub(super) async fn fan_out(attacker: &Attacker) {
     let all = attacker.replicas();
     attacker.ready();
     loop {
-        let template = Template(vec![Pattern::Any]);
+        let template = Template::new(vec![Pattern::Any]);
         let mut sessions = Vec::new();
         for _ in 0..PUSH_SESSIONS {
             sessions.push(wait(attacker, SPACE, &template, ReadMode::Rd).await);

@@ -82,7 +82,11 @@ async fn list_with(client: &Client, space: &SpaceName) -> Result<Vec<Tuple>, bts
     let space = client.space(space.as_str()).expect("a valid name");
     let mut all = Vec::new();
     for arity in [2, 3] {
-        all.extend(space.rd_all(Template(vec![Pattern::Any; arity])).await?);
+        all.extend(
+            space
+                .rd_all(Template::new(vec![Pattern::Any; arity]))
+                .await?,
+        );
     }
     Ok(all)
 }
@@ -131,7 +135,7 @@ async fn operate(space: &RecordedSpace, round: &RoundState, rng: &mut Rng) -> Re
 
 async fn increment_counter(space: &RecordedSpace, round: &RoundState) -> Result<(), String> {
     let uint = || Pattern::Typed(FieldType::Uint);
-    let template = Template(vec![Pattern::Exact(COUNTER.into()), uint(), uint()]);
+    let template = Template::new(vec![Pattern::Exact(COUNTER.into()), uint(), uint()]);
     let number = round.recorder.number();
     let next = move |old: &Tuple| counter(number, value_of(old) + 1);
     if space.swapp(template, next).await? {

@@ -36,7 +36,7 @@ fn any() -> Template {
 }
 
 fn template(number: Pattern) -> Template {
-    Template(vec![
+    Template::new(vec![
         Pattern::Exact("job".into()),
         number,
         Pattern::Typed(FieldType::Bytes),

@@ -481,7 +481,7 @@ impl Attack {
             true => Pattern::Exact(Field::Bytes(vec![0; self.style.bytes])),
             false => Pattern::Any,
         };
-        Template(patterns)
+        Template::new(patterns)
     }
 }
 

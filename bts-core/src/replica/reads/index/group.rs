@@ -84,7 +84,8 @@ impl<T: Positioned> Group<T> {
             return;
         }
         let (tuple, attributes) = item.body();
-        let (mut tuple, audiences) = (Projections::of(&tuple), Audience::of(attributes.as_ref()));
+        let mut tuple = Projections::of(&tuple, item.provenance(attributes.as_ref()));
+        let audiences = Audience::of(attributes.as_ref());
         for (shape, index) in &mut self.shapes {
             for key in keys(shape, &mut tuple, &audiences) {
                 index.insert(Indexed::new(key, item));
@@ -102,7 +103,8 @@ impl<T: Positioned> Group<T> {
             return self.shapes.clear();
         }
         let (tuple, attributes) = item.body();
-        let (mut tuple, audiences) = (Projections::of(&tuple), Audience::of(attributes.as_ref()));
+        let mut tuple = Projections::of(&tuple, item.provenance(attributes.as_ref()));
+        let audiences = Audience::of(attributes.as_ref());
         for (shape, index) in &mut self.shapes {
             for key in keys(shape, &mut tuple, &audiences) {
                 if index.positions.remove(&Indexed::new(key, item))
@@ -334,7 +336,8 @@ impl<T: Positioned> ShapeIndex<T> {
             let (tuple, attributes) = item.body();
             spent += item.weight();
             let audiences = Audience::of(attributes.as_ref());
-            let keys = keys(shape, &mut Projections::of(&tuple), &audiences);
+            let mut tuple = Projections::of(&tuple, item.provenance(attributes.as_ref()));
+            let keys = keys(shape, &mut tuple, &audiences);
             positions.extend(keys.map(|key| Indexed::new(key, item)));
             last = Some(item);
         }
@@ -371,7 +374,8 @@ fn visible_match(item: &impl Positioned, template: &Template, viewer: &Viewer) -
     let (tuple, attributes) = item.body();
     let includes_viewer = |audience| Audience::including(viewer).any(|it| it == audience);
     let mut audiences = Audience::of(attributes.as_ref()).into_iter();
-    (template.matches(&tuple) && audiences.any(includes_viewer)).then_some(tuple)
+    let is_match = template.selects(&tuple, &item.provenance(attributes.as_ref()));
+    (is_match && audiences.any(includes_viewer)).then_some(tuple)
 }
 
 /// Returns the contents under one key in the order of a walk, each with the number of its range.

@@ -1,7 +1,7 @@
 //! Indexes that find matching tuples and templates. Templates are grouped by *shape*: which fields have a value, a type or a
-//! wildcard. The *projection* of a template is the hash of its length and its values. The projection of a tuple on a shape hashes
-//! the same fields. A template matches a tuple if the tuple fits the shape and both have the same projection. So each shape needs
-//! only one lookup.
+//! wildcard, and which kind of origin they name. The *projection* of a template is the hash of its length, its origin and its
+//! values. The projection of a tuple on a shape hashes the same parts. A template matches a tuple if the tuple fits the shape and
+//! both have the same projection. So each shape needs only one lookup.
 
 mod audience;
 mod counts;
@@ -13,7 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::codec;
 use crate::hash::{Digest, Domain, Hasher};
-use crate::template::{Pattern, Template};
+use crate::template::{Origin, Pattern, Provenance, Template};
 use crate::tuple::{Field, FieldType, Tuple};
 
 pub(in crate::replica) use audience::Viewer;
@@ -27,6 +27,7 @@ pub(in crate::replica) use spaces::{Indexes, Wanted};
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(in crate::replica) struct Shape {
     kinds: Vec<PatternKind>,
+    origin: OriginKind,
     /// The positions by which a count groups the matches. Only the shapes of counts have them (see `counts.rs`).
     by: Option<Box<[u8]>>,
 }
@@ -36,6 +37,14 @@ enum PatternKind {
     Exact,
     Typed(FieldType),
     Free,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum OriginKind {
+    Any,
+    Creator,
+    Author,
+    Entry,
 }
 
 impl Shape {
@@ -49,7 +58,17 @@ impl Shape {
             true => Vec::new(),
             false => template.patterns().iter().map(kind).collect(),
         };
-        Self { kinds, by: None }
+        let origin = match template.origin {
+            Origin::Any => OriginKind::Any,
+            Origin::Creator(_) => OriginKind::Creator,
+            Origin::Author(_) => OriginKind::Author,
+            Origin::Entry(_) => OriginKind::Entry,
+        };
+        Self {
+            kinds,
+            origin,
+            by: None,
+        }
     }
 
     fn of_count(template: &Template, by: &[u8]) -> Self {
@@ -80,15 +99,26 @@ impl Shape {
                 Pattern::Typed(_) | Pattern::Any => None,
             });
         exact
-            .fold(start().number(template.arity() as u64), |hasher, field| {
-                field.add_to(hasher)
-            })
+            .fold(
+                begin(template.arity(), &template.origin),
+                |hasher, field| field.add_to(hasher),
+            )
             .finish()
     }
 }
 
 fn start() -> Hasher {
     Hasher::new(Domain::Projection)
+}
+
+/// Begins the projection of a template or a tuple with this number of fields.
+fn begin(arity: usize, origin: &Origin) -> Hasher {
+    let hasher = start().number(arity as u64);
+    match origin {
+        Origin::Any => hasher,
+        Origin::Creator(key) | Origin::Author(key) => hasher.part(&key.0),
+        Origin::Entry(id) => hasher.part(&codec::encode(&id.at(0))),
+    }
 }
 
 /// Encodings of fields longer than this are replaced by their hash.
@@ -187,14 +217,16 @@ impl<K: Ord + Clone> TemplateIndex<K> {
 #[derive(Debug)]
 pub(in crate::replica) struct Projections<'a> {
     tuple: &'a Tuple,
+    from: Provenance,
     fields: Vec<Option<FieldKey>>,
     known: BTreeMap<Shape, Digest>,
 }
 
 impl<'a> Projections<'a> {
-    pub(in crate::replica) fn of(tuple: &'a Tuple) -> Self {
+    pub(in crate::replica) fn of(tuple: &'a Tuple, from: Provenance) -> Self {
         Self {
             tuple,
+            from,
             fields: vec![None; tuple.arity()],
             known: BTreeMap::new(),
         }
@@ -208,11 +240,17 @@ impl<'a> Projections<'a> {
         if let Some(known) = self.known.get(shape) {
             return Some(*known);
         }
+        let origin = match shape.origin {
+            OriginKind::Any => Origin::Any,
+            OriginKind::Creator => Origin::Creator(*self.from.id.creator()?),
+            OriginKind::Author => Origin::Author(self.from.author?),
+            OriginKind::Entry => Origin::Entry(Box::new(self.from.id.clone())),
+        };
         let fields = self.fields.iter_mut().zip(self.tuple.fields());
         let exact = shape.kinds.iter().zip(fields);
         let exact = exact.filter(|(kind, _)| **kind == PatternKind::Exact);
-        let of_length = start().number(self.tuple.arity() as u64);
-        let projection = exact.fold(of_length, |hasher, (_, (key, field))| {
+        let begun = begin(self.tuple.arity(), &origin);
+        let projection = exact.fold(begun, |hasher, (_, (key, field))| {
             let key = key.get_or_insert_with(|| FieldKey::of(field));
             key.add_to(hasher)
         });

@@ -10,6 +10,7 @@ use crate::content::Attributes;
 use crate::hash::Digest;
 use crate::ids::ContentHash;
 use crate::rank::UNRANKED;
+use crate::template::Provenance;
 use crate::tuple::Tuple;
 
 /// The position of a content, then its own hash.
@@ -59,6 +60,7 @@ pub(super) trait Positioned: 'static {
     }
     /// Returns its tuple and its attributes.
     fn body(&self) -> (Tuple, Option<Attributes>);
+    fn provenance(&self, attributes: Option<&Attributes>) -> Provenance;
     /// Returns the work of adding it to an index. A short content without access lists weighs 1.
     fn weight(&self) -> usize;
 }

@@ -19,7 +19,7 @@ use crate::message::CountRequest;
 use crate::rank::{ReadOrder, tier_of};
 use crate::replica::kernel::DurableState;
 use crate::replica::kernel::PresentContent;
-use crate::template::Template;
+use crate::template::{Provenance, Template};
 use crate::time::Time;
 use crate::tuple::Tuple;
 
@@ -249,7 +249,7 @@ fn group_of(held: &PresentContent) -> GroupId {
 
 impl Positioned for PresentContent {
     fn position(&self) -> HashPosition {
-        let id_hash = id_hash(&codec::encode(&self.id()));
+        let id_hash = id_hash(&codec::encode(&self.id().at(0)));
         (id_hash.with_head(Self::head(self)), self.hash())
     }
 
@@ -270,6 +270,10 @@ impl Positioned for PresentContent {
 
     fn body(&self) -> (Tuple, Option<Attributes>) {
         Self::body(self)
+    }
+
+    fn provenance(&self, attributes: Option<&Attributes>) -> Provenance {
+        Provenance::new(self.id(), self.author(), attributes)
     }
 
     fn weight(&self) -> usize {

@@ -8,7 +8,7 @@ use super::order::{HashPosition, Positioned, Walk};
 use super::*;
 use crate::configuration::Policy;
 use crate::content::Attributes;
-use crate::ids::{ContentHash, PublicKey, SpaceName};
+use crate::ids::{ContentHash, PublicKey, Seq, Session, SpaceName, VersionId};
 use crate::limits::{INDEX_CHUNK, INDEX_UNUSED_MS, SHAPES_MAX};
 use crate::rank::UNRANKED;
 use crate::time::{Span, Time};
@@ -51,7 +51,13 @@ impl Random {
             1 => Pattern::Typed(FieldType::ALL[self.below(3) as usize]),
             _ => Pattern::Any,
         };
-        (0..3).map(|_| pattern()).collect()
+        let template: Template = (0..3).map(|_| pattern()).collect();
+        template.with_origin(match self.below(8) {
+            0 => Origin::Creator(self.key()),
+            1 => Origin::Author(self.key()),
+            2 => Origin::Entry(Box::new(provenance(self.below(40), None).id.next())),
+            _ => Origin::Any,
+        })
     }
 
     fn key(&mut self) -> PublicKey {
@@ -89,6 +95,15 @@ const ANYBODY: Viewer = Viewer {
     is_take: false,
 };
 
+/// Returns the provenance of the content with this number. There are three creators and three signers.
+fn provenance(number: u64, attributes: Option<&Attributes>) -> Provenance {
+    let space = SpaceName::new("jobs").expect("a good name");
+    let creator = PublicKey([(number % 3) as u8; 32]);
+    let id = VersionId::written(space, creator, Session(1), Seq(number));
+    let signer = PublicKey([(number / 3 % 3) as u8; 32]);
+    Provenance::new(id.at(number % 2), signer, attributes)
+}
+
 impl Positioned for Item {
     fn head(&self) -> u64 {
         self.position().0.head()
@@ -105,6 +120,10 @@ impl Positioned for Item {
 
     fn body(&self) -> (Tuple, Option<Attributes>) {
         (self.1.clone(), self.2.clone())
+    }
+
+    fn provenance(&self, attributes: Option<&Attributes>) -> Provenance {
+        provenance(self.0, attributes)
     }
 
     fn weight(&self) -> usize {
@@ -157,7 +176,7 @@ fn index_h1_agrees_with_a_scan() {
         let found = find(&mut index, &template, &viewer, Walk::Around(start));
         let matching = || {
             scan.iter()
-                .filter(|(_, item)| template.matches(&item.1))
+                .filter(|(_, item)| template.selects(&item.1, &item.provenance(item.2.as_ref())))
                 .filter(|(_, item)| {
                     policy.may(&viewer.key, &space, item.2.as_ref(), viewer.is_take)
                 })
@@ -227,7 +246,7 @@ fn index_r48_counts_agree_with_a_scan() {
         }
         let first = [Pattern::Any, Pattern::Exact(random.below(2).into())];
         let first = first[random.below(2) as usize].clone();
-        let template = Template(vec![first, Pattern::Any, Pattern::Any]);
+        let template = Template::new(vec![first, Pattern::Any, Pattern::Any]);
         let by = [&[][..], &[2], &[1, 2]][random.below(3) as usize];
         let (key, is_take) = (random.key(), false);
         build(&mut group, &Shape::of_count(&template, by), key, 2);
@@ -375,7 +394,7 @@ fn add_items(index: &mut Group<Item>, numbers: Range<u64>) {
 #[test]
 fn index_of_a_small_space_does_not_exist() {
     let mut index = Group::<Item>::default();
-    let (template, start) = (Template(vec![Pattern::Any]), Walk::After(None));
+    let (template, start) = (Template::new(vec![Pattern::Any]), Walk::After(None));
     add_items(&mut index, 0..3);
     assert_eq!(find(&mut index, &template, &ANYBODY, start).len(), 3);
     assert!(index.shapes.is_empty());
@@ -405,11 +424,12 @@ fn template_index_agrees_with_a_scan() {
             scan.insert(key, template);
         }
         let tuple = random.tuple();
-        let groups = index.matching(&mut Projections::of(&tuple));
+        let from = provenance(random.below(40), None);
+        let groups = index.matching(&mut Projections::of(&tuple, from.clone()));
         let found: BTreeSet<_> = groups.into_iter().flatten().copied().collect();
         let expected = scan
             .iter()
-            .filter(|(_, t)| t.matches(&tuple))
+            .filter(|(_, t)| t.selects(&tuple, &from))
             .map(|(k, _)| *k);
         assert_eq!(found, expected.collect(), "step {step}");
     }

@@ -1,0 +1,98 @@
+//! The machine on which the library runs. In production, this is the operating system. The simulation (`tests/src/library/`) runs
+//! each of its processes [within] a [`SimulatedHost`], which supplies the time, random numbers and connections. All other code of
+//! the library is the same in both.
+//!
+//! So the library must get the time from [`clock`](crate::clock) or tokio, get random numbers from here, and spawn only futures
+//! that [`inherit`] their host.
+
+use std::fmt::Debug;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bts_core::ids::{ClientId, ReplicaId};
+use bts_core::message::{ClientRequest, Reply};
+use bts_link::cluster::Cluster;
+use futures_util::future::Either;
+use rand::distr::{Distribution, StandardUniform};
+use rand::rngs::StdRng;
+use rand::{RngExt, SeedableRng};
+use tokio::sync::mpsc;
+
+tokio::task_local! {
+    static HOST: Arc<dyn SimulatedHost>;
+}
+
+/// A process of the simulation. It has at most one client.
+pub trait SimulatedHost: Debug + Send + Sync {
+    /// Returns the time since the start of the machine. It advances like tokio's clock.
+    fn uptime(&self) -> Duration;
+    /// Returns the wall clock.
+    fn since_1970(&self) -> Duration;
+    /// Returns new random bytes.
+    fn seed(&self) -> [u8; 32];
+    /// Is ready unless the process sleeps or has crashed.
+    fn poll_awake(&self, context: &mut Context<'_>) -> Poll<()>;
+    /// Begins to connect to all replicas.
+    fn connect(&self, client: ClientId) -> mpsc::UnboundedReceiver<LinkEvent>;
+    /// Sends a request, or loses it.
+    fn send(&self, to: ReplicaId, request: Arc<ClientRequest>);
+}
+
+/// What a simulated network tells a client.
+#[allow(missing_docs)]
+#[derive(Debug)]
+pub enum LinkEvent {
+    Connected(ReplicaId),
+    Disconnected(ReplicaId),
+    Reply(ReplicaId, Box<Reply>),
+    /// All connections have ended, because the cluster has this new configuration.
+    Reconfigured(Cluster),
+}
+
+/// Runs a future, and all that it spawns through the library, in a simulated process.
+pub fn within<F: Future>(
+    host: Arc<dyn SimulatedHost>,
+    future: F,
+) -> impl Future<Output = F::Output> {
+    let mut future = Box::pin(future);
+    let process = Arc::clone(&host);
+    let while_awake = poll_fn(move |context| {
+        ready!(process.poll_awake(context));
+        future.as_mut().poll(context)
+    });
+    HOST.scope(host, while_awake)
+}
+
+/// Returns the current host, if it is simulated.
+pub(crate) fn simulated() -> Option<Arc<dyn SimulatedHost>> {
+    HOST.try_with(Arc::clone).ok()
+}
+
+/// Lets a future that is about to be spawned run on the current host.
+pub(crate) fn inherit<F: Future>(future: F) -> impl Future<Output = F::Output> {
+    match simulated() {
+        None => Either::Left(future),
+        Some(host) => Either::Right(within(host, future)),
+    }
+}
+
+/// Returns a new cryptographically secure generator.
+pub(crate) fn rng() -> StdRng {
+    match simulated() {
+        None => StdRng::from_rng(&mut rand::rng()),
+        Some(host) => StdRng::from_seed(host.seed()),
+    }
+}
+
+/// Returns a cryptographically secure random value.
+pub(crate) fn random<T>() -> T
+where
+    StandardUniform: Distribution<T>,
+{
+    match simulated() {
+        None => rand::random(),
+        Some(_) => rng().random(),
+    }
+}

@@ -1,0 +1,142 @@
+//! A submitter of checked tasks, and the workers of their owners. Two of the three owners are honest.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bts_client::tasks::{Check, Push, TaskError};
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use super::lab::{CHECKED, Faults, Lab, Program, Queue};
+use super::ledger::{Attempt, End, Input, Submission};
+use super::plan::WORKERS;
+use super::workers::{self, CHEAT};
+
+/// An answer that is ready this long before the deadline counts, unless its worker was silent.
+const MARGIN: Duration = Duration::from_secs(3);
+
+/// Runs the worker of one owner until the collection has ended.
+pub(super) async fn owner(lab: Arc<Lab>, name: &'static str) {
+    let program = async |program: Program| {
+        let queue = program
+            .space
+            .tasks(CHECKED)
+            .trusting([program.lab.key_of("alice")]);
+        workers::work(&program, queue, 2).await;
+    };
+    lab.run_to_end(name, Faults::SleepsAndCrashes, program)
+        .await;
+}
+
+/// Pushes checked tasks, looks at some of them early, and checks how they end.
+pub(super) async fn submit(lab: Arc<Lab>) {
+    let program = async |program: Program| {
+        let tasks = (0..program.lab.plan.checked).map(|_| run_one(&program));
+        for ended in join_all(tasks).await {
+            if let Err(error) = ended {
+                program
+                    .lab
+                    .ledger()
+                    .violate(format!("no other client disturbs a checked task: {error}"));
+            }
+        }
+    };
+    lab.run("alice", Faults::Sleeps, program).await;
+}
+
+async fn run_one(program: &Program) -> Result<(), TaskError> {
+    let lab = &program.lab;
+    sleep(lab.up_to(30)).await;
+    let mut rng = lab.rng();
+    let time = if rng.chance(400) {
+        lab.up_to(12)
+    } else {
+        lab.plan.scaled(Duration::from_secs(2000))
+    };
+    let number = lab.ledger().add(Input {
+        submitter: "alice",
+        duration: lab.up_to(10),
+        is_checked: true,
+        ..Input::default()
+    });
+    let owners = WORKERS.map(|name| lab.key_of(name));
+    let queue: Queue = program.space.without_timeout().tasks(CHECKED);
+    let queue = queue.keep_results(Duration::from_secs(7 * 24 * 3600));
+    let queue = queue.checked(Check::by(owners).deadline(time))?;
+    let id = format!("checked-{number}");
+    let value = lab.ledger().value_of(number);
+    let earliest = lab.now() + time;
+    let task = match queue
+        .push_with(value.clone(), Push::default().id(&id))
+        .await
+    {
+        Err(TaskError::Space(error)) if matches!(error.reason(), bts_client::Error::Forgotten) => {
+            return Ok(());
+        }
+        pushed => pushed?,
+    };
+    let deadlines = (earliest, lab.now() + time);
+    lab.ledger().inputs[number].submission = Submission::Pushed(id);
+    sleep(lab.up_to(15)).await;
+    if rng.chance(500) {
+        task.info().await?;
+    }
+    sleep(lab.up_to(30)).await;
+    let ended = task.ended().await?;
+    let receipt = ended.verdict.and_then(|it| it.receipt);
+    match &ended.result {
+        Ok(result)
+            if receipt.is_none_or(|it| it.verify(&owners, None, &value, result).is_err()) =>
+        {
+            lab.ledger()
+                .violate(format!("a checked result has a receipt: input {number}"));
+        }
+        result => check_end(lab, number, result.as_ref().ok(), deadlines),
+    }
+    if task.ended().await?.result.ok() != ended.result.ok() {
+        lab.ledger()
+            .violate(format!("a task has one outcome: input {number}"));
+    }
+    task.remove().await.map(drop)
+}
+
+/// Checks the result of a task, or that it had to be disputed. Its deadline lies between these two times.
+fn check_end(
+    lab: &Lab,
+    number: usize,
+    result: Option<&String>,
+    (earliest, latest): (Duration, Duration),
+) {
+    let mut ledger = lab.ledger();
+    ledger.note_progress();
+    let input = &ledger.inputs[number];
+    let owners_with = |holds: &dyn Fn(&Attempt, Duration) -> bool| {
+        let honest = WORKERS
+            .into_iter()
+            .filter(|it| *it != CHEAT || !lab.plan.has_hostile_client);
+        let has_answered = |name: &&str| {
+            let mut own = input.attempts.iter().filter(|it| it.client == *name);
+            own.any(|it| matches!(it.end, Some((End::Succeeded, at)) if holds(it, at)))
+        };
+        honest.filter(has_answered).count()
+    };
+    let possibly = owners_with(&|_, at| at <= latest);
+    let certainly =
+        owners_with(&|it, at| at + MARGIN < earliest && !ledger.was_silent(it.process, it.began));
+    let broken = match result {
+        Some(result) if *result != ledger.result_of(number, 0) => Some("a checked result is right"),
+        Some(_) if possibly < 2 => {
+            Some("only answers before the deadline count, whenever the submitter looks")
+        }
+        None if certainly >= 2 => Some("all answers before the deadline count"),
+        _ => None,
+    };
+    ledger.mark(if result.is_some() {
+        "checked task agreed"
+    } else {
+        "checked task disputed"
+    });
+    if let Some(broken) = broken {
+        ledger.violate(format!("{broken}: input {number}"));
+    }
+}

@@ -1,0 +1,237 @@
+//! What the programs of a run share: the plan, the ledger, random numbers, and the means to start processes.
+
+use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::task::Poll;
+use std::time::Duration;
+
+use bts_client::tasks::Tasks;
+use bts_client::{Client, Config, PublicKey, Space};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::ledger::Ledger;
+use super::network::Order;
+use super::plan::{Plan, WORKERS};
+use super::process::Process;
+use crate::kit::rng::Rng;
+
+/// The names of the queue of ordinary tasks, and of that of checked ones.
+pub(super) const ORDINARY: &str = "ordinary";
+pub(super) const CHECKED: &str = "checked";
+
+/// Inputs and results are texts that begin with the number of the input.
+pub(super) type Queue = Tasks<String, String>;
+
+#[derive(Debug)]
+pub(super) struct Lab {
+    pub(super) plan: Plan,
+    /// Becomes true when the collection has ended.
+    pub(super) is_over: watch::Sender<bool>,
+    began: Instant,
+    configs: BTreeMap<&'static str, Config>,
+    orders: mpsc::UnboundedSender<Order>,
+    rng: Mutex<Rng>,
+    ledger: Mutex<Ledger>,
+    processes: Mutex<Vec<(Arc<Process>, Faults)>>,
+}
+
+/// The faults that may hit a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Faults {
+    None,
+    Sleeps,
+    SleepsAndCrashes,
+}
+
+/// The view of a program: its process, with its client.
+#[derive(Clone, Debug)]
+pub(super) struct Program {
+    pub(super) lab: Arc<Lab>,
+    pub(super) process: Arc<Process>,
+    pub(super) client: Client,
+    pub(super) space: Space,
+}
+
+impl Lab {
+    pub(super) fn new(
+        plan: Plan,
+        configs: BTreeMap<&'static str, Config>,
+        orders: mpsc::UnboundedSender<Order>,
+        prints: bool,
+    ) -> Self {
+        let ledger = Ledger::new(&plan, prints);
+        ledger.trace(|| format!("{plan:?}"));
+        Self {
+            rng: Mutex::new(Rng::new(plan.seed ^ 0x1ab)),
+            plan,
+            is_over: watch::Sender::new(false),
+            began: Instant::now(),
+            configs,
+            orders,
+            ledger: Mutex::new(ledger),
+            processes: Mutex::default(),
+        }
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    pub(super) fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.ledger.lock().expect("not poisoned")
+    }
+
+    /// Returns a new generator of random numbers.
+    pub(super) fn rng(&self) -> Rng {
+        self.rng.lock().expect("not poisoned").fork()
+    }
+
+    pub(super) fn order(&self, order: Order) {
+        // The network ends first.
+        let _ = self.orders.send(order);
+    }
+
+    pub(super) fn key_of(&self, name: &str) -> PublicKey {
+        PublicKey(self.configs[name].identity().key)
+    }
+
+    /// Returns the processes that are awake, and that faults may hit.
+    pub(super) fn victims(&self) -> Vec<(Arc<Process>, Faults)> {
+        let mut all = self.processes.lock().expect("not poisoned").clone();
+        all.retain(|(process, faults)| process.is_awake() && *faults != Faults::None);
+        all
+    }
+
+    /// Returns a random time of at most this many seconds in a run of minutes.
+    pub(super) fn up_to(&self, seconds: u64) -> Duration {
+        let time = Duration::from_millis(self.rng().below(seconds * 1000));
+        self.plan.scaled(time)
+    }
+
+    pub(super) fn has_faults(&self) -> bool {
+        self.now() < self.plan.fault_time()
+    }
+
+    /// Waits until no further fault begins.
+    pub(super) async fn after_faults(&self) {
+        sleep_until(self.began + self.plan.fault_time()).await;
+    }
+
+    pub(super) async fn after_collection(&self) {
+        let _ = self.is_over.subscribe().wait_for(|it| *it).await;
+    }
+
+    /// Waits for the first violation.
+    pub(super) async fn violation(&self) -> String {
+        let violated = Arc::clone(&self.ledger().violated);
+        violated.notified().await;
+        self.ledger().violation.clone().unwrap_or_default()
+    }
+
+    /// Runs a program in a new process, and closes its client afterwards. Returns `None` if the process crashes.
+    pub(super) async fn run<T, F>(
+        self: &Arc<Self>,
+        name: &'static str,
+        faults: Faults,
+        program: impl FnOnce(Program) -> F + Send + 'static,
+    ) -> Option<T>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send,
+    {
+        let process = self.add_process(name, faults);
+        let lab = Arc::clone(self);
+        let own = Arc::clone(&process);
+        let running = async move {
+            let client = Client::start(lab.configs[name].clone()).expect("a simulated client");
+            let space = client.space("lab").expect("a good name");
+            let output = program(Program {
+                lab,
+                process: own,
+                client: client.clone(),
+                space,
+            })
+            .await;
+            client.close().await;
+            output
+        };
+        let output = process.run(running).await;
+        process.crash();
+        output
+    }
+
+    /// Runs a program, and starts it again a little later whenever its process crashes.
+    pub(super) async fn run_to_end<T, F>(
+        self: &Arc<Self>,
+        name: &'static str,
+        faults: Faults,
+        program: impl FnOnce(Program) -> F + Clone + Send + 'static,
+    ) -> T
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + Send,
+    {
+        loop {
+            if let Some(output) = self.run(name, faults, program.clone()).await {
+                return output;
+            }
+            sleep(Duration::from_millis(self.rng().below(10_000))).await;
+        }
+    }
+
+    /// Awaits a call. While there are faults, sometimes drops it at one of its first awaits, and returns `None`.
+    pub(super) async fn sometimes_cancelled<T>(&self, call: impl Future<Output = T>) -> Option<T> {
+        let mut rng = self.rng();
+        let mut polls_left = match self.has_faults() && rng.chance(150) {
+            true => rng.between(1, 6),
+            false => u64::MAX,
+        };
+        let mut call = pin!(call);
+        let limited = poll_fn(|context| {
+            polls_left -= 1;
+            match call.as_mut().poll(context) {
+                Poll::Pending if polls_left == 0 => Poll::Ready(None),
+                polled => polled.map(Some),
+            }
+        });
+        let output = limited.await;
+        if output.is_none() {
+            self.ledger().mark("call cancelled");
+        }
+        output
+    }
+
+    fn add_process(&self, name: &'static str, faults: Faults) -> Arc<Process> {
+        let mut all = self.processes.lock().expect("not poisoned");
+        let orders = self.orders.clone();
+        let process = Arc::new(Process::new(
+            all.len(),
+            name,
+            self.began,
+            self.rng(),
+            orders,
+        ));
+        all.push((Arc::clone(&process), faults));
+        process
+    }
+}
+
+impl Program {
+    /// Returns the queue of ordinary tasks.
+    pub(super) fn queue(&self) -> Queue {
+        self.queue_in(&self.space)
+    }
+
+    /// Returns the queue of ordinary tasks, with the settings of this handle of the space.
+    pub(super) fn queue_in(&self, space: &Space) -> Queue {
+        let queue = space.tasks(ORDINARY);
+        let honest = ["alice", "bob"].into_iter().chain(WORKERS);
+        match self.lab.plan.is_trusting {
+            true => queue.trusting(honest.map(|name| self.lab.key_of(name))),
+            false => queue,
+        }
+    }
+}

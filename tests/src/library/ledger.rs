@@ -1,0 +1,355 @@
+//! What has really happened to each input. The programs report here what they do and see, and the ledger checks that against the
+//! guarantees of the library.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::plan::Plan;
+use super::process::Process;
+
+/// The number of attempts of most tasks.
+pub(super) const ATTEMPTS: usize = 3;
+/// The time between a claim and the start of its attempt, or between the end of an attempt and its delivery, without faults.
+const LATENCY_MAX: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(super) struct Ledger {
+    pub(super) inputs: Vec<Input>,
+    pub(super) violation: Option<String>,
+    pub(super) violated: Arc<Notify>,
+    pub(super) coverage: BTreeSet<&'static str>,
+    /// When a program has last got further.
+    pub(super) progress_at: Duration,
+    /// When each call began that retries all failed tasks.
+    pub(super) retries_at: Vec<Duration>,
+    /// The times in which a process could not renew its claims. `None` stands for all processes.
+    silences: Vec<(Option<usize>, Range<Duration>)>,
+    has_one_worker: bool,
+    began: Instant,
+    prints: bool,
+}
+
+/// A value that a program submits, with what is to happen to it, and what has.
+#[derive(Debug, Default)]
+pub(super) struct Input {
+    pub(super) submitter: &'static str,
+    pub(super) behavior: Behavior,
+    pub(super) duration: Duration,
+    pub(super) input_bytes: usize,
+    pub(super) output_bytes: usize,
+    pub(super) not_before: Duration,
+    pub(super) after: Vec<usize>,
+    pub(super) keep: Option<Duration>,
+    pub(super) submission: Submission,
+    pub(super) cancellation: Cancellation,
+    pub(super) is_removed: bool,
+    /// Whether each owner runs it.
+    pub(super) is_checked: bool,
+    pub(super) attempts: Vec<Attempt>,
+    /// The result that a program has read.
+    pub(super) result: Option<String>,
+    /// When a program has last seen that it has failed.
+    pub(super) failed_at: Option<Duration>,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum Behavior {
+    #[default]
+    Succeeds,
+    /// The first attempts fail.
+    Fails(usize),
+    /// Attempts fail until the faults have ended. The task has enough attempts.
+    NeedsService,
+    /// The workers of this client decline it.
+    DeclinedBy(&'static str),
+    /// Runs until the collection has ended, and only on the busy worker.
+    Endless,
+    /// Runs until all these other inputs have begun.
+    Awaits(Range<usize>),
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(super) enum Submission {
+    /// The push may have taken effect.
+    #[default]
+    Uncertain,
+    /// The error of the push has said that it has no effect.
+    Void,
+    /// The task has this id.
+    Pushed(String),
+    Mapped,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) enum Cancellation {
+    #[default]
+    None,
+    Possible,
+    /// A call has returned that it has cancelled the task, at this time.
+    Certain(Duration),
+}
+
+#[derive(Debug)]
+pub(super) struct Attempt {
+    pub(super) process: usize,
+    pub(super) client: &'static str,
+    pub(super) began: Duration,
+    /// `None` while it runs, and if its process has crashed.
+    pub(super) end: Option<(End, Duration)>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum End {
+    Succeeded,
+    Failed,
+    Declined,
+    Stopped,
+}
+
+impl Input {
+    pub(super) fn count(&self, end: End) -> usize {
+        let ends = self.attempts.iter().filter_map(|it| it.end);
+        ends.filter(|(it, _)| *it == end).count()
+    }
+}
+
+impl Ledger {
+    pub(super) fn new(plan: &Plan, prints: bool) -> Self {
+        Self {
+            inputs: Vec::new(),
+            violation: None,
+            violated: Arc::default(),
+            coverage: BTreeSet::new(),
+            progress_at: Duration::ZERO,
+            retries_at: Vec::new(),
+            silences: Vec::new(),
+            has_one_worker: plan.slots.len() == 1 && !plan.has_busy_worker,
+            began: Instant::now(),
+            prints,
+        }
+    }
+
+    pub(super) fn now(&self) -> Duration {
+        self.began.elapsed()
+    }
+
+    pub(super) fn trace(&self, text: impl FnOnce() -> String) {
+        if self.prints {
+            eprintln!("{:>13.6} {}", self.now().as_secs_f64(), text());
+        }
+    }
+
+    /// Notes that the run has reached a situation.
+    pub(super) fn mark(&mut self, situation: &'static str) {
+        self.coverage.insert(situation);
+    }
+
+    /// Records a violation, which ends the run. The text begins with the guarantee that is broken.
+    pub(super) fn violate(&mut self, what: impl Into<String>) {
+        self.violation.get_or_insert(what.into());
+        self.violated.notify_one();
+    }
+
+    pub(super) fn note_progress(&mut self) {
+        self.progress_at = self.now();
+    }
+
+    /// Notes that a process, or with `None` each one, cannot renew its claims for this time.
+    pub(super) fn note_silence(&mut self, process: Option<usize>, time: Duration) {
+        let now = self.now();
+        self.silences.push((process, now..now.saturating_add(time)));
+    }
+
+    /// Adds an input, and returns its number.
+    pub(super) fn add(&mut self, input: Input) -> usize {
+        self.trace(|| format!("input {}: {input:?}", self.inputs.len()));
+        self.inputs.push(input);
+        self.inputs.len() - 1
+    }
+
+    /// Returns the value that a program submits for an input.
+    pub(super) fn value_of(&self, number: usize) -> String {
+        format!("{number} {}", "i".repeat(self.inputs[number].input_bytes))
+    }
+
+    /// Returns the result of an attempt of an ordinary task.
+    pub(super) fn result_of(&self, number: usize, attempt: usize) -> String {
+        let padding = "o".repeat(self.inputs[number].output_bytes);
+        format!("{number} {attempt} {padding}")
+    }
+
+    /// Returns the number of the input with this value, unless no program has submitted it.
+    pub(super) fn number_of(&self, value: &str) -> Option<usize> {
+        let number = value.split(' ').next()?.parse().ok()?;
+        (number < self.inputs.len() && self.value_of(number) == value).then_some(number)
+    }
+
+    /// Checks that a process may run an input now, and returns the index of the new attempt.
+    pub(super) fn begin(&mut self, number: usize, process: &Process) -> usize {
+        self.trace(|| {
+            format!(
+                "p{} ({}) begins input {number}",
+                process.number, process.name
+            )
+        });
+        if let Err(why) = self.check_begin(number, process) {
+            self.violate(format!("{why}: input {number}"));
+        }
+        let began = self.now();
+        let attempts = &mut self.inputs[number].attempts;
+        attempts.push(Attempt {
+            process: process.number,
+            client: process.name,
+            began,
+            end: None,
+        });
+        attempts.len() - 1
+    }
+
+    pub(super) fn end(&mut self, number: usize, attempt: usize, end: End) {
+        self.trace(|| format!("attempt {attempt} of input {number}: {end:?}"));
+        self.inputs[number].attempts[attempt].end = Some((end, self.now()));
+        if end != End::Declined {
+            self.note_progress();
+        }
+    }
+
+    /// Checks a result that a program has read for an ordinary task.
+    pub(super) fn on_result(&mut self, number: usize, result: &str) {
+        self.trace(|| format!("input {number} has the result {result:.12}"));
+        self.note_progress();
+        let input = &self.inputs[number];
+        let is_of = |(index, attempt): (usize, &Attempt)| {
+            matches!(attempt.end, Some((End::Succeeded, _)))
+                && self.result_of(number, index) == result
+        };
+        let was_revived = |at| {
+            self.retries_at
+                .iter()
+                .any(|it| *it + Duration::from_secs(200) >= at)
+        };
+        let broken = if !input.attempts.iter().enumerate().any(is_of) {
+            Some("a result belongs to its input")
+        } else if input.result.as_ref().is_some_and(|it| it != result) {
+            Some("a task has one result")
+        } else if matches!(input.cancellation, Cancellation::Certain(_)) {
+            Some("a cancelled task stays cancelled")
+        } else if input.failed_at.is_some_and(|at| !was_revived(at)) {
+            Some("a failed task stays failed")
+        } else {
+            None
+        };
+        if let Some(broken) = broken {
+            self.violate(format!("{broken}: input {number}"));
+        }
+        self.inputs[number].result = Some(result.into());
+    }
+
+    /// Checks that an ordinary task had a reason to fail.
+    pub(super) fn on_failure(&mut self, number: usize, error: &str) {
+        self.trace(|| format!("input {number} has failed: {error}"));
+        self.note_progress();
+        if !self.may_fail(number) {
+            self.violate(format!(
+                "a task fails only for a reason: input {number}: {error}"
+            ));
+        }
+        if self.inputs[number].result.is_some() {
+            self.violate(format!("a task has one outcome: input {number}: {error}"));
+        }
+        self.inputs[number].failed_at = Some(self.now());
+    }
+
+    /// Returns whether an attempt is running, apart from those that wait for other work.
+    pub(super) fn is_working(&self) -> bool {
+        let is_running = |input: &Input| {
+            let ends_at = |it: &Attempt| it.began + input.duration;
+            input
+                .attempts
+                .iter()
+                .any(|it| it.end.is_none() && self.now() < ends_at(it))
+        };
+        self.inputs.iter().any(is_running)
+    }
+
+    /// Returns when the last silence ends, apart from those of crashed processes.
+    pub(super) fn quiet_from(&self) -> Duration {
+        let ends = self.silences.iter().map(|(_, time)| time.end);
+        ends.filter(|it| *it < Duration::MAX)
+            .max()
+            .unwrap_or_default()
+    }
+
+    /// Returns whether a process may have been silent at some point since this time.
+    pub(super) fn was_silent(&self, process: usize, since: Duration) -> bool {
+        let since = since.saturating_sub(LATENCY_MAX);
+        let mut silences = self.silences.iter();
+        silences.any(|(whose, time)| whose.is_none_or(|it| it == process) && time.end >= since)
+    }
+
+    fn may_fail(&self, number: usize) -> bool {
+        let input = &self.inputs[number];
+        let has_no_attempts =
+            input.count(End::Failed) >= ATTEMPTS && input.behavior != Behavior::NeedsService;
+        has_no_attempts
+            || input.cancellation != Cancellation::None
+            || input.after.iter().any(|it| self.may_fail(*it))
+    }
+
+    fn check_begin(&self, number: usize, process: &Process) -> Result<(), &'static str> {
+        let input = &self.inputs[number];
+        let has_succeeded = |it: &usize| {
+            let dependency = &self.inputs[*it];
+            dependency.count(End::Succeeded) > 0
+                && !matches!(dependency.cancellation, Cancellation::Certain(_))
+        };
+        if input.submission == Submission::Void {
+            return Err("an error tells the truth about its effect");
+        }
+        if self.now() < input.not_before {
+            return Err("no task runs before its time");
+        }
+        if !input.after.iter().all(has_succeeded) {
+            return Err("no task runs before its dependencies");
+        }
+        if let Cancellation::Certain(at) = input.cancellation
+            && self.now() > at + LATENCY_MAX
+            && !self.was_silent(process.number, at)
+        {
+            return Err("a cancelled task stays cancelled");
+        }
+        let is_same_task = |it: &&Attempt| !input.is_checked || it.client == process.name;
+        let earlier: Vec<_> = input.attempts.iter().filter(is_same_task).collect();
+        // A process that has slept may begin a task whose claim it has lost meanwhile.
+        let is_late = self.was_silent(process.number, self.now()) && !self.has_one_worker;
+        if !is_late && !earlier.iter().all(|it| self.may_repeat(input, it, process)) {
+            return Err("a task runs again only if its attempt failed or its claim was lost");
+        }
+        let is_counted = |it: &&&Attempt| {
+            matches!(it.end, Some((End::Failed, _))) && !self.was_silent(it.process, it.began)
+        };
+        let allowed = ATTEMPTS * (1 + self.retries_at.len());
+        match earlier.iter().filter(is_counted).count() {
+            failed if failed >= allowed && input.behavior != Behavior::NeedsService => {
+                Err("a task has no more attempts than it was given")
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns whether a process may run an input of which there was this attempt.
+    fn may_repeat(&self, input: &Input, earlier: &Attempt, process: &Process) -> bool {
+        if matches!(earlier.end, Some((End::Failed | End::Declined, _))) {
+            return true;
+        }
+        // A claim that has expired is lost only if another worker takes the task.
+        let has_rival =
+            earlier.process != process.number || !(self.has_one_worker || input.is_checked);
+        has_rival && self.was_silent(earlier.process, earlier.began)
+    }
+}

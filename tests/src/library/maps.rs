@@ -1,0 +1,107 @@
+//! Submitters that map inputs.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bts_client::tasks::{Map, TaskError};
+use tokio::time::sleep;
+
+use super::lab::{Faults, Lab, Program};
+use super::ledger::{Behavior, Input, Submission};
+use super::pushes::draw_behavior;
+
+/// How long the tasks of a map that may crash stay without it. No process is silent for so long.
+pub(super) const LEASE_TTL: Duration = Duration::from_secs(600);
+
+/// Maps inputs, and checks the results.
+pub(super) async fn map(lab: Arc<Lab>) {
+    if lab.plan.mapped == 0 {
+        return;
+    }
+    sleep(lab.up_to(20)).await;
+    let numbers = add_inputs(&lab);
+    let may_crash = lab.plan.length == super::plan::Length::Minutes && lab.rng().chance(300);
+    let faults = if may_crash {
+        Faults::SleepsAndCrashes
+    } else {
+        Faults::Sleeps
+    };
+    let program = move |program: Program| async move {
+        let space = match may_crash {
+            true => program.space.with_lease_ttl(LEASE_TTL),
+            false => program.space.clone(),
+        };
+        let values: Vec<_> = numbers
+            .iter()
+            .map(|it| program.lab.ledger().value_of(*it))
+            .collect();
+        // A map that cannot begin has no effect.
+        if let Ok(map) = program.queue_in(&space.without_timeout()).map(values).await
+            && let Err(error) = read(&program, map, &numbers).await
+        {
+            program
+                .lab
+                .ledger()
+                .violate(format!("a map outlasts all faults: {error}"));
+        }
+    };
+    if lab.run("bob", faults, program).await.is_none() {
+        let mut ledger = lab.ledger();
+        ledger.mark("map crashed");
+        // Nobody submits the inputs that a slow one awaits.
+        for input in &mut ledger.inputs {
+            if let Behavior::Awaits(others) = &mut input.behavior {
+                others.end = others.start;
+            }
+        }
+    }
+}
+
+fn add_inputs(lab: &Lab) -> Vec<usize> {
+    let mut rng = lab.rng();
+    let count = lab.plan.mapped as usize;
+    let is_short = rng.chance(600);
+    let count = if is_short {
+        3 * count
+    } else {
+        count.div_ceil(5)
+    };
+    let has_spare_slot = lab.plan.slots.iter().sum::<usize>() > 2;
+    let slow = (is_short && has_spare_slot && rng.chance(500)).then(|| rng.index(count));
+    let first = lab.ledger().inputs.len();
+    let add = |index| {
+        let behavior = match rng.chance(100) {
+            _ if slow == Some(index) => Behavior::Awaits(first + index..first + count),
+            true => draw_behavior(lab, &mut rng),
+            false => Behavior::Succeeds,
+        };
+        let duration = if is_short {
+            Duration::ZERO
+        } else {
+            lab.up_to(15)
+        };
+        lab.ledger().add(Input {
+            submitter: "bob",
+            behavior,
+            duration,
+            submission: Submission::Mapped,
+            ..Input::default()
+        })
+    };
+    (0..count).map(add).collect()
+}
+
+async fn read(program: &Program, mut map: Map<String>, numbers: &[usize]) -> Result<(), TaskError> {
+    for number in numbers {
+        let next = map.next().await?;
+        let mut ledger = program.lab.ledger();
+        match next {
+            Some(Ok(result)) => ledger.on_result(*number, &result),
+            Some(Err(failed)) => ledger.on_failure(*number, &failed.to_string()),
+            None => ledger.violate(format!("each input has an outcome: input {number}")),
+        }
+    }
+    map.close().await;
+    program.lab.ledger().mark("map finished");
+    Ok(())
+}

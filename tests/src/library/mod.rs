@@ -1,0 +1,154 @@
+//! The simulation of the client library. It runs the unchanged code of `bts-client` on one thread, with tokio's paused clock,
+//! against the replicas of the [simulator](crate::sim). A seed always produces the same run.
+//!
+//! A run has three stages:
+//!
+//! 1. *Faults*: programs push tasks, map inputs, work and lock. Processes crash, sleep and cancel their calls. Replicas lie, restart
+//!    and renew, quotas fill, and a hostile client imitates records.
+//! 2. *Collection*: the faults have ended. All work must finish, and each outcome is checked.
+//! 3. *Tidying*: all programs end. Only what was asked to stay may remain in the space.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `plan` | what a seed decides |
+//! | `network`, `process`, `lab` | the replicas, the machine of each program, and what the programs share |
+//! | `ledger` | what has really happened to each input, and the checks |
+//! | `workers`, `pushes`, `maps`, `checked`, `locks`, `hostile` | the programs |
+//! | `faults`, `stages` | the course of a run |
+
+mod checked;
+mod faults;
+mod hostile;
+mod lab;
+mod ledger;
+mod locks;
+mod maps;
+mod network;
+mod plan;
+mod process;
+mod pushes;
+mod stages;
+mod workers;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::Duration;
+
+use tokio::runtime::{Builder, Runtime};
+
+use crate::sim::seeds::catch_panic;
+use lab::Lab;
+use network::Network;
+use plan::Plan;
+
+/// Whether a seed always produces the same run. This needs `--cfg tokio_unstable`, which `.cargo/config.toml` sets.
+pub const IS_REPLAYABLE: bool = cfg!(tokio_unstable);
+
+/// Which events a run prints.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
+pub enum Detail {
+    /// None.
+    #[default]
+    Nothing,
+    /// The plan, the faults, and the calls and attempts of the programs.
+    Programs,
+    /// Also each message.
+    Messages,
+}
+
+/// The result of a run.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Report {
+    /// The first violation, which has ended the run.
+    pub violation: Option<String>,
+    /// The situations that the run has reached.
+    pub coverage: BTreeSet<&'static str>,
+    /// The number of events in the network.
+    pub events: u64,
+    pub simulated: Duration,
+}
+
+/// The results of many runs.
+#[derive(Debug, Default)]
+pub struct Batch {
+    pub violations: u64,
+    /// The number of runs that have reached each situation.
+    pub coverage: BTreeMap<&'static str, u64>,
+    pub simulated: Duration,
+}
+
+/// Executes the run of a seed. A panic counts as a violation.
+pub fn run(seed: u64, detail: Detail) -> Report {
+    let plan = Plan::draw(seed);
+    let running = || runtime(seed).block_on(simulate(plan, detail));
+    catch_panic(running).unwrap_or_else(|panic| Report {
+        violation: Some(panic),
+        ..Report::default()
+    })
+}
+
+/// Executes runs on `jobs` threads, and passes each violation to `tell`, with its seed.
+pub fn run_all(
+    seeds: Range<u64>,
+    jobs: usize,
+    detail: Detail,
+    tell: impl Fn(u64, &str) + Sync,
+) -> Batch {
+    let next = AtomicU64::new(seeds.start);
+    let all = Mutex::new(Batch::default());
+    let work = || {
+        let own = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        for seed in own.take_while(|seed| *seed < seeds.end) {
+            let report = run(seed, detail);
+            let mut batch = all.lock().expect("not poisoned");
+            batch.simulated += report.simulated;
+            for situation in report.coverage {
+                *batch.coverage.entry(situation).or_default() += 1;
+            }
+            if let Some(violation) = report.violation {
+                batch.violations += 1;
+                tell(seed, &violation);
+            }
+        }
+    };
+    thread::scope(|scope| (0..jobs.max(1)).for_each(|_| _ = scope.spawn(work)));
+    all.into_inner().expect("not poisoned")
+}
+
+fn runtime(seed: u64) -> Runtime {
+    let mut builder = Builder::new_current_thread();
+    builder.enable_time().start_paused(true);
+    #[cfg(tokio_unstable)]
+    builder
+        .rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()))
+        .unhandled_panic(tokio::runtime::UnhandledPanic::ShutdownRuntime);
+    #[cfg(not(tokio_unstable))]
+    let _ = seed;
+    builder.build().expect("a runtime without I/O")
+}
+
+async fn simulate(plan: Plan, detail: Detail) -> Report {
+    let (mut network, orders) = Network::new(&plan, detail == Detail::Messages);
+    let lab = Arc::new(Lab::new(
+        plan,
+        network.configs(),
+        orders,
+        detail != Detail::Nothing,
+    ));
+    let violation = tokio::select! {
+        biased;
+        violation = lab.violation() => Some(violation),
+        violation = network.run() => Some(violation),
+        () = stages::run(&lab) => None,
+    };
+    let ledger = lab.ledger();
+    Report {
+        violation: violation.or_else(|| ledger.violation.clone()),
+        coverage: ledger.coverage.clone(),
+        events: network.events(),
+        simulated: lab.now(),
+    }
+}

@@ -1,0 +1,220 @@
+//! Connects simulated processes to the replicas of a [`World`], and keeps the time of this world equal to tokio's.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bts_certs::{Authority, Subject, Validity};
+use bts_client::Config;
+use bts_client::host::LinkEvent;
+use bts_core::client::{Input, Outputs};
+use bts_core::configuration::ReplicaInfo;
+use bts_core::ids::{ClientId, ReplicaId};
+use bts_core::message::ClientRequest;
+use bts_core::time::{Span, Time};
+use bts_link::cluster::Cluster;
+use ed25519_dalek::pkcs8::EncodePrivateKey;
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep_until};
+
+use super::plan::{CLIENTS, EPOCH, Plan};
+use crate::adversary::Adversaries;
+use crate::kit::machine::ClientMachine;
+use crate::kit::node::{Envelope, Message, Node, replica};
+use crate::kit::rng::Rng;
+use crate::sim::setup::{Setup, public};
+use crate::sim::world::World;
+
+pub(super) const REPLICAS: u16 = 4;
+/// The number of the replica that may be faulty.
+pub(super) const LIAR: u16 = 3;
+
+/// Something that the network is to do. The numbers name processes.
+#[derive(Debug)]
+pub(super) enum Order {
+    Connect(usize, ClientId, mpsc::UnboundedSender<LinkEvent>),
+    Send(usize, ReplicaId, Arc<ClientRequest>),
+    /// Ends the connections of a process, and allows no new ones for this time.
+    CutOff(usize, Duration),
+    Crash(usize),
+    /// Crashes a replica, and restarts it after this time.
+    Restart(ReplicaId, Duration),
+    Renew,
+}
+
+#[derive(Debug)]
+pub(super) struct Network {
+    world: World,
+    cluster: Cluster,
+    began: Instant,
+    orders: mpsc::UnboundedReceiver<Order>,
+    /// The number of each process's client in the world.
+    clients: BTreeMap<usize, usize>,
+}
+
+/// Stands for a client of the library in the world, and passes its inputs on.
+#[derive(Debug)]
+struct Proxy {
+    cluster: Cluster,
+    events: mpsc::UnboundedSender<LinkEvent>,
+}
+
+impl Network {
+    /// Starts the replicas. With `prints`, each message is printed.
+    pub(super) fn new(plan: &Plan, prints: bool) -> (Self, mpsc::UnboundedSender<Order>) {
+        let mut world = World::new(setup(plan));
+        if prints {
+            world.trace.switch_on(true);
+        }
+        for number in 0..REPLICAS {
+            let Some(kind) = plan.liar.as_ref().filter(|_| number == LIAR) else {
+                world.add_replica(number);
+                continue;
+            };
+            let options = world.setup.replica_options(&world.configuration, number);
+            let adversaries = Adversaries::new(Arc::clone(&world.configuration));
+            let machine = kind.machine(options, adversaries, Rng::new(plan.seed));
+            world.add_replica_machine(number, machine, false);
+            world.add_change_liar(number, kind);
+        }
+        world.connect_all(1_000);
+        let (sender, orders) = mpsc::unbounded_channel();
+        let network = Self {
+            cluster: cluster_of(&world),
+            world,
+            began: Instant::now(),
+            orders,
+            clients: BTreeMap::new(),
+        };
+        (network, sender)
+    }
+
+    /// Returns the settings of each client, by its name.
+    pub(super) fn configs(&self) -> BTreeMap<&'static str, Config> {
+        let authority = Authority::create(Validity::days(365)).expect("an authority");
+        let config = |(number, name)| {
+            let key = self.world.setup.client_key(number);
+            let key = key.to_pkcs8_pem(Default::default()).expect("a key");
+            let subject = Subject::client(name).expect("a good name");
+            let issued = authority.issue_for(&key, &subject, Validity::days(365));
+            let identity = issued.expect("a certificate").local(&authority);
+            let config = Config::new(self.cluster.clone(), identity.expect("an identity"));
+            (name, config.expect("the identity of a client"))
+        };
+        CLIENTS.into_iter().enumerate().map(config).collect()
+    }
+
+    pub(super) fn events(&self) -> u64 {
+        self.world.steps()
+    }
+
+    /// Runs until a check of the world finds a violation, and returns it.
+    pub(super) async fn run(&mut self) -> String {
+        loop {
+            let next_us = self.world.next_event_us();
+            let next = self.began + Duration::from_micros(next_us.unwrap_or(0));
+            let order = tokio::select! {
+                biased;
+                Some(order) = self.orders.recv() => Some(order),
+                () = sleep_until(next), if next_us.is_some() => None,
+            };
+            self.world
+                .run_for(micros(self.began.elapsed()) - self.world.now_us());
+            if let Some(order) = order {
+                self.execute(order);
+            }
+            if let Some(violation) = self.world.violations().first() {
+                return violation.clone();
+            }
+        }
+    }
+
+    fn execute(&mut self, order: Order) {
+        match order {
+            Order::Connect(process, identity, events) => {
+                let cluster = self.cluster.clone();
+                let proxy = Box::new(Proxy { cluster, events });
+                let client = self.world.add_client_machine(proxy, identity, true);
+                self.clients.insert(process, client);
+                self.world.connect_client(client, 5_000);
+            }
+            Order::Send(process, to, request) => self.world.send(Envelope {
+                from: Node::Client(self.clients[&process]),
+                to: Node::Replica(to),
+                message: Message::Request(Arc::unwrap_or_clone(request)),
+            }),
+            Order::CutOff(process, time) => {
+                if let Some(client) = self.clients.get(&process) {
+                    self.cut_off(Node::Client(*client), time);
+                }
+            }
+            Order::Crash(process) => {
+                if let Some(client) = self.clients.get(&process) {
+                    self.world.crash_client(*client);
+                }
+            }
+            Order::Restart(id, time) => self.world.crash_for(id, micros(time)),
+            Order::Renew => self.world.renew(),
+        }
+    }
+
+    fn cut_off(&mut self, client: Node, time: Duration) {
+        for replica in (0..REPLICAS).map(replica) {
+            self.world.cut(client, replica);
+            self.world.reset((client, replica));
+            self.world.after(micros(time), move |world| {
+                world.heal_one_way(client, replica);
+                world.heal_one_way(replica, client);
+            });
+        }
+    }
+}
+
+impl ClientMachine for Proxy {
+    fn handle(&mut self, _: Time, input: Input, _: &mut Outputs) {
+        let event = match input {
+            Input::Connected(replica) => LinkEvent::Connected(replica),
+            Input::Disconnected(replica) => LinkEvent::Disconnected(replica),
+            Input::Reply(replica, reply) => LinkEvent::Reply(replica, Box::new(reply)),
+            Input::Reconfigured(next) => {
+                let genesis = next.genesis().expect("a renewal has a genesis");
+                LinkEvent::Reconfigured(self.cluster.renewed(genesis))
+            }
+            other => unreachable!("only the library makes the input {other:?}"),
+        };
+        // The client may have closed.
+        let _ = self.events.send(event);
+    }
+}
+
+fn setup(plan: &Plan) -> Setup {
+    let mut setup = Setup::fault_free(REPLICAS, 1);
+    setup.seed = plan.seed;
+    setup.client_keys = CLIENTS.len();
+    setup.policy.operators.insert(public(&setup.client_key(0)));
+    setup.conditions.delay_us = plan.delay_us;
+    setup.encoded_per_mille = 20;
+    setup.ballot_timeout = Span::from_millis(200);
+    setup.limits.stored_bytes_per_client = plan.quota_bytes();
+    // Listings then have several parts.
+    setup.limits.page_entries = 8;
+    let epoch_ms = EPOCH.as_secs() * 1000;
+    setup.wall_clocks_ms = epoch_ms..epoch_ms + 1000;
+    setup
+}
+
+fn cluster_of(world: &World) -> Cluster {
+    let configuration = &world.configuration;
+    let info = |(number, key): (usize, &_)| ReplicaInfo {
+        name: format!("replica-{number}"),
+        address: format!("host-{number}:7400"),
+        key: *key,
+    };
+    let replicas: Vec<_> = configuration.keys().iter().enumerate().map(info).collect();
+    let id = configuration.signing_context().cluster;
+    Cluster::new(id, 1, &replicas, configuration.policy()).expect("a valid cluster")
+}
+
+fn micros(time: Duration) -> u64 {
+    time.as_micros() as u64
+}

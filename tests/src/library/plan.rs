@@ -1,0 +1,120 @@
+//! What the seed of a run decides: the cluster, the programs, and the kinds of faults.
+
+use std::time::Duration;
+
+use crate::adversary::FaultKind;
+use crate::kit::rng::Rng;
+
+/// The names of the clients, in the order of their key numbers.
+pub(super) const CLIENTS: [&str; 6] = ["alice", "bob", "w1", "w2", "w3", "mallory"];
+pub(super) const WORKERS: [&str; 3] = ["w1", "w2", "w3"];
+/// The wall clock at the start of each run.
+pub(super) const EPOCH: Duration = Duration::from_secs(1_800_000_000);
+/// One of this many runs lasts two days.
+const LONG_RUN_EVERY: u64 = 500;
+
+#[derive(Clone, Debug)]
+pub(super) struct Plan {
+    pub(super) seed: u64,
+    pub(super) length: Length,
+    /// The least and the greatest delay of a message, in microseconds.
+    pub(super) delay_us: (u64, u64),
+    /// The behavior of the faulty replica, if there is one.
+    pub(super) liar: Option<FaultKind>,
+    pub(super) pressure: Pressure,
+    /// The number of slots of each worker process.
+    pub(super) slots: Vec<usize>,
+    /// Whether a further worker is busy with one task until the end.
+    pub(super) has_busy_worker: bool,
+    /// Whether submitters and workers verify each other's signatures.
+    pub(super) is_trusting: bool,
+    /// How many tasks each submitter pushes, how many inputs are mapped, and how many tasks are checked.
+    pub(super) pushes: u64,
+    pub(super) mapped: u64,
+    pub(super) checked: u64,
+    pub(super) lockers: usize,
+    pub(super) has_hostile_client: bool,
+    pub(super) faults: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Length {
+    Minutes,
+    TwoDays,
+}
+
+/// What fills the quotas, which are small then.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Pressure {
+    None,
+    /// A service is down, so large tasks wait for their retries.
+    Retries,
+    /// Alice reads her large results only after all other work has finished.
+    KeptResults,
+    /// Nobody has asked to keep the large results.
+    UnreadResults,
+}
+
+impl Plan {
+    pub(super) fn draw(seed: u64) -> Self {
+        let mut rng = Rng::new(seed ^ 0x11b);
+        let length = match seed % LONG_RUN_EVERY {
+            0 => Length::TwoDays,
+            _ => Length::Minutes,
+        };
+        let pressure = match (length, rng.below(12)) {
+            (Length::Minutes, 0) => Pressure::Retries,
+            (Length::Minutes, 1) => Pressure::KeptResults,
+            (Length::Minutes, 2) => Pressure::UnreadResults,
+            _ => Pressure::None,
+        };
+        let workers = match pressure {
+            Pressure::None => rng.between(1, 3),
+            _ => 1,
+        };
+        let slots = (0..workers).map(|_| 1 + rng.index(3)).collect();
+        Self {
+            seed,
+            length,
+            delay_us: rng.one_of([(200, 2_000), (5_000, 15_000), (20_000, 40_000)]),
+            liar: (length == Length::Minutes && rng.chance(300)).then(|| FaultKind::draw(&mut rng)),
+            pressure,
+            slots,
+            has_busy_worker: rng.chance(200),
+            is_trusting: rng.chance(300),
+            pushes: rng.sometimes(700, 1, 8),
+            mapped: rng.sometimes(400, 1, 60),
+            checked: rng.sometimes(250, 1, 4),
+            lockers: rng.sometimes(300, 2, 3) as usize,
+            has_hostile_client: rng.chance(250),
+            faults: rng.sometimes(900, 1, 8),
+        }
+    }
+
+    /// Returns the length of the first stage.
+    pub(super) fn fault_time(&self) -> Duration {
+        self.scaled(Duration::from_secs(60))
+    }
+
+    /// Stretches a time of a run of minutes to the length of this run.
+    pub(super) fn scaled(&self, time: Duration) -> Duration {
+        match self.length {
+            Length::Minutes => time,
+            Length::TwoDays => time * 2 * 24 * 60,
+        }
+    }
+
+    pub(super) fn claim_ttl(&self) -> Duration {
+        match self.length {
+            Length::Minutes => Duration::from_secs(15),
+            Length::TwoDays => Duration::from_secs(600),
+        }
+    }
+
+    pub(super) fn quota_bytes(&self) -> u64 {
+        match self.pressure {
+            Pressure::None => 1 << 30,
+            _ => 512 << 10,
+        }
+    }
+}

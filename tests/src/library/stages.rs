@@ -1,0 +1,197 @@
+//! The course of a run: it starts the programs, checks that they get on, and looks at what they leave behind.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bts_client::tasks::{TaskError, TaskState};
+use bts_client::template::Pattern;
+use bts_client::{Query, Template};
+use futures_util::TryStreamExt;
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::lab::{CHECKED, Faults, Lab, Program};
+use super::ledger::{Behavior, Input, Submission};
+use super::plan::{Pressure, WORKERS};
+use super::{checked, faults, hostile, locks, maps, pushes, workers};
+
+/// After the faults, no planned delay, back-off or pause is longer than this, in a run of minutes.
+const IDLE_MAX: Duration = Duration::from_secs(150);
+/// What dead processes leave behind expires within this time, except for the tasks of a map.
+const LEFT_OVER_TIME: Duration = Duration::from_secs(100);
+
+pub(super) async fn run(lab: &Arc<Lab>) {
+    let mut workers = JoinSet::new();
+    if lab.plan.has_busy_worker {
+        workers.spawn(busy_worker(Arc::clone(lab)));
+        sleep(Duration::from_secs(2)).await;
+    }
+    for index in 0..lab.plan.slots.len() {
+        workers.spawn(workers::ordinary(Arc::clone(lab), index));
+    }
+    for name in WORKERS.into_iter().filter(|_| lab.plan.checked > 0) {
+        workers.spawn(checked::owner(Arc::clone(lab), name));
+    }
+    tokio::select! {
+        () = submit_and_collect(lab) => {}
+        () = standstill(lab) => return,
+    }
+    lab.is_over.send_replace(true);
+    workers.join_all().await;
+    lab.run("alice", Faults::None, check_what_is_left).await;
+}
+
+async fn submit_and_collect(lab: &Arc<Lab>) {
+    let new = || Arc::clone(lab);
+    let mut others = JoinSet::new();
+    others.spawn(maps::map(new()));
+    others.spawn(checked::submit(new()));
+    others.spawn(locks::compete(new()));
+    if lab.plan.has_hostile_client {
+        others.spawn(hostile::imitate(new()));
+    }
+    tokio::join!(
+        faults::cause(new()),
+        pushes::submit(new(), "alice"),
+        pushes::submit(new(), "bob")
+    );
+    let of_bob = pushes::collect(new(), "bob");
+    let of_alice = pushes::collect(new(), "alice");
+    if lab.plan.pressure == Pressure::KeptResults {
+        // The results of one submitter must hold up no other.
+        of_bob.await;
+        of_alice.await;
+    } else {
+        tokio::join!(of_bob, of_alice);
+    }
+    others.join_all().await;
+    lab.run("alice", Faults::None, remove_the_rest).await;
+}
+
+/// Runs a worker whose only slot is busy until the end.
+async fn busy_worker(lab: Arc<Lab>) {
+    let program = async |program: Program| {
+        let number = program.lab.ledger().add(Input {
+            submitter: "bob",
+            behavior: Behavior::Endless,
+            ..Input::default()
+        });
+        let value = program.lab.ledger().value_of(number);
+        let queue = program.queue_in(&program.space.without_timeout());
+        if let Ok(task) = queue.push(value).await {
+            program.lab.ledger().inputs[number].submission = Submission::Pushed(task.id().into());
+            workers::work(&program, queue, 1).await;
+            let _ = task.remove_if(|_| true).await;
+        }
+    };
+    lab.run("bob", Faults::None, program).await;
+}
+
+/// Reports a violation once nothing has happened for long, although the faults have ended and work is left.
+async fn standstill(lab: &Lab) {
+    lab.after_faults().await;
+    let idle_max = lab.plan.scaled(IDLE_MAX / 5).max(IDLE_MAX);
+    loop {
+        sleep(idle_max / 10).await;
+        let mut ledger = lab.ledger();
+        let since = ledger
+            .progress_at
+            .max(ledger.quiet_from())
+            .max(lab.plan.fault_time());
+        if !ledger.is_working() && ledger.now() > since + idle_max {
+            let is_open =
+                |it: &Input| it.result.is_none() && it.failed_at.is_none() && !it.is_removed;
+            let open = ledger
+                .inputs
+                .iter()
+                .enumerate()
+                .filter(|(_, it)| is_open(it));
+            let open: Vec<_> = open.map(|(number, _)| number).take(10).collect();
+            return ledger.violate(format!(
+                "no work waits beside a free worker: inputs {open:?}"
+            ));
+        }
+    }
+}
+
+/// Waits for the tasks whose pushes had no certain outcome, and removes them.
+async fn remove_the_rest(program: Program) {
+    let removing = async {
+        let queue = program
+            .space
+            .without_timeout()
+            .tasks::<String, String>(super::lab::ORDINARY);
+        let endless = u64::from(program.lab.plan.has_busy_worker);
+        loop {
+            let info = queue.info().await?;
+            let open = TaskState::ALL.into_iter().filter(|it| !it.is_finished());
+            let is_last_round = open.map(|it| info.count(it)).sum::<u64>() <= endless;
+            for state in TaskState::ALL.into_iter().filter(|it| it.is_finished()) {
+                let all: Vec<_> = queue.list(state).try_collect().await?;
+                // The tasks of a crashed map must go away by themselves.
+                let is_mapped =
+                    |id: &str| all.iter().any(|it| it.id == id && is_of_map(&program, it));
+                for task in all.iter().filter(|it| !is_mapped(&it.id)) {
+                    queue.task(&task.id).remove().await?;
+                }
+            }
+            if is_last_round {
+                return program.space.tasks::<String, String>(CHECKED).clear().await;
+            }
+            sleep(program.lab.plan.scaled(Duration::from_secs(5))).await;
+        }
+    };
+    let removed: Result<_, TaskError> = removing.await;
+    if let Err(error) = removed {
+        program
+            .lab
+            .ledger()
+            .violate(format!("calls succeed after the faults: {error}"));
+    }
+}
+
+fn is_of_map(program: &Program, task: &bts_client::tasks::TaskInfo) -> bool {
+    let ledger = program.lab.ledger();
+    let number = match &task.input {
+        Some(bts_client::Field::Text(value)) => ledger.number_of(value),
+        _ => None,
+    };
+    number.is_some_and(|it| ledger.inputs[it].submission == Submission::Mapped)
+}
+
+/// Checks that the space is empty, apart from the tuples of the hostile client.
+async fn check_what_is_left(program: Program) {
+    let lab = &program.lab;
+    let has_orphans = lab.ledger().coverage.contains("map crashed");
+    let deadline = lab.now()
+        + LEFT_OVER_TIME.max(lab.plan.claim_ttl() * 2)
+        + maps::LEASE_TTL * 2 * has_orphans.into();
+    loop {
+        let left = match left_over(&program).await {
+            Ok(None) => return,
+            Ok(Some(tuple)) => tuple,
+            Err(error) => error.to_string(),
+        };
+        if lab.now() > deadline {
+            return lab.ledger().violate(format!(
+                "everything that was not asked to stay goes away: {left:.300}"
+            ));
+        }
+        sleep((deadline - lab.now()) / 2 + Duration::from_secs(10)).await;
+    }
+}
+
+async fn left_over(program: &Program) -> Result<Option<String>, bts_client::Error> {
+    let mallory = Some(program.lab.key_of("mallory"));
+    let pieces = program.client.space("lab#pieces").expect("a good name");
+    for (space, fields_max) in [(&program.space, hostile::FIELDS_MAX), (&pieces, 4)] {
+        for fields in 2..=fields_max {
+            let any = Template::new(vec![Pattern::Any; fields]).with_author();
+            let all = space.raw().rd_all(any).await?;
+            if let Some(left) = all.into_iter().find(|it| it.author != mallory) {
+                return Ok(Some(format!("{:?}", left.value)));
+            }
+        }
+    }
+    Ok(None)
+}
