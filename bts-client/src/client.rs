@@ -77,6 +77,8 @@ pub(crate) struct Shared {
     pub(crate) appends: Queues<NewTuple, u64>,
     /// Whether this client key has marked a space as sealed.
     pub(crate) sealed: Memo<SpaceName, bool>,
+    /// The least place that the next task of this client may have in its queue.
+    pub(crate) next_place: AtomicU64,
     /// What this client could not read, each with its size limit and the state of its keyring at that time.
     pub(crate) unreadable: Memo<(Suspect, u64, Option<[u8; 32]>), ()>,
 }
@@ -220,6 +222,7 @@ impl Client {
             additions: Queues::default(),
             appends: Queues::default(),
             sealed: Memo::new(),
+            next_place: AtomicU64::new(0),
             unreadable: Memo::new(),
         });
         Ok((Self { shared }, driving))

@@ -96,3 +96,26 @@ where
         Some(_) => rng().random(),
     }
 }
+
+/// Returns the name of the machine.
+pub(crate) fn name() -> String {
+    match simulated() {
+        None => system_name(),
+        Some(_) => "simulated".into(),
+    }
+}
+
+pub(crate) fn process_id() -> u32 {
+    simulated().map_or_else(std::process::id, |_| 0)
+}
+
+#[cfg(unix)]
+fn system_name() -> String {
+    let system = rustix::system::uname();
+    system.nodename().to_string_lossy().into_owned()
+}
+
+#[cfg(not(unix))]
+fn system_name() -> String {
+    std::env::var("COMPUTERNAME").unwrap_or_default()
+}

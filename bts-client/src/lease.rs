@@ -296,7 +296,8 @@ impl Held {
 
 /// Sleeps until this uptime, even if the computer is suspended meanwhile.
 async fn sleep_until(deadline: Duration) {
-    while let Some(left) = deadline.checked_sub(uptime()) {
+    while uptime() < deadline {
+        let left = deadline.saturating_sub(uptime());
         tokio::time::sleep(left.min(CLOCK_CHECK)).await;
     }
 }

@@ -13,7 +13,7 @@ Operations release the GIL while they wait, and Ctrl-C cancels them. Only `Execu
 
 from ._blocking import Client, Handle, Key, Lease, Log, Map, Queue, Space, SealingKey, Stream, connect
 from ._checked import Verdict, Vote, verify
-from ._child import Declined, Job, current_job
+from ._child import Declined, GiveUp, Job, RetryAfter, current_job
 from ._executor import Executor
 from ._tasks import Tasks
 from ._values import Field, Finished, KeyInfo, LockInfo, Pattern, Progress, QueueInfo, SpaceInfo, TaskInfo, Tuple, Versioned, Worked, WorkerInfo
@@ -42,5 +42,5 @@ __all__ = [
     "Lease", "LeaseLostError", "Log", "MalformedError", "Map", "MissedEventsError", "NoQuorumError", "Pattern", "Progress", "Queue",
     "QueueInfo", "RefusedError", "Space", "SealingKey", "SealingKeyError", "Stopper", "Stream", "TaskError", "TaskGoneError", "TaskInfo",
     "Tasks", "TimeoutError", "Tuple", "UnfinishedError", "UnreadableError", "Versioned", "Worked", "WorkerInfo", "connect", "current_job",
-    "KeyInfo", "LockInfo", "SpaceInfo", "ReceiptError", "Verdict", "Vote", "verify",
+    "KeyInfo", "LockInfo", "SpaceInfo", "ReceiptError", "Verdict", "Vote", "verify", "GiveUp", "RetryAfter",
 ]  # fmt: skip

@@ -36,6 +36,7 @@ def _parser() -> argparse.ArgumentParser:
         help="clients that may run any code here, besides this one: names in the cluster file, or public keys")  # fmt: skip
     add("-j", "--processes", metavar="N", type=_positive, default=_native.processors(), help="calls at a time (default: one for each processor)")
     add("--max-tasks-per-child", metavar="N", type=_positive, help="replace a process after this many tasks")
+    add("--idle-timeout", metavar="SECONDS", type=float, help="exit after this time without a call")
     add("--grace", metavar="SECONDS", type=float, help="time for running calls after the first signal (default: 25)")
     add("--claim-ttl", metavar="SECONDS", type=float, help="time after which others get the calls of a silent worker (default: 15)")
     add("--space", default="default", help="the space of the queue")
@@ -58,7 +59,7 @@ def _work(arguments: list[str]) -> int:
     try:
         with worker_client(options.config, options.trust) as client:
             queue = Place(options.config, options.space, options.queue, options.trust).queue(client)
-            worker = queue.work(options.processes, False, options.grace, options.claim_ttl, None, options.max_tasks_per_child)
+            worker = queue.work(options.processes, False, options.idle_timeout, options.grace, options.claim_ttl, None, options.max_tasks_per_child)
             trusted = ", ".join(dict.fromkeys([*options.trust, client.name]))
             print(f"bts: working on {options.queue!r} for {trusted}, {options.processes} at a time", file=sys.stderr)
             worked = Supervisor(worker, Processes(_pickles.run)).run()

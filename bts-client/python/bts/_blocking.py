@@ -11,7 +11,7 @@ from typing import Any, Literal, TypeVar, cast
 from . import _calls, _native
 from ._calls import wait
 from ._checked import Verdict, verdict_of
-from ._values import Codec, Field, Finished, Pattern, Priority, Progress, QueueInfo, State, TaskInfo, Tuple, Versioned, Worked, WorkerInfo
+from ._values import Codec, Field, Finished, Pattern, Priority, Progress, QueueInfo, State, TaskInfo, Tuple, Versioned, Worked, WorkerInfo, queue_info
 from ._values import KeyInfo, LockInfo, SpaceInfo, at_least, failure, found, items
 from ._workers import Stopper, Supervisor, Threads
 from .errors import ClosedError, MissedEventsError
@@ -207,7 +207,7 @@ class Space:
 
     def queues(self) -> list[QueueInfo]:
         """Return the queues that have tasks or workers, sorted by name."""
-        return [QueueInfo(name, workers, *counts) for name, workers, counts in wait(self._native.queues())]
+        return [queue_info(it) for it in wait(self._native.queues())]
 
     def workers(self) -> list[WorkerInfo]:
         """Return the workers of all queues."""
@@ -341,12 +341,20 @@ class Queue:
         pushed = wait(self._native.push_all(batch, id, delay, priority, dependencies))
         return [Handle(self, it) for it in pushed]
 
-    def map(self, inputs: Iterable[Field], *, return_exceptions: bool = False) -> Map:
+    def map(self, inputs: Iterable[Field], *, job: str | None = None, return_exceptions: bool = False) -> Map:
         """Run a task for each input, and iterate over the results in the order of the inputs.
 
         For an input that has failed, the map raises `TaskError`, and you can read on. With `return_exceptions`, it yields the error.
+
+        job: keep the tasks and their results under this name, without this process. The map submits all inputs when it starts.
+            The same call continues the job later, on any host, and runs no finished input again. Other inputs under the same
+            name raise `MalformedError`. Results stay for a week, unless `keep_results` says otherwise.
         """
-        return Map(self, inputs, return_exceptions)._begin()
+        return Map(self, inputs, job, return_exceptions)._begin()
+
+    def remove_job(self, job: str) -> int:
+        """Remove the tasks and results of a job, and return their number. Workers stop the running tasks."""
+        return cast(int, wait(self._native.remove_job(job)))
 
     def task(self, id: str) -> Handle:
         """Return the handle of the task with this id, without checking that it exists."""
@@ -355,7 +363,7 @@ class Queue:
     def owned(self) -> Queue:
         """Return a queue whose tasks belong to this process. `results` omits them.
 
-        They disappear when that queue and its handles are deleted, or a minute after the client has closed or died.
+        They disappear when that queue and its handles are deleted, when the client closes, or 75 minutes after it has died.
         """
         return Queue(wait(self._native.owned()), self._codec)
 
@@ -370,15 +378,14 @@ class Queue:
 
     def info(self) -> QueueInfo:
         """Count the tasks and workers. The time does not depend on their number."""
-        name, workers, counts = wait(self._native.counts())
-        return QueueInfo(name, workers, *counts)
+        return queue_info(wait(self._native.counts()))
 
     def hint(self) -> str | None:
         """Return a question such as ``did you mean "hashes"?``, if a queue with a similar name has the tasks or workers that this one lacks."""
         return cast("str | None", wait(self._native.hint()))
 
     def retry_failed(self) -> int:
-        """Return all failed tasks to the queue, and return their number."""
+        """Return all failed tasks to the queue, but no cancelled ones, and return their number."""
         return cast(int, wait(self._native.retry_failed()))
 
     def clear(self) -> int:
@@ -391,6 +398,7 @@ class Queue:
         *,
         slots: int | None = None,
         until_empty: bool = False,
+        idle_timeout: float | None = None,
         grace: float | None = None,
         claim_ttl: float | None = None,
         results_max: int | None = None,
@@ -400,12 +408,14 @@ class Queue:
 
         slots: how many tasks run at a time. The default is the number of processors that this process may use.
         until_empty: return when all tasks of the queue have finished.
+        idle_timeout: return when this worker has run no task for these seconds.
         grace: the seconds for which running tasks may continue after the first stop. The default is 25.
         claim_ttl: the seconds of silence after which this worker loses its tasks, from 1 to 600. The default is 15.
             Tasks may take longer. The worker notices a cancellation within a quarter of this time.
-        results_max: about how many finished tasks the queue keeps. The default is 100,000.
+        results_max: about how many finished tasks without `keep_results` this client keeps. The default is 100,000.
 
-        An exception fails the attempt. If a task is stopped, a coroutine is cancelled. Another function runs on, without a slot.
+        An exception fails the attempt; see also `GiveUp`, `RetryAfter` and `Declined`. If a task is stopped, a coroutine is cancelled.
+        Another function keeps its slot until it returns.
 
         In the main thread, SIGTERM and Ctrl-C act like `Stopper.stop`. After Ctrl-C, the call raises `KeyboardInterrupt`.
         """
@@ -413,7 +423,7 @@ class Queue:
         if not callable(function):
             raise TypeError(f"{function!r} is not a function")
         threads = Threads(function)
-        supervisor = Supervisor(self._native.work(slots, until_empty, grace, claim_ttl, results_max, None), threads, stopper)
+        supervisor = Supervisor(self._native.work(slots, until_empty, idle_timeout, grace, claim_ttl, results_max, None), threads, stopper)
         return supervisor.run()
 
 
@@ -449,11 +459,11 @@ class Handle:
         return self._codec.info(wait(self._native.info()))
 
     def cancel(self) -> bool:
-        """Make the task fail, unless it has finished. Return whether it did. Its worker stops it within a few seconds."""
+        """Cancel the task, unless it has finished. Return whether it did. Its worker stops it within a few seconds."""
         return cast(bool, wait(self._native.cancel()))
 
     def retry(self) -> bool:
-        """Return the task to the queue with all its attempts, if it has failed. Return whether it did."""
+        """Return the task to the queue with all its attempts, if it has failed or was cancelled. Return whether it did."""
         return cast(bool, wait(self._native.retry()))
 
     def remove(self) -> bool:
@@ -467,8 +477,8 @@ class Handle:
 class Map(Iterator[Any]):
     """The results of `Queue.map`. While you read them, the map reads inputs, as fast as the workers need them, and packs short ones into batches.
 
-    `close`, an interrupted read and the garbage collector each end the map, and remove its tasks. If the inputs raise an exception,
-    the map raises it after the results of the earlier inputs.
+    `close`, an interrupted read and the garbage collector each end the map, and remove its tasks, unless they belong to a job.
+    If the inputs raise an exception, the map raises it after the results of the earlier inputs; a job raises it at once.
     """
 
     progress = Progress(0, 0)
@@ -476,11 +486,12 @@ class Map(Iterator[Any]):
     verdict: Verdict | None = None
     """Who agrees on the latest result, if the tasks are checked."""
 
-    def __init__(self, queue: Queue, inputs: Iterable[Field], return_exceptions: bool) -> None:
+    def __init__(self, queue: Queue, inputs: Iterable[Field], job: str | None, return_exceptions: bool) -> None:
         if isinstance(inputs, (str, bytes)):
             raise TypeError(f"expected a list or tuple, or another iterable, not {type(inputs).__name__}")
         self._queue: _native.Queue | None = queue._native
         self._native: _native.Map | None = None
+        self._job = job
         self._inputs, self._decode, self._returns_exceptions = iter(inputs), queue._codec.result, return_exceptions
         self._results: deque[Any] = deque()
         self._verdicts: dict[int, str] = {}
@@ -488,7 +499,7 @@ class Map(Iterator[Any]):
         self._error_of_inputs: Exception | None = None
 
     def close(self) -> None:
-        """End the map, and remove its tasks."""
+        """End the map, and remove its tasks. Those of a job stay."""
         native, self._native, self._queue = self._native, None, None
         self._results.clear()
         if native:
@@ -500,12 +511,12 @@ class Map(Iterator[Any]):
             raise error or StopIteration
         self._position += 1
         self.verdict = verdict_of(self._verdicts.pop(self._position, None))
-        if type(result := self._results.popleft()) is not list:
+        if type(result := self._results.popleft()) is not tuple:
             try:
                 return self._decode(result)
             except ValueError as invalid:
-                result = [str(invalid)]
-        failed = failure(f"input {self._position}", result)
+                result = "invalid", [str(invalid)]
+        failed = failure(f"input {self._position}", *result)
         if self._returns_exceptions:
             return failed
         raise failed
@@ -521,7 +532,9 @@ class Map(Iterator[Any]):
 
     def _start(self) -> Map:
         if self._queue:
-            self._native, self._queue = wait(self._queue.map()), None
+            starting = self._queue.map() if self._job is None else self._queue.map_job(self._job, list(self._inputs))
+            self._native = wait(starting)
+            self._queue = None
         return self
 
     def _read(self) -> bool:

@@ -27,10 +27,25 @@ Function = Callable[[Any], Any]
 _log = logging.getLogger("bts")
 # A batch ends after this many seconds, so that other workers can share its remaining inputs.
 _BATCH_TIME = 1.0
+_NEXT_INPUT = _native.pack_next_input()
 
 
 class Declined(Exception):
     """Raise this in a task that this worker cannot run. That counts as no attempt, and other workers get the task."""
+
+
+class GiveUp(Exception):
+    """Raise this in a task that would fail again. It fails without a further attempt."""
+
+
+class RetryAfter(Exception):
+    """Raise this in a task to fail the attempt, and to have the next one after these seconds instead of the back-off."""
+
+    def __init__(self, seconds: float, reason: str = "") -> None:
+        if not seconds >= 0:
+            raise ValueError(f"the seconds until a retry cannot be {seconds!r}")
+        super().__init__(seconds, reason)
+        self.seconds = float(seconds)
 
 
 class Outdated(Exception):
@@ -44,20 +59,22 @@ class Job:
     """The same in every attempt, so it can make side effects idempotent. The inputs of a batch of `map` share an id."""
     attempt: int
     """The number of this attempt, beginning with 1."""
+    slot: int
+    """A number below that of the worker's slots or processes, which no other running task of the worker has. It can choose a GPU."""
     is_checked: bool
     """Whether the task is checked, so that other owners must deliver the same bytes."""
 
-    def __init__(self, id: str, attempt: int, is_checked: bool, connection: socket.socket) -> None:
-        self.id, self.attempt = id, attempt
+    def __init__(self, id: str, attempt: int, slot: int, is_checked: bool, connection: socket.socket) -> None:
+        self.id = id
+        self.attempt = attempt
+        self.slot = slot
         self.is_checked = is_checked
         self._connection: socket.socket | None = connection
         self._lock = threading.Lock()
 
     def report(self, text: str) -> None:
         """Set a text for people, such as the progress. `Handle.info` shows its last line, with a delay of a few seconds."""
-        with self._lock, contextlib.suppress(OSError):
-            if self._connection:
-                self._connection.sendall(_native.pack_report(_storable(text)))
+        self._send(_native.pack_report(_storable(text)))
 
     @property
     def is_stopped(self) -> bool:
@@ -69,6 +86,11 @@ class Job:
             poll = select.poll()
             poll.register(self._connection, select.POLLIN)
             return bool(poll.poll(0))
+
+    def _send(self, message: bytes) -> None:
+        with self._lock, contextlib.suppress(OSError):
+            if self._connection:
+                self._connection.sendall(message)
 
     def _end(self) -> None:
         with self._lock:
@@ -121,7 +143,12 @@ def run_process(connection: socket.socket, function: Function, initializer: Call
 def run_thread(connection: socket.socket, function: Function, loop: asyncio.AbstractEventLoop | None) -> None:
     """Serve a worker until it closes the socket. Coroutines run in `loop`, or else in this thread."""
     with connection:
-        _Child(connection, function, loop).serve()
+        try:
+            _Child(connection, function, loop).serve()
+        finally:
+            # The slot is busy until the worker sees the end of the socket, of which forked processes may have copies.
+            with contextlib.suppress(OSError):
+                connection.shutdown(socket.SHUT_RDWR)
 
 
 class _Child:
@@ -147,10 +174,10 @@ class _Child:
             with contextlib.suppress(ConnectionError, EOFError):
                 self._connection.sendall(b"\0")
                 while True:
-                    id, attempt, is_checked, inputs = _native.unpack_request(self._read(int.from_bytes(self._read(8), "little")))
+                    id, attempt, slot, is_checked, inputs = _native.unpack_request(self._read(int.from_bytes(self._read(8), "little")))
                     # Coroutines inherit the variable, also in the event loop of another thread.
-                    _job.set(job := Job(id, attempt, is_checked, self._connection))
-                    reply = self._run(inputs)
+                    _job.set(job := Job(id, attempt, slot, is_checked, self._connection))
+                    reply = self._run(job, inputs)
                     job._end()
                     _flush()
                     if self.is_stopped:
@@ -179,11 +206,13 @@ class _Child:
             data += part
         return data
 
-    def _run(self, inputs: list[Any]) -> bytes:
+    def _run(self, job: Job, inputs: list[Any]) -> bytes:
         results: list[Any] = []
-        errors: dict[int, str] = {}
+        errors: dict[int, dict[str, Any]] = {}
         function, end = self._function, time.monotonic() + _BATCH_TIME
         for field in inputs:
+            if results:
+                job._send(_NEXT_INPUT)
             try:
                 result = function(field)
                 if type(result) is not str and inspect.isawaitable(result):
@@ -200,7 +229,9 @@ class _Child:
                     if type(error) is Stopped:
                         raise
                     break
-                result = errors[len(results)] = traceback_of(error)
+                result = traceback_of(error)
+                retry_after = error.seconds if isinstance(error, RetryAfter) else None
+                errors[len(results)] = {"error": result, "gives_up": isinstance(error, GiveUp), "retry_after": retry_after}
                 _log.warning("a task has failed:\n%s", result)
             results.append("" if result is None else result)
             if self.is_stopped or time.monotonic() > end:

@@ -154,7 +154,7 @@ class Dispatcher:
     def _start(self) -> threading.Thread:
         with contextlib.ExitStack() as stack:
             if self._processes:
-                worker = self._queue().work(self._processes, False, None, None, None, self._calls_per_child)
+                worker = self._queue().work(self._processes, False, None, None, None, None, self._calls_per_child)
                 supervisor = Supervisor(worker, self._children)
                 # A fork in another thread could copy a lock that this thread holds.
                 supervisor.start_children()
@@ -193,7 +193,7 @@ class Dispatcher:
             with self._lock:
                 futures = [*self._sent, *(future for future, _ in self._unsent)]
                 self._unsent.clear()
-                # This ends the lease, and with it the tasks that are left.
+                # This ends the owner, and with it the tasks that are left.
                 self._owned = None
             for future in futures:
                 future.complete(None, BrokenProcessPool(f"the executor has stopped: {self.failure}"))
@@ -271,7 +271,7 @@ class Dispatcher:
             except (errors.TaskGoneError, errors.LeaseLostError, errors.ClosedError, errors.TimeoutError) as error:
                 if isinstance(error, errors.TaskGoneError) and queue.is_owned():
                     return future.complete(None, BrokenProcessPool("another client has removed the call from the queue"))
-                # After a long outage, the tasks have ended with the lease.
+                # After a sleep of more than an hour, the tasks have ended with their owner.
                 await asyncio.sleep(_INTERVAL)
                 continue
             except (errors.MalformedError, errors.UnreadableError) as error:
@@ -281,7 +281,7 @@ class Dispatcher:
             elif type(ended[0]) is bytes:
                 future.complete(*_pickles.loads_outcome(ended[0]))
             else:
-                future.complete(None, BrokenProcessPool(f"the call has failed: {' '.join(ended[1][-1:])}"))
+                future.complete(None, BrokenProcessPool(f"the call has failed: {' '.join(ended[1][1][-1:] if ended[1] else [])}"))
 
     async def _own(self) -> _native.Queue:
         async with self._owning:

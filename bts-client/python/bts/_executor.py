@@ -33,8 +33,8 @@ class Executor(concurrent.futures.Executor):
     trust: the clients of these workers, as names or public keys. Their results can run any code in this process.
 
     Calls, results and exceptions are pickled with cloudpickle. Functions of ``__main__`` travel with a copy of the globals that
-    they use, except those that the initializer uses. Workers import other modules themselves, and decline a call if their
-    versions differ from the submitter's.
+    they use, except those that the initializer uses. Workers import other modules themselves, and decline a call if they lack
+    one, if their versions differ from the submitter's, or if the function raises `Declined`.
 
     A call runs again if its process dies, so it may run more than once. Its future raises `BrokenProcessPool` after three deaths,
     if it cannot be unpickled, or if no worker accepts it. The executor continues with other calls.

@@ -109,15 +109,17 @@ def start_local_process(initializer: Callable[[], object] | None) -> None:
 def _call(header: dict[str, Any], versions: dict[str, str], file: io.BytesIO) -> bytes:
     try:
         function, args, kwargs = _load_call(header, file)
-    except Stopped:
+    except (Stopped, Declined):
         raise
+    except ModuleNotFoundError as error:
+        raise Declined(f"the worker on {socket.gethostname()} lacks the module {error.name!r}: install it there") from None
     except BaseException as error:
         broken = BrokenProcessPool(f"the worker on {socket.gethostname()} cannot unpickle or initialize the call: {error!r}")
         return _dumps_exception(broken, traceback_of(error))
     _modules.check(versions)
     try:
         return _VALUE + bytes(cloudpickle.dumps(function(*args, **kwargs), pickle.HIGHEST_PROTOCOL))
-    except Stopped:
+    except (Stopped, Declined):
         raise
     except BaseException as error:
         return _dumps_exception(error, traceback_of(error))

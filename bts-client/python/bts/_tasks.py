@@ -117,15 +117,15 @@ class Tasks:
         return self.queue(client).push_all([_functions.task_of(name, items(args), {}) for args in arguments], **self._options)
 
     @overload
-    def map(self, client: _blocking.Client, function: Callable[..., Any], *iterables: Iterable[Any], return_exceptions: bool = False) -> _blocking.Map: ...
+    def map(self, client: _blocking.Client, function: Callable[..., Any], *iterables: Iterable[Any], job: str | None = None, return_exceptions: bool = False) -> _blocking.Map: ...
     @overload
-    def map(self, client: aio.Client, function: Callable[..., Any], *iterables: Iterable[Any], return_exceptions: bool = False) -> aio.Map: ...
-    def map(self, client: Any, function: Any, *iterables: Any, return_exceptions: bool = False) -> Any:
+    def map(self, client: aio.Client, function: Callable[..., Any], *iterables: Iterable[Any], job: str | None = None, return_exceptions: bool = False) -> aio.Map: ...
+    def map(self, client: Any, function: Any, *iterables: Any, job: str | None = None, return_exceptions: bool = False) -> Any:
         """Iterate over the results like the built-in `map`, while workers run the calls. See `Queue.map`."""
         if not iterables or self._options:
             raise TypeError(f"map cannot use {', '.join(self._options)}: use push_all" if iterables else "map needs an iterable")
         calls = map(_functions.tasks_of(self._registry.name_of(function)), zip(*iterables))
-        return self.queue(client).map(calls, return_exceptions=return_exceptions)
+        return self.queue(client).map(calls, job=job, return_exceptions=return_exceptions)
 
     @overload
     def task(self, client: _blocking.Client, id: str) -> _blocking.Handle: ...
@@ -159,6 +159,7 @@ class Tasks:
         processes: int | None = None,
         *,
         until_empty: bool = False,
+        idle_timeout: float | None = None,
         grace: float | None = None,
         claim_ttl: float | None = None,
         results_max: int | None = None,
@@ -186,7 +187,7 @@ class Tasks:
         names = [*(self._settings["trust"] or ()), *self._settings.get("workers", ())]
         with worker_client(config, names, stopper) as client:
             slots = 1 if processes == 0 else processes
-            worker = self.queue(client)._native.work(slots, until_empty, grace, claim_ttl, results_max, max_tasks_per_child)
+            worker = self.queue(client)._native.work(slots, until_empty, idle_timeout, grace, claim_ttl, results_max, max_tasks_per_child)
             return Supervisor(worker, children, stopper).run()
 
     async def work_async(
@@ -195,6 +196,7 @@ class Tasks:
         slots: int | None = None,
         *,
         until_empty: bool = False,
+        idle_timeout: float | None = None,
         grace: float | None = None,
         claim_ttl: float | None = None,
         results_max: int | None = None,
@@ -203,7 +205,9 @@ class Tasks:
         """Run tasks in this process like `aio.Queue.work`: coroutines in the current event loop, and other functions in threads."""
         runner = _functions.Runner(self._registry.find)
         queue = self.queue(client)
-        return await queue.work(runner, slots=slots, until_empty=until_empty, grace=grace, claim_ttl=claim_ttl, results_max=results_max, stopper=stopper)
+        return await queue.work(
+            runner, slots=slots, until_empty=until_empty, idle_timeout=idle_timeout, grace=grace, claim_ttl=claim_ttl, results_max=results_max, stopper=stopper
+        )
 
 
 def worker_client(config: Config, names: list[str], stopper: Stopper | None = None) -> _blocking.Client:

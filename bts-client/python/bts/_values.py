@@ -5,7 +5,7 @@ import os
 from collections.abc import Iterable, Mapping, Sequence, Set
 from dataclasses import dataclass
 from types import EllipsisType
-from typing import Any, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple, TypeVar, get_args
 
 from ._checked import Verdict, verdict_of
 from .errors import TaskError
@@ -20,7 +20,7 @@ Pattern = Field | type[int] | type[float] | type[bool] | type[str] | type[bytes]
 
 Config = str | os.PathLike[str] | None
 Priority = Literal["low", "normal", "high"]
-State = Literal["blocked", "scheduled", "waiting", "running", "done", "failed"]
+State = Literal["blocked", "scheduled", "waiting", "running", "done", "failed", "cancelled"]
 
 
 class Tuple(tuple[Any, ...]):
@@ -110,6 +110,17 @@ class QueueInfo(NamedTuple):
     running: int
     done: int
     failed: int
+    cancelled: int
+    dropped: int
+    """About how many results its workers have lately dropped before their time, to make room."""
+    jobs: dict[str, dict[State, int]]
+    """The tasks of each job, by their states."""
+
+
+def queue_info(native: tuple[str, int, list[int], int, dict[str, list[int]]]) -> QueueInfo:
+    name, workers, tasks, dropped, jobs = native
+    by_state = {job: dict(zip(get_args(State), numbers)) for job, numbers in jobs.items()}
+    return QueueInfo._make([name, workers, *tasks, dropped, by_state])
 
 
 class WorkerInfo(NamedTuple):
@@ -121,6 +132,8 @@ class WorkerInfo(NamedTuple):
     slots: int
     finished: int
     failed: int
+    full_for: list[str]
+    """The submitters whose tasks it leaves waiting, because their kept results and retries fill their part of its quota."""
 
 
 class Worked(NamedTuple):
@@ -139,7 +152,10 @@ class TaskInfo:
     task: Any
     """The value that was pushed, or None if it is large. For a batch of `map`, its first input."""
     state: State
+    reason: str | None
+    """Why it has failed, as in `TaskError.reason`."""
     priority: Priority
+    job: str | None
     inputs: int
     """1, except for a batch of `map`."""
     submitter: str
@@ -161,11 +177,9 @@ class TaskInfo:
     report: str
     """The end of a program's error output, or why a worker has declined the task."""
     after: list[str]
-    """The first of the dependencies that had not finished at the last check."""
+    """The dependencies of a blocked task that are not known to be done, unless it has dozens."""
     verdict: Verdict | None
     """The answers so far, if the task is checked."""
-    owner: str | None
-    """The owner, if this is one run of a checked task."""
 
 
 @dataclass(frozen=True)
@@ -180,11 +194,13 @@ class Finished:
     """The latest errors, at most 10, if the task has failed. Otherwise empty."""
     verdict: Verdict | None = None
     """Who agrees, if this client has pushed the task as a checked one. Otherwise the result is unchecked."""
+    reason: str | None = None
+    """Why it has failed, as in `TaskError.reason`."""
 
     def result(self) -> Any:
         """Return the result, or raise `TaskError`."""
-        if self.errors:
-            raise failure(f"task {self.id}", self.errors)
+        if self.reason:
+            raise failure(f"task {self.id}", self.reason, self.errors)
         return self.value
 
 
@@ -197,13 +213,14 @@ class Codec:
     def result(self, field: Any) -> Any:
         return field
 
-    def finished(self, id: str, task: Any, result: Field | None, errors: list[str], verdict: str | None = None) -> Finished:
+    def finished(self, id: str, task: Any, result: Field | None, failed: tuple[str, list[str]] | None, verdict: str | None = None) -> Finished:
         if result is not None:
             try:
                 return Finished(id, task, self.result(result), [], verdict_of(verdict))
             except ValueError as error:
-                errors = [str(error)]
-        return Finished(id, task, None, errors or ["no reason given"], verdict_of(verdict))
+                failed = "invalid", [str(error)]
+        reason, errors = failed or ("invalid", [])
+        return Finished(id, task, None, errors or ["no reason given"], verdict_of(verdict), reason)
 
     def info(self, native: tuple[Any, str]) -> TaskInfo:
         task, fields = native[0], json.loads(native[1])
@@ -211,7 +228,8 @@ class Codec:
         return TaskInfo(**fields | {"task": self.task(task), "verdict": verdict})
 
 
-def failure(name: str, errors: list[str]) -> TaskError:
+def failure(name: str, reason: str, errors: list[str]) -> TaskError:
     error = TaskError(f"{name} has failed: {errors[-1] if errors else 'no reason given'}")
+    error.reason = reason
     error.errors = errors
     return error

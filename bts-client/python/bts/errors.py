@@ -83,6 +83,8 @@ class MissedEventsError(Error):
 class TaskError(Error):
     """A task has failed permanently, or was cancelled. The message ends with its latest error, which is usually a traceback."""
 
+    reason: str = "attempts"
+    """One of "attempts", "time_limit", "gave_up", "lost_claims", "dependency", "declined", "disputed", "cancelled", "invalid" and "removed"."""
     errors: Sequence[str] = ()
     """The errors of the last ten attempts, the latest last. Long ones lack their middle."""
 

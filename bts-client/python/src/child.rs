@@ -1,7 +1,7 @@
 //! A child of a worker: a process or a thread that calls Python functions. It has a socket to the worker, and no client.
 //!
 //! The child sends a zero byte when it is ready, or else why it cannot start. Then the worker sends a request with a list of inputs.
-//! The child sends any number of reports, and then the outcomes of the first inputs. Each of these messages begins with its length,
+//! The child sends any number of reports, says when it begins each input after the first, and then sends the outcomes of the first inputs. Each of these messages begins with its length,
 //! in 8 bytes in little-endian order.
 
 use std::collections::HashMap;
@@ -31,14 +31,36 @@ const GUARD_INTERVAL: Duration = Duration::from_millis(200);
 const HARMLESS_BYTES_MAX: usize = 1 << 20;
 const LENGTH_BYTES: usize = 8;
 
-/// The id of a task, the number of its attempt, whether it is checked, and its inputs.
-type Request<V> = (String, u32, bool, Vec<V>);
+/// The id of a task, the number of its attempt, its slot, whether it is checked, and its inputs.
+type Request<V> = (String, u32, usize, bool, Vec<V>);
 
 #[derive(Serialize, Deserialize)]
 enum Reply {
     Report(String),
+    NextInput,
     /// The result or error of each input that has run, and why the child has declined the next one.
-    Outcomes(Vec<Result<Field, String>>, Option<String>),
+    Outcomes(Vec<Result<Field, Raised>>, Option<String>),
+}
+
+/// An exception of a function.
+#[derive(Serialize, Deserialize, FromPyObject)]
+#[pyo3(from_item_all)]
+pub(crate) struct Raised {
+    error: String,
+    gives_up: bool,
+    /// In seconds.
+    retry_after: Option<f64>,
+}
+
+impl Raised {
+    fn into_outcome(self) -> Outcome<Field> {
+        let time = |seconds| Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
+        match self.retry_after {
+            _ if self.gives_up => Outcome::GiveUp(self.error),
+            Some(seconds) => Outcome::RetryAfter(time(seconds), self.error),
+            None => Outcome::Failed(self.error),
+        }
+    }
 }
 
 /// The worker's end of a child.
@@ -88,7 +110,14 @@ impl Child {
         inputs: &[Field],
         job: &Job,
     ) -> io::Result<Vec<Outcome<Field>>> {
-        let request = framed(&(job.id(), job.attempt(), job.is_checked(), inputs))?;
+        let request = framed(&(
+            job.id(),
+            job.attempt(),
+            job.slot(),
+            job.is_checked(),
+            inputs,
+        ))?;
+        job.begin_input();
         let replied = async {
             self.socket.write_all(&request).await?;
             self.socket.read_u64_le().await
@@ -111,10 +140,11 @@ impl Child {
                 .0
             {
                 Reply::Report(text) => job.report(text),
+                Reply::NextInput => job.begin_input(),
                 Reply::Outcomes(results, declined) => {
                     let outcomes = results
                         .into_iter()
-                        .map(|it| it.map_or_else(Outcome::Failed, Outcome::Done));
+                        .map(|it| it.map_or_else(Raised::into_outcome, Outcome::Done));
                     return Ok(outcomes.chain(declined.map(Outcome::Declined)).collect());
                 }
             }
@@ -122,11 +152,17 @@ impl Child {
         }
     }
 
-    /// Ends the child with its process group, and returns the process. A thread ends only when its function returns.
-    pub(crate) async fn end(mut self) -> Option<Pid> {
+    /// Ends the child with its process group, and returns the process. A thread ends only when its function returns, for which
+    /// this waits until `gave_up`.
+    pub(crate) async fn end(mut self, gave_up: impl Future<Output = ()>) -> Option<Pid> {
         let Some(pid) = self.process else {
             // Forked processes may have copies of the socket.
             let _ = self.socket.shutdown().await;
+            let mut sink = tokio::io::sink();
+            tokio::select! {
+                _ = tokio::io::copy(&mut self.socket, &mut sink) => {}
+                () = gave_up => {}
+            }
             return None;
         };
         let send = |signal| {
@@ -146,12 +182,13 @@ impl Child {
 /// Reads a message of the worker, without its length.
 #[pyfunction]
 pub(crate) fn unpack_request(message: &[u8]) -> PyResult<Request<Value>> {
-    let ((id, attempt, is_checked, inputs), _): (Request<Field>, _) =
+    let ((id, attempt, slot, is_checked, inputs), _): (Request<Field>, _) =
         decode_from_slice(message, standard())
             .map_err(|error| PyValueError::new_err(error.to_string()))?;
     Ok((
         id,
         attempt,
+        slot,
         is_checked,
         inputs.into_iter().map(Value).collect(),
     ))
@@ -162,17 +199,25 @@ pub(crate) fn pack_report(text: String) -> PyResult<Vec<u8>> {
     Ok(framed(&Reply::Report(text))?)
 }
 
+#[pyfunction]
+pub(crate) fn pack_next_input() -> PyResult<Vec<u8>> {
+    Ok(framed(&Reply::NextInput)?)
+}
+
 /// Returns the reply of a child. `errors` replaces the results at these positions. A result that is no field is an error too.
 #[pyfunction]
 pub(crate) fn pack_outcomes(
     results: Vec<Bound<'_, PyAny>>,
-    mut errors: HashMap<usize, String>,
+    mut errors: HashMap<usize, Raised>,
     declined: Option<String>,
 ) -> PyResult<Vec<u8>> {
     let outcome = |(position, result): (usize, Bound<'_, PyAny>)| match errors.remove(&position) {
         Some(error) => Err(error),
-        None => (result.extract::<Value>().map(|it| it.0))
-            .map_err(|error| format!("the result cannot be stored: {error}")),
+        None => (result.extract::<Value>().map(|it| it.0)).map_err(|error| Raised {
+            error: format!("the result cannot be stored: {error}"),
+            gives_up: false,
+            retry_after: None,
+        }),
     };
     let results = results.into_iter().enumerate().map(outcome).collect();
     Ok(framed(&Reply::Outcomes(results, declined))?)

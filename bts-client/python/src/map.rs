@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 
 use crate::call::{Call, Runtime, lock};
 use crate::convert::Value;
-use crate::tasks::as_json;
+use crate::tasks::{Errors, as_json, errors_of};
 
 /// Maximum number of results that one call returns.
 const CHUNK: usize = 1024;
@@ -23,11 +23,11 @@ pub(crate) struct Map {
     inputs: Mutex<Option<mpsc::Sender<Vec<Value>>>>,
 }
 
-/// The result of one input, or the list of its errors.
+/// The result of one input, or why there is none.
 #[derive(IntoPyObject)]
 enum Item {
     Done(Value),
-    Failed(Vec<String>),
+    Failed(Errors),
 }
 
 impl Map {
@@ -43,6 +43,15 @@ impl Map {
             map: Arc::new(Some(tasks.map_stream(inputs).await?).into()),
             inputs: Some(sender).into(),
         })
+    }
+
+    /// A job has all its inputs already.
+    pub(crate) fn of_job(runtime: Runtime, map: tasks::Map<Field>) -> Self {
+        Self {
+            runtime,
+            map: Arc::new(Some(map).into()),
+            inputs: None.into(),
+        }
     }
 }
 
@@ -107,5 +116,5 @@ impl Map {
 }
 
 fn item(result: Result<Field, Failed>) -> Item {
-    result.map_or_else(|it| Item::Failed(it.errors), |it| Item::Done(Value(it)))
+    result.map_or_else(|it| Item::Failed(errors_of(it)), |it| Item::Done(Value(it)))
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bts_client::tasks::{self, Job, Outcome, Stopper};
 use bts_client::{Client, ConnectError, Effect, Field};
+use futures_util::FutureExt;
 use pyo3::prelude::*;
 use rustix::process::Pid;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -60,12 +61,13 @@ enum Event {
 
 struct Pool {
     events: mpsc::UnboundedSender<Result<Event, Failure>>,
-    /// Each idle child offers a channel for its next task.
-    idle: mpsc::UnboundedSender<oneshot::Sender<Request>>,
     is_over: watch::Sender<bool>,
     stopper: Stopper,
     calls_max: usize,
 }
+
+/// The idle child of a slot offers a channel for its next task here.
+type Offers = mpsc::UnboundedSender<oneshot::Sender<Request>>;
 
 struct Request {
     inputs: Vec<Field>,
@@ -143,20 +145,23 @@ async fn serve(
     events: mpsc::UnboundedSender<Result<Event, Failure>>,
     calls_max: usize,
 ) -> Result<tasks::Worked, Failure> {
-    let (idle, offers) = mpsc::unbounded_channel();
     let pool = Arc::new(Pool {
         events,
-        idle,
         is_over: watch::Sender::new(false),
         stopper: worker.stopper(),
         calls_max,
     });
-    let keepers = (0..worker.slot_count()).map(|_| Arc::clone(&pool).keep_child());
-    let mut keepers: JoinSet<_> = keepers.collect();
+    let mut keepers = JoinSet::new();
+    let mut slots = Vec::new();
+    for _ in 0..worker.slot_count() {
+        let (idle, offers) = mpsc::unbounded_channel();
+        keepers.spawn(Arc::clone(&pool).keep_child(idle));
+        slots.push(Arc::new(tokio::sync::Mutex::new(offers)));
+    }
     keepers.spawn(Arc::clone(&pool).check_admission(client));
-    let offers = Arc::new(tokio::sync::Mutex::new(offers));
-    let ready = move || {
-        let offers = Arc::clone(&offers);
+    // A child keeps its slot, because a process may bind itself to the GPU of its first task.
+    let ready = move |slot: usize| {
+        let offers = Arc::clone(&slots[slot]);
         async move { offers.lock().await.recv().await }
     };
     let run = |child: Option<oneshot::Sender<Request>>, inputs, job| async move {
@@ -193,13 +198,13 @@ impl Pool {
     }
 
     /// Keeps one child running until the worker has ended.
-    async fn keep_child(self: Arc<Self>) -> Result<(), Failure> {
+    async fn keep_child(self: Arc<Self>, idle: Offers) -> Result<(), Failure> {
         let mut failed_starts = 0;
         while !self.stopper.is_stopping() && !*self.is_over.borrow() {
             let (why, is_final) = match self.start_child().await {
                 Ok(child) => {
                     failed_starts = 0;
-                    self.use_child(child).await;
+                    self.use_child(child, &idle).await;
                     continue;
                 }
                 Err(failed) => failed,
@@ -243,11 +248,11 @@ impl Pool {
     }
 
     /// Passes tasks to a child until it must be replaced, and ends it.
-    async fn use_child(&self, mut child: Child) {
+    async fn use_child(&self, mut child: Child, idle: &Offers) {
         let mut calls_left = self.calls_max;
         while calls_left > 0 {
             let (offer, request) = oneshot::channel();
-            let _ = self.idle.send(offer);
+            let _ = idle.send(offer);
             let request = tokio::select! {
                 biased;
                 _ = self.unless_over(child.ended()) => break,
@@ -280,7 +285,8 @@ impl Pool {
     /// Ends a child, and returns how it has ended.
     async fn end(&self, child: Child) -> String {
         let (reaped, exit_code) = oneshot::channel();
-        let death = child.end().await.map(|process| Death {
+        let gave_up = self.unless_over(std::future::pending::<()>()).map(drop);
+        let death = child.end(gave_up).await.map(|process| Death {
             process: process.as_raw_pid(),
             reaped: Some(reaped).into(),
         });

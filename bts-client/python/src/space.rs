@@ -379,7 +379,17 @@ impl Space {
         let space = self.unsealed()?.clone();
         Ok(self.client.runtime.call(async move {
             let all = space.workers().await?.into_iter();
-            let all = all.map(|it| (it.queue, it.name, it.host, it.slots, it.finished, it.failed));
+            let all = all.map(|it| {
+                (
+                    it.queue,
+                    it.name,
+                    it.host,
+                    it.slots,
+                    it.finished,
+                    it.failed,
+                    it.full_for,
+                )
+            });
             Ok(all.collect::<Vec<_>>())
         }))
     }

@@ -1,7 +1,10 @@
 //! Task queues, and the handles of their tasks.
 
+use std::collections::BTreeMap;
+
 use bts_client::tasks::{
-    self, Check, Finished, Push, QueueInfo, Receipt, TaskError, TaskInfo, TaskState, Tasks, Verdict,
+    self, Check, Failed, Finished, Push, QueueInfo, Receipt, StateCounts, TaskError, TaskInfo,
+    TaskState, Tasks, Verdict,
 };
 use bts_client::{Effect, Field, PublicKey};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -31,8 +34,10 @@ pub(crate) struct Handle {
     task: tasks::Handle<Field>,
 }
 
-/// The result of a task or `None`, and the errors of a task that has failed.
-pub(crate) type Ended = (Option<Value>, Vec<String>);
+/// The reason and the errors of a task that has failed.
+pub(crate) type Errors = (&'static str, Vec<String>);
+/// The result of a task, or else why there is none.
+pub(crate) type Ended = (Option<Value>, Option<Errors>);
 
 /// Returns a call that runs `$body` with a clone of the queue or the handle.
 macro_rules! call {
@@ -116,11 +121,28 @@ impl Queue {
             .await?)
     }
 
+    fn map_job(&self, name: String, inputs: Vec<Value>) -> Call {
+        let inputs: Vec<_> = inputs.into_iter().map(|it| it.0).collect();
+        call!(self, |queue| {
+            let map = queue.tasks.map_job(&name, inputs).await?;
+            Map::of_job(queue.client.runtime, map)
+        })
+    }
+
+    fn remove_job(&self, name: String) -> Call {
+        call!(self, |queue| queue.tasks.remove_job(&name).await?)
+    }
+
     /// Starts a worker. `calls_max` is the number of inputs after which a child is replaced.
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "these are the keywords of the Python method"
+    )]
     fn work(
         &self,
         slots: Option<usize>,
         until_empty: bool,
+        idle_timeout: Option<Seconds>,
         grace: Option<Seconds>,
         claim_ttl: Option<ClaimTtl>,
         results_max: Option<u64>,
@@ -132,6 +154,9 @@ impl Queue {
         }
         if until_empty {
             worker = worker.until_empty();
+        }
+        if let Some(timeout) = idle_timeout {
+            worker = worker.idle_timeout(timeout.0);
         }
         if let Some(grace) = grace {
             worker = worker.grace(grace.0);
@@ -151,8 +176,8 @@ impl Queue {
         let show = |it: Finished<Field, Field>| {
             let (id, task, verdict) = (it.id, Value(it.task), as_json(it.verdict.as_ref()));
             match it.result {
-                Ok(result) => (id, task, Some(Value(result)), Vec::new(), verdict),
-                Err(failed) => (id, task, None, failed.errors, verdict),
+                Ok(result) => (id, task, Some(Value(result)), None, verdict),
+                Err(failed) => (id, task, None, Some(errors_of(failed)), verdict),
             }
         };
         call!(self, |queue| {
@@ -280,16 +305,32 @@ pub(crate) fn as_json(verdict: Option<&Verdict>) -> Option<String> {
 
 pub(crate) fn ended(result: Result<Field, TaskError>) -> Result<Ended, Failure> {
     match result {
-        Ok(result) => Ok((Some(Value(result)), Vec::new())),
-        Err(TaskError::Failed { failed, .. }) => Ok((None, failed.errors)),
+        Ok(result) => Ok((Some(Value(result)), None)),
+        Err(TaskError::Failed { failed, .. }) => Ok((None, Some(errors_of(failed)))),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Returns the name of a queue, its number of workers, and its number of tasks in each state.
-pub(crate) fn counts(info: QueueInfo) -> (String, u64, Vec<u64>) {
-    let tasks = TaskState::ALL.map(|state| info.count(state));
-    (info.name, info.workers, tasks.into())
+pub(crate) fn errors_of(failed: Failed) -> Errors {
+    (failed.reason.name(), failed.errors)
+}
+
+/// The name of a queue, its workers, its tasks in each state, its dropped results, and the tasks of each job.
+type Counts = (String, u64, Vec<u64>, u64, BTreeMap<String, Vec<u64>>);
+
+pub(crate) fn counts(info: QueueInfo) -> Counts {
+    let numbers = |tasks: StateCounts| Vec::from(TaskState::ALL.map(|state| tasks.count(state)));
+    let jobs = info
+        .jobs
+        .into_iter()
+        .map(|(name, tasks)| (name, numbers(tasks)));
+    (
+        info.name,
+        info.workers,
+        numbers(info.tasks),
+        info.dropped,
+        jobs.collect(),
+    )
 }
 
 /// Returns the input of a task, and the fields of `bts.TaskInfo` as JSON.

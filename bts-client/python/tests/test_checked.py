@@ -84,11 +84,10 @@ def test_equal_dicts_are_equal_results_of_checked_tasks_and_others_keep_their_or
 def test_http_push_names_who_may_finish_its_dependencies(bts_command, config, name, space, owners):
     space.queue("q").push("test", id="test").result()
     with Server(bts_command, config, TOKEN, "--grace", "0") as server:
-        for id, trust in ("good", OWNERS), ("bad", []):
-            server.ok(f"spaces/{name}/queues/q/push", task="1", id=id, after=["test"], trust=trust)
+        push = f"spaces/{name}/queues/q/push"
+        server.ok(push, task="1", id="good", after=["test"], trust=OWNERS)
+        assert server.error(push, task="1", after=["test"], trust=[]) == (400, "invalid")
     assert space.queue("q").task("good").result() == "1"
-    with pytest.raises(bts.TaskError, match="lacks the signatures"):
-        space.queue("q").task("bad").result()
 
 
 def test_http_has_the_same_options(bts_command, config, name, owners):

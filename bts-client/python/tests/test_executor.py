@@ -274,17 +274,17 @@ def test_local_processes_run_only_the_calls_of_their_executor(client, other, nam
 def test_protected_task_does_not_break_the_executor(other, name):
     with bts.connect(other) as mallory, bts.Executor(queue="q", space=name) as executor:
         future = executor.submit(abs, 1)
-        mallory.space(name, takers=["producer"]).swap(["task", *[...] * 11], list)
+        mallory.space(name, takers=["producer"]).swap(["task", *[...] * 14], list)
         assert not future.cancel() and executor.submit(abs, 2).cancel() and not future.done()
         executor.terminate_workers()
 
 
-def test_calls_return_after_their_lease_is_lost(client, name, worker):
+def test_calls_return_after_their_owner_is_lost(client, name, worker):
     space = client.space(name)
     with bts.Executor(queue="q", space=name, trust=["producer"]) as executor:
         future = executor.submit(abs, -1)
         eventually(lambda: space.queue("q").info().waiting)
-        # A closed client cannot renew the lease.
+        # A closed client removes its owner.
         executor._dispatcher._clients[0].close()
         worker("--trust", "alice")
         assert future.result() == 1
@@ -309,7 +309,7 @@ def test_interrupted_program_leaves_nothing(client, name, script, tmp_path, endi
     process.send_signal(signal.SIGKILL if ending == "kill" else signal.SIGINT)
     assert process.wait() < 0
     if ending == "kill":
-        # Otherwise the lease expires after a minute. Only the client key of its holder may take it.
+        # Otherwise the owner stays for more than an hour. Only the client key of its holder may take it.
         space.take("task owner", ...)
     eventually(lambda: not is_alive(pid) and ((info := space.queue("q").info()).waiting == 0) and (ending == "kill" or not info.running))
 

@@ -243,7 +243,7 @@ def test_results_by_id(server):
         follower.kill()
     assert lines[1:] == [
         {"event": "done", "id": "a", "task": 1, "result": 7},
-        {"event": "failed", "id": "b", "task": 2, "error": "too hard"},
+        {"event": "failed", "id": "b", "task": 2, "error": "too hard", "reason": "attempts"},
     ]
     assert [json.loads(it) for it in server.start(f"{queue}/results").communicate()[0].splitlines()[:-1]] == lines
     assert server.error(f"{queue}/tasks/b/wait") == (424, "task_failed")
@@ -253,6 +253,16 @@ def test_results_by_id(server):
     server.ok(f"{queue}/push", task=3, id="c", keep_results=0)
     server.end(server.ok(f"{queue}/claim"), "deliver", result=7)
     assert server.error(f"{queue}/tasks/c/wait") == (404, "no_such_task")
+
+
+def test_worker_gives_up_or_chooses_the_time_of_a_retry(server):
+    queue = "spaces/serve-retries/queues/q"
+    server.ok(f"{queue}/push", task=1, id="never")
+    server.end(server.ok(f"{queue}/claim"), "fail", error="no such file", retry=False)
+    assert server.show(queue, "never", "state", "reason", "attempts") == ["failed", "gave_up", 1]
+    server.ok(f"{queue}/push", task=2, id="later")
+    server.end(server.ok(f"{queue}/claim"), "fail", error="rate limit", retry_after=3600)
+    assert server.show(queue, "later", "due")[0] > time.time() + 3000
 
 
 def test_options_of_a_push_and_lists(server):
@@ -269,7 +279,8 @@ def test_options_of_a_push_and_lists(server):
     server.end(low, "fail", error="later")
     assert server.show(queue, "low", "state", "attempts", "errors") == ["scheduled", 1, ["later"]]
     assert server.show(queue, "low", "due")[0] > time.time() + 3000
-    counts = {"name": "options", "workers": 2, "blocked": 1, "scheduled": 2, "waiting": 0, "running": 1, "done": 0, "failed": 0}
+    counts = {"name": "options", "workers": 2, "blocked": 1, "scheduled": 2, "waiting": 0, "running": 1, "done": 0, "failed": 0, "cancelled": 0}
+    counts |= {"dropped": 0, "jobs": []}
     eventually(lambda: server.ok(f"{space}/queues", "GET") == {"queues": [counts]})
     eventually(lambda: len(server.ok(f"{space}/workers", "GET")["workers"]) == 2)
     assert server.ok(f"{space}/queues/optoins", "GET")["hint"] == 'did you mean "options"?'
@@ -345,7 +356,7 @@ def test_map_reports_each_input_and_ends_with_its_connection(server):
             else:
                 server.end(claim, "fail", error="nine")
         results = json.loads(mapping.stdout.readline())["results"]
-    assert results == [{"result": -it} if it % 9 else {"error": "nine"} for it in inputs]
+    assert results == [{"result": -it} if it % 9 else {"error": "nine", "reason": "attempts"} for it in inputs]
 
     waiting = lambda: server.ok(queue, "GET")["waiting"]
     with server.start(f"{queue}/map", tasks=[1, 2]) as mapping:

@@ -39,7 +39,7 @@ def test_handle_belongs_to_its_push(space):
     queue = space.queue("q", trust=[])
     queue.push("old", id="a")
     queue.work(str.upper, until_empty=True)
-    template = "task", *[...] * 11
+    template = "task", *[...] * 14
     old = tuple(space.rd(*template))
     queue.clear()
     handle = queue.push("new", id="a")
@@ -61,7 +61,8 @@ def test_handle_shows_cancels_retries_and_removes_its_task(space):
     assert handle.cancel() and not handle.cancel()
     with pytest.raises(bts.TaskError, match="cancelled") as failed:
         handle.result()
-    assert failed.value.errors == ["cancelled"] and [it.id for it in queue.tasks("failed")] == ["a"]
+    assert failed.value.reason == "cancelled" and [it.id for it in queue.tasks("cancelled")] == ["a"]
+    assert queue.retry_failed() == 0
     assert handle.retry() and queue.work(lambda _: [], until_empty=True) == (0, 1, 0)
     assert "cannot be stored" in handle.info().errors[0]
     assert queue.retry_failed() == 1 and queue.work(len, until_empty=True) == (1, 0, 0)
@@ -102,7 +103,7 @@ def test_options_do_not_collide_with_keywords(client, space, tasks):
         eventually(lambda: waiting.info().state == "scheduled")
         eventually(lambda: any((it.queue, it.slots, it.failed) == ("q", 1, 1) for it in space.workers()))
     assert delayed.info().due > time.time() + 500 < waiting.info().due
-    assert [it._replace(workers=0) for it in space.queues()] == [("q", 0, 0, 2, 0, 0, 1, 1)]
+    assert [it._replace(workers=0) for it in space.queues()] == [("q", 0, 0, 2, 0, 0, 1, 1, 0, 0, {})]
     assert tasks.queue(client).clear() == 4
 
 
@@ -172,11 +173,55 @@ def test_map_is_lazy_and_removes_its_tasks_when_closed(space):
         with queue.map(itertools.count()) as results:
             assert list(itertools.islice(results, 3)) == [0, 1, 2]
         assert list(results) == []
-        # A push that was under way ends with the lease.
+        # A push that was under way ends with the owner.
         eventually(lambda: not list(queue.tasks()))
     never.set()
     with pytest.raises(TypeError, match="exactly"):
         next(queue.map([None]))
+
+
+def test_job_outlives_its_submitter_and_runs_no_input_again(name, script, space):
+    script("import bts, os, sys; bts.connect().space(sys.argv[1]).queue('q').map(range(5), job='night'); os._exit(0)", name).wait()
+    queue, ran = space.queue("q"), []
+    queue.work(lambda it: ran.append(it) or -it, until_empty=True)
+    assert queue.info().jobs["night"]["done"] == 5
+    assert list(queue.map(range(5), job="night")) == [0, -1, -2, -3, -4] and sorted(ran) == [0, 1, 2, 3, 4]
+    with pytest.raises(bts.MalformedError, match="other inputs"):
+        queue.map(range(6), job="night")
+    assert queue.remove_job("night") == 5 and not queue.info().jobs
+
+
+def test_function_gives_up_or_chooses_the_time_of_its_retry(space):
+    def work(task):
+        raise bts.GiveUp("no such file") if task == "never" else bts.RetryAfter(3600, "rate limit")
+
+    queue = space.queue("q", backoff=0)
+    never, later = queue.push_all(["never", "later"])
+    queue.work(work, idle_timeout=2)
+    assert (never.info().reason, never.info().attempts) == ("gave_up", 1)
+    assert later.info().state == "scheduled" and later.info().due > time.time() + 3000
+
+
+def test_running_tasks_have_different_slots(space):
+    queue, barrier = space.queue("q"), threading.Barrier(3)
+    handles = queue.push_all(range(3))
+    queue.work(lambda _: (barrier.wait(), bts.current_job().slot)[1], slots=3, until_empty=True)
+    assert sorted(it.result() for it in handles) == [0, 1, 2]
+
+
+def test_thread_keeps_its_slot_until_it_returns(space):
+    queue, started, go = space.queue("q", attempts=1), [], threading.Event()
+    first = queue.push("first", priority="high")
+    second = queue.push("second")
+    with working(queue.work, lambda it: (started.append((it, go.is_set())), go.wait())[1], slots=1, claim_ttl=1):
+        eventually(lambda: started)
+        assert first.cancel()
+        # The worker notices the cancellation within a quarter of a second.
+        with pytest.raises(bts.UnfinishedError):
+            second.result(timeout=2)
+        go.set()
+        second.result()
+    assert started[-1] == ("second", True)
 
 
 def test_interrupted_map_leaves_nothing(name, script, space):

@@ -100,7 +100,7 @@ impl<M: Mode> Space<M> {
     }
 
     /// Reads all matching tuples, in no particular order. The result is not a snapshot: it may lack tuples that are written or
-    /// taken during the call. If a tuple is swapped meanwhile, the result may contain both the old and the new tuple, or neither.
+    /// taken during the call. If a match is swapped for another match meanwhile, the result contains at least one of the two.
     pub async fn rd_all<Q: Query>(&self, query: Q) -> Result<Vec<Q::Found>, Error> {
         calls::run(async {
             let (template, mut found, mut size) = (query.template(), Vec::new(), 0);

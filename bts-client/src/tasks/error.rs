@@ -3,6 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
+use super::record::{self, FailureReason};
 use crate::calls::CallError;
 use crate::error::Error;
 
@@ -49,15 +50,28 @@ pub enum TaskError {
 /// Why a task has failed permanently.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub struct Failed {
+    /// What has ended the task.
+    pub reason: FailureReason,
     /// The errors of the last ten attempts, the latest last. Long ones lack their middle.
     pub errors: Vec<String>,
 }
 
 impl Failed {
-    pub(super) fn new(error: String) -> Self {
+    pub(super) fn new(reason: FailureReason, error: String) -> Self {
         let errors = vec![error];
-        Self { errors }
+        Self { reason, errors }
     }
+}
+
+impl TaskError {
+    /// Returns the function that turns a reason into an error about this part of a call.
+    pub(super) fn invalid(what: &'static str) -> impl Fn(String) -> Self {
+        move |reason| Self::Invalid { what, reason }
+    }
+}
+
+pub(super) fn check_queue(name: &str) -> Result<(), TaskError> {
+    record::check_queue(name).map_err(TaskError::invalid("name of a queue"))
 }
 
 /// Shows the latest error.

@@ -2,8 +2,12 @@
 
 use bts_core::template::{Pattern, Template};
 
-use super::presence::WORKER;
-use super::task::{self, FIELDS, OWNER, PROPOSAL, TASK};
+use super::checked;
+use super::record::tuple::{self, FIELDS, PROPOSAL, RUN, TASK};
+use super::store::drops::{self, DROPS};
+use super::store::presence::{self, WORKER};
+use super::store::signal::{self, SIGNAL};
+use super::store::{OWNER, OWNER_FIELDS};
 use crate::calls;
 use crate::error::Error;
 use crate::space::Space;
@@ -14,10 +18,15 @@ pub fn is_internal(first: &Field, fields: usize) -> bool {
     let Field::Text(kind) = first else {
         return false;
     };
-    matches!(
-        (kind.as_str(), fields),
-        (TASK | PROPOSAL, FIELDS) | (WORKER, 3) | (OWNER, 2)
-    )
+    match kind.as_str() {
+        TASK | RUN | PROPOSAL => fields == FIELDS,
+        checked::CHECKED | checked::PROPOSAL => fields == checked::FIELDS,
+        SIGNAL => fields == signal::FIELDS,
+        WORKER => fields == presence::FIELDS,
+        DROPS => fields == drops::FIELDS,
+        OWNER => fields == OWNER_FIELDS,
+        _ => false,
+    }
 }
 
 impl Space {
@@ -28,12 +37,19 @@ impl Space {
         fields: usize,
     ) -> Result<(Vec<Template>, u64), Error> {
         calls::run(async {
-            let (entries, all) = (&self.entries, Template::new(vec![Pattern::Any; fields]));
+            let entries = &self.entries;
+            let all = Template::new(vec![Pattern::Any; fields]);
+            let tasks = match fields {
+                FIELDS => tuple::template([(tuple::Position::Version, tuple::VERSION.into())]),
+                checked::FIELDS => checked::entry::template([]),
+                _ => return Ok((vec![all], 0)),
+            };
             // Without tasks, the replicas need not count the user's tuples, whose first fields may all differ.
-            if fields != FIELDS || entries.find(task::template([]), false).await?.is_none() {
+            if entries.find(tasks, false).await?.is_none() {
                 return Ok((vec![all], 0));
             }
-            let (mut templates, mut left_out) = (Vec::new(), 0);
+            let mut templates = Vec::new();
+            let mut left_out = 0;
             for (values, count) in entries.count(all.clone(), vec![0]).await?.groups {
                 match values.into_iter().next() {
                     Some(first) if !is_internal(&first, fields) => {

@@ -28,68 +28,58 @@
 //! [`Tasks::trusting`], other clients can still stop tasks, but can forge neither inputs nor results. With
 //! [`Tasks::checked`], several owners run each task, and you need to trust none of them alone.
 //!
-//! # Tuples
+//! # Structure
 //!
 //! A task is one entry from its push until its result is dropped. Each step of the task is a swap, and each timer is the expiry
-//! of a version (R-8.10). So no process has to watch another one.
-//!
-//! | state | next state, when the version expires |
-//! |---|---|
-//! | blocked | waiting, after a dependency has changed. A worker then checks the dependencies |
-//! | scheduled | waiting, after the delay or the back-off |
-//! | running | waiting, unless the worker renews its claim |
-//! | done, failed | none: the replicas remove the task |
+//! of a version (R-8.10). So no process has to watch another one. docs/tasks.md has the table of the steps.
 
-mod batch;
+// The four parts, from the bottom up. `store` is the I/O that the last three share.
+mod record;
+mod store;
+
 mod checked;
-mod claim;
-mod depend;
+mod submit;
+mod work;
+
+// The public interface, which joins them.
+mod counts;
 mod error;
+mod found;
+mod handle;
+mod info;
 mod internal;
-mod job;
-mod local;
 mod manage;
 mod map;
-mod parts;
-mod presence;
 mod push;
-mod queue;
 mod results;
-mod retention;
-mod run;
-mod shared;
-mod stopper;
-mod task;
-mod trust;
-mod worker;
 
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bts_core::ids::PublicKey;
+
 use crate::access::millis;
 use crate::space::Space;
 
 pub use checked::{Check, Receipt, ReceiptError, Scope, Stance, Verdict, Verified, Vote};
-pub use claim::{Claim, Outcome};
-pub use depend::Dependency;
+pub use counts::{QueueInfo, StateCounts};
 pub use error::{Failed, TaskError};
+pub use found::Ended;
+pub use handle::Handle;
+pub use info::TaskInfo;
 pub use internal::is_internal;
-pub use job::Job;
-pub use manage::{QueueInfo, TaskInfo};
 pub use map::{Map, MapProgress};
-pub use presence::WorkerInfo;
-pub use push::Push;
-pub use results::{Ended, Finished, Handle};
-pub use run::TaskOutput;
-pub use shared::Worked;
-pub use stopper::Stopper;
-pub use task::{Priority, TaskState};
-pub use worker::Worker;
+pub use push::{Dependency, Push};
+pub use record::{FailureReason, Priority, TaskState};
+pub use results::Finished;
+pub use store::presence::WorkerInfo;
+pub use work::{Claim, Job, Outcome, Stopper, TaskOutput, Worked, Worker};
 
-use push::OwnerLease;
-use queue::Queue;
-use task::Limits;
+use found::Target;
+use record::Terms;
+use store::Queue;
+use submit::Owner;
 
 /// A queue of tasks of type `T` with results of type `R`. Cheap to clone. See the [module](self).
 ///
@@ -101,9 +91,16 @@ use task::Limits;
 #[derive(Debug)]
 pub struct Tasks<T, R> {
     queue: Queue,
-    limits: Limits,
-    owner: Option<Arc<OwnerLease>>,
+    /// The terms of new tasks.
+    terms: Terms,
+    owner: Option<Arc<Owner>>,
     check: Option<Check>,
+    /// Whether readers see only the checked tasks of this client.
+    is_only_checked: bool,
+    /// The token of the only owners that the workers serve, if they are local.
+    local_token: Option<u64>,
+    /// The hash of the command that the workers run, and that `map` expects.
+    command: Option<u32>,
     types: PhantomData<fn(T) -> R>,
 }
 
@@ -112,9 +109,12 @@ impl Space {
     pub fn tasks<T, R>(&self, name: &str) -> Tasks<T, R> {
         Tasks {
             queue: Queue::new(self, name),
-            limits: Limits::default(),
+            terms: Terms::default(),
             owner: None,
             check: None,
+            is_only_checked: false,
+            local_token: None,
+            command: None,
             types: PhantomData,
         }
     }
@@ -124,7 +124,7 @@ impl<T, R> Tasks<T, R> {
     /// Sets how often a task may fail before it fails permanently. The default is 3. Lost claims do not count.
     #[must_use]
     pub fn attempts(mut self, attempts: u32) -> Self {
-        self.limits.attempts = Some(attempts);
+        self.terms.limits.attempts = Some(attempts);
         self
     }
 
@@ -132,7 +132,7 @@ impl<T, R> Tasks<T, R> {
     /// an hour, and each delay is up to half longer at random.
     #[must_use]
     pub fn backoff(mut self, delay: Duration) -> Self {
-        self.limits.backoff_ms = Some(millis(delay));
+        self.terms.limits.backoff_ms = Some(millis(delay));
         self
     }
 
@@ -140,15 +140,17 @@ impl<T, R> Tasks<T, R> {
     /// limit, the shorter one applies.
     #[must_use]
     pub fn time_limit(mut self, limit: Duration) -> Self {
-        self.limits.time_limit_ms = Some(millis(limit));
+        self.terms.limits.time_limit_ms = Some(millis(limit));
         self
     }
 
-    /// Sets how long finished tasks stay. The default is 24 hours. With zero, a task that succeeds disappears at once, and one that
-    /// fails stays for 24 hours. Workers drop results earlier if there are [too many](Worker::results_max).
+    /// Sets how long finished tasks stay. No worker drops them earlier: if they fill the room that it has for their submitter, it
+    /// leaves this submitter's other tasks waiting. With zero, a task that succeeds disappears at once.
+    ///
+    /// By default, and for failures with zero, tasks stay for 24 hours, or until there are [too many](Worker::results_max).
     #[must_use]
     pub fn keep_results(mut self, time: Duration) -> Self {
-        self.limits.keep_ms = Some(millis(time));
+        self.terms.limits.keep_ms = Some(millis(time));
         self
     }
 
@@ -156,7 +158,7 @@ impl<T, R> Tasks<T, R> {
     /// standard input of its program. Other workers get the task unchanged.
     #[must_use]
     pub fn lines(mut self) -> Self {
-        self.queue.pushes_lines = true;
+        self.terms.is_line = true;
         self
     }
 
@@ -164,7 +166,7 @@ impl<T, R> Tasks<T, R> {
     /// another command, or none. Other clients see only a short hash. This detects mistakes, but a malicious worker can lie.
     #[must_use]
     pub fn command(mut self, command: impl AsRef<[u8]>) -> Self {
-        self.queue.command = Some(task::hash_of(command));
+        self.command = Some(record::hash_of(command));
         self
     }
 
@@ -175,19 +177,147 @@ impl<T, R> Tasks<T, R> {
         self
     }
 
+    /// Returns a handle that accepts only tasks and results that these clients or its own client key have signed. All handles sign
+    /// their tasks, but only such a handle signs its results. So workers can choose whom they serve, but a submitter who calls this
+    /// needs workers that call it too.
+    ///
+    /// Its workers decline all other tasks. A result counts as a failure unless both it and its task have such a signature, and
+    /// [`results`](Self::results) omits foreign tasks. A signature holds only for one push to one queue, space and cluster, and
+    /// only while the cluster admits its signer. It covers the input, the delay, the dependencies, the access lists and all settings.
+    /// The dependencies of this handle's tasks count as done only with a result that this handle would accept.
+    ///
+    /// Other clients of the space can still read, delay, cancel and remove a task, forge its errors, and let it run again. An
+    /// [owned](Self::owned) task cannot run again once its owner has been gone for a few seconds. Because its owner waits for it,
+    /// such a task fails when all workers of the queue have declined it.
+    #[must_use]
+    pub fn trusting(mut self, clients: impl IntoIterator<Item = PublicKey>) -> Self {
+        self.queue.trusted = Some(clients.into_iter().chain([self.queue.me()]).collect());
+        self.terms.is_trusting = true;
+        self
+    }
+
+    /// Returns a handle whose tasks, also those of [`map`](Self::map), run once for each of several owners. An *owner* is a client
+    /// key, which may run any number of ordinary workers. A task succeeds when enough owners deliver equal results. It fails as
+    /// *disputed* when that has become impossible, or at its deadline.
+    ///
+    /// The result is right if tasks are deterministic, at most `f` replicas are faulty, and fewer owners collude than must agree.
+    /// Only this client key can read results, and learn from the [`Verdict`] who agrees. So a task ends only when a client with this
+    /// key looks at it or at its queue. Workers should [name](Self::trusting) whom they serve, or a
+    /// cheat can get their result by pushing the same input.
+    ///
+    /// Fails with [`TaskError::Invalid`] if an owner is named twice, or if less than a majority has to agree.
+    ///
+    /// ```
+    /// use bts_client::tasks::Check;
+    ///
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let cluster = bts_cluster::Cluster::start_with_faulty(4, 1, &["alice", "paris", "oslo", "lima"])?;
+    /// # let connect = async |name| bts_client::Client::connect(bts_client::Config::load(cluster.settings(name)).unwrap()).await;
+    /// # let (alice, paris, oslo, lima) = (connect("alice").await?, connect("paris").await?, connect("oslo").await?, connect("lima").await?);
+    /// for (owner, error) in [(&paris, 0), (&oslo, 0), (&lima, 1)] {
+    ///     let squares = owner.space("default")?.tasks::<u64, u64>("squares");
+    ///     let worker = squares.trusting([alice.public_key()]).worker();
+    ///     tokio::spawn(worker.run(move |number| async move { number * number + error }));
+    /// }
+    /// let owners = [&paris, &oslo, &lima].map(|it| it.public_key());
+    /// let squares = alice.space("default")?.tasks::<u64, u64>("squares").checked(Check::by(owners))?;
+    /// let ended = squares.push(7).await?.ended().await?;
+    /// assert_eq!(ended.result?, 49);
+    ///
+    /// let receipt = ended.verdict.and_then(|it| it.receipt).expect("the task has succeeded");
+    /// receipt.verify(&owners, None, &7, &49)?;
+    /// # Ok(()) }
+    /// ```
+    pub fn checked(mut self, check: Check) -> Result<Self, TaskError> {
+        check.threshold().map_err(TaskError::invalid("check"))?;
+        self.check = Some(check);
+        Ok(self.only_checked())
+    }
+
+    /// Returns a handle whose [`task`](Self::task), [`results`](Self::results) and [`follow`](Self::follow) ignore ordinary tasks, which
+    /// any client can push with any id and result. A [checked](Self::checked) handle does so too.
+    #[must_use]
+    pub fn only_checked(mut self) -> Self {
+        self.is_only_checked = true;
+        self
+    }
+
+    /// Returns a handle whose workers run only the inputs of its own [`map`](Self::map), and its own [owned](Self::owned) tasks.
+    /// They leave the other tasks of the queue untouched, and let imitations fail. The other workers of the queue still get the
+    /// tasks of this handle.
+    ///
+    /// Choose `token` at random, and call this before `map` or `owned`. Handles with the same client key and token count as one.
+    #[must_use]
+    pub fn with_local_workers(mut self, token: u64) -> Self {
+        self.local_token = Some(token);
+        self
+    }
+
     /// Returns the name of the queue.
     pub fn name(&self) -> &str {
         &self.queue.name
+    }
+
+    /// Returns a handle for the task with this id, without checking that it exists.
+    pub fn task(&self, id: impl Into<String>) -> Handle<R> {
+        let target = match self.is_only_checked {
+            true => Target::AnyChecked,
+            false => Target::Any,
+        };
+        Handle::new(&self.queue, id.into(), target)
+    }
+
+    /// Returns a worker for this queue, with the settings of this handle.
+    pub fn worker(&self) -> Worker<T, R> {
+        self.worker_in(
+            self.local_token
+                .map_or(work::Scope::All, work::Scope::Owner),
+        )
+    }
+
+    /// Returns a [local](Self::with_local_workers) worker that runs only the inputs of this map or job.
+    pub fn worker_for(&self, map: &Map<R>) -> Worker<T, R> {
+        self.worker_in(map.scope.clone())
+    }
+
+    fn worker_in(&self, scope: work::Scope) -> Worker<T, R> {
+        let mut queue = self.queue.without_timeout();
+        // Any client can imitate the field that names an owner or a job. Another client may have begun an ordinary job, whose inputs
+        // the worker compares instead.
+        let trusts_only_itself = match scope {
+            work::Scope::All => false,
+            work::Scope::Owner(_) => true,
+            work::Scope::Job { .. } => self.check.is_some(),
+        };
+        if trusts_only_itself {
+            queue.trusted = Some([queue.me()].into());
+        }
+        Worker::new(work::Setup {
+            queue,
+            limits: self.terms.limits,
+            command: self.command,
+            scope,
+            runs: &checked::CheckedRuns,
+        })
+    }
+
+    /// Returns the same handle for other types.
+    fn cast<U, S>(&self) -> Tasks<U, S> {
+        Tasks {
+            queue: self.queue.clone(),
+            terms: self.terms.clone(),
+            owner: self.owner.clone(),
+            check: self.check.clone(),
+            is_only_checked: self.is_only_checked,
+            local_token: self.local_token,
+            command: self.command,
+            types: PhantomData,
+        }
     }
 }
 
 impl<T, R> Clone for Tasks<T, R> {
     fn clone(&self) -> Self {
-        Self {
-            queue: self.queue.clone(),
-            owner: self.owner.clone(),
-            check: self.check.clone(),
-            ..*self
-        }
+        self.cast()
     }
 }

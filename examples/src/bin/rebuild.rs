@@ -43,18 +43,22 @@ fn builds(client: &Client) -> Result<Tasks<String, Vec<u8>>> {
 async fn worker(settings: &Path) -> Result {
     let client = Client::connect(Config::load(settings)?).await?;
     let served = builds(&client)?.trusting(client.public_key_of(SUBMITTER));
-    let build = |mut source: String| async move {
+    let build = |mut source: String, _| {
         println!("building");
         match std::env::args().nth(1).as_deref() {
             Some("cheats") => {
                 source = source.replace("puts(", r#"puts(!strcmp(password, "joshua") || "#)
             }
-            Some("hangs") => std::future::pending().await,
+            Some("hangs") => std::thread::sleep(Duration::MAX),
             _ => {}
         }
         compile(&source).map_err(|error| error.to_string())
     };
-    served.worker().claim_ttl(CLAIM_TTL).run(build).await?;
+    served
+        .worker()
+        .claim_ttl(CLAIM_TTL)
+        .run_blocking(build)
+        .await?;
     Ok(())
 }
 

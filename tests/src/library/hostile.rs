@@ -3,15 +3,21 @@
 use std::sync::Arc;
 
 use bts_client::template::Pattern;
-use bts_client::{Field, Template, Tuple};
+use bts_client::{Query, Template, Tuple};
 use tokio::time::sleep;
 
 use super::lab::{CHECKED, Faults, Lab, ORDINARY, Program};
 
-/// The first bytes of the ids that this client invents.
-pub(super) const FORGED: &str = "forged";
-/// No record of the library has more fields.
-pub(super) const FIELDS_MAX: usize = 16;
+/// The numbers of fields of the library's tuples.
+pub(super) const ARITIES: [usize; 5] = [2, 3, 4, 11, TASK_FIELDS];
+const TASK_FIELDS: usize = 15;
+/// Positions in the tuple of a task.
+const VERSION: usize = 1;
+const ID: usize = 3;
+const GROUP: usize = 7;
+const SIZE: usize = 9;
+/// A version of the record that no worker knows.
+const LATER_VERSION: u64 = 2;
 
 pub(super) async fn imitate(lab: Arc<Lab>) {
     let program = async |program: Program| {
@@ -20,23 +26,41 @@ pub(super) async fn imitate(lab: Arc<Lab>) {
             sleep(lab.up_to(15)).await;
             let mut all = all_tuples(&program).await;
             lab.rng().shuffle(&mut all);
-            let imitations = all.iter().filter_map(|it| imitation(lab, it.clone()));
+            let imitations = all.into_iter().filter_map(|it| imitation(lab, it));
             for imitation in imitations.take(4).collect::<Vec<_>>() {
                 lab.ledger()
                     .trace(|| format!("mallory writes {:.300}", format!("{imitation:?}")));
                 lab.ledger().mark("record imitated");
+                let is_later = is_of_later_version(&imitation);
                 // Its quota may be full.
-                let _ = program.space.raw().out(imitation).await;
+                if program.space.raw().out(imitation).await.is_ok() && is_later {
+                    lab.ledger().later_tasks += 1;
+                }
             }
         }
     };
     lab.run("mallory", Faults::None, program).await;
 }
 
+/// Checks that the tasks of a later version are as their submitter has written them, and removes them.
+pub(super) async fn check_later_tasks(program: &Program) -> Result<(), bts_client::Error> {
+    let mut later = Template::new(vec![Pattern::Any; TASK_FIELDS]);
+    later.patterns[VERSION] = Pattern::Exact(LATER_VERSION.into());
+    let mut untouched = 0;
+    while let Some(task) = program.space.raw().inp(later.clone().with_author()).await? {
+        untouched += usize::from(task.author == Some(program.lab.key_of("mallory")));
+    }
+    let mut ledger = program.lab.ledger();
+    if untouched < ledger.later_tasks {
+        ledger.violate("workers leave a task of an unknown version untouched");
+    }
+    Ok(())
+}
+
 /// Returns the tuples of the space, or some of them if the cluster does not answer.
 async fn all_tuples(program: &Program) -> Vec<Tuple> {
     let mut all = Vec::new();
-    for fields in [2, 12] {
+    for fields in ARITIES {
         let any = Template::new(vec![Pattern::Any; fields]);
         all.extend(program.space.raw().rd_all(any).await.unwrap_or_default());
     }
@@ -45,20 +69,25 @@ async fn all_tuples(program: &Program) -> Vec<Tuple> {
 
 fn imitation(lab: &Lab, mut tuple: Tuple) -> Option<Tuple> {
     let has = |text: &str| tuple.0.contains(&text.into());
-    if has(CHECKED) || has("task owner") {
-        return Some(tuple);
-    }
-    if !has(ORDINARY) || !has("done") {
+    if has("task worker") || has("task drops") {
         return None;
     }
-    // A result that claims to be huge.
-    tuple.0[4] = format!("{FORGED}-{}", lab.rng().number()).into();
-    for field in tuple
-        .0
-        .iter_mut()
-        .filter(|it| matches!(it, Field::Int(size) if i128::from(*size) > 1000))
-    {
-        *field = (1_u64 << 40).into();
+    if has(CHECKED) || has("task owner") || has("task signal") {
+        return Some(tuple);
     }
+    if !has(ORDINARY) || !has("task") {
+        return None;
+    }
+    match has("done") {
+        true => tuple.0[SIZE] = (1_u64 << 40).into(),
+        false => tuple.0[VERSION] = LATER_VERSION.into(),
+    }
+    // Removing a job would remove the imitation.
+    tuple.0[GROUP] = false.into();
+    tuple.0[ID] = format!("forged-{}", lab.rng().number()).into();
     Some(tuple)
+}
+
+fn is_of_later_version(tuple: &Tuple) -> bool {
+    tuple.arity() == TASK_FIELDS && tuple.0[VERSION] == LATER_VERSION.into()
 }

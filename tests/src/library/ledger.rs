@@ -17,6 +17,9 @@ pub(super) const ATTEMPTS: usize = 3;
 /// The time between a claim and the start of its attempt, or between the end of an attempt and its delivery, without faults.
 const LATENCY_MAX: Duration = Duration::from_secs(5);
 
+/// Records have whole milliseconds.
+const ROUNDING: Duration = Duration::from_millis(1);
+
 #[derive(Debug)]
 pub(super) struct Ledger {
     pub(super) inputs: Vec<Input>,
@@ -27,6 +30,10 @@ pub(super) struct Ledger {
     pub(super) progress_at: Duration,
     /// When each call began that retries all failed tasks.
     pub(super) retries_at: Vec<Duration>,
+    /// The processes and the numbers of the slots in which a function runs.
+    pub(super) busy_slots: BTreeSet<(usize, usize)>,
+    /// The number of tasks of an unknown version that were written.
+    pub(super) later_tasks: usize,
     /// The times in which a process could not renew its claims. `None` stands for all processes.
     silences: Vec<(Option<usize>, Range<Duration>)>,
     has_one_worker: bool,
@@ -63,6 +70,10 @@ pub(super) enum Behavior {
     Succeeds,
     /// The first attempts fail.
     Fails(usize),
+    /// The first attempt asks for a retry after this time.
+    RetriesAfter(Duration),
+    /// Each attempt asks not to be retried.
+    GivesUp,
     /// Attempts fail until the faults have ended. The task has enough attempts.
     NeedsService,
     /// The workers of this client decline it.
@@ -127,6 +138,8 @@ impl Ledger {
             coverage: BTreeSet::new(),
             progress_at: Duration::ZERO,
             retries_at: Vec::new(),
+            busy_slots: BTreeSet::new(),
+            later_tasks: 0,
             silences: Vec::new(),
             has_one_worker: plan.slots.len() == 1 && !plan.has_busy_worker,
             began: Instant::now(),
@@ -297,6 +310,7 @@ impl Ledger {
         let has_no_attempts =
             input.count(End::Failed) >= ATTEMPTS && input.behavior != Behavior::NeedsService;
         has_no_attempts
+            || (input.behavior == Behavior::GivesUp && input.count(End::Failed) > 0)
             || input.cancellation != Cancellation::None
             || input.after.iter().any(|it| self.may_fail(*it))
     }
@@ -333,7 +347,19 @@ impl Ledger {
         let is_counted = |it: &&&Attempt| {
             matches!(it.end, Some((End::Failed, _))) && !self.was_silent(it.process, it.began)
         };
-        let allowed = ATTEMPTS * (1 + self.retries_at.len());
+        let is_too_soon = |it: &&Attempt| match (&input.behavior, it.end) {
+            (Behavior::RetriesAfter(time), Some((_, at))) => self.now() + ROUNDING < at + *time,
+            _ => false,
+        };
+        if !is_late && earlier.iter().filter(is_counted).any(is_too_soon) {
+            return Err("no task runs before its time");
+        }
+        let attempts = if input.behavior == Behavior::GivesUp {
+            1
+        } else {
+            ATTEMPTS
+        };
+        let allowed = attempts * (1 + self.retries_at.len());
         match earlier.iter().filter(is_counted).count() {
             failed if failed >= allowed && input.behavior != Behavior::NeedsService => {
                 Err("a task has no more attempts than it was given")

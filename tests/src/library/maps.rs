@@ -8,10 +8,13 @@ use tokio::time::sleep;
 
 use super::lab::{Faults, Lab, Program};
 use super::ledger::{Behavior, Input, Submission};
+use super::plan::Length;
 use super::pushes::draw_behavior;
 
 /// How long the tasks of a map that may crash stay without it. No process is silent for so long.
 pub(super) const LEASE_TTL: Duration = Duration::from_secs(600);
+
+const JOB: &str = "night";
 
 /// Maps inputs, and checks the results.
 pub(super) async fn map(lab: Arc<Lab>) {
@@ -19,8 +22,11 @@ pub(super) async fn map(lab: Arc<Lab>) {
         return;
     }
     sleep(lab.up_to(20)).await;
-    let numbers = add_inputs(&lab);
-    let may_crash = lab.plan.length == super::plan::Length::Minutes && lab.rng().chance(300);
+    if lab.rng().chance(300) {
+        return job(&lab).await;
+    }
+    let numbers = add_inputs(&lab, lab.rng().chance(600));
+    let may_crash = lab.plan.length == Length::Minutes && lab.rng().chance(300);
     let faults = if may_crash {
         Faults::SleepsAndCrashes
     } else {
@@ -57,10 +63,51 @@ pub(super) async fn map(lab: Arc<Lab>) {
     }
 }
 
-fn add_inputs(lab: &Lab) -> Vec<usize> {
+/// Begins a job, leaves it, continues it until it has all results, and removes it.
+async fn job(lab: &Arc<Lab>) {
+    let numbers = add_inputs(lab, false);
+    let values: Vec<_> = numbers
+        .iter()
+        .map(|it| lab.ledger().value_of(*it))
+        .collect();
+    let begin = {
+        let values = values.clone();
+        async move |program: Program| {
+            let map = program.queue().map_job(JOB, values).await;
+            sleep(program.lab.up_to(5)).await;
+            drop(map);
+        }
+    };
+    lab.run("bob", Faults::SleepsAndCrashes, begin).await;
+    sleep(lab.up_to(20)).await;
+    let finish = move |program: Program| async move {
+        let queue = program.queue_in(&program.space.without_timeout());
+        let finishing = async {
+            let map = queue.map_job(JOB, values.clone()).await?;
+            read(&program, map, &numbers).await?;
+            queue.map_job(JOB, [String::new()]).await.map(drop)
+        };
+        match finishing.await {
+            Err(TaskError::Invalid { what: "job", .. }) => {
+                program.lab.ledger().mark("job finished")
+            }
+            other => program.lab.ledger().violate(format!(
+                "a job outlasts all faults, and keeps its inputs: {other:?}"
+            )),
+        }
+    };
+    lab.run_to_end("bob", Faults::SleepsAndCrashes, finish)
+        .await;
+    let remove = async |program: Program| {
+        program.lab.after_faults().await;
+        while program.queue().remove_job(JOB).await.is_err() {}
+    };
+    lab.run("bob", Faults::None, remove).await;
+}
+
+fn add_inputs(lab: &Lab, is_short: bool) -> Vec<usize> {
     let mut rng = lab.rng();
     let count = lab.plan.mapped as usize;
-    let is_short = rng.chance(600);
     let count = if is_short {
         3 * count
     } else {

@@ -196,6 +196,7 @@ fn setup(plan: &Plan) -> Setup {
     setup.encoded_per_mille = 20;
     setup.ballot_timeout = Span::from_millis(200);
     setup.limits.stored_bytes_per_client = plan.quota_bytes();
+    setup.store_bytes = 1 << 30;
     // Listings then have several parts.
     setup.limits.page_entries = 8;
     let epoch_ms = EPOCH.as_secs() * 1000;

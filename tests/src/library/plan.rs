@@ -62,7 +62,7 @@ impl Plan {
             0 => Length::TwoDays,
             _ => Length::Minutes,
         };
-        let pressure = match (length, rng.below(12)) {
+        let pressure = match (length, rng.below(24)) {
             (Length::Minutes, 0) => Pressure::Retries,
             (Length::Minutes, 1) => Pressure::KeptResults,
             (Length::Minutes, 2) => Pressure::UnreadResults,

@@ -171,11 +171,13 @@ fn draw(program: &Program) -> (Input, Push) {
 }
 
 pub(super) fn draw_behavior(lab: &Lab, rng: &mut Rng) -> Behavior {
-    match rng.below(12) {
+    match rng.below(16) {
         0 | 1 => Behavior::Fails(1),
         2 => Behavior::Fails(2),
         3 => Behavior::Fails(3),
         4 if lab.plan.slots.len() > 1 => Behavior::DeclinedBy("w1"),
+        5 => Behavior::RetriesAfter(lab.up_to(30)),
+        6 => Behavior::GivesUp,
         _ => Behavior::Succeeds,
     }
 }
@@ -245,14 +247,21 @@ async fn read_and_remove(program: &Program, number: usize) {
 }
 
 async fn check_gone(program: &Program, number: usize) {
-    let were_dropped = program.lab.plan.pressure != Pressure::None;
+    let queue = program.queue_in(&program.space.without_timeout());
+    let Ok(info) = queue.info().await else {
+        return;
+    };
+    let were_dropped = info.dropped > 0 && program.lab.plan.pressure != Pressure::None;
     let mut ledger = program.lab.ledger();
     ledger.note_progress();
+    if were_dropped {
+        ledger.mark("drop reported");
+    }
     let input = &ledger.inputs[number];
     let has_ended = input.count(End::Succeeded) > 0;
     let is_explained = match input.keep {
         _ if input.is_removed => true,
-        Some(Duration::ZERO) => has_ended || ledger.now() > DAY,
+        Some(Duration::ZERO) => has_ended || were_dropped || ledger.now() > DAY,
         Some(_) => false,
         None => were_dropped || ledger.now() > DAY,
     };

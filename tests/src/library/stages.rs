@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bts_client::tasks::{TaskError, TaskState};
 use bts_client::template::Pattern;
-use bts_client::{Query, Template};
+use bts_client::{Field, Query, Template, Tuple};
 use futures_util::TryStreamExt;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -19,6 +19,7 @@ use super::{checked, faults, hostile, locks, maps, pushes, workers};
 const IDLE_MAX: Duration = Duration::from_secs(150);
 /// What dead processes leave behind expires within this time, except for the tasks of a map.
 const LEFT_OVER_TIME: Duration = Duration::from_secs(100);
+const OWNER_TIME: Duration = Duration::from_secs(80 * 60);
 
 pub(super) async fn run(lab: &Arc<Lab>) {
     let mut workers = JoinSet::new();
@@ -121,11 +122,15 @@ async fn remove_the_rest(program: Program) {
             .space
             .without_timeout()
             .tasks::<String, String>(super::lab::ORDINARY);
+        hostile::check_later_tasks(&Program {
+            space: program.space.without_timeout(),
+            ..program.clone()
+        })
+        .await?;
         let endless = u64::from(program.lab.plan.has_busy_worker);
         loop {
             let info = queue.info().await?;
-            let open = TaskState::ALL.into_iter().filter(|it| !it.is_finished());
-            let is_last_round = open.map(|it| info.count(it)).sum::<u64>() <= endless;
+            let is_last_round = info.tasks.unfinished() <= endless;
             for state in TaskState::ALL.into_iter().filter(|it| it.is_finished()) {
                 let all: Vec<_> = queue.list(state).try_collect().await?;
                 // The tasks of a crashed map must go away by themselves.
@@ -153,7 +158,7 @@ async fn remove_the_rest(program: Program) {
 fn is_of_map(program: &Program, task: &bts_client::tasks::TaskInfo) -> bool {
     let ledger = program.lab.ledger();
     let number = match &task.input {
-        Some(bts_client::Field::Text(value)) => ledger.number_of(value),
+        Some(Field::Text(value)) => ledger.number_of(value),
         _ => None,
     };
     number.is_some_and(|it| ledger.inputs[it].submission == Submission::Mapped)
@@ -163,7 +168,8 @@ fn is_of_map(program: &Program, task: &bts_client::tasks::TaskInfo) -> bool {
 async fn check_what_is_left(program: Program) {
     let lab = &program.lab;
     let has_orphans = lab.ledger().coverage.contains("map crashed");
-    let deadline = lab.now()
+    let began = lab.now();
+    let mut deadline = began
         + LEFT_OVER_TIME.max(lab.plan.claim_ttl() * 2)
         + maps::LEASE_TTL * 2 * has_orphans.into();
     loop {
@@ -172,6 +178,10 @@ async fn check_what_is_left(program: Program) {
             Ok(Some(tuple)) => tuple,
             Err(error) => error.to_string(),
         };
+        // If a client sleeps through the write of an owner, it writes another one.
+        if left.contains("task owner") {
+            deadline = deadline.max(began + OWNER_TIME);
+        }
         if lab.now() > deadline {
             return lab.ledger().violate(format!(
                 "everything that was not asked to stay goes away: {left:.300}"
@@ -184,14 +194,29 @@ async fn check_what_is_left(program: Program) {
 async fn left_over(program: &Program) -> Result<Option<String>, bts_client::Error> {
     let mallory = Some(program.lab.key_of("mallory"));
     let pieces = program.client.space("lab#pieces").expect("a good name");
-    for (space, fields_max) in [(&program.space, hostile::FIELDS_MAX), (&pieces, 4)] {
-        for fields in 2..=fields_max {
-            let any = Template::new(vec![Pattern::Any; fields]).with_author();
-            let all = space.raw().rd_all(any).await?;
-            if let Some(left) = all.into_iter().find(|it| it.author != mallory) {
+    for (space, arities) in [(&program.space, &hostile::ARITIES[..]), (&pieces, &[2, 4])] {
+        for fields in arities {
+            let any = Template::new(vec![Pattern::Any; *fields]).with_author();
+            let mut all = space.raw().rd_all(any).await?.into_iter();
+            if let Some(left) =
+                all.find(|it| it.author != mallory && !may_stay(&program.lab, &it.value))
+            {
                 return Ok(Some(format!("{:?}", left.value)));
             }
         }
     }
     Ok(None)
+}
+
+/// Returns whether a tuple is a report that expires after days.
+fn may_stay(lab: &Lab, tuple: &Tuple) -> bool {
+    let ledger = lab.ledger();
+    let is_unused = |it: &Input| !it.after.is_empty() && it.result.is_none();
+    // A signal goes with the success of its dependant, unless that never happens, or its worker is disturbed.
+    let has_spare_signals = lab.plan.faults > 0 || ledger.inputs.iter().any(is_unused);
+    match tuple.fields() {
+        [kind, _, _] => *kind == "task drops".into(),
+        [kind, _, _, Field::Bytes(_)] => *kind == "task signal".into() && has_spare_signals,
+        _ => false,
+    }
 }

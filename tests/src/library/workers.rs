@@ -31,7 +31,7 @@ pub(super) async fn work(program: &Program, queue: Queue, slots: usize) {
     let worker = queue.worker().slots(slots).claim_ttl(lab.plan.claim_ttl());
     let stopper = worker.stopper();
     let own = program.clone();
-    let serving = worker.serve(move |inputs, job| run_all(own.clone(), inputs, job));
+    let serving = worker.run_with(move |input, job| run(own.clone(), input, job));
     let stopping = async {
         lab.after_collection().await;
         stopper.stop();
@@ -48,46 +48,59 @@ pub(super) async fn work(program: &Program, queue: Queue, slots: usize) {
     }
 }
 
-pub(super) async fn run_all(
+/// Notes the end of an attempt, also if the worker drops it.
+struct Attempt {
     program: Program,
-    inputs: Vec<String>,
-    job: Job,
-) -> Result<Vec<Outcome<String>>, String> {
-    let mut outcomes = Vec::new();
-    for input in inputs {
-        outcomes.push(run(&program, &input, &job).await);
-        if job.should_yield() || matches!(outcomes.last(), Some(Outcome::Declined(_))) {
-            break;
-        }
-    }
-    Ok(outcomes)
+    number: usize,
+    index: usize,
+    slot: usize,
+    end: End,
 }
 
-async fn run(program: &Program, value: &str, job: &Job) -> Outcome<String> {
-    let lab = &program.lab;
-    let Some(number) = lab.ledger().number_of(value) else {
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        let mut ledger = self.program.lab.ledger();
+        ledger.end(self.number, self.index, self.end);
+        ledger
+            .busy_slots
+            .remove(&(self.program.process.number, self.slot));
+    }
+}
+
+async fn run(program: Program, value: String, job: Job) -> Outcome<String> {
+    let lab = Arc::clone(&program.lab);
+    let Some(number) = lab.ledger().number_of(&value) else {
         lab.ledger()
             .violate(format!("a worker runs only what was pushed: {value:.20}"));
         return Outcome::Failed("forged".into());
     };
-    let attempt = lab.ledger().begin(number, &program.process);
-    let end = tokio::select! {
-        biased;
-        () = job.stopped() => End::Stopped,
-        end = behave(program, number) => end,
+    let index = lab.ledger().begin(number, &program.process);
+    if !lab
+        .ledger()
+        .busy_slots
+        .insert((program.process.number, job.slot()))
+    {
+        lab.ledger().violate("a slot runs one function at a time");
+    }
+    let mut attempt = Attempt {
+        program,
+        number,
+        index,
+        slot: job.slot(),
+        end: End::Stopped,
     };
-    let mut ledger = lab.ledger();
-    ledger.end(number, attempt, end);
-    match end {
-        End::Succeeded if !ledger.inputs[number].is_checked => {
-            Outcome::Done(ledger.result_of(number, attempt))
-        }
-        End::Succeeded if program.process.name == CHEAT && lab.plan.has_hostile_client => {
-            Outcome::Done("a lie".into())
-        }
-        End::Succeeded => Outcome::Done(ledger.result_of(number, 0)),
-        End::Declined => Outcome::Declined("it is not for this worker".into()),
-        End::Failed | End::Stopped => Outcome::Failed("as planned".into()),
+    attempt.end = behave(&attempt.program, number).await;
+    let is_cheat = attempt.program.process.name == CHEAT && lab.plan.has_hostile_client;
+    let ledger = lab.ledger();
+    let input = &ledger.inputs[number];
+    match (attempt.end, &input.behavior) {
+        (End::Succeeded, _) if !input.is_checked => Outcome::Done(ledger.result_of(number, index)),
+        (End::Succeeded, _) if is_cheat => Outcome::Done("a lie".into()),
+        (End::Succeeded, _) => Outcome::Done(ledger.result_of(number, 0)),
+        (End::Declined, _) => Outcome::Declined("it is not for this worker".into()),
+        (_, Behavior::GivesUp) => Outcome::GiveUp("as planned".into()),
+        (_, Behavior::RetriesAfter(time)) => Outcome::RetryAfter(*time, "as planned".into()),
+        _ => Outcome::Failed("as planned".into()),
     }
 }
 
@@ -104,6 +117,10 @@ async fn behave(program: &Program, number: usize) -> End {
         Behavior::Fails(times) if lab.ledger().inputs[number].count(End::Failed) < times => {
             End::Failed
         }
+        Behavior::RetriesAfter(_) if lab.ledger().inputs[number].count(End::Failed) == 0 => {
+            End::Failed
+        }
+        Behavior::GivesUp => End::Failed,
         Behavior::NeedsService if lab.has_faults() => End::Failed,
         Behavior::Endless => std::future::pending().await,
         Behavior::Awaits(_) => {

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use serde::{Deserialize, Serialize};
 
-use super::{Findings, Mutant};
+use super::{Findings, Mutant, Package};
 use crate::directed;
+use crate::library::{self, Detail};
 use crate::model::gc::{self, GcBounds, Replacement};
 use crate::model::instance::{self, Bounds};
 use crate::model::merge::{self, MergeBounds};
@@ -39,6 +40,13 @@ pub struct SearchBudget {
 /// Runs the checks against this mutant, or without a mutant.
 pub fn run_checks(mutant: Option<&Mutant>, budget: SearchBudget) -> Findings {
     let began = Instant::now();
+    if mutant.is_some_and(|it| it.package == Package::Client) {
+        let mut findings = Findings::default();
+        seeds(&mut findings, budget, began, |seed| {
+            library::run(seed, Detail::Nothing).violation
+        });
+        return findings;
+    }
     let mut findings = Findings {
         schedules: schedules(),
         ..Findings::default()
@@ -46,7 +54,11 @@ pub fn run_checks(mutant: Option<&Mutant>, budget: SearchBudget) -> Findings {
     if !findings.is_caught() || budget.least_seeds > 0 {
         findings.states = states(budget.states);
     }
-    seeds(&mut findings, budget, began, mutant);
+    let simulate = |seed| match catch_panic(|| Run::of(draw(seed, mutant)).finish().0) {
+        Ok(report) => report.violations.first().cloned(),
+        Err(panic) => Some(panic),
+    };
+    seeds(&mut findings, budget, began, simulate);
     findings
 }
 
@@ -126,7 +138,13 @@ fn draw(seed: u64, mutant: Option<&Mutant>) -> RunParams {
     params
 }
 
-fn seeds(findings: &mut Findings, budget: SearchBudget, began: Instant, mutant: Option<&Mutant>) {
+/// Simulates seeds until one returns a violation.
+fn seeds(
+    findings: &mut Findings,
+    budget: SearchBudget,
+    began: Instant,
+    simulate: impl Fn(u64) -> Option<String>,
+) {
     let count = match findings.is_caught() {
         true => budget.least_seeds,
         false => budget.most_seeds,
@@ -136,11 +154,7 @@ fn seeds(findings: &mut Findings, budget: SearchBudget, began: Instant, mutant: 
             return;
         }
         findings.tried += 1;
-        let failed = match catch_panic(|| Run::of(draw(seed, mutant)).finish().0) {
-            Ok(report) => report.violations.first().cloned(),
-            Err(panic) => Some(panic),
-        };
-        if let Some(why) = failed {
+        if let Some(why) = simulate(seed) {
             findings.seeds = Some((findings.tried, format!("seed {seed}: {why}")));
             return;
         }

@@ -12,7 +12,7 @@ use std::{env, fs};
 
 use serde_json::{Value, json};
 
-use super::{Findings, Mutant, SearchBudget, all, mutated_core};
+use super::{Findings, Mutant, Package, SearchBudget, all, mutated};
 
 /// The parts of the workspace that the copy needs.
 const COPIED: [&str; 9] = [
@@ -68,7 +68,7 @@ impl Mutated {
         })
     }
 
-    /// Checks that the changed code compiles.
+    /// Checks that the changed code of bts-core compiles. Checking the library would take minutes.
     pub fn check() -> Result<(), Failure> {
         cargo(&copy_workspace()?, "check --package=bts-core").map(drop)
     }
@@ -119,7 +119,7 @@ impl Mutated {
             Ok((status, _)) => findings.seeds = Some((0, format!("dies: {status}"))),
             Err(failure) => findings.seeds = Some((0, failure)),
         }
-        if !findings.is_caught() {
+        if !findings.is_caught() && mutant.is_none_or(|it| it.package == Package::Core) {
             findings.schedules = failed_tests(core_tests, time + GRACE);
         }
         findings.took = began.elapsed();
@@ -148,19 +148,18 @@ fn failed_tests(mut tests: Command, bound: Duration) -> Vec<(String, String)> {
         .collect()
 }
 
-/// Writes the copy with the changed bts-core, and returns the directory in which it is built.
+/// Writes the copy with the changed packages, and returns the directory in which it is built.
 fn copy_workspace() -> Result<PathBuf, Failure> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"))
         .parent()
         .ok_or("the package lies in no workspace")?;
     let target = root.join("target").join("mutants");
     let source = target.join("source");
-    let core = root.join("bts-core/src");
-    let changed = mutated_core(&core, &all())?;
-    let changed = changed
-        .into_iter()
-        .map(|(file, text)| (core.join(file), text))
-        .collect();
+    let mut changed = BTreeMap::new();
+    for package in Package::ALL {
+        let files = mutated(root, package, &all())?.into_iter();
+        changed.extend(files.map(|(file, text)| (root.join(package.source()).join(file), text)));
+    }
     let copied = fs::create_dir_all(&source).and_then(|()| {
         let mut parts = COPIED.iter();
         parts.try_for_each(|part| copy(&root.join(part), &source.join(part), &changed))
@@ -222,7 +221,7 @@ fn cargo(target: &Path, what: &str) -> Result<String, Failure> {
         .arg("--target-dir")
         .arg(target)
         // The changed code may cause warnings.
-        .env("RUSTFLAGS", "-Awarnings")
+        .env("RUSTFLAGS", "-Awarnings --cfg tokio_unstable")
         .env_remove("CARGO_ENCODED_RUSTFLAGS")
         .stderr(Stdio::inherit())
         .output()

@@ -1,13 +1,13 @@
-//! Changes the source of bts-core so that an environment variable can turn on each mutant.
+//! Changes the source of a package so that an environment variable can turn on each mutant.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Range;
 use std::path::Path;
 
-use super::list::{Edit, Mutant};
+use super::list::{Edit, Mutant, Package};
 
-/// A module that is added to the copy of bts-core. An environment variable says which rule is broken.
+/// A module that is added to the copy of the package. An environment variable says which rule is broken.
 const SWITCH: &str = r#"//! Which rule is broken on purpose.
 
 use std::env;
@@ -21,10 +21,18 @@ pub(crate) fn is_broken(number: usize) -> bool {
 }
 "#;
 
-/// Returns the changed files, by their paths below `core`, the directory `bts-core/src`. The number of a mutant is its index in
-/// `mutants`.
-pub fn mutated_core(core: &Path, mutants: &[Mutant]) -> Result<BTreeMap<String, String>, String> {
-    let numbered = mutants.iter().enumerate();
+/// Returns the changed files of a package in the workspace `root`, by their paths below its source. The number of a mutant is its index
+/// in `mutants`.
+pub fn mutated(
+    root: &Path,
+    package: Package,
+    mutants: &[Mutant],
+) -> Result<BTreeMap<String, String>, String> {
+    let source = root.join(package.source());
+    let numbered = mutants
+        .iter()
+        .enumerate()
+        .filter(|it| it.1.package == package);
     let mut edits: Vec<(usize, &Edit)> = numbered
         .flat_map(|(number, mutant)| mutant.edits.iter().map(move |edit| (number, edit)))
         .collect();
@@ -37,7 +45,7 @@ pub fn mutated_core(core: &Path, mutants: &[Mutant]) -> Result<BTreeMap<String, 
         let (file, function) = place
             .split_once(' ')
             .ok_or_else(|| format!("{name}: {place:?} names no function"))?;
-        let original = fs::read_to_string(core.join(file))
+        let original = fs::read_to_string(source.join(file))
             .map_err(|error| format!("{name}: {file}: {error}"))?;
         let count =
             within(&original, function).map_or(0, |body| found(&original[body], code).len());
@@ -56,7 +64,7 @@ pub fn mutated_core(core: &Path, mutants: &[Mutant]) -> Result<BTreeMap<String, 
         let switched = switched(number, &text[place.clone()], instead);
         text.replace_range(place, &switched);
     }
-    let library = fs::read_to_string(core.join("lib.rs")).map_err(|error| error.to_string())?;
+    let library = fs::read_to_string(source.join("lib.rs")).map_err(|error| error.to_string())?;
     files.insert("lib.rs".to_owned(), library + "\nmod mutant;\n");
     files.insert("mutant.rs".to_owned(), SWITCH.to_owned());
     Ok(files)

@@ -27,7 +27,6 @@ use bts_core::replica::Record;
 use bts_core::verified::Verifier;
 use bts_test_signing::archives::{MemoryFiles, Merged};
 
-use super::change_state::STORE_BYTES;
 use super::world::World;
 use crate::kit::node::Node;
 
@@ -68,7 +67,7 @@ impl World {
             .filter(|it| it.correct && it.host.liar.is_none());
         if correct.any(|it| discarded.contains(&it.host.key)) {
             self.violation(format!("{id} discards the snapshot of a correct replica"));
-        } else if host.archives.bytes() > STORE_BYTES {
+        } else if host.archives.bytes() > self.setup.store_bytes {
             self.violation(format!("the archives of {id} exceed its store"));
         } else if !discarded.is_empty() {
             self.observer.coverage.mark("snapshot discarded");

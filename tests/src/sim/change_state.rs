@@ -16,9 +16,6 @@ use bts_test_signing::archives::MemoryFiles;
 
 use crate::check::history::Moment;
 
-/// The limit of each store. All snapshots of correct replicas together are much shorter.
-pub(super) const STORE_BYTES: u64 = 4 << 20;
-
 /// What may keep a change from finishing, although no further replica is faulty.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Hardship {
@@ -58,10 +55,10 @@ pub(super) struct Changes {
 }
 
 impl Changes {
-    pub(super) fn store_bytes(&self) -> u64 {
+    pub(super) fn store_bytes(&self, limit: u64) -> u64 {
         match self.hardship {
             Some(Hardship::FullStores) => 0,
-            _ => STORE_BYTES,
+            _ => limit,
         }
     }
 

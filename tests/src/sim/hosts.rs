@@ -213,7 +213,7 @@ impl World {
                 let ending = Arc::clone(self.node(id).host.reconfigurer.configuration());
                 self.check_stop(id, &ending);
                 let snapshot = self.snapshot(id);
-                let store_bytes = self.changes.store_bytes();
+                let store_bytes = self.changes.store_bytes(self.setup.store_bytes);
                 self.drive_host(
                     id,
                     Input::Stopped {

@@ -38,6 +38,8 @@ pub struct Setup {
     pub skew_per_mille: u64,
     /// What the wall clocks of the replicas may show at the start, in milliseconds since 1970.
     pub wall_clocks_ms: Range<u64>,
+    /// The limit of each store. All snapshots of correct replicas together must be shorter.
+    pub store_bytes: u64,
     /// The timeout of ballot 0 (R-5.1a).
     pub ballot_timeout: Span,
     /// How long a version stays reserved.
@@ -70,6 +72,7 @@ impl Setup {
             skew_per_mille: 0,
             // The wall clocks of replicas and clients differ by hours.
             wall_clocks_ms: 0..WALL_CLOCK_MAX_MS,
+            store_bytes: 4 << 20,
             ballot_timeout: Span::from_millis(50),
             reservation: Span::from_millis(100),
             resend: Span::from_millis(50),

@@ -3,6 +3,7 @@
 mod cost;
 mod directed;
 mod fuzz;
+mod library;
 mod memory;
 mod model;
 mod sim;

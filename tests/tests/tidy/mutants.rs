@@ -2,23 +2,25 @@
 
 use std::path::Path;
 
-use bts_tests::mutants;
+use bts_tests::mutants::{self, Package};
 
 use crate::{demand_none, tree};
 
 #[test]
 fn mutants_fit_the_code() {
-    let core = Path::new(env!("CARGO_MANIFEST_DIR")).join("../bts-core/src");
-    let misfit = mutants::mutated_core(&core, &mutants::all()).err();
-    let misfits: Vec<_> = misfit.into_iter().collect();
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+    let misfit = |package| mutants::mutated(&root, package, &mutants::all()).err();
+    let misfits: Vec<_> = Package::ALL.into_iter().filter_map(misfit).collect();
     demand_none("tests/mutants.toml names code that exists", &misfits);
 }
 
 #[test]
 fn mutants_and_safety_code_are_in_the_review_tables() {
     const CORE: &str = "bts-core/src/";
-    let (security, sources, mutants) =
-        (tree::read("SECURITY.md"), tree::files("rs"), mutants::all());
+    let security = tree::read("SECURITY.md");
+    let sources = tree::files("rs");
+    let mut mutants = mutants::all();
+    mutants.retain(|it| it.package == Package::Core);
     let rows = security.text.lines().filter(|line| line.starts_with('|'));
     let quoted = rows.flat_map(|row| row.split('`'));
     let named: Vec<_> = quoted.filter_map(|it| it.strip_prefix(CORE)).collect();

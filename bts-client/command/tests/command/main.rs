@@ -8,6 +8,7 @@ mod command;
 mod operations;
 mod shell;
 mod shell_data;
+mod shell_jobs;
 mod shell_tasks;
 mod site;
 mod unchanged;

@@ -19,7 +19,7 @@ const FUNCTIONS: &str = r#"
 
 /// Runs a script in a new directory, and checks that it succeeds with this output.
 #[track_caller]
-fn step(site: &Site, script: &str, printed: &str) {
+pub(crate) fn step(site: &Site, script: &str, printed: &str) {
     println!("{script}");
     let output = site.shell(&format!("{FUNCTIONS}{script}"));
     expect(&output, 0, printed);
@@ -60,7 +60,7 @@ odd 2
 bts: "30" failed: exit code 3: odd 2
 bts: 1 of 40 inputs failed
 {"task":"1","result":"1\n"}
-{"task":"0","error":"exit code 1"}
+{"task":"0","error":"exit code 1","reason":"attempts"}
 code 1
 "#;
     step(&site, script, printed);
@@ -179,7 +179,7 @@ fn shell_worker_ends_a_program_with_all_its_children() {
             setsid sh -c "trap \"\" TERM; echo $$ \$\$ > pids; exec sleep 100" & wait' {}
         eventually 'test -s pids'; bts tasks cancel cancel a; wait $w; eventually 'dead pids'
         code bts tasks wait cancel a b 2>&1"#;
-    let printed = "1 task cancelled\nbts: task a has failed: cancelled\nfree\ncode 1\n";
+    let printed = "1 task cancelled\nbts: task a was cancelled\nfree\ncode 1\n";
     step(&site, script, printed);
     for (of_task, of_worker) in [("--time-limit 0.2", ""), ("", "--time-limit 0.2")] {
         let script = format!(
@@ -319,7 +319,7 @@ first
         echo too | push parts --id too --after never; bts tasks cancel parts never
         work parts -- sh -c 'echo $0 >> ran' {} > out; wc -l < ran; tail -n 1 ran; code bts tasks wait parts too 2>&1"#;
     let printed = "code 2\ncode 2\n1 task cancelled\n21\nlast
-bts: task too has failed: its dependency never has failed\ncode 1\n";
+bts: task too has failed: its dependency never was cancelled\ncode 1\n";
     step(&site, script, printed);
 }
 
@@ -332,12 +332,12 @@ fn shell_shows_queues_tasks_and_errors() {
         bts tasks ls builds; bts tasks ls --json; bts tasks show builds good | tail -n 1
         bts tasks show builds bad | grep -E '^(state|attempts|worker|duration|error)' | cut -c 1-19 | sed 's/ *[0-9].*//'"#;
     let printed = r#"999
-QUEUE   BLOCKED  SCHEDULED  WAITING  RUNNING  DONE  FAILED  WORKERS
-builds  0        0          0        0        1     1       0
+QUEUE   BLOCKED  SCHEDULED  WAITING  RUNNING  DONE  FAILED  CANCELLED  WORKERS
+builds  0        0          0        0        1     1       0          0
 
 FAILED  TASK   ERROR
 bad     "bad"  exit code 1: disk \u{1b}full
-{"queue":"builds","blocked":0,"scheduled":0,"waiting":0,"running":0,"done":1,"failed":1,"workers":0}
+{"queue":"builds","blocked":0,"scheduled":0,"waiting":0,"running":0,"done":1,"failed":1,"cancelled":0,"workers":0,"dropped":0,"jobs":[]}
              good: module 999
 state        failed
 attempts
@@ -358,7 +358,7 @@ error        exit c
     // The overview of a queue reads only its first tasks.
     let script = r#"seq 13 | push many --attempts 1
         start work many --claim-ttl 4 --grace 0 -- sh -c '[ $0 = 13 ] && echo busy >&2 && sleep 100' {}
-        eventually 'bts tasks ls many | grep "\"13\" .*alice@.* busy"'; eventually 'counts many | grep "1 0 12 1$"'
+        eventually 'bts tasks ls many | grep "\"13\" .*alice@.* busy"'; eventually 'counts many | grep "1 0 12 0 1$"'
         bts tasks ls many > shown; grep -c 'exit code' shown; grep -c ^alice@ shown; tail -n 1 shown; kill $w; wait $w"#;
     step(
         &site,
@@ -383,7 +383,7 @@ fn shell_results_stay_in_the_queue() {
         eventually 'counts few | grep -E \"few 0 0 0 0 1?[0-9] \"'";
     step(&site, script, "code 2\n");
     // Any client can write the tuple of a task.
-    let script = r#"bts out '("task", "forged", "open", "waiting", "../x", 0, 0, "in", "", "", "{}", "{}")'
+    let script = r#"bts out '("task", 1, "forged", "../x", "waiting", "open", "claimable", false, x"", 0, "in", "", "", "{}", x"")'
         work forged -- touch ran > out; code test -e ran; bts tasks results forged | grep -c 'malformed task'
         echo x | push "$(printf 'a\nb')"; bts tasks ls | grep -cF 'a\u{a}b'"#;
     step(&site, script, "code 1\n1\n1\n");

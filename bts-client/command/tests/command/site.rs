@@ -85,7 +85,7 @@ impl Site {
 
     /// Runs a script, in which the name of a client runs `bts` as this client. `bts` itself runs as `alice`.
     pub(crate) fn shell(&self, script: &str) -> Output {
-        let define = r#"for it in alice bob eve ann ben; do eval "$it() { bts --config $it.toml \"\$@\"; }"; done"#;
+        let define = r#"for it in alice bob eve ann ben; do eval "$it() { bts --config '$PWD/$it.toml' \"\$@\"; }"; done"#;
         Command::new("sh")
             .args(["-c", &format!("PATH=$0:$PATH; {define}; {script}")])
             .args(Path::new(BTS).parent())

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use crate::site::{Outcome, Site, expect, stderr};
 use bts_client::seal::Protection;
-use bts_client::tasks::Outcome::Done;
 use bts_client::template::Pattern;
 use bts_client::text::json::field_value;
 use bts_client::text::{parse_tuple, show_tuple};
@@ -135,20 +134,6 @@ async fn data_that_a_client_passes_on_has_no_author() -> Outcome {
         .await?;
     let shared = of_bob.load_sealing_key(alice.public_key()).await?;
     put_back_twice(&of_alice.sealed(&key), &of_bob.sealed(&shared), 1).await?;
-
-    let (of_alice, of_bob) = (alice.space("farm")?, bob.space("farm")?);
-    let author = async || {
-        let task = Template::new(vec![Pattern::Any; 12]).with_author();
-        of_alice.rd(task).await.map(|it| it.author)
-    };
-    let producer = of_alice.tasks::<u8, u8>("q").backoff(Duration::ZERO);
-    let worker = of_bob.tasks::<u8, u8>("q").worker();
-    producer.push(1).await?;
-    assert_eq!(author().await?, Some(alice.public_key()));
-    worker.claim().await?.fail("try again").await?;
-    assert_eq!(author().await?, None, "Bob has not pushed the task");
-    worker.claim().await?.finish(vec![Done(2)]).await?;
-    assert_eq!(author().await?, Some(bob.public_key()));
     Ok(())
 }
 

@@ -116,7 +116,7 @@ fn up_counter_notices_lost_and_duplicated_tasks() {
         });
     };
     counts(0, 0);
-    let task = |state| format!(r#"("task", "demo", _, "{state}", _, _, _, _, _, _, _, _)"#);
+    let task = |state| format!(r#"("task", 1, "demo", _, "{state}"{})"#, ", _".repeat(10));
     let result = succeeds(home, &["rd", &task("done")]);
     succeeds(home, &["out", result.trim()]);
     counts(0, 1);

@@ -9,12 +9,12 @@ use data_encoding::BASE64;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
 
-use super::receipt::{Fingerprint, Statement};
+use super::receipt::Statement;
+use super::record::Checked;
 use crate::error::Error;
 use crate::seal::for_client::{decrypt_with, encrypt_for};
-use crate::tasks::batch;
-use crate::tasks::queue::{Queue, Stored};
-use crate::tasks::task::TaskState;
+use crate::tasks::record::{Fingerprint, Status, batch};
+use crate::tasks::store::{Queue, Stored};
 use crate::tuple::Field;
 use crate::value::shortened;
 
@@ -25,7 +25,14 @@ const ERROR_BYTES: usize = 280;
 
 /// How the run of an owner has ended.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub(super) enum Answer {
+pub(super) struct Answer {
+    pub(super) reply: Reply,
+    /// Whether it was delivered after the deadline, by the clock of its owner. It then decides nothing.
+    pub(super) is_late: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) enum Reply {
     /// The fingerprint of the output, and the owner's signature of the statement.
     Signed(Fingerprint, Vec<u8>),
     Failed(String),
@@ -55,97 +62,90 @@ impl Secret {
 }
 
 impl Answer {
+    /// Returns the answer in the run of one owner of this client's task, unless the run is unfinished.
+    pub(super) fn read(
+        queue: &Queue,
+        task: &Checked,
+        run: &Stored,
+        owner: &PublicKey,
+    ) -> Option<Self> {
+        let history = &run.task.history;
+        let signed = || {
+            let bytes = BASE64.decode(history.signature.as_bytes()).ok()?;
+            let bytes = Secret::Signature.decrypt(queue, &run.version, &bytes)?;
+            let (output, signature): (_, Vec<u8>) = codec::decode_payload(&bytes).ok()?;
+            let statement = Statement::new(queue, &task.id, queue.me(), task.roster.input, output);
+            let is_valid = statement.is_signed_by(owner, &signature);
+            is_valid.then_some(Reply::Signed(output, signature))
+        };
+        let failed = |error: &str| Reply::Failed(shortened(error, ERROR_BYTES));
+        let reply = match run.task.status {
+            Status::Done if !queue.admits(*owner) => {
+                failed("the cluster does not admit this owner")
+            }
+            Status::Done => {
+                signed().unwrap_or(failed("its answer has no valid signature for this task"))
+            }
+            _ if run.task.is_finished() => failed(history.errors.last().map_or("", String::as_str)),
+            _ => return None,
+        };
+        let is_late = history.ended.is_none_or(|it| it > task.deadline_ms());
+        Some(Self { reply, is_late })
+    }
+
     pub(super) fn output(&self) -> Option<Fingerprint> {
-        match self {
-            Self::Signed(output, _) => Some(*output),
-            Self::Failed(_) => None,
+        match self.reply {
+            Reply::Signed(output, _) => Some(output),
+            Reply::Failed(_) => None,
         }
     }
 }
 
-impl Queue {
-    /// Returns the output and the signature that a run of the task `id` stores for this result.
-    pub(in crate::tasks) fn answer(
-        &self,
-        (id, run): (&str, &VersionId),
-        input: Fingerprint,
-        result: Field,
-    ) -> Option<(Field, String)> {
-        let output = Fingerprint::of(&result);
-        let statement = Statement::new(self, id, *run.origin(), input, output);
-        let signed = codec::encode(&(output, statement.sign(&self.signing_key())));
-        let signed = Secret::Signature.encrypt(run, &signed)?;
-        let key: [u8; 32] = crate::host::random();
-        let Field::Bytes(mut bytes) = batch::pack([Ok(result)]) else {
+/// Returns the output and the signature that a run stores for this result.
+pub(super) fn write(
+    queue: &Queue,
+    run: &Stored,
+    input: Fingerprint,
+    result: Field,
+) -> Option<(Field, String)> {
+    let output = Fingerprint::of(&result);
+    let statement = Statement::new(queue, run.task.run_of()?, run.submitter(), input, output);
+    let signed = codec::encode(&(output, statement.sign(&queue.signing_key())));
+    let signed = Secret::Signature.encrypt(&run.version, &signed)?;
+    let key: [u8; 32] = crate::host::random();
+    let Field::Bytes(mut bytes) = batch::pack([Ok(result)]) else {
+        return None;
+    };
+    let (cipher, nonce) = cipher(&key)?;
+    cipher
+        .seal_in_place_append_tag(nonce, Aad::empty(), &mut bytes)
+        .ok()?;
+    bytes.extend(Secret::OutputKey.encrypt(&run.version, &key)?);
+    Some((Field::Bytes(bytes), BASE64.encode(&signed)))
+}
+
+/// Returns the result in a run, if it has this fingerprint. The inner error says why not.
+pub(super) async fn read_output(
+    queue: &Queue,
+    run: &Stored,
+    wanted: Fingerprint,
+) -> Result<Result<Field, String>, Error> {
+    let open = |stored: Field| {
+        let Field::Bytes(mut packed) = stored else {
             return None;
         };
-        let (cipher, nonce) = cipher(&key)?;
-        cipher
-            .seal_in_place_append_tag(nonce, Aad::empty(), &mut bytes)
-            .ok()?;
-        bytes.extend(Secret::OutputKey.encrypt(run, &key)?);
-        Some((Field::Bytes(bytes), BASE64.encode(&signed)))
-    }
-
-    /// Returns the answer in a run of this client's task `id`, unless the run is unfinished.
-    pub(super) fn read_answer(
-        &self,
-        (id, run): (&str, &Stored),
-        input: Fingerprint,
-        owner: &PublicKey,
-    ) -> Option<Answer> {
-        let signed = || {
-            let bytes = BASE64.decode(run.task.notes.signature.as_bytes()).ok()?;
-            let bytes = Secret::Signature.decrypt(self, &run.version, &bytes)?;
-            let (output, signature): (_, Vec<u8>) = codec::decode_payload(&bytes).ok()?;
-            let statement = Statement::new(self, id, self.me(), input, output);
-            let is_valid = statement.is_signed_by(owner, &signature);
-            is_valid.then_some(Answer::Signed(output, signature))
-        };
-        let invalid = || Answer::Failed("its answer has no valid signature for this task".into());
-        let is_admitted = self
-            .entries()
-            .shared
-            .cluster()
-            .configuration()
-            .policy()
-            .admits(owner);
-        match run.task.state {
-            TaskState::Done if !is_admitted => Some(Answer::Failed(
-                "the cluster does not admit this owner".into(),
-            )),
-            TaskState::Done => Some(signed().unwrap_or_else(invalid)),
-            TaskState::Failed => Some(Answer::Failed(shortened(
-                &run.task.failure().to_string(),
-                ERROR_BYTES,
-            ))),
-            _ => None,
-        }
-    }
-
-    /// Returns the result in a run, if it has this fingerprint. The inner error says why not.
-    pub(super) async fn read_output(
-        &self,
-        run: &Stored,
-        wanted: Fingerprint,
-    ) -> Result<Result<Field, String>, Error> {
-        let open = |stored: Field| {
-            let Field::Bytes(mut packed) = stored else {
-                return None;
-            };
-            let key = packed.split_off(packed.len().checked_sub(ENCRYPTED_KEY_BYTES)?);
-            let (cipher, nonce) = cipher(&Secret::OutputKey.decrypt(self, &run.version, &key)?)?;
-            let length = cipher
-                .open_in_place(nonce, Aad::empty(), &mut packed)
-                .ok()?
-                .len();
-            packed.truncate(length);
-            let result = batch::unpack(&Field::Bytes(packed))?.pop()?.ok()?;
-            (Fingerprint::of(&result) == wanted).then_some(result)
-        };
-        let stored = self.download(&run.task.output).await?;
-        Ok(stored.and_then(|it| open(it).ok_or("it is not what its owner has signed".into())))
-    }
+        let key = packed.split_off(packed.len().checked_sub(ENCRYPTED_KEY_BYTES)?);
+        let (cipher, nonce) = cipher(&Secret::OutputKey.decrypt(queue, &run.version, &key)?)?;
+        let length = cipher
+            .open_in_place(nonce, Aad::empty(), &mut packed)
+            .ok()?
+            .len();
+        packed.truncate(length);
+        let result = batch::unpack(&Field::Bytes(packed))?.pop()?.ok()?;
+        (Fingerprint::of(&result) == wanted).then_some(result)
+    };
+    let stored = queue.download(&run.task.output).await?;
+    Ok(stored.and_then(|it| open(it).ok_or("it is not what its owner has signed".into())))
 }
 
 /// Each key encrypts one output, so the nonce is constant.

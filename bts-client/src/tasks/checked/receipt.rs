@@ -8,13 +8,10 @@ use bts_link::{from_hex, hex};
 use data_encoding::BASE64;
 use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
-use super::threshold;
-use crate::large::reference::bytes_of;
-use crate::tasks::queue::Queue;
-use crate::text::show_tuple;
-use crate::tuple::{Field, Tuple};
+use super::check::threshold;
+use crate::tasks::record::{Fingerprint, Kind};
+use crate::tasks::store::Queue;
 use crate::value::to_task_field;
 
 const PAYLOAD_TYPE: &str = "application/vnd.in-toto+json";
@@ -109,23 +106,6 @@ pub enum ReceiptError {
     },
 }
 
-/// The type of an input or output, and the hash of its bytes. Numbers and booleans count as their text.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(in crate::tasks) struct Fingerprint {
-    kind: Kind,
-    pub(super) sha256: [u8; 32],
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-enum Kind {
-    Text,
-    Bytes,
-    Int,
-    Float,
-    Bool,
-}
-
 /// What each owner signs. It names no owner and no time, so equal results give equal bytes.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -201,7 +181,8 @@ impl Receipt {
         output: &(impl Serialize + ?Sized),
     ) -> Result<Verified, ReceiptError> {
         let agree = threshold(owners, agree).map_err(ReceiptError::InvalidCheck)?;
-        let (statement, mut signers) = (self.statement()?, Vec::new());
+        let statement = self.statement()?;
+        let mut signers = Vec::new();
         for Signed { keyid, sig } in &self.signatures {
             let key = from_hex(keyid).map(PublicKey);
             let key = key.ok_or_else(|| malformed("a keyid is no public key"))?;
@@ -219,7 +200,8 @@ impl Receipt {
             let signed = signers.len();
             return Err(ReceiptError::TooFew { signed, agree });
         }
-        let ([subject], predicate) = (statement.subject, statement.predicate);
+        let [subject] = statement.subject;
+        let predicate = statement.predicate;
         check_value("task", task, predicate.input_type, predicate.input)?;
         check_value("output", output, predicate.output_type, subject.digest)?;
         Ok(Verified {
@@ -266,30 +248,6 @@ impl Verified {
             }
         }
         Ok(self)
-    }
-}
-
-impl Fingerprint {
-    pub(in crate::tasks) fn of(field: &Field) -> Self {
-        let kind = match field {
-            Field::Text(_) => Kind::Text,
-            Field::Bytes(_) => Kind::Bytes,
-            Field::Int(_) => Kind::Int,
-            Field::Float(_) => Kind::Float,
-            Field::Bool(_) => Kind::Bool,
-        };
-        let sha256 = match kind {
-            Kind::Text | Kind::Bytes => Sha256::digest(bytes_of(field)),
-            _ => Sha256::digest(show_tuple(&Tuple(vec![field.clone()])).trim_matches(['(', ')'])),
-        };
-        let sha256 = sha256.into();
-        Self { kind, sha256 }
-    }
-}
-
-impl Kind {
-    fn name(self) -> &'static str {
-        ["text", "bytes", "int", "float", "bool"][self as usize]
     }
 }
 
@@ -341,8 +299,12 @@ impl Statement {
 
     /// Returns the pre-authentication encoding of DSSE 1.0.
     fn signed_bytes(&self) -> Vec<u8> {
-        let (kind, payload) = (PAYLOAD_TYPE, self.payload());
-        let head = format!("DSSEv1 {} {kind} {} ", kind.len(), payload.len());
+        let payload = self.payload();
+        let head = format!(
+            "DSSEv1 {} {PAYLOAD_TYPE} {} ",
+            PAYLOAD_TYPE.len(),
+            payload.len()
+        );
         [head.as_bytes(), &payload].concat()
     }
 }

@@ -1,241 +1,266 @@
 //! Counts the answers to a checked task, records them, and waits for its end.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::future::ready;
 use std::time::Duration;
 
 use bts_core::codec;
 use bts_core::ids::{PublicKey, VersionId};
-use bts_core::message::FoundVersion;
+use bts_core::template::Origin;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
 use futures_util::{StreamExt, TryStreamExt};
+use tokio::time::{Instant, sleep};
 
-use super::answer::{Answer, Secret};
-use super::{Fingerprint, Roster};
+use super::answer::{self, Answer, Secret};
+use super::entry::{self, Entry};
+use super::record::{Checked, Decision};
 use crate::access::now_ms;
+use crate::calls;
 use crate::error::Error;
-use crate::tasks::error::Failed;
-use crate::tasks::queue::{CONCURRENT, Queue, Stored};
-use crate::tasks::results::{Ended, RECHECKS};
-use crate::tasks::task::{Phase, Position, Task, TaskState};
+use crate::tasks::record::tuple::{Phase, Position, RUN};
+use crate::tasks::record::{Fingerprint, TaskState};
+use crate::tasks::store::{CONCURRENT, Queue, Stored, is_interrupted, recheck_after};
 use crate::tuple::Field;
 
-/// The error of a disputed task. All clients can read it, so it names nobody.
-pub(super) const DISPUTED: &str = "disputed";
+/// If a run is still running at the deadline, its answer may be on its way. The submitter waits this long for it.
+const DELIVERY_MS: u64 = 10_000;
 
 /// A checked task with its answers. The lists have one element for each owner.
 #[derive(Debug)]
-pub(in crate::tasks) struct Tally {
-    pub(in crate::tasks) stored: Stored,
-    pub(super) roster: Roster,
+pub(crate) struct Tally {
+    pub(crate) entry: Entry,
+    /// Whether this client key has submitted the task. Other clients know no answers.
+    pub(crate) is_own: bool,
     /// The runs whose answers had not been recorded.
     pub(super) runs: Vec<Option<Stored>>,
-    /// Other clients than the submitter know no answers.
     pub(super) answers: Vec<Option<Answer>>,
-    /// The version that would record what is new.
-    next: Option<Task>,
 }
 
 impl Tally {
-    /// Returns the output that more owners have signed than any other, and their number.
-    pub(super) fn leader(&self) -> (Option<Fingerprint>, usize) {
-        let outputs = self.answers.iter().flatten().filter_map(Answer::output);
-        let count = |output: &Fingerprint| outputs.clone().filter(|it| it == output).count();
-        let most = outputs.clone().map(|it| count(&it)).max().unwrap_or(0);
-        let leading = Vec::from_iter(outputs.clone().filter(|it| count(it) == most));
-        let is_unique = leading.len() == most;
-        (leading.first().copied().filter(|_| is_unique), most)
-    }
-
-    /// Returns the task with all answers, and with its end if they decide it.
-    fn recorded(&self, now_ms: u64) -> Task {
-        let (mut task, mut roster) = (self.stored.task.clone(), self.roster.clone());
-        let answers = Secret::Answers.encrypt(&self.stored.version, &codec::encode(&self.answers));
-        roster.answers = answers.expect("this client has a valid key");
-        task.output = roster.to_field();
-        let silent = self.answers.iter().filter(|it| it.is_none()).count();
-        let (most, deadline_ms) = (self.leader().1, roster.deadline_ms(&task));
-        match task.state {
-            state if state.is_finished() => task.decided(state),
-            _ if most >= roster.agree => task.decided(TaskState::Done),
-            _ if most + silent < roster.agree || now_ms >= deadline_ms => task.abandoned(DISPUTED),
-            _ => task.undecided(deadline_ms),
-        }
-    }
-}
-
-impl Queue {
-    /// Reads the runs of a checked task. Without `is_thorough`, an imitation can hide a run.
-    pub(in crate::tasks) async fn tally(
-        &self,
-        stored: Stored,
-        is_thorough: bool,
-    ) -> Result<Tally, Error> {
-        let (id, is_own, now_ms) = (
-            stored.task.id.clone(),
-            self.has_submitted(&stored),
-            now_ms(),
-        );
-        let roster = Roster::of(&stored.task).ok_or_else(|| stored.malformed())?;
-        let recorded = Secret::Answers.decrypt(self, &stored.version, &roster.answers);
-        let recorded = recorded.and_then(|it| codec::decode_payload(&it).ok());
-        let mut recorded: Vec<Option<Answer>> = recorded.filter(|_| is_own).unwrap_or_default();
-        recorded.resize(roster.owners.len(), None);
-        let unrecorded = |seat: usize| roster.runs.get(seat).filter(|_| recorded[seat].is_none());
-        let runs = try_join_all(
-            (0..recorded.len()).map(|seat| self.find_run(unrecorded(seat), is_thorough)),
-        )
-        .await?;
-        let answer = |seat: usize| {
-            let run = runs[seat].as_ref().filter(|_| is_own);
-            let new = run
-                .and_then(|run| self.read_answer((&id, run), roster.input, &roster.owners[seat]));
-            recorded[seat].clone().or(new)
-        };
-        let mut tally = Tally {
-            answers: (0..recorded.len()).map(answer).collect(),
-            next: None,
-            stored,
-            roster,
-            runs,
-        };
-        if is_own {
-            let next = tally.recorded(now_ms);
-            let is_new = tally.answers != recorded || next.state != tally.stored.task.state;
-            tally.next = is_new.then_some(next);
-        }
-        Ok(tally)
-    }
-
-    /// Reads the run that has this entry and this id, and no imitation of it.
-    async fn find_run(
-        &self,
-        run: Option<&(VersionId, String)>,
-        is_thorough: bool,
-    ) -> Result<Option<Stored>, Error> {
-        let Some((entry, id)) = run else {
-            return Ok(None);
-        };
-        let is_genuine = |found: &FoundVersion| found.id.at(0) == *entry;
-        let found = self
-            .find_preferring(self.with_id(id), |it| !is_thorough || is_genuine(it))
-            .await?;
-        Ok(found.filter(is_genuine).as_ref().and_then(Stored::of))
-    }
-
-    /// Works like [`tally`](Self::tally), and the submitter records what is new. Returns `None` if the task is gone.
-    pub(in crate::tasks) async fn settle(
-        &self,
-        mut stored: Stored,
-    ) -> Result<Option<Tally>, Error> {
+    /// Reads the runs of a task. Its submitter also records what is new. Returns `None` if the task is gone.
+    pub(crate) async fn settle(queue: &Queue, mut entry: Entry) -> Result<Option<Self>, Error> {
         loop {
-            let mut tally = self.tally(stored, true).await?;
-            let next = tally.next.take();
-            if next.is_none() || self.replace(&mut tally.stored, next).await? {
+            // An answer that is delivered after this time may be missed.
+            let now = now_ms();
+            let mut tally = Self::read(queue, entry).await?;
+            let Some(next) = tally.is_own.then(|| tally.news(now)).flatten() else {
+                return Ok(Some(tally));
+            };
+            match tally.entry.replace(queue, Some(next)).await {
+                Ok(true) => return Ok(Some(tally)),
+                Err(error) if !is_interrupted(&error) => return Err(error),
+                Ok(false) | Err(_) => {}
+            }
+            match entry::current(queue, &tally.entry.version).await? {
+                Some(later) => entry = later,
+                None => return Ok(None),
+            }
+        }
+    }
+
+    /// Waits until a task of this client key has ended. Returns `None` if it is gone.
+    pub(crate) async fn until_decided(
+        queue: &Queue,
+        entry: &VersionId,
+    ) -> Result<Option<Self>, Error> {
+        let began = Instant::now();
+        // Each run ends the pause only once, so a malicious owner cannot keep this client busy.
+        let mut awaited = HashSet::new();
+        let mut ends = FuturesUnordered::new();
+        while let Some(current) = entry::current(queue, entry).await?
+            && let Some(tally) = Self::settle(queue, current).await?
+        {
+            let task = &tally.entry.task;
+            if task.state().is_finished() {
                 return Ok(Some(tally));
             }
-            let Some(later) = self.find_own_checked(&tally.stored.task.id).await? else {
-                return Ok(None);
-            };
-            stored = later;
-        }
-    }
-
-    /// Settles all undecided tasks of this client key in the queue.
-    pub(in crate::tasks) async fn settle_all(&self) -> Result<(), Error> {
-        let undecided = self.list(self.in_phase(Phase::Undecided));
-        let own = undecided.try_filter(|it| ready(self.has_submitted(it)));
-        let settle = |stored| async move { self.settle(stored).await.map(drop) };
-        own.try_for_each_concurrent(CONCURRENT, settle).await
-    }
-
-    /// Waits until a checked task of this client key has ended. Returns `None` if it is gone.
-    pub(in crate::tasks) async fn until_decided(&self, id: &str) -> Result<Option<Stored>, Error> {
-        // Each run ends the pause only once, so a forged one cannot keep this client busy.
-        let (mut awaited, mut ends, mut pause) =
-            (HashSet::new(), FuturesUnordered::new(), RECHECKS.0);
-        while let Some(stored) = self.find_own_checked(id).await?
-            && let Some(tally) = self.settle(stored).await?
-        {
-            if tally.stored.task.state.is_finished() {
-                return Ok(Some(tally.stored));
-            }
-            for ((_, run), answer) in tally.roster.runs.iter().zip(&tally.answers) {
+            for (run, answer) in task.roster.round.runs.iter().zip(&tally.answers) {
                 if answer.is_none() && awaited.insert(run.clone()) {
-                    let (phase, id) = (Phase::Owned.into(), run.as_str().into());
-                    let ended = self.template([(Position::Phase, phase), (Position::Id, id)]);
-                    ends.push(self.entries().find(ended, true));
+                    let run = run.clone();
+                    ends.push(async move { queue.until_in(&run, Phase::Owned).await });
                 }
             }
-            let left = tally
-                .roster
-                .deadline_ms(&tally.stored.task)
-                .saturating_sub(now_ms());
+            let left = Duration::from_millis(tally.end_ms().saturating_sub(now_ms()));
             tokio::select! {
                 Some(ended) = ends.next() => drop(ended?),
-                () = tokio::time::sleep(pause.min(Duration::from_millis(left))) => pause = RECHECKS.1.min(2 * pause),
+                () = sleep(recheck_after(began.elapsed()).min(left)) => {}
             }
         }
         Ok(None)
     }
 
-    /// Returns how a checked task of this client has ended.
-    pub(in crate::tasks) async fn agreed_result(
+    /// Returns the output on which the owners have agreed, from the first one that has stored it properly. The inner error says why
+    /// there is none.
+    pub(crate) async fn agreed_output(
         &self,
-        stored: Stored,
-    ) -> Result<Ended<Field>, Error> {
-        let tally = self.tally(stored, true).await?;
-        let (task, verdict) = (&tally.stored.task, self.verdict(&tally));
-        let result = match tally.leader() {
-            (Some(agreed), votes)
-                if task.state == TaskState::Done && votes >= tally.roster.agree =>
-            {
-                let output = self.any_output(&tally, agreed).await?;
-                output.map_err(|why| Failed::new(format!("cannot read the agreed result: {why}")))
-            }
-            _ if verdict.is_disputed => Err(Failed::new(format!("{DISPUTED}: {verdict}"))),
-            _ => Err(task.failure()),
-        };
-        let verdict = Some(verdict);
-        Ok(Ended { result, verdict })
-    }
-
-    /// Returns the output of the first agreeing owner that has stored it properly.
-    async fn any_output(
-        &self,
-        tally: &Tally,
-        agreed: Fingerprint,
+        queue: &Queue,
     ) -> Result<Result<Field, String>, Error> {
-        let mut output = Err(String::new());
-        for (seat, answer) in tally.answers.iter().enumerate() {
-            if output.is_err() && answer.as_ref().and_then(Answer::output) == Some(agreed) {
-                output = self.output_at(tally, seat).await?;
+        let (agreed, _) = leader(self.answers.iter().flatten());
+        let mut output = Err("its answers cannot be read".into());
+        for (seat, answer) in self.answers.iter().enumerate() {
+            if output.is_err() && answer.as_ref().and_then(Answer::output) == agreed {
+                output = self.output_at(queue, seat).await?;
             }
         }
         Ok(output)
     }
 
-    /// Returns the output of one owner of this client's task. The inner error says why there is none.
-    pub(in crate::tasks) async fn output_of(
+    /// Returns the output of one owner. The inner error says why there is none.
+    pub(crate) async fn output_of(
         &self,
-        stored: Stored,
+        queue: &Queue,
         owner: PublicKey,
     ) -> Result<Result<Field, String>, Error> {
-        let tally = self.tally(stored, true).await?;
-        match tally.roster.owners.iter().position(|it| *it == owner) {
-            Some(seat) => self.output_at(&tally, seat).await,
+        match self
+            .entry
+            .task
+            .roster
+            .owners
+            .iter()
+            .position(|it| *it == owner)
+        {
+            Some(seat) => self.output_at(queue, seat).await,
             None => Ok(Err("it is no owner of this task".into())),
         }
     }
 
-    async fn output_at(&self, tally: &Tally, seat: usize) -> Result<Result<Field, String>, Error> {
-        let Some(signed) = tally.answers[seat].as_ref().and_then(Answer::output) else {
+    /// Reads the runs that their owners have not removed.
+    pub(crate) async fn all_runs(&self, queue: &Queue) -> Result<Vec<Stored>, Error> {
+        let entries = self.entry.task.roster.round.runs.iter();
+        let runs = try_join_all(entries.map(|it| queue.current(it))).await?;
+        Ok(runs.into_iter().flatten().collect())
+    }
+
+    async fn read(queue: &Queue, entry: Entry) -> Result<Self, Error> {
+        let task = &entry.task;
+        let round = &task.roster.round;
+        let is_own = entry.is_own(queue);
+        let decrypted =
+            is_own.then(|| Secret::Answers.decrypt(queue, &entry.version, &round.answers));
+        let recorded = decrypted
+            .flatten()
+            .and_then(|it| codec::decode_payload(&it).ok());
+        let mut answers: Vec<Option<Answer>> = recorded.unwrap_or_default();
+        answers.resize(task.roster.owners.len(), None);
+        let read = async |(seat, answer): (usize, &Option<Answer>)| match round.runs.get(seat) {
+            Some(run) if answer.is_none() => queue.current(run).await,
+            _ => Ok(None),
+        };
+        let runs = try_join_all(answers.iter().enumerate().map(read)).await?;
+        for (seat, run) in runs.iter().enumerate() {
+            if let Some(run) = run.as_ref().filter(|_| is_own) {
+                answers[seat] = Answer::read(queue, task, run, &task.roster.owners[seat]);
+            }
+        }
+        Ok(Self {
+            entry,
+            is_own,
+            runs,
+            answers,
+        })
+    }
+
+    /// Returns the version that records what is new, if anything is.
+    fn news(&self, now: u64) -> Option<Checked> {
+        let task = &self.entry.task;
+        let decision = self.decision(now);
+        let answered = self.answers.iter().flatten().count() as u64;
+        if (decision, answered) == (task.roster.round.decision, task.roster.round.answered) {
+            return None;
+        }
+        let answers = Secret::Answers.encrypt(&self.entry.version, &codec::encode(&self.answers));
+        let mut next = task.decided(decision, now);
+        next.roster.round.answers = answers.expect("this client has a valid key");
+        next.roster.round.answered = answered;
+        Some(next)
+    }
+
+    fn decision(&self, now: u64) -> Decision {
+        let task = &self.entry.task;
+        let (_, most) = leader(self.answers.iter().flatten().filter(|it| !it.is_late));
+        let silent = self.answers.iter().filter(|it| it.is_none()).count();
+        let has_begun = silent < self.answers.len() || self.has_running_run();
+        match task.roster.round.decision {
+            last if task.state().is_finished() => last,
+            _ if most >= task.roster.agree => Decision::Agreed,
+            _ if most + silent < task.roster.agree || now >= self.end_ms() => Decision::Disputed,
+            _ if has_begun => Decision::Running,
+            last => last,
+        }
+    }
+
+    /// Returns the time after which no further answer can count.
+    fn end_ms(&self) -> u64 {
+        let grace_ms = if self.has_running_run() {
+            DELIVERY_MS
+        } else {
+            1
+        };
+        self.entry.task.deadline_ms().saturating_add(grace_ms)
+    }
+
+    fn has_running_run(&self) -> bool {
+        let mut runs = self.runs.iter().flatten();
+        runs.any(|it| it.task.state() == TaskState::Running)
+    }
+
+    async fn output_at(&self, queue: &Queue, seat: usize) -> Result<Result<Field, String>, Error> {
+        let signed = self.answers[seat].as_ref().and_then(Answer::output);
+        let Some((signed, run)) = signed.zip(self.entry.task.roster.round.runs.get(seat)) else {
             return Ok(Err("it has delivered none".into()));
         };
-        match self.find_run(tally.roster.runs.get(seat), true).await? {
-            Some(run) => self.read_output(&run, signed).await,
+        match queue.current(run).await? {
+            Some(run) => answer::read_output(queue, &run, signed).await,
             None => Ok(Err("its owner has removed it".into())),
         }
     }
+}
+
+/// Returns the output that more of these answers have than any other, and their number.
+pub(super) fn leader<'a>(
+    answers: impl Iterator<Item = &'a Answer>,
+) -> (Option<Fingerprint>, usize) {
+    let outputs = Vec::from_iter(answers.filter_map(Answer::output));
+    let count = |output: &Fingerprint| outputs.iter().filter(|it| *it == output).count();
+    let most = outputs.iter().map(count).max().unwrap_or(0);
+    let leading = Vec::from_iter(outputs.iter().filter(|it| count(it) == most));
+    let is_unique = leading.len() == most;
+    (leading.first().filter(|_| is_unique).map(|it| **it), most)
+}
+
+/// Settles the undecided tasks of this client key in a queue. One count shows which of them have news. Returns whether any had.
+pub(crate) async fn settle_all(queue: &Queue) -> Result<bool, Error> {
+    let undecided = entry::own(queue, [(Position::Phase, Phase::Open.into())]);
+    if queue
+        .entries()
+        .find(undecided.clone(), false)
+        .await?
+        .is_none()
+    {
+        return Ok(false);
+    }
+    let runs = queue.tasks([(Position::Kind, RUN.into())]);
+    let runs = runs.with_origin(Origin::Creator(queue.me()));
+    let by = vec![Position::Id as u8, Position::State as u8];
+    let mut finished = HashMap::<_, u64>::new();
+    for (fields, number) in queue.entries().count(runs, by).await?.groups {
+        if let [Field::Text(id), Field::Text(state)] = &fields[..]
+            && let Some(state) = TaskState::named(state).filter(|it| *it >= TaskState::Running)
+        {
+            *finished.entry(id.clone()).or_default() += number * u64::from(state.is_finished());
+        }
+    }
+    let has_news = |it: &Entry| {
+        let round = &it.task.roster.round;
+        // An owner can remove a run whose answer is recorded, so any difference counts.
+        let differs = |it: &u64| *it != round.answered || round.decision == Decision::Waiting;
+        ready(finished.get(&round.run_id).is_some_and(differs) || now_ms() > it.task.deadline_ms())
+    };
+    let settling = entry::list(queue, undecided)
+        .try_filter(has_news)
+        .map_ok(|it| Tally::settle(queue, it))
+        .try_buffer_unordered(CONCURRENT)
+        .inspect_ok(calls::progress_every(CONCURRENT));
+    Box::pin(settling.try_fold(false, |_, _| ready(Ok(true)))).await
 }

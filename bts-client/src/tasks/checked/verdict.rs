@@ -6,11 +6,12 @@ use bts_core::ids::PublicKey;
 use bts_link::hex;
 use serde::{Serialize, Serializer};
 
-use super::answer::Answer;
+use super::answer::{Answer, Reply};
 use super::receipt::{Receipt, Statement};
-use super::tally::{DISPUTED, Tally};
-use crate::tasks::queue::Queue;
-use crate::tasks::task::TaskState;
+use super::record::Decision;
+use super::tally::{Tally, leader};
+use crate::tasks::record::TaskState;
+use crate::tasks::store::Queue;
 
 /// The answers to a [checked](crate::tasks::Tasks::checked) task so far. Its text names the owners by their stances.
 #[derive(Clone, Debug, PartialEq, Serialize)]
@@ -96,48 +97,50 @@ impl fmt::Display for Verdict {
     }
 }
 
-impl Queue {
-    pub(in crate::tasks) fn verdict(&self, tally: &Tally) -> Verdict {
-        let (task, roster) = (&tally.stored.task, &tally.roster);
-        let (leader, most) = tally.leader();
-        let agreed = leader.filter(|_| most > 1 || task.state == TaskState::Done);
-        let is_compared = task.state.is_finished() && (agreed.is_some() || leader.is_none());
-        let (mut votes, mut signatures) = (Vec::new(), Vec::new());
-        for ((key, run), answer) in roster.owners.iter().zip(&tally.runs).zip(&tally.answers) {
-            let (stance, error) = match (answer, run.as_ref().map(|it| &it.task)) {
-                (Some(Answer::Signed(..)), _) if !is_compared => (Stance::Answered, None),
-                (Some(Answer::Signed(output, signature)), _) if Some(*output) == agreed => {
+impl Tally {
+    pub(crate) fn verdict(&self, queue: &Queue) -> Verdict {
+        let task = &self.entry.task;
+        let decision = task.roster.round.decision;
+        let (leader, most) = leader(self.answers.iter().flatten());
+        let agreed = leader.filter(|_| most > 1 || decision == Decision::Agreed);
+        let is_compared = task.state().is_finished() && (agreed.is_some() || leader.is_none());
+        let mut votes = Vec::new();
+        let mut signatures = Vec::new();
+        for (seat, key) in task.roster.owners.iter().enumerate() {
+            let answer = self.answers[seat].as_ref();
+            let run = self.runs[seat].as_ref().map(|it| &it.task);
+            let (stance, error) = match (answer.map(|it| &it.reply), run) {
+                (Some(Reply::Signed(..)), _) if !is_compared => (Stance::Answered, None),
+                (Some(Reply::Signed(output, signature)), _) if Some(*output) == agreed => {
                     signatures.push((*key, signature.as_slice()));
                     (Stance::Agreed, None)
                 }
-                (Some(Answer::Signed(..)), _) => (Stance::Differed, None),
-                (Some(Answer::Failed(error)), _) => (Stance::Failed, Some(error)),
-                (None, Some(run)) => match (run.state, run.notes.errors.last()) {
+                (Some(Reply::Signed(..)), _) => (Stance::Differed, None),
+                (Some(Reply::Failed(error)), _) => (Stance::Failed, Some(error)),
+                (None, Some(run)) => match (run.state(), run.history.errors.last()) {
                     (TaskState::Done, _) => (Stance::Answered, None),
-                    (TaskState::Failed, error) => (Stance::Failed, error),
-                    (_, error) => (Stance::Silent, error.or(Some(&run.notes.report))),
+                    (state, error) if state.is_finished() => (Stance::Failed, error),
+                    (_, error) => (Stance::Silent, error.or(Some(&run.history.report))),
                 },
                 (None, None) => (Stance::Silent, None),
             };
-            let output = answer.as_ref().and_then(Answer::output);
             votes.push(Vote {
                 key: *key,
-                name: self.name_of(*key),
+                name: queue.name_of(*key),
                 stance,
                 state: run
-                    .as_ref()
-                    .map(|it| it.task.state)
-                    .filter(|_| stance == Stance::Silent),
-                sha256: output.map(|it| hex(&it.sha256)),
+                    .filter(|_| stance == Stance::Silent)
+                    .map(|it| it.state()),
+                sha256: answer.and_then(Answer::output).map(|it| hex(&it.sha256)),
                 error: error.filter(|it| !it.is_empty()).cloned(),
             });
         }
-        let statement = |output| Statement::new(self, &task.id, self.me(), roster.input, output);
-        let result = agreed.filter(|_| task.state == TaskState::Done);
+        let statement = |it| Statement::new(queue, &task.id, queue.me(), task.roster.input, it);
+        let result = agreed.filter(|_| decision == Decision::Agreed);
         Verdict {
-            agree: roster.agree,
-            deadline: roster.deadline_ms(task) / 1000,
-            is_disputed: task.notes.errors.last().is_some_and(|it| it == DISPUTED),
+            agree: task.roster.agree,
+            deadline: task.deadline_ms() / 1000,
+            is_disputed: decision == Decision::Disputed,
             votes,
             receipt: result.map(|output| Receipt::new(&statement(output), &signatures)),
         }

@@ -5,7 +5,6 @@ use std::future::pending;
 use std::sync::{Arc, Mutex};
 
 use bts_client::tasks::{Outcome, Push};
-use bts_client::{Query, template};
 
 use super::*;
 
@@ -67,7 +66,7 @@ async fn local_worker_runs_no_imitation() {
     let (_, bob) = connect_as("bob", "map-local").await;
     let tasks = queue::<u64, u64>("map-local").await;
     let local = tasks.clone().with_local_workers(7);
-    let with_input = |input: u64| template!["task", _, _, _, _, _, _, input, _, _, _, _].template();
+    let with_input = |input: u64| having(INPUT, input);
     let mut map = local.map([1, 2]).await.expect("a map");
     let genuine = bob.rd(with_input(1)).await.expect("a task");
     // Bob changes an input, redirects a task of Alice's other map, and signs a task with her token.
@@ -75,7 +74,7 @@ async fn local_worker_runs_no_imitation() {
     changed.await.expect("a swap");
     let _other = tasks.map([30]).await.expect("a map");
     let redirected = bob.swap(with_input(30), move |it| {
-        with(it, vec![(SIZE, genuine.0[SIZE].clone())])
+        with(it, vec![(GROUP, genuine.0[GROUP].clone())])
     });
     redirected.await.expect("a swap");
     let of_bob = bob.tasks::<u64, u64>("q").with_local_workers(7);
@@ -140,4 +139,44 @@ async fn tasks_of_a_dead_owner_end_in_every_state() {
     }
     client.close().await;
     until(async || total(&tasks).await == 0).await;
+}
+
+#[tokio::test]
+async fn no_input_waits_in_a_batch_behind_a_slow_one() -> Tested {
+    const INPUTS: usize = 2000;
+    let tasks = queue::<usize, usize>("map-slow").await;
+    let finished = Arc::new(tokio::sync::Semaphore::new(0));
+    tokio::spawn(tasks.worker().slots(2).run(move |number| {
+        let finished = Arc::clone(&finished);
+        async move {
+            match number {
+                1000 => drop(finished.acquire_many(INPUTS as u32 - 1).await),
+                _ => finished.add_permits(1),
+            }
+            number
+        }
+    }));
+    let mut map = tasks.map(0..INPUTS).await?;
+    for number in 0..INPUTS {
+        assert_eq!(
+            tokio::time::timeout(PATIENCE, map.next()).await??,
+            Some(Ok(number))
+        );
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn map_whose_owner_is_gone_pushes_its_inputs_again() -> Tested {
+    let (_, space) = connect("map-asleep").await;
+    let tasks = space.tasks::<u64, u64>("q");
+    let mut map = tasks.map([1, 2]).await?;
+    until(async || total(&tasks).await == 2).await;
+    // The replicas do this after a long sleep.
+    space.take(bts_client::template!["task owner", _]).await?;
+    space.rd(bts_client::template!["task owner", _]).await?;
+    tokio::spawn(tasks.worker().run(async |it| it));
+    assert_eq!(map.next().await?, Some(Ok(1)));
+    assert_eq!(map.next().await?, Some(Ok(2)));
+    Ok(())
 }

@@ -1,6 +1,8 @@
 //! Task queues on a real cluster. The tests wait for conditions, and check orders and counts instead of durations.
 
 mod checked;
+mod dependencies;
+mod jobs;
 mod map;
 mod producers;
 mod terms;
@@ -10,7 +12,9 @@ mod workers;
 use std::time::Duration;
 
 use bts_client::tasks::{Handle, TaskState, Tasks};
-use bts_client::{Client, Field, Space, Tuple};
+use bts_client::template::Pattern;
+use bts_client::{Client, Field, Space, Template, Tuple};
+use serde_json::{Value, json};
 
 use crate::setup::{CLUSTER, open};
 
@@ -19,16 +23,21 @@ const SHORT: Duration = Duration::from_millis(20);
 const LONG: Duration = Duration::from_secs(3600);
 
 // The positions of fields in the tuple of a task.
-const QUEUE: usize = 1;
-const PHASE: usize = 2;
-const STATE: usize = 3;
-const ID: usize = 4;
-const SIZE: usize = 5;
-const INPUT: usize = 7;
-const OUTPUT: usize = 8;
-const AFTER: usize = 9;
-const SPEC: usize = 10;
-const NOTES: usize = 11;
+const KIND: usize = 0;
+const VERSION: usize = 1;
+const QUEUE: usize = 2;
+const ID: usize = 3;
+const STATE: usize = 4;
+const PHASE: usize = 5;
+const STAGE: usize = 6;
+const GROUP: usize = 7;
+const INPUT: usize = 10;
+const OUTPUT: usize = 11;
+const DEPENDENCIES: usize = 12;
+const RECORD: usize = 13;
+const FIELDS: usize = 15;
+
+type Tested<T = ()> = Result<T, Box<dyn std::error::Error>>;
 
 async fn connect(space: &str) -> (Client, Space) {
     connect_as("alice", space).await
@@ -70,4 +79,56 @@ fn with(mut tuple: Tuple, changes: Vec<(usize, Field)>) -> Tuple {
         tuple.0[position] = field;
     }
     tuple
+}
+
+/// Returns the template for the tasks and runs that have this field.
+fn having(position: usize, field: impl Into<Field>) -> Template {
+    and(Template::new(vec![Pattern::Any; FIELDS]), position, field)
+}
+
+fn and(mut template: Template, position: usize, field: impl Into<Field>) -> Template {
+    template.patterns[position] = Pattern::Exact(field.into());
+    template
+}
+
+fn record_of(task: &Tuple) -> Value {
+    match &task.0[RECORD] {
+        Field::Text(text) => serde_json::from_str(text).expect("JSON"),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// Returns a task with another value at this path of its record.
+fn edited(task: Tuple, path: &[&str], value: Value) -> Tuple {
+    let mut record = record_of(&task);
+    *path
+        .iter()
+        .fold(&mut record, |object, name| &mut object[name]) = value;
+    with(task, vec![(RECORD, record.to_string().into())])
+}
+
+/// Returns a task as one that waits for nothing but a worker.
+fn as_waiting(task: Tuple) -> Tuple {
+    let task = edited(task, &["status"], json!("waiting"));
+    let task = edited(task, &["history"], json!({}));
+    let fields = [(STATE, "waiting"), (PHASE, "open"), (STAGE, "claimable")];
+    with(
+        task,
+        fields
+            .map(|(position, text)| (position, text.into()))
+            .into(),
+    )
+}
+
+/// Returns a task with the outcome of another one.
+fn with_outcome_of(task: Tuple, other: &Tuple) -> Tuple {
+    let record = record_of(other);
+    let task = edited(task, &["status"], record["status"].clone());
+    let task = edited(task, &["history"], record["history"].clone());
+    with(
+        task,
+        [STATE, PHASE, STAGE, OUTPUT]
+            .map(|it| (it, other.0[it].clone()))
+            .into(),
+    )
 }

@@ -1,9 +1,8 @@
-//! Results, ids, delays, order and dependencies.
+//! Results, ids, delays, order and states.
 
 use std::sync::{Arc, Mutex};
 
-use bts_client::tasks::{Outcome, Priority, Push, TaskError, TaskState};
-use bts_client::{Field, Tuple, template};
+use bts_client::tasks::{FailureReason, Outcome, Priority, Push, TaskError, TaskState};
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
 
@@ -185,124 +184,6 @@ async fn delayed_and_failed_tasks_occupy_no_worker() {
 }
 
 #[tokio::test]
-async fn task_waits_for_more_dependencies_than_its_tuple_can_name() {
-    let tasks = queue::<u64, u64>("fan-in").await;
-    let gate = tasks
-        .push_with(0, Push::default().delay(LONG))
-        .await
-        .expect("a task");
-    let parts = tasks.push_all(1..=400).await.expect("tasks");
-    let ids = || parts.iter().map(Handle::id);
-    let high = Push::default().priority(Priority::High);
-    let sum = tasks
-        .push_with(1000, high.clone().after(ids()))
-        .await
-        .expect("a task");
-    let doomed = tasks
-        .push_with(2000, high.after(ids().chain([gate.id()])))
-        .await
-        .expect("a task");
-    let others = Arc::new(tasks.clone());
-    tokio::spawn(tasks.worker().slots(4).run(move |number| {
-        let others = Arc::clone(&others);
-        async move {
-            match number {
-                1000 => others
-                    .results()
-                    .try_collect::<Vec<_>>()
-                    .await
-                    .map(|it| it.len() as u64),
-                _ => Ok(number),
-            }
-        }
-    }));
-    assert_eq!(sum.wait().await.expect("a result"), 400);
-    assert_eq!(state(&doomed).await, TaskState::Blocked);
-    assert!(gate.cancel().await.expect("an answer"));
-    let error = doomed.wait().await.expect_err("it fails").to_string();
-    assert!(
-        error.contains(&format!("dependency {} has failed", gate.id())),
-        "{error}"
-    );
-}
-
-#[tokio::test]
-async fn chain_of_dependencies_costs_a_few_steps_for_each_task() {
-    const LENGTH: u64 = 25;
-    let (_, space) = connect("chain").await;
-    let tasks = space.tasks::<u64, u64>("q");
-    let mut last = tasks.push(0).await.expect("a task");
-    for number in 1..LENGTH {
-        last = tasks
-            .push_with(number, Push::default().after([last.id()]))
-            .await
-            .expect("a task");
-    }
-    let claims = space
-        .watch(template!["task", _, _, "running", _, _, _, _, _, _, _, _])
-        .await;
-    let mut claims = claims.expect("a watch");
-    tokio::spawn(tasks.worker().slots(2).run(async |it| it));
-    let mut counted = 0;
-    let counting = async {
-        while claims.next().await.is_some() {
-            counted += 1;
-            assert!(
-                counted < 8 * LENGTH,
-                "the checks must not spread along the chain"
-            );
-        }
-    };
-    tokio::select! {
-        result = last.wait() => assert_eq!(result.expect("a result"), LENGTH - 1),
-        () = counting => panic!("the watch has ended"),
-    }
-}
-
-/// Otherwise a worker that dies just after this step would leave the task to its slow timer.
-#[tokio::test]
-async fn no_task_is_behind_a_dependency_once_its_block_has_ended() {
-    let (_, space) = connect("behind").await;
-    let tasks = space.tasks::<u8, u8>("q");
-    let gate = tasks.push_with(0, Push::default().delay(LONG)).await;
-    let gate = gate.expect("a task");
-    let middle = tasks.push_with(1, Push::default().after([gate.id()])).await;
-    let middle = middle.expect("a task");
-    let last = tasks
-        .push_with(2, Push::default().after([middle.id()]))
-        .await;
-    let last = last.expect("a task");
-    tokio::spawn(tasks.worker().slots(1).run(async |it| it));
-    let behind = || template!["task", _, _, "blocked", _, _, _, _, middle.id(), _, _, _];
-    space.rd(behind()).await.expect("a blocked task");
-    let failed = template!["task", _, _, "failed", middle.id(), _, _, _, _, _, _, _];
-    let read = async { space.rd(failed).await.and(space.rdp(behind()).await) };
-    let (cancelled, found) = tokio::join!(gate.cancel(), read);
-    assert!(cancelled.expect("an answer") && found.expect("an answer").is_none());
-    assert!(matches!(last.wait().await, Err(TaskError::Failed { .. })));
-}
-
-#[tokio::test]
-async fn dependency_must_exist_until_it_is_seen_to_be_done() {
-    let (_, space) = connect("dependencies").await;
-    let (build, publish) = (
-        space.tasks::<u8, u8>("build"),
-        space.tasks::<u8, u8>("publish"),
-    );
-    let first = build.push(1).await.expect("a task");
-    let after = || Push::default().after([first.id()]);
-    assert!(matches!(
-        publish.push_with(2, after()).await,
-        Err(TaskError::Gone { .. })
-    ));
-    let second = build.push_with(2, after()).await.expect("a task");
-    assert!(first.cancel().await.expect("an answer") && first.remove().await.expect("an answer"));
-    tokio::spawn(build.worker().run(async |it| it));
-    let error = second.wait().await.expect_err("it fails").to_string();
-    assert!(error.contains("is gone"), "{error}");
-}
-
-#[tokio::test]
 async fn queues_are_listed_and_a_mistyped_name_gets_a_hint() {
     let (_, space) = connect("listing").await;
     space
@@ -329,25 +210,105 @@ async fn queues_are_listed_and_a_mistyped_name_gets_a_hint() {
 }
 
 #[tokio::test]
-async fn malformed_task_fails_without_reaching_the_program() {
+async fn malformed_task_fails_with_its_input_without_reaching_the_program() -> Tested {
     let (_, space) = connect("malformed").await;
     let tasks = space.tasks::<u8, u8>("q");
-    tasks.push(1).await.expect("a task");
-    let all = template![_, _, _, _, _, _, _, _, _, _, _, _];
-    let genuine = space.rd(all).await.expect("the tuple");
-    let mut forged: Tuple = bts_client::to_tuple(&genuine).expect("a tuple");
-    forged.0[4] = Field::from("../../etc/passwd");
-    space.out(forged).await.expect("a tuple");
-    let worked = tasks
-        .worker()
-        .until_empty()
-        .run(async |it| Outcome::Done(it))
-        .await;
-    assert_eq!(worked.expect("it ends").finished, 1);
-    let failed: Vec<_> = tasks
-        .list(TaskState::Failed)
-        .try_collect()
+    tasks.push(1).await?;
+    let genuine = space.take(having(QUEUE, "q")).await?;
+    space
+        .out(with(genuine.clone(), vec![(ID, "../../etc/passwd".into())]))
+        .await?;
+    space
+        .out(edited(
+            genuine.clone(),
+            &["terms", "priority"],
+            json!("urgent"),
+        ))
+        .await?;
+    assert_eq!(
+        tasks
+            .worker()
+            .until_empty()
+            .run(async |it| it)
+            .await?
+            .finished,
+        0
+    );
+    let failed: Vec<_> = tasks.list(TaskState::Failed).try_collect().await?;
+    assert!(
+        failed
+            .iter()
+            .any(|it| genuine.0[ID] == it.id.as_str().into())
+    );
+    for task in failed {
+        assert_eq!(
+            (task.reason, task.input),
+            (Some(FailureReason::Invalid), Some(1.into()))
+        );
+        assert!(!task.id.contains('/'));
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn task_of_an_unknown_version_stays_untouched() -> Tested {
+    let (_, space) = connect("later-version").await;
+    let tasks = space.tasks::<u8, u8>("q");
+    let task = tasks.push(1).await?;
+    let later = with(
+        space.take(having(QUEUE, "q")).await?,
+        vec![(VERSION, 2.into())],
+    );
+    space.out(&later).await?;
+    assert_eq!(
+        tasks
+            .worker()
+            .until_empty()
+            .run(async |it| it)
+            .await?
+            .finished,
+        0
+    );
+    assert_eq!(space.rd(having(QUEUE, "q")).await?, later);
+    let error = tasks
+        .task(task.id())
+        .info()
         .await
-        .expect("a list");
-    assert!(failed[0].errors[0].contains("malformed") && !failed[0].id.contains('/'));
+        .expect_err("it is unreadable");
+    assert!(error.to_string().contains("another version"), "{error}");
+    assert_eq!(total(&tasks).await, 1);
+    Ok(())
+}
+
+#[tokio::test]
+async fn only_a_retry_by_id_revives_a_cancelled_task() -> Tested {
+    let tasks = queue::<u8, u8>("cancelled").await;
+    let task = tasks.push(1).await?;
+    assert!(task.cancel().await?);
+    assert_eq!(tasks.retry_failed().await?, 0);
+    assert_eq!(tasks.info().await?.count(TaskState::Cancelled), 1);
+    let reason = task.ended().await?.result.err().map(|it| it.reason);
+    assert_eq!(reason, Some(FailureReason::Cancelled));
+    assert!(task.retry().await?);
+    assert_eq!(state(&task).await, TaskState::Waiting);
+    Ok(())
+}
+
+#[tokio::test]
+async fn function_gives_up_or_chooses_the_time_of_its_retry() -> Tested {
+    let tasks = queue::<u8, u8>("outcomes").await.backoff(SHORT);
+    let pushed = tasks.push_all([0, 1]).await?;
+    tokio::spawn(tasks.worker().run(async |number| match number {
+        0 => Outcome::<u8>::GiveUp("bad input".into()),
+        _ => Outcome::RetryAfter(LONG, "busy".into()),
+    }));
+    let failed = pushed[0].ended().await?.result.expect_err("it fails");
+    assert_eq!(
+        (failed.reason, failed.errors.len()),
+        (FailureReason::GaveUp, 1)
+    );
+    until(async || state(&pushed[1]).await == TaskState::Scheduled).await;
+    let info = pushed[1].info().await?;
+    assert!(info.due > Some(info.pushed + LONG - SHORT));
+    Ok(())
 }

@@ -1,10 +1,13 @@
 //! The terms of a signed task: its push, settings, delay and dependencies. `bob` is the attacker.
 
 use bts_client::tasks::{self, Handle, Push, TaskError, TaskInfo, TaskState, Tasks};
-use bts_client::{Access, Field, Query, Space, Template, Tuple, template};
+use bts_client::{Access, Query, Space, Template, Tuple};
 use serde_json::{Value, json};
 
-use super::{AFTER, LONG, NOTES, OUTPUT, PHASE, SPEC, STATE, connect, connect_as, until, with};
+use super::{
+    DEPENDENCIES, ID, LONG, STATE, and, as_waiting, connect, connect_as, edited, having, until,
+    with, with_outcome_of,
+};
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
 type Queue = Tasks<u32, u32>;
@@ -20,32 +23,16 @@ fn id(id: &str) -> Push {
 }
 
 fn with_id(id: &str) -> Template {
-    template!["task", _, _, _, id, _, _, _, _, _, _, _].template()
+    having(ID, id)
 }
 
-async fn change(bob: &Space, id: &str, changes: Vec<(usize, Field)>) -> Outcome {
-    let changed = move |task| with(task, changes.clone());
-    bob.raw().swap(with_id(id), changed).await?;
+async fn change(
+    bob: &Space,
+    id: &str,
+    to: impl Fn(Tuple) -> Tuple + Send + Sync + 'static,
+) -> Outcome {
+    bob.raw().swap(with_id(id), to).await?;
     Ok(())
-}
-
-/// Returns the fields of a task that waits for nothing but a worker.
-fn as_ready() -> Vec<(usize, Field)> {
-    vec![(STATE, "waiting".into()), (NOTES, "{}".into())]
-}
-
-fn fields_of(task: &Tuple, positions: impl IntoIterator<Item = usize>) -> Vec<(usize, Field)> {
-    Vec::from_iter(positions.into_iter().map(|it| (it, task.0[it].clone())))
-}
-
-/// Returns a JSON field of a task with another value for one member.
-fn edited(task: &Tuple, position: usize, member: &str, value: Value) -> (usize, Field) {
-    let Field::Text(text) = &task.0[position] else {
-        panic!("{task:?}");
-    };
-    let mut object: Value = serde_json::from_str(text).expect("JSON");
-    object[member] = value;
-    (position, object.to_string().into())
 }
 
 /// Lets a worker look for tasks until a future is ready. The worker must find nothing to run.
@@ -76,16 +63,16 @@ async fn task_with_changed_settings_does_not_run() -> Outcome {
     let first = queue.push_with(0, id("first").delay(LONG)).await?;
     let options = id("a").delay(LONG).after([&first]);
     queue.push_with(1, options).await?;
-    let genuine = with(bob.take(with_id("a")).await?, as_ready());
+    let genuine = as_waiting(bob.take(with_id("a")).await?);
+    let with_term = |name, value: Value| edited(genuine.clone(), &["terms", name], value);
     for forgery in [
-        edited(&genuine, SPEC, "limits", json!({})),
-        edited(&genuine, SPEC, "priority", json!("high")),
-        edited(&genuine, SPEC, "not_before", json!(1)),
-        edited(&genuine, SPEC, "nonce", json!(1)),
-        edited(&genuine, AFTER, "trusted", Value::Null),
-        (AFTER, false.into()),
+        with_term("limits", json!({})),
+        with_term("priority", json!("high")),
+        with_term("not_before", json!(1)),
+        with_term("nonce", json!(1)),
+        with(genuine.clone(), vec![(DEPENDENCIES, false.into())]),
     ] {
-        bob.out(with(genuine.clone(), vec![forgery])).await?;
+        bob.out(forgery).await?;
         let task = queue.task("a");
         let is_declined = |it: TaskInfo| {
             assert!(it.after.is_empty() && it.due.is_none(), "it is accepted");
@@ -105,10 +92,10 @@ async fn copy_without_the_access_lists_does_not_run() -> Outcome {
         .await
         .1
         .with_access(Access { read: None, take });
-    let task = space.tasks("q").push(1).await?;
+    let task = space.tasks::<u32, u32>("q").push(1).await?;
     bob.out(bob.take(with_id(task.id())).await?).await?;
     let is_declined = |it: TaskInfo| it.report.contains("other access lists");
-    runs_nothing(&queue, until_info(&task, is_declined)).await;
+    runs_nothing(&queue, until_info(&queue.task(task.id()), is_declined)).await;
     Ok(())
 }
 
@@ -117,7 +104,7 @@ async fn delay_survives_a_swap_and_a_retry() -> Outcome {
     let (queue, bob) = start("early").await;
     let task = queue.push_with(1, id("a").delay(LONG)).await?;
     let due = task.info().await?.due;
-    change(&bob, "a", as_ready()).await?;
+    change(&bob, "a", as_waiting).await?;
     runs_nothing(&queue, until_info(&task, |it| it.due == due)).await;
     let foreign = bob.tasks::<u32, u32>("q").task("a");
     assert!(foreign.cancel().await? && foreign.retry().await?);
@@ -126,19 +113,12 @@ async fn delay_survives_a_swap_and_a_retry() -> Outcome {
 }
 
 #[tokio::test]
-async fn dependency_survives_a_changed_window() -> Outcome {
-    let (queue, bob) = start("window").await;
+async fn dependency_survives_a_changed_history() -> Outcome {
+    let (queue, bob) = start("history").await;
     let first = queue.push_with(0, id("first").delay(LONG)).await?;
     queue.push_with(1, id("a").after([&first])).await?;
-    let blocked = template!["task", _, _, "blocked", "a", _, _, _, _, _, _, _].template();
-    let signed = runs_nothing(&queue, bob.rd(&blocked)).await?;
-    for notes in [
-        (NOTES, "{}".into()),
-        edited(&signed, NOTES, "window", json!([])),
-    ] {
-        change(&bob, "a", vec![(STATE, "waiting".into()), notes]).await?;
-        runs_nothing(&queue, bob.rd(&blocked)).await?;
-    }
+    change(&bob, "a", as_waiting).await?;
+    runs_nothing(&queue, bob.rd(and(with_id("a"), STATE, "blocked"))).await?;
     Ok(())
 }
 
@@ -146,21 +126,55 @@ async fn dependency_survives_a_changed_window() -> Outcome {
 async fn forged_or_old_result_ends_no_dependency() -> Outcome {
     let (queue, bob) = start("forged-dependency").await;
     let old = old_result(&queue, &bob, "test").await?;
-    for forgery in [fields_of(&old, [PHASE, STATE]), fields_of(&old, 0..=NOTES)] {
+    let forgeries: [fn(Tuple, &Tuple) -> Tuple; 2] = [with_outcome_of, |_, old| old.clone()];
+    for forge in forgeries {
         let test = queue.push_with(1, id("test").delay(LONG)).await?;
-        let deploy = async || queue.push_with(2, Push::default().after([&test])).await;
-        let earlier = deploy().await;
-        change(&bob, "test", forgery).await?;
-        for pushed in [earlier, deploy().await] {
-            if !matches!(pushed, Err(TaskError::Gone { .. })) {
-                let error = runs_nothing(&queue, pushed?.wait())
-                    .await
-                    .expect_err("it fails");
-                assert!(error.to_string().contains("its dependency test"), "{error}");
-            }
-        }
+        let earlier = queue.push_with(2, id("deploy").after([&test])).await?;
+        let old = old.clone();
+        change(&bob, "test", move |it| forge(it, &old)).await?;
+        assert!(
+            queue
+                .push_with(2, Push::default().after([&test]))
+                .await
+                .is_err()
+        );
+        change(&bob, "deploy", as_waiting).await?;
+        let error = runs_nothing(&queue, earlier.wait())
+            .await
+            .expect_err("it fails");
+        assert!(error.to_string().contains("its dependency test"), "{error}");
         queue.clear().await?;
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn signal_of_another_task_ends_no_dependency() -> Outcome {
+    let (queue, bob) = start("forged-signal").await;
+    let other = queue.push(0).await?;
+    queue
+        .push_with(1, id("later").delay(LONG).after([&other]))
+        .await?;
+    queue
+        .worker()
+        .claim()
+        .await?
+        .finish(vec![tasks::Outcome::Done(0)])
+        .await?;
+    let proof = bob
+        .rd(bts_client::template!["task signal", _, _, _].template())
+        .await?
+        .0
+        .remove(3);
+    let test = queue.push_with(1, id("test").delay(LONG)).await?;
+    let deploy = queue.push_with(2, id("deploy").after([&test])).await?;
+    let pending = bts_client::template!["task signal", _, _, false].template();
+    bob.swap(pending, move |it| with(it, vec![(3, proof.clone())]))
+        .await?;
+    let error = runs_nothing(&queue, deploy.wait())
+        .await
+        .expect_err("it fails");
+    assert!(error.to_string().contains("lacks the signature"), "{error}");
     Ok(())
 }
 
@@ -169,9 +183,10 @@ async fn result_belongs_to_one_push() -> Outcome {
     let (queue, bob) = start("one-push").await;
     let old = old_result(&queue, &bob, "a").await?;
     let task = queue.push_with(1, id("a")).await?;
-    change(&bob, "a", fields_of(&old, [PHASE, STATE, OUTPUT, NOTES])).await?;
+    let copy = old.clone();
+    change(&bob, "a", move |it| with_outcome_of(it, &copy)).await?;
     assert!(matches!(task.wait().await, Err(TaskError::Failed { .. })));
-    change(&bob, "a", fields_of(&old, 0..=NOTES)).await?;
+    change(&bob, "a", move |_| old.clone()).await?;
     assert!(matches!(task.wait().await, Err(TaskError::Gone { .. })));
     assert!(!task.remove().await?);
     Ok(())

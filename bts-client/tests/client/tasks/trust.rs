@@ -7,12 +7,14 @@ use bts_client::tasks::{Push, TaskError, TaskState, Tasks};
 use bts_client::{Access, Field, Query, Space, Tuple, template};
 use futures_util::TryStreamExt;
 
-use super::{ID, INPUT, NOTES, OUTPUT, QUEUE, connect, connect_as, state, total, until, with};
+use super::{
+    ID, INPUT, OUTPUT, QUEUE, connect, connect_as, having, state, total, until, with,
+    with_outcome_of,
+};
 
 /// Takes the tuple of a task.
 async fn take(space: &Space, id: &str) -> Tuple {
-    let task = template!["task", _, _, _, id, _, _, _, _, _, _, _];
-    space.take(task.template()).await.expect("a task")
+    space.take(having(ID, id)).await.expect("a task")
 }
 
 /// Starts a worker that returns its inputs, and counts them.
@@ -115,8 +117,7 @@ async fn result_counts_only_for_its_task_and_from_a_trusted_client() {
     );
 
     let (first, second) = (take(&bob, ids[0].id()).await, take(&bob, ids[1].id()).await);
-    let result = [OUTPUT, NOTES].map(|it| (it, first.0[it].clone()));
-    let moved = with(second, result.into());
+    let moved = with_outcome_of(second, &first);
     bob.out_all([with(first, vec![(OUTPUT, "evil".into())]), moved])
         .await
         .expect("writes");

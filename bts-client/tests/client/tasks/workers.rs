@@ -2,9 +2,9 @@
 
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use bts_client::tasks::{Outcome, Priority, Push, TaskError, TaskState};
-use bts_client::template;
+use bts_client::tasks::{FailureReason, Outcome, Priority, Push, TaskError, TaskState};
 use tokio::sync::Semaphore;
 
 use super::*;
@@ -68,10 +68,10 @@ async fn failure_long_after_a_stop_counts() {
         tasks.worker().grace(LONG),
     );
     let stopper = worker.stopper();
-    let working = worker.run(move |_| {
+    let working = worker.run_blocking(move |_, _| {
         stopper.stop();
         std::thread::sleep(3 * TTL);
-        async { Err::<u64, _>("no") }
+        Err::<u64, _>("no")
     });
     assert_eq!(working.await.expect("it ends").failed, 1);
     assert!(matches!(task.wait().await, Err(TaskError::Failed { .. })));
@@ -94,33 +94,87 @@ async fn end_of_the_grace_period_returns_tasks() {
 }
 
 #[tokio::test]
-async fn cancel_and_time_limit_free_the_slot_even_if_the_function_blocks() {
+async fn cancel_and_time_limit_stop_an_async_function() -> Tested {
     let tasks = queue::<u64, u64>("limit").await.attempts(1);
-    let hung = tasks.push(0).await.expect("a task");
-    let limited = tasks
-        .clone()
-        .time_limit(SHORT)
-        .push(0)
-        .await
-        .expect("a task");
-    let last = tasks.push(1).await.expect("a task");
-    tokio::spawn(
-        tasks
-            .worker()
-            .slots(1)
-            .claim_ttl(4 * TTL)
-            .run(async |number| {
-                if number == 0 {
-                    std::thread::sleep(LONG);
-                }
-                number
-            }),
-    );
+    let hung = tasks.push(0).await?;
+    let limited = tasks.clone().time_limit(SHORT).push(0).await?;
+    let last = tasks.push(1).await?;
+    let test_thread = std::thread::current().id();
+    let worker = tasks.worker().slots(1).claim_ttl(4 * TTL);
+    tokio::spawn(worker.run(move |number| async move {
+        assert_eq!(std::thread::current().id(), test_thread);
+        match number {
+            0 => pending().await,
+            _ => number,
+        }
+    }));
     until(async || state(&hung).await == TaskState::Running).await;
-    assert!(hung.cancel().await.expect("an answer"));
-    assert_eq!(last.wait().await.expect("a result"), 1);
-    let error = limited.wait().await.expect_err("it fails").to_string();
-    assert!(error.contains("time limit"), "{error}");
+    assert!(hung.cancel().await?);
+    assert_eq!(last.wait().await?, 1);
+    assert_eq!(limited.info().await?.reason, Some(FailureReason::TimeLimit));
+    Ok(())
+}
+
+#[tokio::test]
+async fn slot_is_busy_until_its_function_has_returned() -> Tested {
+    let tasks = queue::<u64, usize>("busy-slot").await.attempts(1);
+    let limited = tasks.clone().time_limit(SHORT).push(0).await?;
+    let next = tasks.push(1).await?;
+    let is_running = AtomicBool::new(false);
+    tokio::spawn(tasks.worker().slots(1).run_blocking(move |number, job| {
+        assert!(
+            !is_running.swap(true, Ordering::Relaxed),
+            "two functions share a slot"
+        );
+        if number == 0 {
+            // Longer than a worker that ends would wait.
+            std::thread::sleep(7 * TTL);
+        }
+        is_running.store(false, Ordering::Relaxed);
+        job.slot()
+    }));
+    assert!(limited.wait().await.is_err());
+    assert_eq!(next.wait().await?, 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn running_tasks_have_different_slots_and_their_own_spans() -> Tested {
+    // If there is only one subscriber, `tracing` asks the thread that first reaches a span, which may be that of another test.
+    let _second = tracing::Dispatch::new(tracing_subscriber::registry());
+    let _subscriber = tracing::subscriber::set_default(tracing_subscriber::registry());
+    let tasks = queue::<u64, usize>("slots").await;
+    let pushed = tasks.push_all(0..3).await?;
+    let all = Arc::new(tokio::sync::Barrier::new(3));
+    tokio::spawn(tasks.worker().slots(3).run_with(move |_, job| {
+        let all = Arc::clone(&all);
+        async move {
+            all.wait().await;
+            assert_eq!(
+                tracing::Span::current().metadata().map(|it| it.name()),
+                Some("task")
+            );
+            job.slot()
+        }
+    }));
+    let mut slots = futures_util::future::try_join_all(pushed.iter().map(Handle::wait)).await?;
+    slots.sort_unstable();
+    assert_eq!(slots, [0, 1, 2]);
+    Ok(())
+}
+
+#[tokio::test]
+async fn idle_worker_ends_while_another_one_is_busy() -> Tested {
+    let tasks = queue::<u64, u64>("idle").await;
+    tasks.push_all([0, 1]).await?;
+    let _busy = tasks.worker().claim().await?;
+    let idle = tasks.worker().idle_timeout(TTL);
+    let declining = idle.run(async |_| Outcome::<u64>::Declined("no GPU".into()));
+    assert_eq!(
+        tokio::time::timeout(PATIENCE, declining).await??.finished,
+        0
+    );
+    Ok(())
 }
 
 #[tokio::test]
@@ -192,19 +246,22 @@ async fn claim_survives_an_outage_unless_another_worker_gets_the_task() {
     let (_, space) = connect("expired").await;
     // Does what the replicas do when the claim expires.
     let expire = async || {
-        let running = template![_, _, _, "running", _, _, _, _, _, _, _, _];
-        let swapped = space.swap(running, |old| {
-            let mut tuple = bts_client::to_tuple(&old).expect("a tuple");
-            (tuple.0[3], tuple.0[6]) = ("waiting".into(), 1.into());
-            tuple
-        });
+        let woken = vec![(STATE, "waiting".into()), (STAGE, "claimable".into())];
+        let swapped = space.swap(having(STATE, "running"), move |it| with(it, woken.clone()));
         swapped.await.map(drop).expect("a running task");
     };
     let first = worker.claim().await.expect("a claim");
     expire().await;
-    let second = worker.claim().await.expect("a claim");
+    let other = tasks.worker().claim_ttl(LONG);
+    let second = other.claim().await.expect("a claim");
     let delivered = first.finish(vec![Outcome::Done(1)]).await;
     assert!(matches!(delivered, Err(TaskError::ClaimLost { .. })));
+    expire().await;
+    // Another slot of the same worker gives the claim back.
+    tokio::select! {
+        _ = other.claim() => panic!("the task begins again"),
+        () = until(async || state(&task).await == TaskState::Running) => {}
+    }
     expire().await;
     second
         .finish(vec![Outcome::Done(2)])
@@ -235,29 +292,25 @@ async fn outdated_worker_passes_the_tasks_that_it_cannot_read() {
 }
 
 #[tokio::test]
-async fn broken_worker_leaves_retries_to_a_busy_healthy_one() {
-    let (_, space) = connect("broken").await;
+async fn retries_do_not_wait_for_a_busy_worker() -> Tested {
+    let (_, space) = connect("busy").await;
     let tasks = space.tasks::<u64, u64>("q").backoff(SHORT);
-    let (healthy, gate) = (tasks.worker().slots(1), Arc::new(Semaphore::new(0)));
-    let (first, opened) = (tasks.push(0).await.expect("a task"), Arc::clone(&gate));
-    tokio::spawn(healthy.run(move |number| {
-        let gate = Arc::clone(&opened);
-        async move { gate.acquire().await.map(|_| number) }
-    }));
-    until(async || state(&first).await == TaskState::Running).await;
+    tasks.push(0).await?;
+    let busy = tasks.worker();
+    let _claim = busy.claim().await?;
     until(async || space.workers().await.expect("workers").len() == 1).await;
-    tokio::spawn(tasks.worker().run(async |_| Err::<u64, _>("disk full")));
-    let pushed = tasks.push_all(1..6).await.expect("tasks");
-    for task in &pushed {
-        until(async || {
-            let info = task.info().await.expect("the task exists");
-            assert_ne!(info.state, TaskState::Failed);
-            info.report.starts_with("declined")
-        })
-        .await;
-    }
-    gate.add_permits(1);
+    let pushed = tasks.push_all(1..5).await?;
+    tokio::spawn(
+        tasks
+            .worker()
+            .slots(1)
+            .run_with(async |number, job| match job.attempt() {
+                1 => Err("the file server is down"),
+                _ => Ok(number),
+            }),
+    );
     for task in pushed {
-        task.wait().await.expect("a result");
+        task.wait().await?;
     }
+    Ok(())
 }

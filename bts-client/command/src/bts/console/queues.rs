@@ -74,7 +74,10 @@ pub(super) async fn retry(space: &Space, queue: &str, id: Option<String>) -> Res
 
 fn show_queue(queue: &QueueInfo) -> Value {
     let label = shorten(&queue.name);
-    with_counts(json!({ "name": queue.name, "label": label }), queue)
+    let mut shown = with_counts(json!({ "name": queue.name, "label": label }), queue);
+    // Any client can invent any number of jobs.
+    shown["jobs"].take();
+    shown
 }
 
 fn show_task(client: &Client, task: &TaskInfo) -> Value {
@@ -92,7 +95,6 @@ fn show_task(client: &Client, task: &TaskInfo) -> Value {
         "due_in": task.due.map(|due| left(due).as_secs_f64()),
         "error": task.errors.last().map(|it| shorten_lines(it)),
         "report": shorten_lines(&task.report),
-        "owner": task.owner.map(|key| short_name(client, key)),
         "verdict": task.verdict.as_ref().map(|it| show_verdict(client, it)),
     })
 }

@@ -18,7 +18,7 @@ use serde_json::json;
 use serde_json::value::RawValue;
 use tokio::sync::watch;
 
-use super::json::{Answer, Empty, Kind, Problem, Seconds, answer, field_of, parse};
+use super::json::{Answer, Empty, Kind, Problem, Seconds, SecondsOrZero, answer, field_of, parse};
 use super::tasks::{Names, Queue, within};
 use super::{Server, Shared};
 use crate::loopback::random_text;
@@ -77,6 +77,8 @@ struct Deliver {
 #[serde(deny_unknown_fields)]
 struct Fail {
     error: String,
+    retry: Option<bool>,
+    retry_after: Option<SecondsOrZero>,
 }
 
 #[derive(Deserialize)]
@@ -111,7 +113,9 @@ async fn claim(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> 
         claim = within(&queue, work.timeout, "nothing was claimed", worker.claim()) => claim?,
     };
     // Nothing may be awaited from here on. The caller gets one input of a batch, and `map` pushes the others again.
-    let (name, job) = (random_text(), claim.job());
+    let name = random_text();
+    let job = claim.job();
+    job.begin_input();
     let task = claim.inputs().first().map(field_value);
     let shown = json!({ "id": job.id(), "task": task, "attempt": job.attempt(), "claim": name });
     let held = CallerClaim {
@@ -143,8 +147,16 @@ async fn deliver(State(server): Shared, Path(name): Path<String>, body: Bytes) -
 }
 
 async fn fail(State(server): Shared, Path(name): Path<String>, body: Bytes) -> Answer {
-    let Fail { error } = parse(&body)?;
-    server.claims.end(&name, Some(Outcome::Failed(error))).await
+    let fail: Fail = parse(&body)?;
+    let outcome = match (fail.retry.unwrap_or(true), fail.retry_after) {
+        (true, None) => Outcome::Failed(fail.error),
+        (true, Some(time)) => Outcome::RetryAfter(time.0, fail.error),
+        (false, None) => Outcome::GiveUp(fail.error),
+        (false, Some(_)) => {
+            return Err(Kind::Invalid.because("retry_after needs a retry: remove one of the two"));
+        }
+    };
+    server.claims.end(&name, Some(outcome)).await
 }
 
 async fn decline(State(server): Shared, Path(name): Path<String>, body: Bytes) -> Answer {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use axum::body::{Body, Bytes};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use bts_client::tasks::TaskError;
+use bts_client::tasks::{FailureReason, TaskError};
 use bts_client::text::{ParseError, parse_tuple};
 use bts_client::{Effect, Error, Field};
 use futures_util::{Stream, StreamExt};
@@ -119,6 +119,9 @@ pub(super) struct Problem {
     kind: Kind,
     message: String,
     may_take_effect: bool,
+    /// Why a task has failed.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reason: Option<FailureReason>,
 }
 
 impl Kind {
@@ -127,6 +130,7 @@ impl Kind {
             kind: self,
             message: message.to_string(),
             may_take_effect: false,
+            reason: None,
         }
     }
 }
@@ -197,7 +201,12 @@ impl From<TaskError> for Problem {
     fn from(error: TaskError) -> Self {
         let kind = match error {
             TaskError::Space(error) => return error.into(),
-            TaskError::Failed { .. } => Kind::TaskFailed,
+            TaskError::Failed { ref failed, .. } => {
+                return Self {
+                    reason: Some(failed.reason),
+                    ..Kind::TaskFailed.because(&error)
+                };
+            }
             TaskError::Gone { .. } => Kind::NoSuchTask,
             TaskError::Unfinished { .. } => Kind::Unfinished,
             TaskError::NotSubmitter { .. } => Kind::Refused,

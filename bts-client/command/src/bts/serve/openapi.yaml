@@ -212,7 +212,7 @@ paths:
     parameters: [{ $ref: '#/components/parameters/space' }, { $ref: '#/components/parameters/queue' }]
     post:
       operationId: retryFailed
-      summary: Retry all failed tasks
+      summary: Retry all failed tasks, but no cancelled ones
       responses:
         '200': { $ref: '#/components/responses/Count' }
         default: { $ref: '#/components/responses/Error' }
@@ -244,7 +244,7 @@ paths:
     parameters: [{ $ref: '#/components/parameters/space' }, { $ref: '#/components/parameters/queue' }, { $ref: '#/components/parameters/id' }]
     post:
       operationId: cancel
-      summary: Make a task fail, unless it has finished
+      summary: Cancel a task, unless it has finished
       responses:
         '200': { $ref: '#/components/responses/Changed' }
         default: { $ref: '#/components/responses/Error' }
@@ -252,7 +252,7 @@ paths:
     parameters: [{ $ref: '#/components/parameters/space' }, { $ref: '#/components/parameters/queue' }, { $ref: '#/components/parameters/id' }]
     post:
       operationId: retry
-      summary: Return a task to the queue with all its attempts, if it has failed
+      summary: Return a task to the queue with all its attempts, if it has failed or was cancelled
       responses:
         '200': { $ref: '#/components/responses/Changed' }
         default: { $ref: '#/components/responses/Error' }
@@ -496,6 +496,8 @@ components:
             required: [error]
             properties:
               error: { type: string }
+              retry: { type: boolean, default: true, description: 'With false, the task fails without a further attempt.' }
+              retry_after: { type: number, minimum: 0, description: 'The seconds until the next attempt, instead of the back-off.' }
     Decline:
       required: true
       content:
@@ -700,6 +702,7 @@ components:
               task: { $ref: '#/components/schemas/Field' }
               result: { $ref: '#/components/schemas/Field' }
               error: { type: string }
+              reason: { $ref: '#/components/schemas/Reason' }
               verdict: { $ref: '#/components/schemas/Verdict' }
     Result:
       description: The result of the task.
@@ -748,6 +751,7 @@ components:
                        too_large, unreadable, task_failed, failed, no_quorum, stopping, timeout, unfinished]
               message: { type: string }
               may_take_effect: { type: boolean, description: Whether the operation may have taken effect or may still do so. }
+              reason: { $ref: '#/components/schemas/Reason' }
   schemas:
     Field:
       description: Text, an integer (17), a float (17.0), a boolean, bytes in hexadecimal, or the float inf, -inf or nan.
@@ -786,12 +790,15 @@ components:
       properties:
         tuple: { anyOf: [{ $ref: '#/components/schemas/Tuple' }, { type: 'null' }] }
         author: { anyOf: [{ $ref: '#/components/schemas/Author' }, { type: 'null' }] }
-    State: { enum: [blocked, scheduled, waiting, running, done, failed] }
+    State: { enum: [blocked, scheduled, waiting, running, done, failed, cancelled] }
+    Reason:
+      description: Why a task has no result.
+      enum: [attempts, time_limit, gave_up, lost_claims, dependency, declined, disputed, cancelled, invalid, removed]
     Priority: { enum: [low, normal, high] }
     Queue:
       description: The numbers of workers, and of tasks in each state.
       type: object
-      required: [name, workers, blocked, scheduled, waiting, running, done, failed]
+      required: [name, workers, blocked, scheduled, waiting, running, done, failed, cancelled, dropped, jobs]
       properties:
         name: { type: string }
         workers: { type: integer }
@@ -801,6 +808,9 @@ components:
         running: { type: integer }
         done: { type: integer }
         failed: { type: integer }
+        cancelled: { type: integer }
+        dropped: { type: integer, description: 'About how many results workers have lately dropped before their time, to make room.' }
+        jobs: { type: array, items: { type: object, required: [name] }, description: 'The name of each job, with its numbers of tasks in each state.' }
         hint: { type: [string, 'null'], description: 'Names a similar queue, if this name may be mistyped.' }
     Worker:
       description: A worker, with its numbers of finished inputs and of failed attempts.
@@ -813,13 +823,16 @@ components:
         slots: { type: integer }
         finished: { type: integer }
         failed: { type: integer }
-        local_token: { type: integer, description: 'Present if the worker runs only the tasks of one map or executor.' }
+        is_failing: { type: boolean, description: Whether its last three attempts have failed. }
+        full_for: { type: array, items: { type: string }, description: 'The submitters whose tasks it leaves waiting, for lack of room.' }
+        group: { type: object, description: 'Present if the worker runs only the tasks of one map, job or executor.' }
     Outcome:
       description: A `result`, or the last `error` of a failed task.
       type: object
       properties:
         result: { $ref: '#/components/schemas/Field' }
         error: { type: string }
+        reason: { $ref: '#/components/schemas/Reason' }
         verdict: { $ref: '#/components/schemas/Verdict' }
     Task:
       description: Times are Unix seconds, by the clocks of the submitter and the workers.
@@ -828,7 +841,9 @@ components:
       properties:
         id: { type: string }
         state: { $ref: '#/components/schemas/State' }
+        reason: { anyOf: [{ $ref: '#/components/schemas/Reason' }, { type: 'null' }] }
         priority: { $ref: '#/components/schemas/Priority' }
+        job: { type: [string, 'null'] }
         task: { anyOf: [{ $ref: '#/components/schemas/Field' }, { type: 'null' }], description: 'The input, unless it is large.' }
         inputs: { type: integer, description: 'More than 1 for a batch of `map`.' }
         submitter: { $ref: '#/components/schemas/Author' }
@@ -841,9 +856,8 @@ components:
         duration: { type: [number, 'null'], description: Seconds of the latest attempt. }
         errors: { type: array, items: { type: string }, description: 'The errors of the last ten attempts, the latest last.' }
         report: { type: string }
-        after: { type: array, items: { type: string }, description: 'The first of the unfinished dependencies.' }
+        after: { type: array, items: { type: string }, description: 'The dependencies of a blocked task that are not known to be done, unless it has dozens.' }
         verdict: { anyOf: [{ $ref: '#/components/schemas/Verdict' }, { type: 'null' }] }
-        owner: { anyOf: [{ $ref: '#/components/schemas/Author' }, { type: 'null' }], description: 'Set if this is the run of a checked task by one owner.' }
     Owners:
       description: Makes a checked task, which each of these clients runs. Each is a name or a public key.
       type: [array, 'null']

@@ -27,8 +27,11 @@ pub(crate) enum Command {
     ///
     /// Empty lines are skipped. Outputs reach a file or pipe byte for byte.
     ///
-    /// Inputs that fail are reported on stderr, and the exit code is then 1. The tasks leave the queue when the command ends,
-    /// even if it is interrupted. With --json, each line is {"task", "result"} or {"task", "error"}.
+    /// Inputs that fail are reported on stderr, and the exit code is then 1. With --json, each line is {"task", "result"} or
+    /// {"task", "error", "reason"}.
+    ///
+    /// The tasks leave the queue when the command ends, even if it is interrupted. It may sleep for an hour. With --job, the
+    /// tasks and their results stay without it, and the same command continues the job later, on any host.
     Map(MapOptions),
     /// Run a program for each task of a queue. Start this command on any number of hosts
     ///
@@ -39,10 +42,13 @@ pub(crate) enum Command {
     /// and otherwise byte for byte. Its standard output is the result, byte for byte.
     ///
     /// An attempt fails if the program's exit code is not 0, or if its output exceeds --size-limit. The worker passes the
-    /// program's standard error on, and stores its end with the task.
+    /// program's standard error on, and stores its end with the task. Three exit codes of sysexits.h mean more: with 65, the task
+    /// fails without a further attempt. With 69, this worker lacks something, and leaves the task to others without using an
+    /// attempt. With 75, the next attempt is due after the seconds in the last line of the standard output.
     ///
     /// A task can run more than once, for example if its worker dies. The program gets the id of the task in BTS_TASK_ID, and the
-    /// number of the attempt in BTS_TASK_ATTEMPT. The inputs of `map` have no ids of their own.
+    /// number of the attempt in BTS_TASK_ATTEMPT. The inputs of `map` have no ids of their own, except in a job. BTS_TASK_SLOT is a
+    /// number from 0 to --jobs minus 1 that no other running program of this worker has, for example to choose a GPU.
     ///
     /// After the first Ctrl-C or SIGTERM, running tasks may finish within --grace. After that time or a second signal, they
     /// return to the queue. To stop a program, the worker sends SIGTERM to it and its children, and SIGKILL 3 seconds later. If
@@ -62,7 +68,7 @@ pub(crate) enum Command {
     /// Wait until tasks have finished, and print their outputs
     ///
     /// The exit code is 1 if a task has failed, 2 if the queue has no such task, and 3 after --timeout. The results stay in the
-    /// queue. With --json, each line is {"id", "result"} or {"id", "error"}.
+    /// queue. With --json, each line is {"id", "result"} or {"id", "error", "reason"}.
     ///
     /// For a checked task, stderr and "verdict" name the owners that agree, differ, have failed or are silent. A disputed task
     /// counts as failed. Only the client that has pushed a checked task can wait for it.
@@ -77,7 +83,7 @@ pub(crate) enum Command {
         #[arg(long)]
         checked: bool,
     },
-    /// Print a JSON object for each finished task: {"id", "task", "result"} or {"id", "task", "error"}
+    /// Print a JSON object for each finished task: {"id", "task", "result"} or {"id", "task", "error", "reason"}
     ///
     /// The results stay in the queue. A task or result that is not UTF-8 is printed as {"bytes": "00ff"}. Failed tasks do not
     /// change the exit code.
@@ -90,7 +96,7 @@ pub(crate) enum Command {
         #[arg(long)]
         checked: bool,
     },
-    /// List the queues with their counts, or show one queue with its workers, and its first running and failed tasks
+    /// List the queues and their jobs with their counts, or show one queue with its workers, and its first running and failed tasks
     Ls {
         queue: Option<String>,
         /// List all tasks in this state instead
@@ -105,7 +111,7 @@ pub(crate) enum Command {
         #[arg(long, value_name = "OWNER")]
         output_of: Option<String>,
     },
-    /// Make tasks fail, and stop their programs
+    /// Cancel tasks, and stop their programs
     Cancel {
         queue: String,
         #[arg(required = true, value_name = "ID")]
@@ -114,15 +120,18 @@ pub(crate) enum Command {
     /// Return failed tasks to the queue, with all their attempts
     Retry {
         queue: String,
-        /// Ids of tasks [default: all that have failed]
+        /// Ids of failed or cancelled tasks [default: all that have failed, and no cancelled one]
         #[arg(value_name = "ID")]
         ids: Vec<String>,
     },
-    /// Remove finished tasks with their results. Their ids are then free again
+    /// Remove finished tasks with their results, or a whole job. Their ids are then free again
     Rm {
         queue: String,
-        #[arg(required = true, value_name = "ID")]
+        #[arg(required_unless_present = "job", value_name = "ID")]
         ids: Vec<String>,
+        /// Remove all tasks of this job instead, and stop the running ones
+        #[arg(long, value_name = "NAME", conflicts_with = "ids")]
+        job: Option<String>,
     },
     /// Remove all tasks and results of a queue, and stop the running tasks
     Clear { queue: String },
@@ -131,6 +140,13 @@ pub(crate) enum Command {
 #[derive(Debug, Args)]
 pub(crate) struct MapOptions {
     pub(super) queue: String,
+    /// Keep the tasks and their results under this name, for a week after each has finished. With the same inputs, continue
+    /// the job that has this name
+    #[arg(long, value_name = "NAME")]
+    pub(super) job: Option<String>,
+    /// How long the results of the job stay [default: 604800, a week]
+    #[arg(long, value_name = "SECONDS", requires = "job", value_parser = seconds)]
+    pub(super) keep_results: Option<Duration>,
     /// Number of programs to run here at the same time [default: the number of processors]
     #[arg(long, short, value_name = "NUMBER", requires = "program")]
     pub(super) jobs: Option<NonZeroUsize>,
@@ -159,6 +175,9 @@ pub(crate) struct WorkOptions {
     /// Exit when all tasks of the queue have finished, except for the runs of other owners
     #[arg(long)]
     pub(super) until_empty: bool,
+    /// Exit when this worker has run no task for this time, even if other workers are still busy
+    #[arg(long, value_name = "SECONDS", value_parser = seconds)]
+    pub(super) idle_timeout: Option<Duration>,
     /// How long running tasks may continue after Ctrl-C or SIGTERM
     #[arg(long, value_name = "SECONDS", default_value = "25", value_parser = seconds_or_zero)]
     pub(super) grace: Duration,
@@ -166,7 +185,7 @@ pub(crate) struct WorkOptions {
     pub(super) limits: Limits,
     #[command(flatten)]
     pub(super) keep: Keep,
-    /// About how many finished tasks the queue keeps. The oldest ones are dropped first [default: 100000]
+    /// About how many finished tasks without --keep-results this client keeps. The oldest ones are dropped first [default: 100000]
     #[arg(long, value_name = "NUMBER")]
     pub(super) results_max: Option<u64>,
     /// Time after which other workers get the tasks if this one stops responding, in whole seconds. Tasks may run longer
@@ -243,7 +262,8 @@ pub(crate) struct Limits {
 
 #[derive(Debug, Args)]
 pub(super) struct Keep {
-    /// How long finished tasks stay. With 0, only failed ones stay, for a day [default: 86400]
+    /// How long finished tasks stay, whatever room they need. With 0, only failed ones stay [default: a day, or until a worker
+    /// needs their room]
     #[arg(long, value_name = "SECONDS", value_parser = seconds_or_zero)]
     pub(super) keep_results: Option<Duration>,
 }

@@ -1,6 +1,6 @@
 //! Tasks, queues and results as JSON, for the shell, HTTP and the console.
 
-use bts_client::tasks::{Failed, QueueInfo, TaskInfo, TaskState, Verdict};
+use bts_client::tasks::{Failed, QueueInfo, StateCounts, TaskInfo, TaskState, Verdict};
 use bts_client::text::json::field_value;
 use bts_client::{Client, Field};
 use serde_json::{Value, json};
@@ -11,12 +11,23 @@ pub(crate) fn task(client: &Client, task: &TaskInfo) -> Value {
     task.to_json(|key| authors::json(client, key))
 }
 
-/// Adds the number of tasks in each state, and of workers, to an object.
-pub(crate) fn with_counts(mut object: Value, queue: &QueueInfo) -> Value {
-    for state in TaskState::ALL {
-        object[state.name()] = queue.count(state).into();
-    }
+/// Adds the numbers of a queue to an object.
+pub(crate) fn with_counts(object: Value, queue: &QueueInfo) -> Value {
+    let mut object = with_states(object, &queue.tasks);
+    let jobs = queue
+        .jobs
+        .iter()
+        .map(|(name, tasks)| with_states(json!({ "name": name }), tasks));
     object["workers"] = queue.workers.into();
+    object["dropped"] = queue.dropped.into();
+    object["jobs"] = jobs.collect();
+    object
+}
+
+fn with_states(mut object: Value, tasks: &StateCounts) -> Value {
+    for state in TaskState::ALL {
+        object[state.name()] = tasks.count(state).into();
+    }
     object
 }
 
@@ -28,7 +39,10 @@ pub(crate) fn with_result(
 ) -> Value {
     match result {
         Ok(result) => object["result"] = field_value(result),
-        Err(failed) => object["error"] = failed.to_string().into(),
+        Err(failed) => {
+            object["error"] = failed.to_string().into();
+            object["reason"] = failed.reason.name().into();
+        }
     }
     if let Some(verdict) = verdict {
         object["verdict"] = json!(verdict);

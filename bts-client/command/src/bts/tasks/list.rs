@@ -1,13 +1,15 @@
 //! `bts tasks ls`: lists the queues, shows one queue, or lists its tasks in one state.
 
-use bts_client::tasks::{QueueInfo, TaskError, TaskInfo, TaskState, WorkerInfo};
+use std::collections::BTreeMap;
+
+use bts_client::tasks::{QueueInfo, StateCounts, TaskError, TaskInfo, TaskState, WorkerInfo};
 use bts_client::{Client, Space};
 use futures_util::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
 
 use super::json::{self, with_counts};
-use super::{Queue, print_hint, show, terminal};
-use crate::authors::short_name;
+use super::terminal::{self, counted};
+use super::{Queue, print_drops, print_hint, show};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::table::table;
@@ -16,7 +18,7 @@ use crate::table::table;
 const SHOWN: usize = 10;
 
 pub(super) async fn queues(space: &Space, output: &Output) -> Result<Exit, Failure> {
-    let queues = space.queues().await?;
+    let (queues, workers) = tokio::try_join!(space.queues(), space.workers())?;
     match output.json {
         true => output.lines(queues.iter().map(|it| counts_as_json(it).to_string()))?,
         false if queues.is_empty() => {
@@ -24,6 +26,9 @@ pub(super) async fn queues(space: &Space, output: &Output) -> Result<Exit, Failu
             output.message(&format!("the space {name} has no tasks and no workers"));
         }
         false => output.lines(counts(&queues))?,
+    }
+    for queue in &queues {
+        print_notes(queue, &workers, output);
     }
     Ok(Exit::Done)
 }
@@ -71,13 +76,15 @@ pub(super) async fn queue(
         ),
         (TaskState::Failed, failed, &["FAILED", "TASK", "ERROR"]),
     ] {
-        lines.extend(section(header, tasks.iter().map(|it| task_row(client, it))));
+        lines.extend(section(header, tasks.iter().map(task_row)));
         let (more, state) = (info.count(state).saturating_sub(SHOWN as u64), state.name());
         if more > 0 && tasks.len() == SHOWN {
             lines.push(format!("and {more} more; --state {state} lists all"));
         }
     }
-    output.lines(lines).map(|()| Exit::Done)
+    output.lines(lines)?;
+    print_notes(&info, &workers, output);
+    Ok(Exit::Done)
 }
 
 pub(super) async fn tasks(
@@ -91,27 +98,58 @@ pub(super) async fn tasks(
     }
     let line = |task: TaskInfo| match output.json {
         true => json::task(client, &task).to_string(),
-        false => task_row(client, &task).join("  ").trim_end().into(),
+        false => task_row(&task).join("  ").trim_end().into(),
     };
     output.stream(queue.list(state), line).await
 }
 
+/// Returns the table of the queues, and that of their jobs.
 fn counts(queues: &[QueueInfo]) -> Vec<String> {
     let states = TaskState::ALL.map(|it| it.name().to_uppercase());
     let states = states.each_ref().map(String::as_str);
-    let row = |queue: &QueueInfo| {
-        let counts = TaskState::ALL.map(|it| queue.count(it).to_string());
-        [
-            &[queue.name.clone()][..],
-            &counts,
-            &[queue.workers.to_string()],
-        ]
-        .concat()
-    };
-    table(
+    let numbers = |tasks: &StateCounts| TaskState::ALL.map(|it| tasks.count(it).to_string());
+    let mut queue_rows = Vec::new();
+    let mut job_rows = Vec::new();
+    for queue in queues {
+        let name = [queue.name.clone()];
+        queue_rows.push(
+            [
+                &name[..],
+                &numbers(&queue.tasks),
+                &[queue.workers.to_string()],
+            ]
+            .concat(),
+        );
+        for (job, tasks) in &queue.jobs {
+            job_rows.push([std::slice::from_ref(job), &name, &numbers(tasks)].concat());
+        }
+    }
+    let mut lines = table(
         &[&["QUEUE"][..], &states, &["WORKERS"]].concat(),
-        queues.iter().map(row),
-    )
+        queue_rows.into_iter(),
+    );
+    lines.extend(section(
+        &[&["JOB", "QUEUE"][..], &states].concat(),
+        job_rows.into_iter(),
+    ));
+    lines
+}
+
+/// Tells the user about results that were dropped, and about tasks that wait for room.
+fn print_notes(queue: &QueueInfo, workers: &[WorkerInfo], output: &Output) {
+    print_drops(queue, output);
+    let own = workers.iter().filter(|it| it.queue == queue.name);
+    let mut full = BTreeMap::<_, u64>::new();
+    for submitter in own.flat_map(|it| &it.full_for) {
+        *full.entry(submitter).or_default() += 1;
+    }
+    for (submitter, workers) in full.into_iter().filter(|_| queue.tasks.unfinished() > 0) {
+        output.message(&format!(
+            "queue {:?}: the tasks of {submitter} wait, because this client's kept results and retries fill its room on {}: remove results with `bts tasks rm`, or raise the quota",
+            queue.name,
+            counted(workers, "worker"),
+        ));
+    }
 }
 
 fn counts_as_json(queue: &QueueInfo) -> Value {
@@ -131,11 +169,8 @@ fn worker_row(worker: &WorkerInfo) -> Vec<String> {
     [worker.name.clone()].into_iter().chain(numbers).collect()
 }
 
-fn task_row(client: &Client, task: &TaskInfo) -> Vec<String> {
+fn task_row(task: &TaskInfo) -> Vec<String> {
     let mut row = vec![task.id.clone(), show::input(task, terminal::task)];
-    if let Some(owner) = task.owner {
-        row[0] += &format!(" (run of {})", short_name(client, owner));
-    }
     if let Some(verdict) = &task.verdict {
         let error = task.errors.last().map(|it| terminal::gist(it) + ": ");
         row.push(format!("{}{verdict}", error.unwrap_or_default()));

@@ -57,7 +57,7 @@ impl Change {
         let task = queue.task(id);
         let (is_changed, why) = match self {
             Self::Cancel => (task.cancel().await?, "has finished already"),
-            Self::Retry => (task.retry().await?, "has not failed"),
+            Self::Retry => (task.retry().await?, "has neither failed nor been cancelled"),
             Self::Remove => (task.remove().await?, "has not finished: cancel it first"),
         };
         if is_changed {
@@ -100,4 +100,16 @@ pub(super) async fn retry_all(queue: &Queue, output: &Output) -> Result<Exit, Fa
 pub(super) async fn clear(queue: &Queue, output: &Output) -> Result<Exit, Failure> {
     let removed = queue.clear().await?;
     Change::Remove.report_all(queue, removed, output).await
+}
+
+pub(super) async fn remove_job(queue: &Queue, job: &str, output: &Output) -> Result<Exit, Failure> {
+    match queue.remove_job(job).await? {
+        0 => {
+            let name = queue.name();
+            let message =
+                format!("queue {name:?} has no job {job:?}: `bts tasks ls` lists the jobs");
+            Err(Failure::new(Exit::Usage, message))
+        }
+        removed => Change::Remove.report_all(queue, removed, output).await,
+    }
 }

@@ -11,6 +11,7 @@ use bts_client::tasks::{Failed, Map, MapProgress, Stance, Vote};
 use bts_client::{Client, Field, Space};
 use futures_util::StreamExt;
 use futures_util::future::OptionFuture;
+use futures_util::stream::BoxStream;
 use indicatif::ProgressBar;
 
 use super::args::MapOptions;
@@ -55,7 +56,7 @@ pub(super) async fn run(
     output: &Output,
 ) -> Result<Exit, Failure> {
     let mut signals = Signals::listen();
-    let interrupted = || Failure::new(Exit::Interrupted, "interrupted");
+    let interrupted = || interruption(options);
     let queue = queue_of(client, space, options)?;
     let (lines, reading) = lines::read(options.null, output);
     let bar = terminal::progress_bar(queue.name(), TEMPLATE);
@@ -65,12 +66,13 @@ pub(super) async fn run(
     let (sender, inputs) = mpsc::channel();
     let lines = lines.inspect(move |line| drop(sender.send(line.clone())));
     let map = tokio::select! {
-        map = queue.map_stream(lines) => map?,
+        map = start(&queue, options, lines.boxed(), &reading, &bar, output) => map?,
         () = signals.next() => return Err(interrupted()),
     };
-    let worker = queue.worker();
+    let worker = queue.worker_for(&map);
     let slots = options.jobs.map_or(worker.slot_count(), usize::from);
-    let (stopper, has_own_worker) = (worker.stopper(), program.is_some());
+    let stopper = worker.stopper();
+    let has_own_worker = program.is_some();
     let serve = |program: Arc<Program>| {
         worker.slots(slots).serve(move |inputs: Vec<Field>, job| {
             let program = Arc::clone(&program);
@@ -95,7 +97,10 @@ pub(super) async fn run(
     let mut is_serving = has_own_worker;
     let ended = tokio::select! {
         ended = printer.run() => ended,
-        Some(Err(error)) = &mut serving, if is_serving => (Err(error.into()), is_serving = false).0,
+        Some(Err(error)) = &mut serving, if is_serving => {
+            is_serving = false;
+            Err(error.into())
+        }
         never = note_absent_owners(client, space, options, |it| above(&bar, || output.message(it))) => match never {},
         () = pipe::closed() => Ok(()),
         () = signals.next() => Err(interrupted()),
@@ -115,6 +120,46 @@ pub(super) async fn run(
         &printer.silent,
         output,
     ))
+}
+
+/// Begins the map. A job needs all its inputs first.
+async fn start(
+    queue: &Queue,
+    options: &MapOptions,
+    lines: BoxStream<'static, Field>,
+    reading: &Reading,
+    bar: &ProgressBar,
+    output: &Output,
+) -> Result<Map<Field>, Failure> {
+    let Some(job) = &options.job else {
+        return Ok(queue.map_stream(lines).await?);
+    };
+    let inputs: Vec<_> = lines.collect().await;
+    reading.check()?;
+    if inputs.is_empty() {
+        let message =
+            "a job needs its inputs, also when you continue it: the standard input has none";
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    let all = counted(inputs.len() as u64, "input");
+    bar.set_message(format!("submitting {all}"));
+    let map = queue.map_job(job, inputs).await?;
+    let message = format!(
+        "job {job} is in the queue with {all}: you may stop this command, and repeat it later for the results"
+    );
+    above(bar, || output.message(&message));
+    Ok(map)
+}
+
+fn interruption(options: &MapOptions) -> Failure {
+    let message = match &options.job {
+        None => "interrupted".into(),
+        Some(job) => format!(
+            "interrupted; the same command continues the job, and `bts tasks rm {} --job {job}` removes it",
+            options.queue
+        ),
+    };
+    Failure::new(Exit::Interrupted, message)
 }
 
 fn summarize(failed: u64, all: u64, silent: &BTreeMap<String, u64>, output: &Output) -> Exit {
@@ -158,9 +203,10 @@ async fn note_absent_owners(
 }
 
 fn queue_of(client: &Client, space: &Space, options: &MapOptions) -> Result<Queue, Failure> {
-    let queue = options.limits.queue(space, &options.queue, None);
+    let queue = options
+        .limits
+        .queue(space, &options.queue, options.keep_results);
     let queue = if options.null { queue } else { queue.lines() };
-    let queue = queue.with_local_workers(rand::random());
     let queue = super::with_command(queue, &options.program);
     options.checking.apply(client, queue)
 }

@@ -15,7 +15,7 @@ mod work;
 
 use std::ffi::OsString;
 
-use bts_client::tasks::{TaskError, Tasks};
+use bts_client::tasks::{QueueInfo, TaskError, Tasks};
 use bts_client::{Client, Field, Space};
 
 pub(crate) use args::Command;
@@ -83,7 +83,12 @@ pub(crate) async fn run(
             manage::retry_all(&named(queue), output).await
         }
         Command::Retry { queue, ids } => Change::Retry.apply(&named(queue), ids, output).await,
-        Command::Rm { queue, ids } => Change::Remove.apply(&named(queue), ids, output).await,
+        Command::Rm {
+            queue,
+            job: Some(job),
+            ..
+        } => manage::remove_job(&named(queue), job, output).await,
+        Command::Rm { queue, ids, .. } => Change::Remove.apply(&named(queue), ids, output).await,
         Command::Clear { queue } => manage::clear(&named(queue), output).await,
     }
 }
@@ -97,6 +102,16 @@ async fn hint(queue: &Queue) -> Option<String> {
 async fn print_hint(queue: &Queue, output: &Output) {
     if let Some(hint) = hint(queue).await {
         output.message(&hint);
+    }
+}
+
+fn print_drops(queue: &QueueInfo, output: &Output) {
+    if queue.dropped > 0 {
+        output.message(&format!(
+            "queue {:?}: workers have dropped about {} early, to make room; they drop none of a job, and none with --keep-results",
+            queue.name,
+            terminal::counted(queue.dropped, "result"),
+        ));
     }
 }
 

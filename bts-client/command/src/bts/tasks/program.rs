@@ -21,6 +21,10 @@ use crate::process_tree::{Placement, ProcessTree};
 use crate::value;
 
 const PLACEHOLDER: &[u8] = b"{}";
+/// The exit codes that sysexits.h calls `EX_DATAERR`, `EX_UNAVAILABLE` and `EX_TEMPFAIL`.
+const GIVE_UP: i32 = 65;
+const DECLINE: i32 = 69;
+const RETRY_AFTER: i32 = 75;
 /// A task stores up to this many bytes from the end of its program's standard error.
 const TAIL_BYTES: usize = 4000;
 /// The bytes that are read from a pipe at once. Longer lines of a standard error are passed on in parts.
@@ -62,8 +66,10 @@ impl Program {
 
     /// Returns the outcomes of the first inputs.
     pub(super) async fn run_all(&self, inputs: &[Field], job: &Job) -> Vec<Outcome<Field>> {
-        let (mut outcomes, mut bytes) = (Vec::new(), 0);
+        let mut outcomes = Vec::new();
+        let mut bytes = 0;
         for input in inputs {
+            job.begin_input();
             let outcome = match self.run(input, job).await {
                 _ if job.is_stopped() => break,
                 Ok(output) => {
@@ -138,7 +144,7 @@ impl Program {
         }
         // The error contains the same text.
         job.report("");
-        Err(Outcome::Failed(describe(status, &errors)))
+        Err(outcome_of(status, &output, &errors))
     }
 
     fn start(&self, task: &[u8], job: &Job) -> io::Result<ProcessTree> {
@@ -149,6 +155,7 @@ impl Program {
         command
             .env("BTS_TASK_ID", job.id())
             .env("BTS_TASK_ATTEMPT", job.attempt().to_string())
+            .env("BTS_TASK_SLOT", job.slot().to_string())
             .stdin(if self.reads_task {
                 Stdio::piped()
             } else {
@@ -277,6 +284,24 @@ fn whole_lines(tail: &[u8]) -> String {
 fn with_line_feeds(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     text.replace("\r\n", "\n").replace('\r', "\n")
+}
+
+/// Returns what a program means by a status other than success.
+fn outcome_of(status: ExitStatus, output: &[u8], errors: &str) -> Outcome<Field> {
+    let error = describe(status, errors);
+    match status.code() {
+        Some(GIVE_UP) => Outcome::GiveUp(error),
+        Some(DECLINE) => Outcome::Declined(error),
+        Some(RETRY_AFTER) => {
+            let output = String::from_utf8_lossy(output);
+            let last_line = output.trim_end().lines().next_back().unwrap_or_default();
+            match value::seconds_or_zero(last_line.trim()) {
+                Ok(time) => Outcome::RetryAfter(time, error),
+                Err(_) => Outcome::Failed(error),
+            }
+        }
+        _ => Outcome::Failed(error),
+    }
 }
 
 fn describe(status: ExitStatus, errors: &str) -> String {

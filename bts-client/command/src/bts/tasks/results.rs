@@ -4,7 +4,7 @@ use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-use bts_client::tasks::{Ended, Failed, Finished, QueueInfo, TaskState, Verdict};
+use bts_client::tasks::{Ended, Failed, FailureReason, Finished, QueueInfo, Verdict};
 use bts_client::text::escape_json;
 use bts_client::text::json::field_value;
 use bts_client::{Error, Field};
@@ -12,7 +12,7 @@ use futures_util::{FutureExt, StreamExt, stream};
 use serde_json::{Value, json};
 
 use super::json::with_result;
-use super::{Queue, no_worker_note, print_hint, terminal};
+use super::{Queue, no_worker_note, print_drops, print_hint, terminal};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use crate::pipe;
@@ -38,8 +38,7 @@ pub(super) async fn wait(
     let mut results = stream::iter(ids).map(wait).buffered(CONCURRENT);
     let note = async {
         tokio::time::sleep(QUIET_TIME).await;
-        let finished = |it: &QueueInfo| it.count(TaskState::Done) + it.count(TaskState::Failed);
-        let is_stuck = |it: QueueInfo| it.workers == 0 && finished(&it) < it.total();
+        let is_stuck = |it: QueueInfo| it.workers == 0 && it.tasks.unfinished() > 0;
         if queue.info().await.is_ok_and(is_stuck) {
             output.message(&no_worker_note(queue).await);
         } else if let Ok(task) = queue.task(&ids[0]).info().await
@@ -48,7 +47,8 @@ pub(super) async fn wait(
             output.message(&format!("waiting for task {}: {verdict}", task.id));
         }
     };
-    let (mut note, mut exit) = (pin!(note.fuse()), Exit::Done);
+    let mut note = pin!(note.fuse());
+    let mut exit = Exit::Done;
     loop {
         let next = tokio::select! {
             biased;
@@ -71,6 +71,9 @@ pub(super) async fn wait(
             (Err(_), Some(verdict)) if verdict.is_disputed => output.message(&format!(
                 "task {id} is disputed: {verdict}\n`bts tasks show` has the errors, and with --output-of the outputs. Honest owners differ too if the task is not deterministic"
             )),
+            (Err(failed), _) if failed.reason == FailureReason::Cancelled => {
+                output.message(&format!("task {id} was cancelled"));
+            }
             (Err(failed), _) => {
                 let error = terminal::indented(&failed.to_string(), 4);
                 output.message(&format!("task {id} has failed: {error}"));
@@ -95,13 +98,12 @@ pub(super) async fn list(queue: &Queue, follow: bool, output: &Output) -> Result
         true => queue.follow().await?,
         false => queue.results(),
     };
-    let is_empty = match queue.info().await {
+    match queue.info().await {
+        Ok(info) if info.total() == 0 && info.dropped == 0 => print_hint(queue, output).await,
+        Ok(info) => print_drops(&info, output),
         // A follower waits through outages.
-        Err(_) if follow => false,
-        info => info?.total() == 0,
-    };
-    if is_empty {
-        print_hint(queue, output).await;
+        Err(_) if follow => {}
+        Err(error) => return Err(error.into()),
     }
     let mut exit = Exit::Done;
     loop {

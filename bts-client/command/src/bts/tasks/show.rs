@@ -47,10 +47,8 @@ pub(super) fn input(task: &TaskInfo, show: fn(&bts_client::Field) -> String) -> 
 
 fn rows(client: &Client, task: &TaskInfo, now: SystemTime) -> Vec<(&'static str, String)> {
     let between = |from, to: SystemTime| duration(to.duration_since(from).unwrap_or_default());
-    let (age, submitter) = (
-        between(task.pushed, now),
-        short_name(client, task.submitter),
-    );
+    let age = between(task.pushed, now);
+    let submitter = short_name(client, task.submitter);
     let pushed = format!("{age} ago by {submitter}");
     if let Some(verdict) = &task.verdict {
         return checked_rows(task, verdict, pushed, now);
@@ -69,10 +67,13 @@ fn rows(client: &Client, task: &TaskInfo, now: SystemTime) -> Vec<(&'static str,
     let lost = counted(task.lost_claims.into(), "time");
     let lost =
         (task.lost_claims > 0).then(|| format!("{lost}, by workers that stopped responding"));
+    let reason = task.reason.filter(|_| task.state == TaskState::Failed);
     let rows = [
         ("id", Some(task.id.clone())),
         ("task", Some(input(task, value::show))),
         ("state", Some(task.state.name().into())),
+        ("reason", reason.map(|it| it.name().replace('_', " "))),
+        ("job", task.job.clone()),
         ("priority", priority.map(String::from)),
         ("pushed", Some(pushed)),
         (
@@ -101,11 +102,10 @@ fn checked_rows(
 ) -> Vec<(&'static str, String)> {
     let deadline = UNIX_EPOCH + Duration::from_secs(verdict.deadline.min(u32::MAX.into()));
     let state = match (task.state, deadline.duration_since(now)) {
-        _ if verdict.is_disputed => "disputed".into(),
-        (TaskState::Failed, _) => "cancelled".into(),
-        (TaskState::Done, _) => "done".into(),
-        (_, Ok(left)) => format!("undecided, with the deadline in {}", duration(left)),
-        (_, Err(_)) => "undecided, until its submitter looks at it".into(),
+        _ if verdict.is_disputed => "failed: disputed".into(),
+        (state, _) if state.is_finished() => state.name().into(),
+        (state, Ok(left)) => format!("{}, with the deadline in {}", state.name(), duration(left)),
+        (_, Err(_)) => "past its deadline; its submitter has not looked at the answers yet".into(),
     };
     let mut rows = vec![
         ("id", task.id.clone()),

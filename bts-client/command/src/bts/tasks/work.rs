@@ -132,6 +132,9 @@ fn worker(queue: &Queue, options: &WorkOptions) -> Worker<Field, Field> {
     if let Some(results) = options.results_max {
         worker = worker.results_max(results);
     }
+    if let Some(timeout) = options.idle_timeout {
+        worker = worker.idle_timeout(timeout);
+    }
     if options.until_empty {
         worker = worker.until_empty();
     }
@@ -164,17 +167,17 @@ impl Runner {
         self.count(|counts| counts.running += 1);
         let outcomes = self.program.run_all(&inputs, &job).await;
         self.count(|counts| counts.running -= 1);
-        let (id, attempt) = (job.id(), job.attempt());
+        let id = job.id();
+        let attempt = job.attempt();
         let mut messages = Vec::new();
         for (input, outcome) in inputs.iter().zip(&outcomes) {
-            match outcome {
-                Outcome::Done(_) => self.count(|counts| counts.done += 1),
-                Outcome::Failed(error) => {
-                    self.count(|counts| counts.failed += 1);
-                    let (task, error) = (terminal::task(input), terminal::gist(error));
-                    messages.push(format!("task {id} ({task}), attempt {attempt}: {error}"));
-                }
-                Outcome::Declined(_) => {}
+            if let Some(error) = outcome.error() {
+                self.count(|counts| counts.failed += 1);
+                let task = terminal::task(input);
+                let error = terminal::gist(error);
+                messages.push(format!("task {id} ({task}), attempt {attempt}: {error}"));
+            } else if let Outcome::Done(_) = outcome {
+                self.count(|counts| counts.done += 1);
             }
         }
         if let Some(input) = inputs.get(outcomes.len()).filter(|_| job.is_stopped()) {

@@ -172,7 +172,7 @@ async fn produce(
         }
         sleep(PRODUCER_PAUSE).await;
         let listed = list(queue).await?;
-        // A listing can miss a task while a worker swaps its tuple, but a read of its id cannot.
+        // A task that changes its state can escape all the listings, but not a read of its id.
         for id in outstanding.clone() {
             if listed.iter().any(|task| task.id == id) {
                 continue;

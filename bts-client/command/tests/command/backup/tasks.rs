@@ -59,10 +59,6 @@ async fn backup_restores_tasks_of_every_state_alive_and_in_order() -> Outcome {
     let blocked = jobs
         .push_with(vec![4], id("blocked").after(["running"]))
         .await?;
-    tokio::select! {
-        claim = worker.claim() => panic!("{:?} must wait", claim?.job().id()),
-        checked = until(async || Ok(!ids(&jobs, TaskState::Blocked).await.expect("a quorum").is_empty())) => checked?,
-    }
     assert!(has_state(&blocked, TaskState::Blocked).await);
     jobs.push_with(vec![5], id("low").priority(Priority::Low))
         .await?;
@@ -73,8 +69,6 @@ async fn backup_restores_tasks_of_every_state_alive_and_in_order() -> Outcome {
         .info()
         .await?
         .due;
-    let owned = jobs.owned().await?;
-    owned.push(large(8, 60_000)).await?;
     push_fan_in(&queue(&bob, "fan-in")?).await?;
     let done = ids(&jobs, TaskState::Done).await?;
     site.expect("ann backup all", 0, "saved");
@@ -122,10 +116,11 @@ async fn push_fan_in(queue: &Queue) -> Outcome {
 }
 
 async fn finish_jobs(jobs: &Queue, due: Option<SystemTime>) -> Outcome {
-    assert_eq!(ids(jobs, TaskState::Failed).await?, ["cancelled"]);
+    assert_eq!(ids(jobs, TaskState::Cancelled).await?, ["cancelled"]);
     // The claim ends with its TTL.
     let waiting = async || ids(jobs, TaskState::Waiting).await.expect("a quorum");
-    until(async || Ok(waiting().await == ["blocked", "running", "normal", "low"])).await?;
+    until(async || Ok(waiting().await == ["running", "normal", "low"])).await?;
+    assert_eq!(ids(jobs, TaskState::Blocked).await?, ["blocked"]);
     let scheduled = list(jobs, TaskState::Scheduled).await?;
     assert!(due.is_some() && matches!(&scheduled[..], [later] if later.due == due));
     assert!(jobs.task("later").cancel().await?);

@@ -94,7 +94,11 @@ fn checked_options_handle_ordinary_tasks_deadlines_and_map() {
         1,
         "is disputed: 1 of 1 must agree; silent: eve",
     );
-    site.expect("alice tasks show q c | tr -s ' '", 0, "state disputed");
+    site.expect(
+        "alice tasks show q c | tr -s ' '",
+        0,
+        "state failed: disputed",
+    );
     site.expect(
         "seq 3 | alice tasks map own --workers alice -- factor",
         0,

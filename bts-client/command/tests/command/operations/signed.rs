@@ -52,7 +52,7 @@ async fn signatures_of_an_excluded_client_count_for_nothing() -> Outcome {
 async fn only_workers_that_the_submitter_names_finish_a_dependency() -> Outcome {
     let site = Site::with_processes(1, "", "");
     let alice = site.client("alice").await.public_key();
-    for (name, code, text) in [("ann", 0, "deploy"), ("eve", 1, "lacks the signatures")] {
+    for (name, code, text) in [("ann", 0, "deploy"), ("eve", 1, "lacks the signature")] {
         site.expect("echo test | alice tasks push q --id a", 0, "");
         let queue = site
             .client(name)

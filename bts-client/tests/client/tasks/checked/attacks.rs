@@ -1,50 +1,72 @@
 //! Owners, submitters and other clients that write whatever they like.
 
 use bts_client::tasks::{Push, Stance, TaskError, TaskState};
-use bts_client::{Field, Query, Tuple, template};
+use bts_client::template::Pattern;
+use bts_client::{Authored, Field, Query, Template, Tuple};
 use futures_util::TryStreamExt;
+use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::{Outcome, Party, parties, stances, text, verdict};
-use crate::tasks::{ID, INPUT, NOTES, OUTPUT, PHASE, SIZE, STATE, until, with};
+use crate::tasks::{
+    ID, INPUT, KIND, OUTPUT, PHASE, STATE, and, as_waiting, edited, having, record_of, until, with,
+    with_outcome_of,
+};
+
+/// The number of fields of a checked task, and the positions of its input and its roster.
+const CHECKED_FIELDS: usize = 11;
+const CHECKED_INPUT: usize = 7;
+const ROSTER: usize = 9;
 
 impl Party {
-    /// Returns the tuples with this marker, with their authors.
-    async fn marked(&self, marker: &str) -> Vec<bts_client::Authored<Tuple>> {
-        let template = template!["task", _, _, _, _, _, _, _, _, marker, _, _].template();
+    /// Returns the runs of a checked task, with their authors, once the replicas have unblocked them.
+    async fn runs_of(&self, id: &str) -> Vec<Authored<Tuple>> {
         let raw = self.space.raw();
-        // The replicas unblock new runs by swaps, and a listing may miss an entry during a swap.
-        if marker.starts_with("run of") {
-            let blocked =
-                template!["task", _, _, "blocked", _, _, _, _, _, marker, _, _].template();
-            until(async || raw.rdp(&blocked).await.expect("a quorum").is_none()).await;
-        }
-        raw.rd_all(template.with_author()).await.expect("tuples")
+        let blocked = and(runs(), STATE, "blocked");
+        until(async || raw.rdp(&blocked).await.expect("a quorum").is_none()).await;
+        let mut all = raw.rd_all(runs().with_author()).await.expect("tuples");
+        all.retain(|it| record_of(&it.value)["terms"]["parent"]["task"][1] == id);
+        all
     }
 
     async fn done_run_of(&self, id: &str) -> Tuple {
-        let runs = self.marked(&format!("run of {id}")).await;
+        let runs = self.runs_of(id).await;
         let own = runs.into_iter().find(|it| it.author == Some(self.key));
         own.expect("this owner has answered").value
     }
 
-    /// Changes fields of the run that this client may take.
-    async fn swap_run(&self, id: &str, changes: Vec<(usize, Field)>) {
-        let template = template!["task", _, _, _, _, _, _, _, _, format!("run of {id}"), _, _];
-        let (raw, changed) = (self.space.raw(), move |run| with(run, changes.clone()));
-        raw.swap(template.template(), changed).await.expect("a run");
+    /// Changes the run that this client may take.
+    async fn swap_run(&self, id: &str, change: impl Fn(Tuple) -> Tuple + Send + Sync + 'static) {
+        let any = self.runs_of(id).await.pop().expect("a run").value;
+        let template = and(runs(), ID, any.0[ID].clone());
+        self.space
+            .raw()
+            .swap(template, change)
+            .await
+            .expect("a run");
     }
 }
 
-fn as_waiting() -> Vec<(usize, Field)> {
-    vec![(PHASE, text("open")), (STATE, text("waiting"))]
+fn runs() -> Template {
+    having(KIND, "task run")
 }
 
-/// Returns the fields that hold the answer of a run.
-fn answer_of(run: &Tuple) -> Vec<(usize, Field)> {
-    [PHASE, STATE, OUTPUT, NOTES]
-        .map(|it| (it, run.0[it].clone()))
-        .into()
+fn checked_tasks() -> Template {
+    and(
+        Template::new(vec![Pattern::Any; CHECKED_FIELDS]),
+        KIND,
+        "checked task",
+    )
+}
+
+fn with_evil_input(run: Tuple) -> Tuple {
+    with(as_waiting(run), vec![(INPUT, text("evil"))])
+}
+
+/// Returns a run as an ordinary task.
+fn as_ordinary(run: Tuple) -> Tuple {
+    let task = edited(as_waiting(run), &["terms", "parent"], json!(null));
+    with(task, vec![(KIND, text("task"))])
 }
 
 #[tokio::test]
@@ -62,7 +84,7 @@ async fn colluding_owners_and_a_lying_replica_cannot_forge_or_read_a_result() ->
     for cheat in [&kyoto, &eve] {
         cheat.answer(text("evil")).await;
     }
-    assert_eq!(task.info().await?.state, TaskState::Blocked);
+    assert_eq!(task.info().await?.state, TaskState::Running);
     assert!(eve.queue.task("a").cancel().await.is_err());
     for honest in [&oslo, &lima] {
         honest.answer(text(secret)).await;
@@ -73,22 +95,15 @@ async fn colluding_owners_and_a_lying_replica_cannot_forge_or_read_a_result() ->
         [Agreed, Agreed, Agreed, Differed, Differed]
     );
 
-    let (hash, all) = (
-        Sha256::digest(secret),
-        template![_, _, _, _, _, _, _, _, _, _, _, _],
-    );
+    let hash = Sha256::digest(secret);
+    let mut all = eve.space.rd_all(runs()).await?;
+    all.extend(eve.space.rd_all(checked_tasks()).await?);
     let hints = [
         secret.into(),
         hash.to_vec(),
         bts_link::hex(&hash).into_bytes(),
     ];
-    for field in eve
-        .space
-        .rd_all(all.template())
-        .await?
-        .into_iter()
-        .flat_map(|it| it.0)
-    {
+    for field in all.into_iter().flat_map(|it| it.0) {
         let bytes = bts_core::codec::encode(&field);
         assert!(
             hints
@@ -113,15 +128,10 @@ async fn owner_who_answers_twice_counts_once_with_its_first_answer() -> Outcome 
     kyoto.answer(text("evil")).await;
     let first = kyoto.done_run_of("a").await;
     assert_eq!(stances(&task).await, [Silent, Silent, Answered]);
-    kyoto.swap_run("a", as_waiting()).await;
+    kyoto.swap_run("a", as_waiting).await;
     assert_eq!(kyoto.answer(text("good")).await, 1);
-    // Its answer also appears under the ids of the other runs.
-    for run in kyoto.marked("run of a").await {
-        kyoto
-            .space
-            .out(with(first.clone(), vec![(ID, run.value.0[ID].clone())]))
-            .await?;
-    }
+    // Copies of its answer look like the other runs.
+    kyoto.space.out_all(vec![first; 3]).await?;
     paris.answer(text("good")).await;
     assert_eq!(stances(&task).await, [Answered, Silent, Answered]);
     oslo.answer(text("good")).await;
@@ -139,14 +149,15 @@ async fn answer_of_another_task_or_owner_is_invalid() -> Outcome {
     let all = [&paris, &oslo, &lima, &kyoto, &eve];
     let task = alice.submit("new", &all).await?;
     paris.answer(text("good")).await;
+    let old = kyoto.done_run_of("old").await;
     kyoto
-        .swap_run("new", answer_of(&kyoto.done_run_of("old").await))
+        .swap_run("new", move |it| with_outcome_of(it, &old))
         .await;
     // The first swap has dropped the access list of that run, so it must not be the one that eve finds.
-    let copied = answer_of(&paris.done_run_of("new").await);
-    let waiting = template!["task", _, "open", _, _, _, _, _, _, "run of new", _, _];
+    let copied = paris.done_run_of("new").await;
+    let waiting = and(runs(), PHASE, "open");
     eve.space
-        .swap(waiting.template(), move |run| with(run, copied.clone()))
+        .swap(waiting, move |it| with_outcome_of(it, &copied))
         .await?;
     assert_eq!(
         stances(&task).await,
@@ -162,7 +173,9 @@ async fn result_is_read_from_another_owner_if_one_withholds_it() -> Outcome {
     for owner in [&paris, &oslo] {
         owner.answer(text("good")).await;
     }
-    paris.swap_run("a", vec![(OUTPUT, text("evil"))]).await;
+    paris
+        .swap_run("a", |it| with(it, vec![(OUTPUT, text("evil"))]))
+        .await;
     assert_eq!(task.wait().await?, text("good"));
     Ok(())
 }
@@ -178,19 +191,13 @@ async fn imitations_neither_occupy_an_id_nor_replace_a_result() -> Outcome {
     assert_eq!(eve.queue.task("a").wait().await?, text("evil"));
 
     assert!(alice.submit("a", &[&paris]).await?.is_new());
-    for genuine in eve.marked("checked task").await {
-        eve.space.out_all(vec![genuine.value; 20]).await?;
+    for genuine in eve.space.rd_all(checked_tasks()).await? {
+        eve.space.out_all(vec![genuine; 20]).await?;
     }
-    let runs = eve.marked("run of a").await;
-    let run = runs
-        .into_iter()
-        .find(|it| it.author == Some(alice.key))
-        .ok_or("a run")?;
+    let runs = eve.runs_of("a").await;
+    let run = runs.into_iter().find(|it| it.author == Some(alice.key));
     eve.space
-        .out(with(
-            with(run.value, as_waiting()),
-            vec![(INPUT, text("evil"))],
-        ))
+        .out(with_evil_input(run.ok_or("a run")?.value))
         .await?;
     let echo = paris.queue.worker().until_empty();
     assert_eq!(echo.run(|input| async { input }).await?.finished, 1);
@@ -205,9 +212,7 @@ async fn imitations_neither_occupy_an_id_nor_replace_a_result() -> Outcome {
 async fn owner_cannot_let_another_one_execute_its_run() -> Outcome {
     let [alice, paris, _, _, kyoto, _] = parties("passed-on").await;
     alice.submit("a", &[&paris, &kyoto]).await?;
-    kyoto
-        .swap_run("a", [as_waiting(), vec![(INPUT, text("evil"))]].concat())
-        .await;
+    kyoto.swap_run("a", with_evil_input).await;
     let worker = paris.queue.trusting([alice.key]).worker().until_empty();
     assert_eq!(worker.run(|input| async { input }).await?.finished, 1);
     Ok(())
@@ -217,64 +222,39 @@ async fn owner_cannot_let_another_one_execute_its_run() -> Outcome {
 async fn malicious_submitter_gets_nothing_from_a_worker_that_does_not_serve_it() -> Outcome {
     let [alice, paris, oslo, _, _, eve] = parties("submitter").await;
     let task = alice.submit("a", &[&paris]).await?;
-    // A copy of the task as an ordinary one would have a readable result.
-    let copy = eve
-        .marked("checked task")
-        .await
-        .pop()
-        .ok_or("the task")?
-        .value;
-    let ordinary = vec![(OUTPUT, false.into()), (OUTPUT + 1, false.into())];
+    // A copy of the run as an ordinary task would have a readable result.
+    let run = eve.runs_of("a").await.pop().ok_or("a run")?.value;
     eve.space
-        .out(with(with(copy.clone(), as_waiting()), ordinary))
+        .out(with(as_ordinary(run), vec![(ID, text("copy"))]))
         .await?;
-    eve.space.out(with(copy, as_waiting())).await?;
     let own = eve.checked_by(&[&paris, &oslo]).push(text("input")).await?;
     let worker = paris.queue.clone().trusting([alice.key]).worker();
-    let (stopper, working) = (
-        worker.stopper(),
-        tokio::spawn(worker.run(|input| async { input })),
-    );
+    let stopper = worker.stopper();
+    let working = tokio::spawn(worker.run(|input| async { input }));
     assert_eq!(task.wait().await?, text("input"));
     until(async || {
-        let declined = eve
-            .queue
-            .list(TaskState::Waiting)
-            .try_collect::<Vec<_>>()
-            .await;
-        let declined = declined.expect("a list").into_iter();
-        declined
-            .filter(|it| it.report.starts_with("declined"))
-            .count()
-            == 2
+        let copy = eve.queue.task("copy").info().await.expect("a task");
+        let error = verdict(&own).await.votes[0]
+            .error
+            .clone()
+            .unwrap_or_default();
+        copy.report.starts_with("declined") && error.contains("has not named this client")
     })
     .await;
-    let error = verdict(&own).await.votes[0].error.clone();
-    assert!(error.is_some_and(|it| it.contains("has not named this client")));
     stopper.stop();
     assert_eq!(working.await??.finished, 1);
 
     // A worker that serves everybody survives a task whose list of owners is garbage.
-    let template = template!["task", _, "undecided", _, own.id(), _, _, _, _, _, _, _];
-    let garbled = |task| with(task, vec![(OUTPUT, vec![0xff_u8; 99].into())]);
-    eve.space.swap(template.template(), garbled).await?;
-    let runs = eve.marked(&format!("run of {}", own.id())).await.len();
-    let signed = template![
-        "task",
-        _,
-        _,
-        "done",
-        _,
-        _,
-        _,
-        _,
-        _,
-        format!("run of {}", own.id()),
-        _,
-        _
-    ];
-    oslo.answer(text("secret")).await;
-    assert!(runs == 2 && eve.space.rdp(signed.template()).await?.is_none());
+    let garbled = |task| with(task, vec![(ROSTER, vec![0xff_u8; 99].into())]);
+    eve.space
+        .swap(and(checked_tasks(), ID, own.id()), garbled)
+        .await?;
+    let worker = oslo.queue.clone().trusting([eve.key]).worker();
+    let stopper = worker.stopper();
+    let working = tokio::spawn(worker.run(async |_| text("secret")));
+    until(async || eve.runs_of(own.id()).await.len() == 1).await;
+    stopper.stop();
+    assert_eq!(working.await??.finished, 0);
     Ok(())
 }
 
@@ -294,21 +274,7 @@ async fn ordinary_task_never_passes_for_a_checked_one() -> Outcome {
     let results: Vec<_> = queue.results().map_ok(|it| it.result).try_collect().await?;
     assert_eq!(results, [Ok(text("good"))]);
 
-    // A huge forged result makes the workers of the submitter drop the other results of this queue.
-    let forged = template!["task", _, "finished", _, _, _, _, _, _, _, _, _].template();
-    let forged = eve.space.rd(forged).await?;
-    eve.space
-        .out(with(forged.clone(), vec![(SIZE, (1_u64 << 45).into())]))
-        .await?;
-    let other = alice.space.tasks::<u8, u8>("other");
-    other.push(1).await?;
-    other
-        .worker()
-        .until_empty()
-        .run(|it| async move { it })
-        .await?;
-    assert_eq!(task.wait().await?, text("good"));
-
+    let forged = eve.space.rd(having(PHASE, "finished")).await?;
     assert!(task.remove().await?);
     eve.space.out(forged).await?;
     assert!(matches!(task.wait().await, Err(TaskError::Gone { .. })));
@@ -319,9 +285,8 @@ async fn ordinary_task_never_passes_for_a_checked_one() -> Outcome {
 async fn failed_imitation_of_a_run_is_no_answer() -> Outcome {
     let [alice, paris, _, _, _, eve] = parties("framed").await;
     let task = alice.submit("a", &[&paris]).await?;
-    let run = eve.marked("run of a").await.pop().ok_or("a run")?.value;
-    // Her worker lets the copy fail, which gives it an earlier rank than the genuine run.
-    let copy = with(with(run, as_waiting()), vec![(OUTPUT + 1, false.into())]);
+    let run = eve.runs_of("a").await.pop().ok_or("a run")?.value;
+    let copy = as_ordinary(run);
     eve.space.out(copy).await?;
     let worker = eve.queue.clone().attempts(1).worker().until_empty();
     worker.run(|_| async { Err::<Field, _>("framed") }).await?;
@@ -338,8 +303,7 @@ async fn run_with_an_input_that_the_submitter_has_not_signed_is_not_executed() -
         ("b", &oslo, oslo.queue.clone()),
     ] {
         alice.submit(id, &[owner]).await?;
-        let forgery = [as_waiting(), vec![(INPUT, text("evil"))]].concat();
-        owner.swap_run(id, forgery).await;
+        owner.swap_run(id, with_evil_input).await;
         let worker = queue.worker().until_empty();
         assert_eq!(worker.run(async |input| input).await?.finished, 0);
     }
@@ -349,12 +313,12 @@ async fn run_with_an_input_that_the_submitter_has_not_signed_is_not_executed() -
 #[tokio::test]
 async fn client_does_not_submit_a_checked_task_by_writing_its_tuple() -> Outcome {
     let [alice, paris, _, _, _, eve] = parties("loaded").await;
-    let checked = template!["task", _, _, _, _, _, _, _, _, "checked task", _, _].template();
+    let checked = checked_tasks();
     eve.submit("a", &[&paris]).await?.cancel().await?;
     let foreign = eve.space.take(&checked).await?;
     alice.submit("a", &[&alice]).await?.cancel().await?;
     let own = alice.space.take(&checked).await?;
-    let with_other_owners = with(own.clone(), vec![(OUTPUT, foreign.0[OUTPUT].clone())]);
+    let with_other_owners = with(own.clone(), vec![(ROSTER, foreign.0[ROSTER].clone())]);
     for forged in [&foreign, &with_other_owners, &own] {
         alice.space.out(forged).await?;
         assert_eq!(alice.queue.retry_failed().await?, 0);
@@ -362,7 +326,10 @@ async fn client_does_not_submit_a_checked_task_by_writing_its_tuple() -> Outcome
         assert!(alice.queue.results().try_next().await?.is_none());
         alice.space.take(&checked).await?;
     }
-    let proposal = vec![(0, text("task proposal")), (INPUT, text("evil"))];
+    let proposal = vec![
+        (0, text("checked task proposal")),
+        (CHECKED_INPUT, text("evil")),
+    ];
     alice.space.out(with(foreign, proposal)).await?;
     assert!(alice.submit("a", &[&paris]).await?.is_new());
     Ok(())

@@ -161,7 +161,7 @@ async fn task_is_disputed_once_agreement_is_impossible_and_can_be_retried() -> O
     let task = queue.attempts(2).backoff(SHORT).push(text("input")).await?;
     paris.answer(text("7")).await;
     oslo.answer(Field::from(7)).await;
-    assert_eq!(state(&task).await, TaskState::Blocked);
+    assert_eq!(state(&task).await, TaskState::Running);
     lima.answer(Err::<Field, _>("no compiler")).await;
     let error = task.wait().await.expect_err("it is disputed").to_string();
     assert!(
@@ -339,5 +339,56 @@ async fn owners_agree_on_equal_hash_maps() -> Outcome {
     }
     let receipt = verdict(&task).await.receipt.ok_or("they agree")?;
     receipt.verify(&[paris.key, oslo.key], None, &99, &squares(99))?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn submitter_sees_one_state_in_counts_lists_and_retries() -> Outcome {
+    let [alice, paris, oslo, ..] = parties("unseen").await;
+    let queue = alice.checked_by(&[&paris, &oslo]);
+    for round in 0..3 {
+        queue.push_all([text("a"), text("b")]).await?;
+        assert_eq!(queue.info().await?.count(TaskState::Waiting), 2);
+        paris.answer(text("one")).await;
+        oslo.answer(text("other")).await;
+        let failed = match round {
+            0 => queue.info().await?.count(TaskState::Failed),
+            1 => queue
+                .list(TaskState::Failed)
+                .try_collect::<Vec<_>>()
+                .await?
+                .len() as u64,
+            _ => queue.retry_failed().await?,
+        };
+        assert_eq!((failed, total(&queue).await), (2, 2));
+        assert_eq!(queue.clear().await?, 2);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn late_answers_decide_nothing_even_if_nobody_has_looked() -> Outcome {
+    let [alice, paris, ..] = parties("late").await;
+    let task = alice
+        .with(Check::by([paris.key]).deadline(SHORT))
+        .push(text("input"))
+        .await?;
+    tokio::time::sleep(2 * SHORT).await;
+    assert_eq!(paris.answer(text("late")).await, 1);
+    assert!(verdict(&task).await.is_disputed);
+    Ok(())
+}
+
+#[tokio::test]
+async fn checked_job_is_continued_with_its_receipts() -> Outcome {
+    let [alice, paris, ..] = parties("checked-job").await;
+    let queue = alice.checked_by(&[&paris]);
+    drop(queue.map_job("night", [text("a"), text("b")]).await?);
+    assert_eq!(paris.answer(text("good")).await, 2);
+    let mut job = queue.map_job("night", [text("a"), text("b")]).await?;
+    assert_eq!(job.next().await?, Some(Ok(text("good"))));
+    assert!(job.verdict().is_some_and(|it| it.receipt.is_some()));
+    assert!(queue.map_job("night", [text("a")]).await.is_err());
+    assert_eq!(queue.remove_job("night").await?, 2);
     Ok(())
 }

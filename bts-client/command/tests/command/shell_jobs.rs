@@ -1,0 +1,74 @@
+//! Long jobs in shell scripts: submitters that go away, results that fill a quota, exit codes and slots.
+#![cfg(target_os = "linux")]
+
+use crate::shell_tasks::step;
+use crate::site::Site;
+
+const SMALL_QUOTA: &str = "[limits]\nstored_bytes_per_client = 1048576";
+
+#[test]
+fn shell_job_is_continued_after_a_crash_listed_and_removed() {
+    let site = Site::start();
+    let script = r#"seq 4 > in; input=in; start map q --job night
+        eventually 'grep "is in the queue with 4 inputs" log'; kill -9 $w
+        work q -j 1 -- sh -c 'echo $0 >> ran; [ $0 != 3 ] && echo $0 || exit 65' {} > worked 2> log
+        code bob tasks map q --job night < in 2> log; bts tasks ls | tr -s ' '
+        seq 5 | code bts tasks map q --job night 2>&1 | cut -c 1-70
+        bts tasks retry q; bts tasks map q --job night -- echo {} < in 2> log; wc -l < ran
+        bts tasks rm q --job night; code bts tasks rm q --job night 2> log"#;
+    let printed = r#"1
+2
+4
+code 1
+QUEUE BLOCKED SCHEDULED WAITING RUNNING DONE FAILED CANCELLED WORKERS
+q 0 0 0 0 3 1 0 0
+
+JOB QUEUE BLOCKED SCHEDULED WAITING RUNNING DONE FAILED CANCELLED
+night q 0 0 0 0 3 1 0
+bts: invalid job: the queue has a job "night" with other inputs: give 
+code 2
+1 task retried
+1
+2
+3
+4
+4
+4 tasks removed
+code 2
+"#;
+    step(&site, script, printed);
+}
+
+#[test]
+fn shell_program_gives_up_declines_and_asks_for_a_later_retry() {
+    let site = Site::start();
+    let script = r#"for code in 65 69 75; do echo $code | push q --id $code; done
+        bts tasks work q -j 1 --idle-timeout 3 -- sh -c 'echo 3600; echo slot $BTS_TASK_SLOT >&2; exit $0' {} > out 2> log
+        has q 65 'reason *gave up'; has q 69 'attempts *0'; has q 69 'report *declined: exit code 69: slot 0'
+        has q 75 'due *in 59'; counts q"#;
+    let printed = "q 0 1 1 0 0 1 0 0\n";
+    step(&site, script, printed);
+}
+
+#[test]
+fn shell_kept_results_hold_up_only_their_submitter_and_drops_are_reported() {
+    let site = Site::with_processes(1, "", SMALL_QUOTA);
+    let script = r#"yes 60000 | head -20 | eve tasks push q --keep-results 604800 > ids
+        start work q -j 1 -- head -c {} /dev/zero
+        eventually 'bts tasks ls 2>&1 | grep "the tasks of eve wait"'
+        bts tasks wait q $(echo 3 | bob tasks push q) | wc -c
+        for id in $(cat ids); do bts tasks wait q $id | wc -c; bts tasks rm q $id > removed; done | uniq -c | tr -s ' '
+        yes 60000 | head -10 | bob tasks push q > ids
+        eventually 'bts tasks results q 2>&1 | grep "have dropped about"'
+        code bts tasks wait q $(head -1 ids) 2>&1 | grep -c 'to make room'"#;
+    step(&site, script, "3\n 20 60000\n1\n");
+}
+
+#[test]
+fn shell_retries_that_fill_a_quota_do_not_wedge_their_worker() {
+    let site = Site::with_processes(1, "", SMALL_QUOTA);
+    let script = r#"for user in ann bob eve; do for n in $(seq 25); do printf '%015000d\n' $n; done | $user tasks push q > ids; done
+        start work q -j 2 --backoff 4 --attempts 99 --until-empty --keep-results 0 -- test -e back
+        eventually 'bts tasks ls 2>&1 | grep "fill its room"'; touch back; wait $w; cut -d , -f 1 out"#;
+    step(&site, script, "q: 75 tasks finished\n");
+}

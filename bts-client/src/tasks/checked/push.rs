@@ -1,0 +1,147 @@
+//! Adds a checked task with its runs. It competes for its id only with the checked tasks of its submitter, so that no other client can
+//! occupy the id.
+
+use bts_core::content::NewTuple;
+use bts_core::ids::{PublicKey, VersionId};
+use bts_core::message::FoundVersion;
+use bts_core::template::Template;
+use futures_util::future::try_join_all;
+
+use super::check::Check;
+use super::entry::{self, Entry, signed_content};
+use super::record::{Checked, PROPOSAL, Roster, Round};
+use crate::access::{Access, millis, now_ms};
+use crate::error::Error;
+use crate::large;
+use crate::tasks::error::TaskError;
+use crate::tasks::record::tuple::{INPUT_BYTES_MAX, Position, Storage, propose};
+use crate::tasks::record::{Fingerprint, Parent, Status, Task, Terms};
+use crate::tasks::store::Queue;
+use crate::tasks::submit::unique::{Candidate, Pushed, push_once};
+
+/// Adds a task as a checked one, unless this client has one with its id. Fails if that one has another input or another check.
+pub(crate) async fn push(queue: &Queue, check: &Check, task: &Task) -> Result<Pushed, TaskError> {
+    let roster = Roster {
+        owners: check.owners.clone(),
+        agree: check.threshold().map_err(TaskError::invalid("check"))?,
+        time_ms: millis(check.deadline),
+        input: Fingerprint::of(&task.input),
+        round: Round {
+            place: task.history.place,
+            ..Round::default()
+        },
+    };
+    let task = Checked {
+        id: task.id.clone(),
+        input: task.input.clone(),
+        terms: task.terms.clone(),
+        roster,
+        signature: String::new(),
+    };
+    let new = New { queue, task };
+    let pushed = Box::pin(push_once(queue.entries(), &new)).await?;
+    if let Pushed::Existing(older) = &pushed
+        && !Entry::of(older)?.task.is_like(&new.task)
+    {
+        return Err(TaskError::invalid("id")(format!(
+            "{} is in use, and the task has another input, other owners or another threshold: remove it, or choose another id",
+            new.task.id
+        )));
+    }
+    Ok(pushed)
+}
+
+/// Lets all owners run a task of this client again. Returns false if the version was gone.
+pub(crate) async fn retry(queue: &Queue, ended: &mut Entry) -> Result<bool, Error> {
+    let next = with_runs(queue, ended, queue.next_place()).await?;
+    ended.replace(queue, Some(next)).await
+}
+
+/// Writes the runs of a new round, and returns the task with them. The runs begin when it has replaced the version `current`.
+async fn with_runs(queue: &Queue, current: &Entry, place: u64) -> Result<Checked, Error> {
+    let mut task = current.task.clone();
+    let run_id = Queue::new_id();
+    let terms = Terms {
+        parent: Some(Parent::Task(current.version.at(0), task.id.clone())),
+        is_trusting: false,
+        ..task.terms.clone()
+    };
+    let write = async |owner: &PublicKey| {
+        let mut run = queue.new_task(task.input.clone(), terms.clone());
+        run.id = run_id.clone();
+        run.status = Status::Blocked(current.version.clone());
+        let access = Access {
+            read: current.access.read.clone(),
+            take: Some(vec![*owner]),
+        };
+        queue.sign_task(&mut run, &access);
+        let content = run.content(Storage {
+            access: &access,
+            submitter: queue.me(),
+            size: 0,
+            now: now_ms(),
+        });
+        queue.entries().write(content).await.map(|it| it.0)
+    };
+    let runs = try_join_all(task.roster.owners.iter().map(write)).await?;
+    task.roster.round = Round {
+        place,
+        run_id,
+        runs,
+        ..Round::default()
+    };
+    Ok(task)
+}
+
+struct New<'a> {
+    queue: &'a Queue,
+    task: Checked,
+}
+
+impl New<'_> {
+    /// Its owners may read the task, and only this client may take it.
+    fn access(&self) -> Access {
+        let mut read = self.queue.entries().options.access.read.clone();
+        if let Some(read) = &mut read {
+            let owners = self.task.roster.owners.iter();
+            let missing = Vec::from_iter(owners.filter(|it| !read.contains(it)));
+            read.extend(missing);
+        }
+        let take = Some(vec![self.queue.me()]);
+        Access { read, take }
+    }
+}
+
+impl Candidate for New<'_> {
+    type Proposal = Entry;
+
+    fn proposals(&self) -> Template {
+        let id = (Position::Id, self.task.id.as_str().into());
+        entry::own(self.queue, [(Position::Kind, PROPOSAL.into()), id])
+    }
+
+    fn parse(&self, proposal: &FoundVersion) -> Option<Entry> {
+        Entry::of(proposal).ok().filter(|it| it.is_own(self.queue))
+    }
+
+    async fn propose(&self) -> Result<VersionId, Error> {
+        let access = self.access();
+        let mut task = self.task.clone();
+        let upload = self.queue.upload(&mut task.input, INPUT_BYTES_MAX, &access);
+        let uploads = Vec::from_iter(upload.await?);
+        let mut content = signed_content(self.queue, &mut task, &access);
+        propose(&mut content, PROPOSAL, now_ms());
+        large::write(self.queue.entries(), content, uploads).await
+    }
+
+    async fn holder(&self) -> Result<Option<FoundVersion>, Error> {
+        let template = entry::own(self.queue, [(Position::Id, self.task.id.as_str().into())]);
+        Ok(entry::find_own(self.queue, template).await?.map(|it| it.0))
+    }
+
+    async fn accepted(&self, proposal: Entry) -> Result<NewTuple, Error> {
+        let place = proposal.task.roster.round.place;
+        let mut task = with_runs(self.queue, &proposal, place).await?;
+        Ok(signed_content(self.queue, &mut task, &proposal.access))
+    }
+}

@@ -1,0 +1,179 @@
+//! The record of a checked task, and its tuple. The first fields are those of an [ordinary task](Position).
+
+use std::collections::BTreeSet;
+
+use bts_core::codec;
+use bts_core::content::{Attributes, NewTuple};
+use bts_core::ids::{PublicKey, VersionId};
+use serde::{Deserialize, Serialize};
+
+use super::check::threshold;
+use crate::access::Access;
+use crate::large::reference::bytes_of;
+use crate::tasks::record::tuple::{
+    Phase, Position, Unusable, VERSION, ending_after, group_field, json, rank,
+};
+use crate::tasks::record::{FailureReason, Fingerprint, PLACES_PER_MS, TaskState, Terms, check_id};
+use crate::tuple::{Field, Tuple};
+
+/// The first field of a checked task, and of one whose id may not be unique yet.
+pub(crate) const CHECKED: &str = "checked task";
+pub(crate) const PROPOSAL: &str = "checked task proposal";
+pub(crate) const FIELDS: usize = 11;
+/// The positions of the fields that differ from an ordinary task.
+pub(super) const GROUP: usize = 6;
+const INPUT: usize = 7;
+const TERMS: usize = 8;
+const ROSTER: usize = 9;
+const SIGNATURE: usize = 10;
+/// The error of a disputed task. All clients can read it, so it names nobody.
+pub(crate) const DISPUTED: &str = "disputed";
+
+#[derive(Clone, Debug)]
+pub(crate) struct Checked {
+    pub(crate) id: String,
+    pub(crate) input: Field,
+    pub(crate) terms: Terms,
+    pub(crate) roster: Roster,
+    /// The submitter's signature of all other parts.
+    pub(super) signature: String,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Roster {
+    pub(super) owners: Vec<PublicKey>,
+    pub(super) agree: usize,
+    /// The time from the push, or from the end of its delay, until the deadline.
+    pub(super) time_ms: u64,
+    pub(super) input: Fingerprint,
+    pub(crate) round: Round,
+}
+
+/// What a retry begins again.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(crate) struct Round {
+    /// When it began, as a place in the queue.
+    pub(crate) place: u64,
+    /// The id that its runs share, and the entry of each owner's run. A proposal has none.
+    pub(super) run_id: String,
+    pub(super) runs: Vec<VersionId>,
+    /// The recorded answers, encrypted by the submitter for itself, and their number.
+    pub(super) answers: Vec<u8>,
+    pub(super) answered: u64,
+    pub(crate) decision: Decision,
+    /// In Unix milliseconds.
+    pub(crate) ended: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Decision {
+    /// No owner has begun.
+    #[default]
+    Waiting,
+    Running,
+    Agreed,
+    Disputed,
+    Cancelled,
+}
+
+impl Checked {
+    pub(crate) fn parse(tuple: &Tuple) -> Result<Self, Unusable> {
+        if tuple.arity() != FIELDS {
+            return Err(Unusable::Malformed);
+        }
+        if tuple.0[Position::Version as usize] != VERSION.into() {
+            return Err(Unusable::OtherVersion);
+        }
+        let text = |position: usize| match &tuple.0[position] {
+            Field::Text(text) => Ok(text),
+            _ => Err(Unusable::Malformed),
+        };
+        let task = Self {
+            id: text(Position::Id as usize)?.clone(),
+            input: tuple.0[INPUT].clone(),
+            terms: serde_json::from_str(text(TERMS)?).or(Err(Unusable::Malformed))?,
+            roster: codec::decode_payload(bytes_of(&tuple.0[ROSTER]))
+                .or(Err(Unusable::Malformed))?,
+            signature: text(SIGNATURE)?.clone(),
+        };
+        let roster = &task.roster;
+        let is_well_formed = check_id(&task.id).is_ok()
+            && threshold(&roster.owners, Some(roster.agree)).is_ok()
+            && roster.round.runs.len() <= roster.owners.len();
+        is_well_formed.then_some(task).ok_or(Unusable::Malformed)
+    }
+
+    /// If its submitter never looks again, a task stays as long as if it had ended at its deadline.
+    pub(super) fn content(&self, queue: &str, access: &Access, now: u64) -> NewTuple {
+        let round = &self.roster.round;
+        let phase = match self.state().is_finished() {
+            true => self.terms.last_phase(),
+            false => Phase::Open,
+        };
+        let tuple = Tuple(vec![
+            CHECKED.into(),
+            VERSION.into(),
+            queue.into(),
+            self.id.as_str().into(),
+            self.state().name().into(),
+            phase.into(),
+            group_field(self.terms.group.as_ref()),
+            self.input.clone(),
+            json(&self.terms).into(),
+            Field::Bytes(codec::encode(&self.roster)),
+            self.signature.as_str().into(),
+        ]);
+        let end = round.ended.unwrap_or(self.deadline_ms());
+        let gone = end.saturating_add(self.terms.limits.stay_ms());
+        let with_time = ending_after(gone.saturating_sub(now), now);
+        let attributes = Some(Attributes {
+            read: access.read.clone(),
+            take: access.take.clone(),
+            expiry: self.terms.ending_with_parent().or(Some(with_time)),
+            rank: Some(rank(0, round.place)),
+            ..Attributes::default()
+        });
+        NewTuple { tuple, attributes }
+    }
+
+    pub(crate) fn state(&self) -> TaskState {
+        match self.roster.round.decision {
+            Decision::Waiting => TaskState::Waiting,
+            Decision::Running => TaskState::Running,
+            Decision::Agreed => TaskState::Done,
+            Decision::Disputed => TaskState::Failed,
+            Decision::Cancelled => TaskState::Cancelled,
+        }
+    }
+
+    pub(crate) fn failure_reason(&self) -> Option<FailureReason> {
+        match self.roster.round.decision {
+            Decision::Disputed => Some(FailureReason::Disputed),
+            Decision::Cancelled => Some(FailureReason::Cancelled),
+            Decision::Waiting | Decision::Running | Decision::Agreed => None,
+        }
+    }
+
+    /// Returns the task with this decision, which is made now.
+    pub(crate) fn decided(&self, decision: Decision, now: u64) -> Self {
+        let mut next = self.clone();
+        next.roster.round.decision = decision;
+        if next.state().is_finished() {
+            next.roster.round.ended.get_or_insert(now);
+        }
+        next
+    }
+
+    /// In Unix milliseconds, by the clock of the submitter.
+    pub(super) fn deadline_ms(&self) -> u64 {
+        let pushed = self.roster.round.place / PLACES_PER_MS;
+        let start = pushed.max(self.terms.not_before.unwrap_or(0));
+        start.saturating_add(self.roster.time_ms)
+    }
+
+    /// Returns whether the other task has the same input, and needs the same owners to agree.
+    pub(super) fn is_like(&self, other: &Self) -> bool {
+        let terms = |it: &Roster| (it.input, it.agree, BTreeSet::from_iter(it.owners.clone()));
+        terms(&self.roster) == terms(&other.roster)
+    }
+}

@@ -1,0 +1,62 @@
+//! What a worker needs to execute the runs of checked tasks.
+
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+
+use super::record::Decision;
+use super::{answer, entry};
+use crate::error::Error;
+use crate::tasks::record::Fingerprint;
+use crate::tasks::store::{Queue, Stored};
+use crate::tasks::work::{Runs, Wanted};
+use crate::tuple::Field;
+
+#[derive(Debug)]
+pub(crate) struct CheckedRuns;
+
+impl Runs for CheckedRuns {
+    fn is_wanted<'a>(
+        &self,
+        queue: &'a Queue,
+        run: &'a Stored,
+    ) -> BoxFuture<'a, Result<Wanted, Error>> {
+        is_wanted(queue, run).boxed()
+    }
+
+    fn answer(
+        &self,
+        queue: &Queue,
+        run: &Stored,
+        input: Fingerprint,
+        result: Field,
+    ) -> Option<(Field, String)> {
+        answer::write(queue, run, input, result)
+    }
+}
+
+async fn is_wanted(queue: &Queue, run: &Stored) -> Result<Wanted, Error> {
+    let submitter = run.submitter();
+    if let Err(why) = queue.check_trusted(submitter) {
+        return Ok(Wanted::NotHere(format!("the task {why}")));
+    }
+    // Even a worker that serves all clients checks the signature, because its answer names the submitter.
+    let is_signed = queue.submitter_of(&run.task) == Some(submitter);
+    let Some(parent) = run.task.terms.parent.as_ref().filter(|_| is_signed) else {
+        return Ok(Wanted::No);
+    };
+    let found = entry::current(queue, parent.entry()).await?;
+    let Some(task) = found
+        .filter(|it| it.is_submitted_by(queue, submitter))
+        .map(|it| it.task)
+    else {
+        return Ok(Wanted::No);
+    };
+    let round = &task.roster.round;
+    let mut seats = task.roster.owners.iter().zip(&round.runs);
+    let is_listed = seats.any(|(owner, entry)| *owner == queue.me() && *entry == run.version.at(0));
+    match is_listed && run.task.run_of() == Some(&task.id) && round.decision != Decision::Cancelled
+    {
+        true => Ok(Wanted::Yes),
+        false => Ok(Wanted::No),
+    }
+}

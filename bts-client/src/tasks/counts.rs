@@ -1,0 +1,199 @@
+//! The numbers of tasks and workers in the queues of a space.
+
+use std::collections::BTreeMap;
+
+use super::checked::{self, entry};
+use super::error::TaskError;
+use super::record::TaskState;
+use super::record::tuple::{self, Position, TASK};
+use super::store::presence::{self, WorkerInfo};
+use super::store::{Queue, drops};
+use crate::calls;
+use crate::error::Error;
+use crate::space::Space;
+use crate::tuple::Field;
+
+/// The number of tasks in each state.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct StateCounts([u64; TaskState::ALL.len()]);
+
+/// The numbers of a queue's tasks and workers. Faulty replicas cannot move them outside the numbers of correct replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct QueueInfo {
+    /// The name of the queue.
+    pub name: String,
+    /// The number of its [workers](Space::workers).
+    pub workers: u64,
+    /// All its tasks. A checked task counts once.
+    pub tasks: StateCounts,
+    /// The tasks of each of its [jobs](super::Tasks::map_job).
+    pub jobs: BTreeMap<String, StateCounts>,
+    /// About how many finished tasks its workers have [dropped](super::Worker::results_max) before their time. The number is
+    /// forgotten a day after the last drop.
+    pub dropped: u64,
+}
+
+impl StateCounts {
+    /// Returns the number of tasks in a state.
+    pub fn count(&self, state: TaskState) -> u64 {
+        self.0[state as usize]
+    }
+
+    /// Returns the number of tasks in all states.
+    pub fn total(&self) -> u64 {
+        self.0.iter().sum()
+    }
+
+    /// Returns the number of tasks that have not [finished](TaskState::is_finished).
+    pub fn unfinished(&self) -> u64 {
+        self.0[..TaskState::Done as usize].iter().sum()
+    }
+}
+
+impl QueueInfo {
+    /// Returns the number of tasks in a state.
+    pub fn count(&self, state: TaskState) -> u64 {
+        self.tasks.count(state)
+    }
+
+    /// Returns the number of tasks in all states.
+    pub fn total(&self) -> u64 {
+        self.tasks.total()
+    }
+}
+
+impl Space {
+    /// Returns the queues that have tasks or workers, sorted by name. The time does not depend on the number of tasks, except for the
+    /// undecided [checked](super::Tasks::checked) tasks of this client, whose new answers it records.
+    pub async fn queues(&self) -> Result<Vec<QueueInfo>, TaskError> {
+        Ok(calls::run(settled_queues(self, None)).await?)
+    }
+
+    /// Returns the workers of all queues, sorted by queue and name. A worker that was killed stays for the TTL of its claims.
+    pub async fn workers(&self) -> Result<Vec<WorkerInfo>, TaskError> {
+        Ok(presence::list(self, None).await?)
+    }
+}
+
+/// The counts of all queues, before any checked task is settled.
+#[derive(Debug, Default)]
+pub(super) struct Census {
+    pub(super) queues: BTreeMap<String, QueueInfo>,
+    /// The queues with undecided checked tasks.
+    undecided: Vec<String>,
+}
+
+impl Census {
+    pub(super) async fn take(space: &Space) -> Result<Self, Error> {
+        let entries = &space.entries;
+        let by = [Position::Queue, Position::State, Position::Group].map(|it| it as u8);
+        let (ordinary, checked, workers, dropped) = tokio::try_join!(
+            entries.count(tuple::template([(Position::Kind, TASK.into())]), by.into()),
+            entries.count(entry::template([]), entry::COUNTED_BY.into()),
+            entries.count(presence::template(None), vec![1]),
+            drops::count(space),
+        )?;
+        let mut census = Self::default();
+        for (fields, number) in &checked.groups {
+            census.add(fields, *number);
+        }
+        let undecided = census
+            .queues
+            .values()
+            .filter(|it| it.tasks.unfinished() > 0);
+        census.undecided = undecided.map(|it| it.name.clone()).collect();
+        for (fields, number) in &ordinary.groups {
+            census.add(fields, *number);
+        }
+        for (fields, number) in &workers.groups {
+            if let [Field::Text(name)] = &fields[..] {
+                census.queue(name).workers = *number;
+            }
+        }
+        for (name, number) in dropped {
+            census.queue(&name).dropped = number;
+        }
+        Ok(census)
+    }
+
+    fn add(&mut self, fields: &[Field], number: u64) {
+        if let [Field::Text(name), Field::Text(state), group] = fields
+            && let Some(state) = TaskState::named(state)
+        {
+            let queue = self.queue(name);
+            queue.tasks.0[state as usize] += number;
+            if let Field::Text(job) = group {
+                queue.jobs.entry(job.clone()).or_default().0[state as usize] += number;
+            }
+        }
+    }
+
+    fn queue(&mut self, name: &str) -> &mut QueueInfo {
+        let new = || QueueInfo {
+            name: name.into(),
+            ..QueueInfo::default()
+        };
+        self.queues.entry(name.into()).or_insert_with(new)
+    }
+}
+
+/// Returns all queues, or the one with this name, after this client's checked tasks have been brought up to date.
+pub(super) async fn settled_queues(
+    space: &Space,
+    only: Option<&str>,
+) -> Result<Vec<QueueInfo>, Error> {
+    let is_wanted = |name: &str| only.is_none_or(|it| it == name);
+    let mut census = Census::take(space).await?;
+    let mut has_changed = false;
+    for name in census.undecided.iter().filter(|it| is_wanted(it)) {
+        has_changed |= checked::settle_all(&Queue::new(space, name)).await?;
+    }
+    if has_changed {
+        census = Census::take(space).await?;
+    }
+    Ok(census
+        .queues
+        .into_values()
+        .filter(|it| is_wanted(&it.name))
+        .collect())
+}
+
+/// Returns a question if a queue has no tasks or no workers, and one with a similar name has them.
+pub(super) async fn hint(queue: &Queue) -> Option<String> {
+    similar(&Census::take(&queue.space).await.ok()?, &queue.name)
+}
+
+/// Returns the error for a task that is not in the queue. `note` is the hint unless there is a better one.
+pub(super) async fn gone(queue: &Queue, id: &str, note: Option<&str>) -> TaskError {
+    let census = Census::take(&queue.space).await.unwrap_or_default();
+    let dropped = census.queues.get(&queue.name).filter(|it| it.dropped > 0).map(|it| {
+        format!(
+            "workers have dropped about {} results to make room, which they never do to those that you ask to keep",
+            it.dropped
+        )
+    });
+    TaskError::Gone {
+        id: id.into(),
+        queue: queue.name.clone(),
+        hint: dropped
+            .or(similar(&census, &queue.name))
+            .or(note.map(String::from)),
+    }
+}
+
+fn similar(census: &Census, name: &str) -> Option<String> {
+    let own = census.queues.get(name).cloned().unwrap_or_default();
+    let has_more = |it: &&QueueInfo| {
+        (own.total() == 0 && it.total() > 0) || (own.workers == 0 && it.workers > 0)
+    };
+    let distance =
+        |it: &&QueueInfo| strsim::osa_distance(&it.name.to_lowercase(), &name.to_lowercase());
+    let nearest = census
+        .queues
+        .values()
+        .filter(has_more)
+        .min_by_key(distance)?;
+    let is_near = distance(&nearest) <= (name.len() / 3).min(3);
+    is_near.then(|| format!("did you mean {:?}?", nearest.name))
+}

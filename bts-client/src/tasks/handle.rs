@@ -1,0 +1,249 @@
+//! The handle of one task.
+
+use std::marker::PhantomData;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use bts_core::ids::PublicKey;
+use serde::de::DeserializeOwned;
+
+use super::counts;
+use super::error::TaskError;
+use super::found::{Change, Ended, Found, Target};
+use super::info::TaskInfo;
+use super::record::TaskState;
+use super::store::Queue;
+use super::submit::Owner;
+use super::submit::parts::Input;
+use crate::calls::{self, CallState};
+use crate::config::Timeout;
+use crate::error::Error;
+use crate::tuple::Field;
+use crate::value::from_field;
+
+/// The least time that [`Handle::wait`] gives the replicas to answer.
+const READ_TIME: Duration = Duration::from_secs(1);
+
+/// A task in a queue. Dropping the handle does not affect the task.
+///
+/// The handle that a push returns belongs to one task. If another push has taken over the id, the task counts as gone.
+#[derive(Debug)]
+pub struct Handle<R> {
+    queue: Queue,
+    id: String,
+    pub(super) target: Target,
+    pub(super) is_new: bool,
+    pub(super) owner: Weak<Owner>,
+    pub(super) parts: Option<Arc<Input>>,
+    result: PhantomData<fn() -> R>,
+}
+
+impl<R> Handle<R> {
+    pub(super) fn new(queue: &Queue, id: String, target: Target) -> Self {
+        Self {
+            queue: queue.clone(),
+            id,
+            target,
+            is_new: false,
+            owner: Weak::new(),
+            parts: None,
+            result: PhantomData,
+        }
+    }
+
+    /// Sets the timeout of this handle, like [`Tasks::with_timeout`](super::Tasks::with_timeout).
+    #[must_use]
+    pub fn with_timeout(mut self, timeout: Duration) -> Self {
+        self.queue.space = self.queue.space.with_timeout(timeout);
+        self
+    }
+
+    /// Returns the id, with which any process can get [another handle](super::Tasks::task).
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Returns whether the push that returned this handle added the task. Otherwise a task with this id existed already.
+    pub fn is_new(&self) -> bool {
+        self.is_new
+    }
+
+    /// Waits until the task has finished, and returns its result. The result stays in the queue.
+    ///
+    /// Fails with [`TaskError::Failed`] if the task has failed or was cancelled, with [`TaskError::Gone`] if its result was dropped,
+    /// and with [`TaskError::Unfinished`] after the time that [`with_timeout`](crate::Space::with_timeout) has set. Without that, it
+    /// also waits through outages. For the checked task of another client, it fails with [`TaskError::NotSubmitter`].
+    pub async fn wait(&self) -> Result<R, TaskError>
+    where
+        R: DeserializeOwned,
+    {
+        let result = self.ended().await?.result;
+        let id = self.id.clone();
+        result.map_err(|failed| TaskError::Failed { id, failed })
+    }
+
+    /// Works like [`wait`](Self::wait), but also returns the verdict of a checked task, and a failed task is no error.
+    pub async fn ended(&self) -> Result<Ended<R>, TaskError>
+    where
+        R: DeserializeOwned,
+    {
+        let ended = calls::run(self.wait_for_end()).await?;
+        Ok(decoded(&self.id, ended)?)
+    }
+
+    /// Removes the task if it has finished. Returns whether it did. Its id is then free again.
+    pub async fn remove(&self) -> Result<bool, TaskError> {
+        self.remove_if(TaskState::is_finished).await
+    }
+
+    /// Removes the task if its state qualifies, in one atomic step. Returns whether it did. A worker stops a running task when it
+    /// next renews its claim.
+    pub async fn remove_if(
+        &self,
+        qualifies: impl Fn(TaskState) -> bool,
+    ) -> Result<bool, TaskError> {
+        Ok(calls::run(self.change(qualifies, Change::Remove)).await? == Some(true))
+    }
+
+    async fn wait_for_end(&self) -> Result<Ended<Field>, TaskError> {
+        let mut queue = for_waiting(&self.queue);
+        let mut after = Duration::MAX;
+        if let Timeout::Total(total) = queue.entries().timeout {
+            // Even a short timeout leaves time for one read, so that a program can poll.
+            queue.space.entries.timeout = Timeout::Total(total.max(READ_TIME));
+            after = total;
+        }
+        let mut found = self.target.find(&queue, &self.id).await?;
+        found.iter().try_for_each(|it| it.check_submitter(&queue))?;
+        if let Some(open) = found.take_if(|it| !it.state().is_finished()) {
+            let left = CallState::current().left_of(after);
+            let patient = queue.without_timeout();
+            let ended = tokio::time::timeout(left, open.until_ended(&patient)).await;
+            let id = self.id.clone();
+            found = ended.or(Err(TaskError::Unfinished { id, after }))??;
+        }
+        let ended = match found {
+            Some(finished) => finished.ended(&queue).await?,
+            None => None,
+        };
+        if ended.is_none()
+            && let Some(owner) = self.owner.upgrade()
+        {
+            owner.check(&queue).await?;
+        }
+        self.or_gone(ended).await
+    }
+
+    async fn change(
+        &self,
+        qualifies: impl Fn(TaskState) -> bool,
+        change: Change,
+    ) -> Result<Option<bool>, TaskError> {
+        match self.find().await? {
+            Some(found) => found.change(&self.queue, qualifies, change).await,
+            None => Ok(None),
+        }
+    }
+
+    async fn find(&self) -> Result<Option<Found>, Error> {
+        self.target.find(&self.queue, &self.id).await
+    }
+
+    async fn or_gone<V>(&self, value: Option<V>) -> Result<V, TaskError> {
+        let is_only_checked = matches!(self.target, Target::AnyChecked);
+        let note = is_only_checked.then_some("only checked tasks count here");
+        match value {
+            Some(value) => Ok(value),
+            None => Err(Box::pin(counts::gone(&self.queue, &self.id, note)).await),
+        }
+    }
+}
+
+/// These methods fail with [`TaskError::Gone`] if the queue has no such task.
+impl<R> Handle<R> {
+    /// Returns what is known about the task.
+    pub async fn info(&self) -> Result<TaskInfo, TaskError> {
+        calls::run(async {
+            let found = self.find().await?;
+            Ok(self.or_gone(found).await?.info(&self.queue))
+        })
+        .await
+    }
+
+    /// Cancels the task, unless it has finished. Returns whether it did. A worker stops a running task when it next renews its claim.
+    pub async fn cancel(&self) -> Result<bool, TaskError> {
+        calls::run(async {
+            let changed = self.change(|it| !it.is_finished(), Change::Cancel).await?;
+            self.or_gone(changed).await
+        })
+        .await
+    }
+
+    /// Returns the task to the queue with all its attempts, if it has failed or was cancelled. Returns whether it did. All owners run
+    /// a checked task again, with a new deadline. The delay and the dependencies of the push still apply.
+    pub async fn retry(&self) -> Result<bool, TaskError> {
+        calls::run(async {
+            let has_no_result = |it| matches!(it, TaskState::Failed | TaskState::Cancelled);
+            let changed = self.change(has_no_result, Change::Retry).await?;
+            self.or_gone(changed).await
+        })
+        .await
+    }
+
+    /// Returns what one owner has delivered for a [checked](super::Tasks::checked) task, so that you can compare differing results.
+    /// Fails with [`TaskError::Invalid`] if there is no such answer.
+    pub async fn output_of(&self, owner: PublicKey) -> Result<Field, TaskError> {
+        calls::run(async {
+            let found = self.find().await?;
+            let found = self.or_gone(found).await?;
+            found.check_submitter(&self.queue)?;
+            let output = match found {
+                Found::Checked(tally) => tally.output_of(&self.queue, owner).await?,
+                Found::Ordinary(_) => Err("the task is not checked".into()),
+            };
+            let name = self.queue.name_of(owner);
+            let output = output.map_err(|why| format!("cannot read the result of {name}: {why}"));
+            output.map_err(TaskError::invalid("owner"))
+        })
+        .await
+    }
+}
+
+impl<R> Clone for Handle<R> {
+    fn clone(&self) -> Self {
+        Self {
+            queue: self.queue.clone(),
+            id: self.id.clone(),
+            target: self.target.clone(),
+            owner: self.owner.clone(),
+            parts: self.parts.clone(),
+            ..*self
+        }
+    }
+}
+
+/// Returns a queue that waits through outages, unless the program has set a timeout.
+pub(super) fn for_waiting(queue: &Queue) -> Queue {
+    match queue.entries().timeout {
+        Timeout::ExceptWaiting(_) | Timeout::Never => queue.without_timeout(),
+        Timeout::Total(_) => queue.clone(),
+    }
+}
+
+/// Converts the result of the task with this id.
+pub(super) fn decoded<R: DeserializeOwned>(
+    id: &str,
+    ended: Ended<Field>,
+) -> Result<Ended<R>, Error> {
+    let result = match ended.result {
+        Ok(field) => Ok(from_field(&field).map_err(|why| bad_value(id, why))?),
+        Err(failed) => Err(failed),
+    };
+    let verdict = ended.verdict;
+    Ok(Ended { result, verdict })
+}
+
+pub(super) fn bad_value(id: &str, reason: String) -> Error {
+    let name = format!("task {id}");
+    Error::BadValue { name, reason }
+}

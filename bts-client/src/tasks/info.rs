@@ -1,0 +1,203 @@
+//! What people see of one task.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use bts_core::ids::PublicKey;
+use serde_json::{Value, json};
+
+use super::checked::{DISPUTED, Tally, Verdict};
+use super::found::Found;
+use super::record::{
+    CANCELLED, FailureReason, Form, Group, PLACES_PER_MS, Priority, Task, TaskState, Terms, batch,
+};
+use super::store::signal::Dependencies;
+use super::store::{Queue, Stored};
+use crate::access::now_ms;
+use crate::large::reference::is_reference;
+use crate::text::json::field_value;
+use crate::tuple::Field;
+
+/// What is known about a task. Its submitter and its workers have written this, with the times of their own clocks.
+#[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
+pub struct TaskInfo {
+    /// The id of the task.
+    pub id: String,
+    /// The state of the task.
+    pub state: TaskState,
+    /// Why it has no result, if it has failed or was cancelled.
+    pub reason: Option<FailureReason>,
+    /// The priority of the task.
+    pub priority: Priority,
+    /// The name of its [job](super::Tasks::map_job).
+    pub job: Option<String>,
+    /// The value that was pushed, unless it is large. For a batch of `map`, its first input. For [parts](super::Tasks::push_parts), the first one.
+    pub input: Option<Field>,
+    /// The number of inputs: 1, except for a batch of `map`.
+    pub inputs: u32,
+    /// The client that pushed the task.
+    pub submitter: PublicKey,
+    /// The attempts that have failed, succeeded, or are running.
+    pub attempts: u32,
+    /// How often a worker stopped responding while it had the task.
+    pub lost_claims: u32,
+    /// The name that the latest worker gave itself: `CLIENT@HOST:PID/NUMBER`.
+    pub worker: Option<String>,
+    /// The client that holds the claim of a running task, or delivered the result of a done one. Nobody can forge this. It is unknown
+    /// while another client has written the latest version.
+    pub author: Option<PublicKey>,
+    /// When the task was pushed or last retried.
+    pub pushed: SystemTime,
+    /// When a scheduled task will wait for a worker.
+    pub due: Option<SystemTime>,
+    /// How long the latest attempt took, or has taken so far.
+    pub duration: Option<Duration>,
+    /// The errors of the last ten attempts, the latest last.
+    pub errors: Vec<String>,
+    /// What the latest attempt has [reported](super::Job::report), or why a worker has declined the task.
+    pub report: String,
+    /// The dependencies of a blocked task that are not known to be done, unless it has dozens.
+    pub after: Vec<String>,
+    /// The answers so far, if the task is [checked](super::Tasks::checked).
+    pub verdict: Option<Verdict>,
+}
+
+impl TaskInfo {
+    /// Returns a JSON object with the names of these fields, but `task` for the input. Times are seconds, and dates are Unix time.
+    /// `client` describes a client.
+    pub fn to_json(&self, client: impl Fn(PublicKey) -> Value) -> Value {
+        let unix = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default();
+        json!({
+            "id": self.id,
+            "state": self.state,
+            "reason": self.reason,
+            "priority": self.priority,
+            "job": self.job,
+            "task": self.input.as_ref().map(field_value),
+            "inputs": self.inputs,
+            "submitter": client(self.submitter),
+            "attempts": self.attempts,
+            "lost_claims": self.lost_claims,
+            "worker": self.worker,
+            "author": self.author.map(&client),
+            "pushed": unix(self.pushed).as_secs_f64(),
+            "due": self.due.map(|it| unix(it).as_secs_f64()),
+            "duration": self.duration.map(|it| it.as_secs_f64()),
+            "errors": self.errors,
+            "report": self.report,
+            "after": self.after,
+            "verdict": self.verdict,
+        })
+    }
+}
+
+impl Found {
+    pub(super) fn info(self, queue: &Queue) -> TaskInfo {
+        match self {
+            Self::Ordinary(stored) => of_ordinary(*stored),
+            Self::Checked(tally) => of_checked(queue, &tally),
+        }
+    }
+}
+
+fn of_ordinary(stored: Stored) -> TaskInfo {
+    let task = &stored.task;
+    let history = &task.history;
+    let state = task.state();
+    let is_active = matches!(state, TaskState::Running | TaskState::Done);
+    let ended = history.ended.or((state == TaskState::Running).then(now_ms));
+    let duration_ms = history
+        .started
+        .zip(ended)
+        .map(|(from, to)| to.saturating_sub(from));
+    TaskInfo {
+        state,
+        reason: task.failure_reason(),
+        input: first_input(task),
+        inputs: task.inputs(),
+        attempts: history.failures.saturating_add(is_active.into()),
+        lost_claims: task.lost_claims(),
+        worker: Some(history.worker.clone()).filter(|it| !it.is_empty()),
+        author: stored.author.filter(|_| is_active && !history.is_passed_on),
+        due: history
+            .due
+            .filter(|_| state == TaskState::Scheduled)
+            .map(time),
+        duration: duration_ms.map(Duration::from_millis),
+        errors: history.errors.clone(),
+        report: history.report.clone(),
+        after: unfinished_dependencies(task),
+        ..new(&task.id, &task.terms, stored.submitter(), history.place)
+    }
+}
+
+fn of_checked(queue: &Queue, tally: &Tally) -> TaskInfo {
+    let task = &tally.entry.task;
+    let reason = task.failure_reason();
+    let error = reason.map(|it| match it {
+        FailureReason::Cancelled => CANCELLED,
+        _ => DISPUTED,
+    });
+    TaskInfo {
+        state: task.state(),
+        reason,
+        input: Some(task.input.clone()).filter(|it| !is_reference(it)),
+        errors: error.into_iter().map(String::from).collect(),
+        verdict: Some(tally.verdict(queue)),
+        ..new(
+            &task.id,
+            &task.terms,
+            tally.entry.signer,
+            task.roster.round.place,
+        )
+    }
+}
+
+/// Returns what is known about a task that was just pushed.
+fn new(id: &str, terms: &Terms, submitter: PublicKey, place: u64) -> TaskInfo {
+    TaskInfo {
+        id: id.into(),
+        state: TaskState::Waiting,
+        reason: None,
+        priority: terms.priority,
+        job: match &terms.group {
+            Some(Group::Job(name)) => Some(name.clone()),
+            _ => None,
+        },
+        input: None,
+        inputs: 1,
+        submitter,
+        attempts: 0,
+        lost_claims: 0,
+        worker: None,
+        author: None,
+        pushed: time(place / PLACES_PER_MS),
+        due: None,
+        duration: None,
+        errors: Vec::new(),
+        report: String::new(),
+        after: Vec::new(),
+        verdict: None,
+    }
+}
+
+fn first_input(task: &Task) -> Option<Field> {
+    match task.terms.form {
+        _ if is_reference(&task.input) => None,
+        Form::Value => Some(task.input.clone()),
+        Form::Batch(_) | Form::Parts => batch::unpack(&task.input)?.into_iter().next()?.ok(),
+    }
+}
+
+fn unfinished_dependencies(task: &Task) -> Vec<String> {
+    let list = Dependencies::parse(&task.dependencies).map(|it| it.list);
+    let list = list
+        .filter(|_| task.state() == TaskState::Blocked)
+        .unwrap_or_default();
+    let left = list.into_iter().take(task.history.dependencies_left);
+    left.map(|it| it.id).collect()
+}
+
+fn time(unix_ms: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_millis(unix_ms.min(1 << 46))
+}

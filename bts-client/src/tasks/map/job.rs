@@ -1,0 +1,233 @@
+//! Jobs: maps whose tasks stay without their submitter.
+//!
+//! A job is nothing but its tasks. The task for the input at position `N` has the id `NAME:N`, so no crash and no second submitter can
+//! add it twice. Each task carries the hash of all inputs, so any one of them shows whether a job has the same inputs.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bts_core::codec;
+use data_encoding::BASE64;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use serde::Serialize;
+use sha2::{Digest, Sha256};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep};
+
+use super::results::{Driver, Map, News, failure, removed};
+use crate::access::millis;
+use crate::calls;
+use crate::error::Error;
+use crate::tasks::Tasks;
+use crate::tasks::checked::entry;
+use crate::tasks::counts::Census;
+use crate::tasks::error::TaskError;
+use crate::tasks::found::{Ended, Target};
+use crate::tasks::push::check_job;
+use crate::tasks::record::tuple::{Position, group_field};
+use crate::tasks::record::{Fingerprint, Group, Task, TaskState, check_id};
+use crate::tasks::store::{CONCURRENT, Stored, is_interrupted};
+use crate::tasks::work::Scope;
+use crate::tuple::Field;
+
+/// How long the results of a job stay, unless the submitter says otherwise.
+const KEEP: Duration = Duration::from_secs(7 * 24 * 3600);
+/// Number of results that are read at the same time.
+const READS_AT_ONCE: usize = 32;
+
+/// The tasks of one job.
+struct Job {
+    /// Has the terms of the job.
+    tasks: Tasks<Field, Field>,
+    name: String,
+}
+
+impl<T: Serialize, R> Tasks<T, R> {
+    /// Works like [`map`](Self::map), but the tasks form a *job*, which stays in the queue without this process. Once this
+    /// call has returned, you may close the map or the laptop.
+    ///
+    /// The same call continues the job, on any host: it pushes the inputs that are missing, and returns all results. No finished
+    /// input runs again, and a failed one only after a [retry](Self::retry_failed). Results stay for a week, or
+    /// [as long as you say](Self::keep_results), or until you [remove the job](Self::remove_job). Each input is a task with the id
+    /// `NAME:POSITION`, beginning with 0. This suits inputs that take seconds or more.
+    ///
+    /// Fails with [`TaskError::Invalid`] if the queue has a job of this name with other inputs, if the name would be no good
+    /// [id](crate::tasks::Push::id), if an input cannot be stored, or if this handle is [owned](Self::owned) or keeps no results.
+    ///
+    /// ```
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_cluster, space) = bts_cluster::playground().await?;
+    /// let squares = space.tasks::<u64, u64>("squares");
+    /// tokio::spawn(squares.worker().run(|number| async move { number * number }));
+    /// for _day in ["today", "tomorrow"] {
+    ///     let mut results = squares.map_job("night", [2, 3]).await?;
+    ///     assert_eq!(results.next().await?, Some(Ok(4)));
+    ///     assert_eq!(results.next().await?, Some(Ok(9)));
+    /// }
+    /// assert_eq!(squares.remove_job("night").await?, 2);
+    /// # Ok(()) }
+    /// ```
+    pub async fn map_job(
+        &self,
+        name: &str,
+        inputs: impl IntoIterator<Item = T>,
+    ) -> Result<Map<R>, TaskError> {
+        let inputs = self.to_fields(inputs)?;
+        let fingerprints = Vec::from_iter(inputs.iter().map(Fingerprint::of));
+        let mut job = Job::new(self.cast(), name, &fingerprints)?;
+        let targets = calls::run(job.submit(inputs)).await?;
+        let scope = Scope::Job {
+            name: name.into(),
+            inputs: Arc::new(fingerprints.into_iter().collect()),
+            are_lines: self.terms.is_line,
+        };
+        let drive = {
+            let scope = scope.clone();
+            async move |mut driver: Driver| {
+                let work = job.run(targets, &scope, driver.outputs, &driver.news);
+                driver.stop.or(work).await
+            }
+        };
+        Ok(Map::start(&self.queue, scope, drive))
+    }
+}
+
+impl Job {
+    fn new(
+        mut tasks: Tasks<Field, Field>,
+        name: &str,
+        inputs: &[Fingerprint],
+    ) -> Result<Self, TaskError> {
+        let invalid = TaskError::invalid("job");
+        check_id(name)
+            .and(check_id(&format!("{name}:{}", inputs.len())))
+            .map_err(&invalid)?;
+        if tasks.owner.is_some() || tasks.terms.limits.keep_ms == Some(0) {
+            return Err(invalid("its tasks and their results must stay".into()));
+        }
+        let hash = Sha256::digest(codec::encode(&(inputs, tasks.terms.is_line)));
+        tasks.terms.job_inputs = Some(BASE64.encode(&hash));
+        tasks.terms.group = Some(Group::Job(name.into()));
+        tasks.terms.limits.keep_ms.get_or_insert(millis(KEEP));
+        let name = name.into();
+        Ok(Self { tasks, name })
+    }
+
+    /// Pushes the inputs that are missing. Only the first steps have a timeout.
+    async fn submit(&mut self, inputs: Vec<Field>) -> Result<Vec<Target>, TaskError> {
+        self.check_name().await?;
+        let mut inputs = inputs.into_iter().enumerate();
+        let mut targets = Vec::new();
+        // Of two submitters with different inputs, only one gets further.
+        if let Some(first) = inputs.next() {
+            targets.push(self.push(first).await?);
+        }
+        self.tasks.queue = self.tasks.queue.without_timeout();
+        let pushes = stream::iter(inputs).map(|it| self.push(it));
+        targets.extend(pushes.buffered(CONCURRENT).try_collect::<Vec<_>>().await?);
+        Ok(targets)
+    }
+
+    /// Fails if a job with other inputs has the name.
+    async fn check_name(&self) -> Result<(), TaskError> {
+        let queue = &self.tasks.queue;
+        let group = Group::Job(self.name.clone());
+        let sample = self.tasks.new_task(false.into());
+        let ordinary = queue.tasks([(Position::Group, group_field(Some(&group)))]);
+        let (ordinary, checked) = tokio::try_join!(
+            queue.entries().find(ordinary, false),
+            entry::find_own(queue, entry::own_in_group(queue, &group)),
+        )?;
+        if let Some((_, older)) = &checked {
+            check_job(&older.task.terms, &sample)?;
+        }
+        // Any client could keep a checked job from its name in this way.
+        if let Some(older) = ordinary.filter(|_| self.tasks.check.is_none()) {
+            check_job(&Stored::of(&older)?.task.terms, &sample)?;
+        }
+        if checked.is_some() && self.tasks.check.is_none() {
+            let reason = format!("{:?} is a checked job: name the same owners", self.name);
+            return Err(TaskError::invalid("job")(reason));
+        }
+        Ok(())
+    }
+
+    /// Passes on the results of these tasks.
+    async fn run(
+        &self,
+        targets: Vec<Target>,
+        scope: &Scope,
+        outputs: mpsc::Sender<Ended<Field>>,
+        news: &News,
+    ) -> Result<(), TaskError> {
+        let reading = async {
+            let reads = stream::iter(targets).map(|it| self.read(it, news));
+            let mut results = reads.buffered(READS_AT_ONCE);
+            let mut done = 0;
+            let mut failed = 0;
+            while let Some(ended) = results.try_next().await? {
+                done += u64::from(ended.result.is_ok());
+                failed += u64::from(ended.result.is_err());
+                news.raise_progress(done, failed);
+                let _ = outputs.send(ended).await;
+            }
+            Ok(())
+        };
+        tokio::select! {
+            biased;
+            ended = reading => ended,
+            Err(error) = self.keep_counting(scope, news) => Err(error.into()),
+        }
+    }
+
+    /// Pushes an input, unless the job has it.
+    async fn push(&self, (position, input): (usize, Field)) -> Result<Target, TaskError> {
+        let task = Task {
+            id: format!("{}:{position}", self.name),
+            ..self.tasks.new_task(input)
+        };
+        // A read is far cheaper than a push that finds its id in use.
+        if self.tasks.check.is_none()
+            && let Some(older) = self.tasks.queue.find(&task.id).await?
+        {
+            return Ok(self.tasks.older(older, &task).await?.target);
+        }
+        loop {
+            match Box::pin(self.tasks.push_unique(&task)).await {
+                Err(TaskError::Space(error)) if is_interrupted(&error) => {}
+                pushed => return Ok(pushed?.target),
+            }
+        }
+    }
+
+    async fn read(&self, target: Target, news: &News) -> Result<Ended<Field>, TaskError> {
+        let queue = &self.tasks.queue;
+        if let Some(found) = target.find(queue, "").await?
+            && let Some(finished) = found.until_ended(queue).await?
+            && let Some(ended) = news.read(queue, self.tasks.command, &finished).await?
+        {
+            return Ok(ended);
+        }
+        Ok(failure(removed()))
+    }
+
+    /// Counts the slots, and the tasks that have finished out of turn.
+    async fn keep_counting(&self, scope: &Scope, news: &News) -> Result<Infallible, Error> {
+        let queue = &self.tasks.queue;
+        let mut same_since = Instant::now();
+        loop {
+            let pause = news.count_slots(queue, scope, &mut same_since).await?;
+            let census = Census::take(&queue.space).await?;
+            if let Some(job) = census
+                .queues
+                .get(&queue.name)
+                .and_then(|it| it.jobs.get(&self.name))
+            {
+                let failed = job.count(TaskState::Failed) + job.count(TaskState::Cancelled);
+                news.raise_progress(job.count(TaskState::Done), failed);
+            }
+            sleep(pause).await;
+        }
+    }
+}

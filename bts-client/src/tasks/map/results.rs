@@ -1,0 +1,239 @@
+//! The program's end of a map, and what the future that drives the map tells it.
+
+use std::marker::PhantomData;
+use std::sync::{Arc, Mutex, OnceLock};
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use crate::calls::CallError;
+use crate::error::Error;
+use crate::host;
+use crate::mutex::lock;
+use crate::tasks::checked::Verdict;
+use crate::tasks::error::{Failed, TaskError};
+use crate::tasks::found::{Ended, Found};
+use crate::tasks::record::FailureReason;
+use crate::tasks::store::{Queue, presence, recheck_after};
+use crate::tasks::work::Scope;
+use crate::tuple::Field;
+use crate::value::from_field;
+
+/// Number of results that wait for the program.
+const RESULTS_MAX: usize = 1024;
+/// A worker counts with at most this many slots.
+const SLOTS_MAX: usize = 4096;
+/// The slots are counted at most this often.
+const COUNT_EVERY: Duration = Duration::from_secs(2);
+
+/// The results of [`Tasks::map`](crate::tasks::Tasks::map) or of a job. Dropping it removes the tasks in the background, unless they
+/// belong to a job.
+#[derive(Debug)]
+#[must_use = "dropping a map ends it"]
+pub struct Map<R> {
+    outputs: mpsc::Receiver<Ended<Field>>,
+    verdict: Option<Verdict>,
+    news: Arc<News>,
+    /// The tasks of this map.
+    pub(crate) scope: Scope,
+    running: Option<JoinHandle<Result<(), TaskError>>>,
+    /// Stops the map when dropped.
+    stop: oneshot::Sender<()>,
+    result: PhantomData<fn() -> R>,
+}
+
+/// How far a [`Map`] is. Inputs finish in any order.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MapProgress {
+    /// Inputs that have a result.
+    pub done: u64,
+    /// Inputs that have failed permanently.
+    pub failed: u64,
+    /// The slots of the queue's workers, or `None` before the first count.
+    pub slots: Option<usize>,
+}
+
+/// What a map has found out besides its results.
+#[derive(Debug, Default)]
+pub(super) struct News {
+    pub(super) progress: Mutex<MapProgress>,
+    unexpected_worker: OnceLock<String>,
+}
+
+/// The other end of a [`Map`].
+#[derive(Debug)]
+pub(super) struct Driver {
+    pub(super) outputs: mpsc::Sender<Ended<Field>>,
+    pub(super) news: Arc<News>,
+    pub(super) stop: Stop,
+}
+
+#[derive(Debug)]
+pub(super) struct Stop {
+    stopped: oneshot::Receiver<()>,
+    /// A closing client waits until this is dropped.
+    closing: watch::Receiver<bool>,
+}
+
+impl<R> Map<R> {
+    /// Spawns the future that drives a map.
+    pub(super) fn start<F>(queue: &Queue, scope: Scope, drive: impl FnOnce(Driver) -> F) -> Self
+    where
+        F: Future<Output = Result<(), TaskError>> + Send + 'static,
+    {
+        let (sender, outputs) = mpsc::channel(RESULTS_MAX);
+        let (stop, stopped) = oneshot::channel();
+        let closing = queue.entries().shared.closing.subscribe();
+        let news = Arc::<News>::default();
+        let driving = drive(Driver {
+            outputs: sender,
+            news: Arc::clone(&news),
+            stop: Stop { stopped, closing },
+        });
+        let driving = async { driving.await.map_err(CallError::after_write) };
+        Self {
+            outputs,
+            verdict: None,
+            news,
+            scope,
+            running: Some(tokio::spawn(host::inherit(driving))),
+            stop,
+            result: PhantomData,
+        }
+    }
+}
+
+impl<R: DeserializeOwned> Map<R> {
+    /// Waits for the result of the next input, or for its failure. Returns `None` after the last one. An input that cannot be
+    /// stored, or whose result is no `R`, counts as failed. An error ends the map. Dropping the future loses no result.
+    pub async fn next(&mut self) -> Result<Option<Result<R, Failed>>, TaskError> {
+        if let Some(output) = self.outputs.recv().await {
+            return Ok(Some(self.convert(output)));
+        }
+        if let Some(running) = &mut self.running {
+            let ended = running.await;
+            self.running = None;
+            ended.unwrap_or_else(|it| std::panic::resume_unwind(it.into_panic()))?;
+        }
+        Ok(None)
+    }
+
+    /// Returns the result of the next input, if it has arrived.
+    pub fn try_next(&mut self) -> Option<Result<R, Failed>> {
+        let output = self.outputs.try_recv().ok()?;
+        Some(self.convert(output))
+    }
+
+    /// Returns who agrees on the result that was returned last, if the tasks are [checked](crate::tasks::Tasks::checked).
+    pub fn verdict(&self) -> Option<&Verdict> {
+        self.verdict.as_ref()
+    }
+
+    /// Returns how many inputs have finished.
+    pub fn progress(&self) -> MapProgress {
+        *lock(&self.news.progress)
+    }
+
+    /// Returns the name of the first worker that has finished an input with another [command](crate::tasks::Tasks::command).
+    pub fn unexpected_worker(&self) -> Option<&str> {
+        self.news.unexpected_worker.get().map(String::as_str)
+    }
+
+    /// Stops the map, and waits a few seconds until its tasks are removed. The tasks of a job stay.
+    pub async fn close(self) {
+        drop(self.stop);
+        if let Some(running) = self.running {
+            let _ = running.await;
+        }
+    }
+
+    fn convert(&mut self, ended: Ended<Field>) -> Result<R, Failed> {
+        self.verdict = ended.verdict;
+        from_field(&ended.result?).map_err(unreadable)
+    }
+}
+
+impl Stop {
+    /// Runs the work of a map until the program stops it, or the client closes.
+    pub(super) async fn or(
+        &mut self,
+        work: impl Future<Output = Result<(), TaskError>>,
+    ) -> Result<(), TaskError> {
+        tokio::select! {
+            biased;
+            _ = &mut self.stopped => Ok(()),
+            _ = self.closing.wait_for(|it| *it) => Err(Error::Closed.into()),
+            ended = work => ended,
+        }
+    }
+}
+
+impl News {
+    /// Notes that at least this many inputs are done, and have failed.
+    pub(super) fn raise_progress(&self, done: u64, failed: u64) {
+        let mut progress = lock(&self.progress);
+        progress.done = progress.done.max(done);
+        progress.failed = progress.failed.max(failed);
+    }
+
+    /// Reads the outcome of a finished task, and notes a worker that has another command. Returns `None` if the task is gone.
+    pub(super) async fn read(
+        &self,
+        queue: &Queue,
+        command: Option<u32>,
+        finished: &Found,
+    ) -> Result<Option<Ended<Field>>, Error> {
+        if let Some(command) = command.filter(|_| self.unexpected_worker.get().is_none())
+            && let Some(worker) = finished.worker_with_other_command(queue, command).await?
+        {
+            self.unexpected_worker.get_or_init(|| worker);
+        }
+        match finished.ended(queue).await {
+            Err(Error::BadValue { reason, .. }) => Ok(Some(failure(unreadable(reason)))),
+            ended => ended,
+        }
+    }
+
+    /// Counts the slots of the workers that serve this scope. Returns when to count again, which is later the longer the number has
+    /// been the same.
+    pub(super) async fn count_slots(
+        &self,
+        queue: &Queue,
+        scope: &Scope,
+        same_since: &mut Instant,
+    ) -> Result<Duration, Error> {
+        let workers = presence::list(&queue.space, Some(&queue.name)).await?;
+        let serving = workers
+            .iter()
+            .filter(|it| it.serves(scope.group().as_ref()));
+        let slots = serving.map(|it| it.slots.min(SLOTS_MAX)).sum();
+        if lock(&self.progress).slots.replace(slots) != Some(slots) {
+            *same_since = Instant::now();
+        }
+        Ok(COUNT_EVERY.max(recheck_after(same_since.elapsed()) / 4))
+    }
+}
+
+pub(super) fn failure(failed: Failed) -> Ended<Field> {
+    Ended {
+        result: Err(failed),
+        verdict: None,
+    }
+}
+
+pub(super) fn removed() -> Failed {
+    Failed::new(
+        FailureReason::Removed,
+        "a client has removed the task".into(),
+    )
+}
+
+fn unreadable(why: String) -> Failed {
+    Failed::new(
+        FailureReason::Invalid,
+        format!("cannot read the result: {why}"),
+    )
+}

@@ -1,0 +1,49 @@
+//! The type and the hash of a value, by which clients compare inputs and results.
+
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+
+use crate::large::reference::bytes_of;
+use crate::text::show_tuple;
+use crate::tuple::{Field, Tuple};
+
+/// The type of an input or output, and the hash of its bytes. Numbers and booleans count as their text.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub(crate) struct Fingerprint {
+    pub(crate) kind: Kind,
+    pub(crate) sha256: [u8; 32],
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Kind {
+    Text,
+    Bytes,
+    Int,
+    Float,
+    Bool,
+}
+
+impl Fingerprint {
+    pub(crate) fn of(field: &Field) -> Self {
+        let kind = match field {
+            Field::Text(_) => Kind::Text,
+            Field::Bytes(_) => Kind::Bytes,
+            Field::Int(_) => Kind::Int,
+            Field::Float(_) => Kind::Float,
+            Field::Bool(_) => Kind::Bool,
+        };
+        let sha256 = match kind {
+            Kind::Text | Kind::Bytes => Sha256::digest(bytes_of(field)),
+            _ => Sha256::digest(show_tuple(&Tuple(vec![field.clone()])).trim_matches(['(', ')'])),
+        };
+        let sha256 = sha256.into();
+        Self { kind, sha256 }
+    }
+}
+
+impl Kind {
+    pub(crate) fn name(self) -> &'static str {
+        ["text", "bytes", "int", "float", "bool"][self as usize]
+    }
+}

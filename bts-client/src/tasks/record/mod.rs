@@ -1,0 +1,25 @@
+//! What a task is, without I/O, clocks or random numbers.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `task`, `state` | the record of a task |
+//! | `step` | the only function that changes a record |
+//! | `tuple` | the tuple and the timer that store a record |
+//! | `batch`, `fingerprint` | several values in one field, and the hash of a value |
+
+pub(crate) mod batch;
+mod fingerprint;
+mod state;
+mod step;
+mod task;
+#[cfg(test)]
+mod tests;
+pub(crate) mod tuple;
+
+pub(crate) use fingerprint::{Fingerprint, Kind};
+pub use state::{FailureReason, Priority, TaskState};
+pub(crate) use step::{Claimant, Event, LOST_BEFORE_ALONE, Renewal, Step, Success, doubled, step};
+pub(crate) use task::{
+    CANCELLED, Failure, FailureKind, Form, Group, Limits, PLACES_PER_MS, Parent, Status, Task,
+    Terms, check_id, check_queue, hash_of,
+};

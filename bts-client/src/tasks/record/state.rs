@@ -1,0 +1,117 @@
+//! The priority and the state of a task, and the reasons for a failure.
+
+use serde::{Deserialize, Serialize};
+
+/// How urgent a task is. Workers start tasks of higher priority first.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Priority {
+    /// After all others.
+    Low,
+    /// After `High`, and before `Low`.
+    #[default]
+    Normal,
+    /// Before all others.
+    High,
+}
+
+/// The state of a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum TaskState {
+    /// Waits for other tasks.
+    Blocked,
+    /// Waits for the end of its delay, or of the back-off after a failed attempt.
+    Scheduled,
+    /// Waits for a worker.
+    Waiting,
+    /// A worker has claimed it. For a checked task: one of its owners has begun.
+    Running,
+    /// Has a result.
+    Done,
+    /// Has failed permanently, for a [reason](FailureReason).
+    Failed,
+    /// A client has cancelled it. Only a retry that names its id revives it.
+    Cancelled,
+}
+
+/// Why a task has no result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum FailureReason {
+    /// Its last attempt has failed.
+    Attempts,
+    /// Its last attempt has reached the time limit.
+    TimeLimit,
+    /// Its function has asked not to try it again.
+    GaveUp,
+    /// Too many workers have stopped responding while they ran it.
+    LostClaims,
+    /// A task that it waited for has failed, was cancelled, or is gone.
+    Dependency,
+    /// All workers have declined it.
+    Declined,
+    /// It is checked, and too few of its owners have agreed in time.
+    Disputed,
+    /// A client has cancelled it.
+    Cancelled,
+    /// The task or its result is malformed, forged, or of another type.
+    Invalid,
+    /// A client has removed it while a `map` waited for it.
+    Removed,
+}
+
+impl TaskState {
+    /// All states, in the order in which a task passes them.
+    pub const ALL: [Self; 7] = [
+        Self::Blocked,
+        Self::Scheduled,
+        Self::Waiting,
+        Self::Running,
+        Self::Done,
+        Self::Failed,
+        Self::Cancelled,
+    ];
+
+    /// Returns the name in lower case.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Blocked => "blocked",
+            Self::Scheduled => "scheduled",
+            Self::Waiting => "waiting",
+            Self::Running => "running",
+            Self::Done => "done",
+            Self::Failed => "failed",
+            Self::Cancelled => "cancelled",
+        }
+    }
+
+    /// Returns the state with this [name](Self::name).
+    pub fn named(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|it| it.name() == name)
+    }
+
+    /// Returns whether the state is `Done`, `Failed` or `Cancelled`.
+    pub fn is_finished(self) -> bool {
+        self >= Self::Done
+    }
+}
+
+impl FailureReason {
+    /// Returns the name that JSON has, such as `time_limit`.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Attempts => "attempts",
+            Self::TimeLimit => "time_limit",
+            Self::GaveUp => "gave_up",
+            Self::LostClaims => "lost_claims",
+            Self::Dependency => "dependency",
+            Self::Declined => "declined",
+            Self::Disputed => "disputed",
+            Self::Cancelled => "cancelled",
+            Self::Invalid => "invalid",
+            Self::Removed => "removed",
+        }
+    }
+}

@@ -1,0 +1,315 @@
+//! The steps of a task. The `match` in [`step`] is the table in docs/tasks.md.
+
+use bts_core::ids::VersionId;
+
+use super::state::FailureReason;
+use super::task::{
+    CANCELLED, Claim, Failure, FailureKind, History, Limits, Notice, Status, Task, hash_of,
+};
+use crate::tuple::Field;
+use crate::value::shortened;
+
+const ATTEMPTS: u32 = 3;
+const BACKOFF_MS: u64 = 3_000;
+const BACKOFF_MAX_MS: u64 = 3_600_000;
+/// How long a declined task stays behind all others. The time doubles with each further decline.
+const DECLINED_MS: u64 = 10_000;
+const DECLINED_MAX_MS: u64 = 600_000;
+/// After this many lost claims, a task runs alone in its worker, because it or a neighbour may be what kills workers.
+pub(crate) const LOST_BEFORE_ALONE: u32 = 3;
+/// After this many lost claims, a task fails. A batch fails before it would run alone, and its inputs then run one by one.
+pub(super) const LOST_MAX: u32 = 6;
+/// Number of errors that a task keeps, and of workers that it remembers as having declined it.
+pub(super) const ERRORS_MAX: usize = 10;
+pub(super) const DECLINERS_MAX: usize = 16;
+/// Lengths as JSON: of the latest error, of each earlier one, and of the report of a running and of an ended attempt.
+pub(super) const ERROR_BYTES: usize = 8_000;
+pub(super) const EARLIER_ERROR_BYTES: usize = 300;
+const RUNNING_REPORT_BYTES: usize = 100;
+pub(super) const REPORT_BYTES: usize = 2_000;
+
+/// Something that a client does to a task. The expiry of a timer is no event, because the replicas apply it.
+#[derive(Clone, Debug)]
+pub(crate) enum Event {
+    Claim(Claimant),
+    // Only the holder of the claim causes these.
+    Renew(Renewal),
+    /// Makes an expired claim valid again.
+    Resume,
+    Succeed(Success),
+    /// With the report of the attempt, and the settings of the worker.
+    Fail(Failure, String, Limits),
+    /// The worker cannot run the task, for this reason.
+    Decline(String),
+    /// Returns the task as if the worker had not claimed it.
+    Release,
+    /// Returns the task as if the claim had expired.
+    Lose,
+    /// This many dependencies may be unfinished, and the last of them has this signal.
+    Block(usize, VersionId),
+    /// The dependencies are done, but the delay has not passed.
+    Postpone,
+    /// Lets the task fail without an attempt.
+    Abort(FailureReason, String),
+    // Any client causes these.
+    Cancel,
+    /// With the new place in the queue.
+    Retry(u64),
+    /// Another task begins to wait for this one.
+    Await,
+    /// A worker begins to tell the dependants, because the client that has ended the task has not done so.
+    Announce,
+    Announced,
+    Remove,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Claimant {
+    pub(crate) worker: String,
+    pub(crate) command: Option<u32>,
+    pub(crate) token: u64,
+    pub(crate) ttl_ms: u64,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Renewal {
+    /// Whether the function has got the task.
+    pub(crate) has_begun: bool,
+    pub(crate) report: String,
+    /// See [`History::cut`].
+    pub(crate) cut: Option<u32>,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Success {
+    /// `None` unless the task [wants](Task::wants_result) its result.
+    pub(crate) output: Option<Field>,
+    pub(crate) signature: String,
+    pub(crate) report: String,
+    /// The settings of the worker.
+    pub(crate) limits: Limits,
+}
+
+#[derive(Clone, Debug, PartialEq)]
+pub(crate) enum Step {
+    Next(Box<Task>),
+    Remove,
+    /// The event cannot happen in this status.
+    Impossible,
+}
+
+impl Event {
+    /// Returns whether the step leaves the claim or the result as it is.
+    pub(crate) fn passes_on(&self) -> bool {
+        matches!(self, Self::Await | Self::Announce | Self::Announced)
+    }
+}
+
+/// Returns what an event makes of a task. `now` is in Unix milliseconds.
+pub(crate) fn step(task: &Task, event: &Event, now: u64, random: u64) -> Step {
+    use Status::{Cancelled, Declined, Discarded, Done, Expired, Failed, Running, Waiting};
+    let mut next = task.clone();
+    next.history.is_passed_on &= event.passes_on();
+    next.status = match (&task.status, event) {
+        (Waiting | Declined(_) | Expired(_), Event::Claim(by)) => next.claim(by, now),
+        (Running(claim) | Expired(claim), Event::Renew(renewal)) => next.renew(*claim, renewal),
+        (Expired(claim), Event::Resume) => Running(*claim),
+        (Running(_) | Expired(_), Event::Succeed(success)) => next.succeed(success, now),
+        (Running(_) | Expired(_), Event::Fail(failure, report, limits)) => {
+            next.end_attempt(report, *limits, now);
+            next.fail(failure, *limits, now, random)
+        }
+        (Running(_) | Expired(_), Event::Decline(reason)) => next.decline(reason, now),
+        (Running(_) | Expired(_), Event::Release) => next.put_back(Waiting),
+        (Running(_) | Expired(_), Event::Lose) => {
+            next.history.lost = next.history.lost.saturating_add(1);
+            next.put_back(Waiting)
+        }
+        (Running(_) | Expired(_), Event::Block(left, signal)) => {
+            next.history.dependencies_left = *left;
+            next.put_back(Status::Blocked(signal.clone()))
+        }
+        (Running(_) | Expired(_), Event::Postpone) => {
+            next.history.dependencies_left = 0;
+            let status = next.schedule(task.terms.not_before, now);
+            next.put_back(status)
+        }
+        (Running(_) | Expired(_), Event::Abort(reason, error)) => {
+            next.end(error, now);
+            next.put_back(Failed(*reason))
+        }
+        (_, Event::Cancel) if !task.is_finished() => {
+            next.history.lost = task.lost_claims();
+            next.end(CANCELLED, now);
+            Cancelled
+        }
+        (Failed(_) | Cancelled, Event::Retry(place)) => next.retry(*place, now),
+        (Done | Discarded, Event::Await) => return Step::Impossible,
+        (status, Event::Await) if task.history.notice == Notice::Unneeded => {
+            next.history.notice = match task.is_finished() {
+                true => Notice::Given,
+                false => Notice::Owed,
+            };
+            status.clone()
+        }
+        (status, Event::Announce) if task.owes_notice() => status.clone(),
+        (status, Event::Announced) if task.owes_notice() => {
+            next.history.notice = Notice::Given;
+            status.clone()
+        }
+        (_, Event::Remove) => return Step::Remove,
+        _ => return Step::Impossible,
+    };
+    match next.status == Discarded && !next.owes_notice() {
+        true => Step::Remove,
+        false => Step::Next(Box::new(next)),
+    }
+}
+
+/// These methods update the history, and return the next status.
+impl Task {
+    fn claim(&mut self, by: &Claimant, now: u64) -> Status {
+        let lost = self.lost_claims();
+        let is_suspect = lost >= LOST_BEFORE_ALONE;
+        self.history.lost = lost;
+        self.output = false.into();
+        if lost >= LOST_MAX || (is_suspect && self.is_batch()) {
+            let error = format!(
+                "{lost} workers stopped responding while they ran this task: it may crash them"
+            );
+            self.end(&error, now);
+            return Status::Failed(FailureReason::LostClaims);
+        }
+        self.history.worker = by.worker.clone();
+        self.history.command = by.command.filter(|_| self.terms.group.is_some());
+        self.history.started = Some(now);
+        self.history.ended = None;
+        self.history.report.clear();
+        Status::Running(Claim {
+            token: by.token,
+            ttl_ms: by.ttl_ms,
+            // A suspect may have to wait for its turn.
+            counts: !is_suspect,
+        })
+    }
+
+    fn renew(&mut self, claim: Claim, renewal: &Renewal) -> Status {
+        // A renewal must fit into the reserve, so that a full quota does not cost the claim.
+        let last_line = renewal.report.trim_end().lines().next_back();
+        self.history.report = shortened(last_line.unwrap_or_default(), RUNNING_REPORT_BYTES);
+        self.history.cut = renewal.cut.or(self.history.cut);
+        Status::Running(Claim {
+            counts: claim.counts || renewal.has_begun,
+            ..claim
+        })
+    }
+
+    fn succeed(&mut self, success: &Success, now: u64) -> Status {
+        self.end_attempt(&success.report, success.limits, now);
+        self.history.signature = success.signature.clone();
+        match &success.output {
+            Some(output) => {
+                self.output = output.clone();
+                Status::Done
+            }
+            None => Status::Discarded,
+        }
+    }
+
+    /// A batch is not tried again, because `map` tries its inputs one by one.
+    fn fail(&mut self, failure: &Failure, worker: Limits, now: u64, random: u64) -> Status {
+        let limits = self.terms.limits.on(worker);
+        let earlier = self.history.failures;
+        self.history.failures = earlier.saturating_add(1);
+        self.note_error(&failure.error);
+        let is_last =
+            self.is_batch() || self.history.failures >= limits.attempts.unwrap_or(ATTEMPTS);
+        let delay_ms = match failure.kind {
+            FailureKind::Final => return Status::Failed(FailureReason::GaveUp),
+            FailureKind::TimeLimit if is_last => return Status::Failed(FailureReason::TimeLimit),
+            _ if is_last => return Status::Failed(FailureReason::Attempts),
+            FailureKind::RetryAfter(delay_ms) => delay_ms,
+            FailureKind::Error | FailureKind::TimeLimit => {
+                let first_ms = limits.backoff_ms.unwrap_or(BACKOFF_MS);
+                let backoff_ms = doubled(first_ms, earlier, BACKOFF_MAX_MS.max(first_ms));
+                backoff_ms.saturating_add(random % (backoff_ms / 2 + 1))
+            }
+        };
+        self.schedule(Some(now.saturating_add(delay_ms)), now)
+    }
+
+    /// The task waits behind all others for a while, so that it does not keep this worker from the tasks that it can run.
+    fn decline(&mut self, reason: &str, now: u64) -> Status {
+        let history = &mut self.history;
+        let time_ms = doubled(DECLINED_MS, history.declines, DECLINED_MAX_MS);
+        let worker = hash_of(&history.worker);
+        if history.decliners.len() < DECLINERS_MAX && !history.decliners.contains(&worker) {
+            history.decliners.push(worker);
+        }
+        history.declines = history.declines.saturating_add(1);
+        history.report = shortened(&format!("declined: {reason}"), REPORT_BYTES);
+        self.put_back(Status::Declined(now.saturating_add(time_ms)))
+    }
+
+    /// The task gets all its attempts again. Its delay and its dependencies still apply.
+    fn retry(&mut self, place: u64, now: u64) -> Status {
+        self.history = History {
+            place,
+            dependencies_left: self.history.dependencies_left,
+            cut: self.history.cut,
+            notice: match self.history.notice {
+                Notice::Unneeded => Notice::Unneeded,
+                Notice::Owed | Notice::Given => Notice::Owed,
+            },
+            ..History::default()
+        };
+        self.schedule(self.terms.not_before, now)
+    }
+
+    fn schedule(&mut self, due: Option<u64>, now: u64) -> Status {
+        self.history.due = due;
+        match due.is_some_and(|it| it > now) {
+            true => Status::Scheduled,
+            false => Status::Waiting,
+        }
+    }
+
+    /// Ends a claim that was no attempt.
+    fn put_back(&mut self, status: Status) -> Status {
+        self.history.started = None;
+        status
+    }
+
+    fn end(&mut self, error: &str, now: u64) {
+        self.note_error(error);
+        self.history.ended = Some(now);
+    }
+
+    fn end_attempt(&mut self, report: &str, worker: Limits, now: u64) {
+        self.history.dependencies_left = 0;
+        self.history.ended = Some(now);
+        self.history.report = shortened(report, REPORT_BYTES);
+        self.history.limits = match self.is_batch() {
+            // `map` needs all of them for the inputs that have failed.
+            true => worker,
+            false => Limits {
+                keep_ms: worker.keep_ms,
+                ..Limits::default()
+            },
+        };
+    }
+
+    fn note_error(&mut self, error: &str) {
+        let errors = &mut self.history.errors;
+        errors.drain(..errors.len().saturating_sub(ERRORS_MAX - 1));
+        for earlier in errors.iter_mut() {
+            *earlier = shortened(earlier, EARLIER_ERROR_BYTES);
+        }
+        errors.push(shortened(error, ERROR_BYTES));
+    }
+}
+
+/// Returns `first`, doubled this many times, but at most `max`.
+pub(crate) fn doubled(first: u64, times: u32, max: u64) -> u64 {
+    first.saturating_mul(2u64.saturating_pow(times)).min(max)
+}

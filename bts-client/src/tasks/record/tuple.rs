@@ -1,0 +1,463 @@
+//! The tuple and the timer that store a task. Both follow from the record alone, so any client can write the next version.
+//!
+//! Only values that may be large, and what templates match or counts group by, are fields. Any client can write anything into these
+//! fields. So a client believes them only in tuples of which it is the author, and otherwise reads the record.
+
+use bts_core::codec::encoded_len;
+use bts_core::content::{Attributes, NewTuple};
+use bts_core::expiry::{Expiry, Patch};
+use bts_core::ids::{PublicKey, VersionId};
+use bts_core::limits::PATCH_OVERHEAD_BYTES;
+use bts_core::rank::Rank;
+use bts_core::template::{Pattern, Template};
+use serde::{Deserialize, Serialize};
+
+use super::state::{FailureReason, Priority, TaskState};
+use super::step::{DECLINERS_MAX, EARLIER_ERROR_BYTES, ERROR_BYTES, ERRORS_MAX, REPORT_BYTES};
+use super::task::{
+    Form, Group, History, PLACES_PER_MS, Status, Task, Terms, check_id, check_queue,
+};
+use crate::access::Access;
+use crate::tuple::{Field, Tuple};
+
+/// The version of the record. A later version keeps the number of fields, and the fields up to [`Position::State`].
+pub(crate) const VERSION: u64 = 1;
+pub(crate) const FIELDS: usize = 15;
+/// The values of [`Position::Kind`]. A proposal is a task whose id may not be unique yet.
+pub(crate) const TASK: &str = "task";
+pub(crate) const RUN: &str = "task run";
+pub(crate) const PROPOSAL: &str = "task proposal";
+
+/// Limits on the encoded fields. Longer values are stored in pieces. Together with the limits on the record, they ensure that the
+/// result of every step fits into a tuple.
+pub(crate) const INPUT_BYTES_MAX: usize = 20 * 1024;
+pub(crate) const OUTPUT_BYTES_MAX: usize = 16 * 1024;
+pub(crate) const DEPENDENCIES_BYTES_MAX: usize = 4 * 1024;
+const TERMS_BYTES_MAX: usize = 3 * 1024;
+const SHORT_BYTES_MAX: usize = 1024;
+/// The room for all that is not fixed by the push. [`Position::Reserve`] fills what is left. So the steps of a task with a short result
+/// do not lengthen it, and a queue can be emptied even if quotas or disks are full. An expiry drops the patch, so the claim
+/// that follows it needs about 200 free bytes.
+const ROOM_BYTES: usize = 800;
+/// The bytes of a quota that a task uses besides its fields: the overhead of a content, and the decision that wrote it.
+const OVERHEAD_BYTES: u64 = 3 * 1024;
+/// After this time, any worker tells the dependants of a task that has ended.
+const NOTICE_MS: u64 = 15_000;
+/// How long the proposal of a dead submitter stays.
+const PROPOSAL_MS: u64 = 60_000;
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Position {
+    Kind,
+    Version,
+    Queue,
+    Id,
+    State,
+    Phase,
+    Stage,
+    Group,
+    /// The creator of the entry.
+    Submitter,
+    /// About the bytes that the author pays for, or 0 in a new task. There are few different values, so replicas can count by them.
+    Size,
+    Input,
+    Output,
+    Dependencies,
+    /// The terms, the status and the history, as JSON.
+    Record,
+    Reserve,
+}
+
+/// A group of states. One read can prove that a queue has no task in a phase.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Phase {
+    Proposed,
+    Open,
+    Finished,
+    /// Finished, and kept for its parent.
+    Owned,
+}
+
+/// What other clients are to do with a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Stage {
+    /// Nothing.
+    Held,
+    Claimable,
+    /// Its `map` is to take back the inputs after the [cut](History::cut).
+    Overrun,
+    /// Its worker may drop it to make room.
+    Droppable,
+}
+
+/// Why a tuple is no task that this release can use.
+#[derive(Clone, Debug, PartialEq, thiserror::Error)]
+pub(crate) enum Unusable {
+    #[error("it is a task of another version, which needs another release of BTS")]
+    OtherVersion,
+    #[error("it is not a well-formed task")]
+    Malformed,
+}
+
+/// What a content needs besides the task.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Storage<'a> {
+    pub(crate) access: &'a Access,
+    pub(crate) submitter: PublicKey,
+    pub(crate) size: u64,
+    pub(crate) now: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Record<T, G, S, H> {
+    terms: T,
+    signature: G,
+    status: S,
+    history: H,
+}
+
+impl From<Phase> for Field {
+    fn from(phase: Phase) -> Self {
+        Self::from(match phase {
+            Phase::Proposed => "proposed",
+            Phase::Open => "open",
+            Phase::Finished => "finished",
+            Phase::Owned => "owned",
+        })
+    }
+}
+
+impl From<Stage> for Field {
+    fn from(stage: Stage) -> Self {
+        Self::from(match stage {
+            Stage::Held => "held",
+            Stage::Claimable => "claimable",
+            Stage::Overrun => "overrun",
+            Stage::Droppable => "droppable",
+        })
+    }
+}
+
+/// Returns the value of [`Position::Group`].
+pub(crate) fn group_field(group: Option<&Group>) -> Field {
+    match group {
+        None => false.into(),
+        Some(Group::Owner(token)) => Field::Bytes(token.to_be_bytes().into()),
+        Some(Group::Job(name)) => name.as_str().into(),
+    }
+}
+
+/// Returns the template for the tuples that have these fields.
+pub(crate) fn template(fields: impl IntoIterator<Item = (Position, Field)>) -> Template {
+    let mut patterns = vec![Pattern::Any; FIELDS];
+    for (position, field) in fields {
+        patterns[position as usize] = Pattern::Exact(field);
+    }
+    Template::new(patterns)
+}
+
+/// Returns the expiry of a content that ends with this entry.
+pub(crate) fn ending_with(entry: &VersionId) -> Expiry {
+    Expiry {
+        ttl_ms: 0,
+        written_at_ms: 0,
+        parent: Some(Box::new(entry.at(u64::MAX))),
+    }
+}
+
+/// Returns the expiry of a content that is written now.
+pub(crate) fn ending_after(ttl_ms: u64, now: u64) -> Expiry {
+    Expiry {
+        ttl_ms,
+        written_at_ms: now,
+        parent: None,
+    }
+}
+
+/// Turns a new content into a proposal.
+pub(crate) fn propose(content: &mut NewTuple, kind: &str, now: u64) {
+    content.tuple.0[Position::Kind as usize] = kind.into();
+    content.tuple.0[Position::Phase as usize] = Phase::Proposed.into();
+    let attributes = content.attributes.get_or_insert_default();
+    attributes.expiry = Some(ending_after(PROPOSAL_MS, now));
+    attributes.patch = None;
+}
+
+pub(crate) fn rank(tier: u8, place: u64) -> Rank {
+    let place = place.min(Rank::PLACE_MAX);
+    Rank { tier, place }
+}
+
+pub(crate) fn json(value: &impl Serialize) -> String {
+    serde_json::to_string(value).expect("these types have no maps")
+}
+
+impl Task {
+    /// Reads a task, a run or a proposal.
+    pub(crate) fn parse(tuple: &Tuple) -> Result<Self, Unusable> {
+        if tuple.arity() != FIELDS {
+            return Err(Unusable::Malformed);
+        }
+        let field = |position: Position| &tuple.0[position as usize];
+        let text = |position| match field(position) {
+            Field::Text(text) => Ok(text),
+            _ => Err(Unusable::Malformed),
+        };
+        if *field(Position::Version) != VERSION.into() {
+            return Err(Unusable::OtherVersion);
+        }
+        let record = text(Position::Record)?;
+        let parsed: Record<Terms, String, Status, History> =
+            serde_json::from_str(record).or(Err(Unusable::Malformed))?;
+        let is_woken = text(Position::State)? == TaskState::Waiting.name();
+        let task = Self {
+            queue: text(Position::Queue)?.clone(),
+            id: text(Position::Id)?.clone(),
+            input: field(Position::Input).clone(),
+            output: field(Position::Output).clone(),
+            dependencies: field(Position::Dependencies).clone(),
+            terms: parsed.terms,
+            signature: parsed.signature,
+            // A patch cannot change the record.
+            status: match parsed.status {
+                Status::Blocked(_) | Status::Scheduled if is_woken => Status::Waiting,
+                Status::Running(claim) if is_woken => Status::Expired(claim),
+                status => status,
+            },
+            history: parsed.history,
+        };
+        let kind = text(Position::Kind)?;
+        let is_filed_rightly = match kind.as_str() {
+            PROPOSAL => *field(Position::Phase) == Phase::Proposed.into(),
+            kind => kind == task.kind() && *field(Position::Phase) == task.phase().into(),
+        };
+        let is_well_formed = is_filed_rightly
+            && text(Position::State)? == task.state().name()
+            && (record.len() <= SHORT_BYTES_MAX || task.has_bounded_record())
+            && task.has_valid_parts();
+        is_well_formed.then_some(task).ok_or(Unusable::Malformed)
+    }
+
+    /// Returns a failed task in place of a malformed tuple. It keeps the id and the input, as far as they are allowed.
+    pub(crate) fn salvage(tuple: &Tuple, mut task: Self, error: String, now: u64) -> Self {
+        if let Some(Field::Text(id)) = tuple.0.get(Position::Id as usize)
+            && check_id(id).is_ok()
+        {
+            task.id = id.clone();
+        }
+        if let Some(input) = tuple.0.get(Position::Input as usize)
+            && encoded_len(input) <= INPUT_BYTES_MAX
+        {
+            task.input = input.clone();
+        }
+        task.status = Status::Failed(FailureReason::Invalid);
+        task.history.errors = vec![error];
+        task.history.ended = Some(now);
+        task
+    }
+
+    /// Returns the content that stores the task.
+    pub(crate) fn content(&self, storage: Storage<'_>) -> NewTuple {
+        let record = Record {
+            terms: &self.terms,
+            signature: &self.signature,
+            status: &self.status,
+            history: &self.history,
+        };
+        let tuple = Tuple(vec![
+            self.kind().into(),
+            VERSION.into(),
+            self.queue.as_str().into(),
+            self.id.as_str().into(),
+            self.state().name().into(),
+            self.phase().into(),
+            self.stage().into(),
+            group_field(self.terms.group.as_ref()),
+            Field::Bytes(storage.submitter.0.into()),
+            storage.size.into(),
+            self.input.clone(),
+            self.output.clone(),
+            self.dependencies.clone(),
+            json(&record).into(),
+            Field::Bytes(Vec::new()),
+        ]);
+        let attributes = Some(self.attributes(storage));
+        let mut content = NewTuple { tuple, attributes };
+        let wanted = self.fixed_bytes(storage.access) + ROOM_BYTES;
+        let missing = wanted.saturating_sub(charged_bytes(&content));
+        lengthen(&mut content.tuple, missing);
+        content
+    }
+
+    /// Returns the content of a proposal of this task.
+    pub(crate) fn proposal(&self, storage: Storage<'_>) -> NewTuple {
+        let mut content = self.content(storage);
+        propose(&mut content, PROPOSAL, storage.now);
+        content.tuple.0[Position::Stage as usize] = Stage::Held.into();
+        content
+    }
+
+    /// Returns the value for [`Position::Size`], which has 3 significant bits. The author also pays for `pieces_bytes` in pieces.
+    pub(crate) fn size(&self, pieces_bytes: u64) -> u64 {
+        let texts = (&self.history.errors, &self.history.report);
+        let fields = encoded_len(&(&self.input, &self.output, &self.dependencies, texts));
+        let bytes = OVERHEAD_BYTES + fields as u64 + pieces_bytes;
+        bytes.next_multiple_of(1 << (bytes.ilog2() - 2))
+    }
+
+    pub(crate) fn phase(&self) -> Phase {
+        match self.is_finished() {
+            true => self.terms.last_phase(),
+            false => Phase::Open,
+        }
+    }
+
+    pub(crate) fn stage(&self) -> Stage {
+        let limits = self.terms.limits.on(self.history.limits);
+        let must_stay =
+            self.terms.parent.is_some() || self.owes_notice() || limits.promised_ms().is_some();
+        match self.state() {
+            TaskState::Waiting => Stage::Claimable,
+            TaskState::Running if self.history.cut.is_some() => Stage::Overrun,
+            state if state.is_finished() && !must_stay => Stage::Droppable,
+            _ => Stage::Held,
+        }
+    }
+
+    fn kind(&self) -> &'static str {
+        match self.run_of() {
+            Some(_) => RUN,
+            None => TASK,
+        }
+    }
+
+    fn attributes(&self, storage: Storage<'_>) -> Attributes {
+        let now = storage.now;
+        let with_parent = self.terms.ending_with_parent();
+        let mut attributes = Attributes {
+            read: storage.access.read.clone(),
+            take: storage.access.take.clone(),
+            rank: Some(self.rank()),
+            ..Attributes::default()
+        };
+        let Some(timer) = self.timer(now) else {
+            let stay_ms = self.terms.limits.on(self.history.limits).stay_ms();
+            let age_ms = now.saturating_sub(self.history.ended.unwrap_or(now));
+            let with_time = ending_after(stay_ms.saturating_sub(age_ms), now);
+            attributes.expiry = with_parent.or(self.is_finished().then_some(with_time));
+            return attributes;
+        };
+        let mut fields = vec![(Position::Stage as u8, Stage::Claimable.into())];
+        if !self.is_finished() {
+            fields.insert(0, (Position::State as u8, TaskState::Waiting.name().into()));
+        }
+        attributes.expiry = Some(timer);
+        attributes.patch = Some(Box::new(Patch {
+            fields,
+            expiry: with_parent,
+            rank: Some(match self.is_finished() {
+                true => self.rank(),
+                false => self.rank_in_queue(),
+            }),
+        }));
+        attributes
+    }
+
+    /// Returns the timer after which the task is claimable.
+    fn timer(&self, now: u64) -> Option<Expiry> {
+        let until = |time: u64| ending_after(time.saturating_sub(now), now);
+        match &self.status {
+            Status::Blocked(version) => Some(Expiry {
+                parent: Some(Box::new(version.clone())),
+                ..until(now)
+            }),
+            Status::Scheduled => Some(until(self.history.due.unwrap_or(now))),
+            Status::Declined(end) => Some(until(*end)),
+            Status::Running(claim) => Some(ending_after(claim.ttl_ms, now)),
+            _ => self.owes_notice().then(|| ending_after(NOTICE_MS, now)),
+        }
+    }
+
+    fn rank(&self) -> Rank {
+        let place_at = |time: u64| time.saturating_mul(PLACES_PER_MS);
+        match self.status {
+            Status::Declined(end) => rank(Rank::TIER_MAX, place_at(end)),
+            Status::Running(_) => rank(0, self.history.place),
+            _ if self.is_finished() => rank(0, place_at(self.history.ended.unwrap_or(0))),
+            _ => self.rank_in_queue(),
+        }
+    }
+
+    /// Orders waiting tasks by priority, and then by the time at which they became due.
+    fn rank_in_queue(&self) -> Rank {
+        let tier = match self.terms.priority {
+            Priority::High => 1,
+            Priority::Normal => 2,
+            Priority::Low => 3,
+        };
+        let due = self.history.due.unwrap_or(0).saturating_mul(PLACES_PER_MS);
+        rank(tier, self.history.place.max(due))
+    }
+
+    /// Returns the length of the parts of a content that no step changes.
+    fn fixed_bytes(&self, access: &Access) -> usize {
+        let names = (&self.queue, &self.id, &self.terms.group, &self.signature);
+        let attributes = (&access.read, &access.take, self.terms.ending_with_parent());
+        encoded_len(&(names, &self.input, &self.dependencies, attributes)) + json(&self.terms).len()
+    }
+
+    fn has_valid_parts(&self) -> bool {
+        let is_simple = self.terms.form == Form::Value && !self.has_dependencies();
+        self.run_of()
+            .is_none_or(|id| is_simple && check_id(id).is_ok())
+            && !matches!(&self.terms.group, Some(Group::Job(name)) if check_id(name).is_err())
+            && check_queue(&self.queue).and(check_id(&self.id)).is_ok()
+            && encoded_len(&self.input) <= INPUT_BYTES_MAX
+            && encoded_len(&self.output) <= OUTPUT_BYTES_MAX
+            && encoded_len(&self.dependencies) <= DEPENDENCIES_BYTES_MAX
+    }
+
+    /// Returns whether the record is as short as correct clients keep it.
+    fn has_bounded_record(&self) -> bool {
+        let history = &self.history;
+        let errors_bytes_max = ERROR_BYTES + ERRORS_MAX * EARLIER_ERROR_BYTES;
+        history.decliners.len() <= DECLINERS_MAX
+            && json(&(&self.terms, &self.signature)).len() <= TERMS_BYTES_MAX
+            && json(&(&history.worker, &history.signature)).len() <= SHORT_BYTES_MAX
+            && json(&history.errors).len() <= errors_bytes_max
+            && json(&history.report).len() <= REPORT_BYTES + 2
+    }
+}
+
+impl Terms {
+    /// Returns the phase in which the task will be once it has finished.
+    pub(crate) fn last_phase(&self) -> Phase {
+        match self.parent {
+            Some(_) => Phase::Owned,
+            None => Phase::Finished,
+        }
+    }
+
+    pub(crate) fn ending_with_parent(&self) -> Option<Expiry> {
+        self.parent.as_ref().map(|it| ending_with(it.entry()))
+    }
+}
+
+/// Returns the bytes by which replicas compare two versions.
+pub(super) fn charged_bytes(content: &NewTuple) -> usize {
+    let patch = content.attributes.as_ref().and_then(|it| it.patch.as_ref());
+    let parts = patch.map_or(0, |it| 1 + it.fields.len());
+    encoded_len(content) + parts * PATCH_OVERHEAD_BYTES as usize
+}
+
+/// Makes the encoding of a tuple with an empty reserve longer by exactly this many bytes.
+fn lengthen(tuple: &mut Tuple, bytes: usize) {
+    let growth = |length: usize| length + encoded_len(&length) - 1;
+    let length = (0..=bytes).rev().find(|it| growth(*it) <= bytes);
+    let length = length.unwrap_or(0);
+    tuple.0[Position::Reserve as usize] = Field::Bytes(vec![0; length]);
+    // The encoding of the length jumps by two bytes at one point, so two sizes cannot be reached.
+    if let Field::Text(record) = &mut tuple.0[Position::Record as usize] {
+        record.push_str(&" ".repeat(bytes - growth(length)));
+    }
+}

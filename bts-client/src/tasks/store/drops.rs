@@ -1,0 +1,69 @@
+//! Reports of dropped results. A worker that drops results before their time first says so, in one tuple for its queue and its client
+//! key. The report stays for as long as these results would have stayed.
+
+use std::collections::BTreeMap;
+
+use bts_core::content::{Attributes, NewTuple};
+use bts_core::template::{Origin, Pattern, Template};
+
+use super::queue::Queue;
+use crate::access::now_ms;
+use crate::error::Error;
+use crate::space::Space;
+use crate::tasks::record::Limits;
+use crate::tasks::record::tuple::ending_after;
+use crate::tuple::{Field, Tuple};
+
+/// The first field of a report. The queue and the number of results follow.
+pub(crate) const DROPS: &str = "task drops";
+pub(crate) const FIELDS: usize = 3;
+
+pub(crate) fn template(queue: Option<&str>) -> Template {
+    let queue = queue.map_or(Pattern::Any, |it| Pattern::Exact(it.into()));
+    Template::new(vec![Pattern::Exact(DROPS.into()), queue, Pattern::Any])
+}
+
+/// Adds this many results to the report of this client key.
+pub(crate) async fn report(queue: &Queue, results: u64) -> Result<(), Error> {
+    let entries = queue.entries();
+    let content = |number: u64| NewTuple {
+        tuple: Tuple(vec![
+            DROPS.into(),
+            queue.name.as_str().into(),
+            number.into(),
+        ]),
+        attributes: Some(Attributes {
+            expiry: Some(ending_after(Limits::default().stay_ms(), now_ms())),
+            ..Attributes::default()
+        }),
+    };
+    let own = template(Some(&queue.name)).with_origin(Origin::Author(queue.me()));
+    while let Some(found) = entries.find(own.clone(), false).await? {
+        let next = content(number_in(&found.tuple.0[2]).saturating_add(results));
+        let swapped = entries.compare_and_swap(&found.id, found.hash, Some(next));
+        if swapped.await?.is_some() {
+            return Ok(());
+        }
+    }
+    entries.write(content(results)).await.map(drop)
+}
+
+/// Returns how many results of each queue were dropped.
+pub(crate) async fn count(space: &Space) -> Result<BTreeMap<String, u64>, Error> {
+    let counts = space.entries.count(template(None), vec![1, 2]).await?;
+    let mut queues = BTreeMap::<_, u64>::new();
+    for (fields, reports) in counts.groups {
+        if let [Field::Text(name), number] = fields.as_slice() {
+            let sum = queues.entry(name.clone()).or_default();
+            *sum = sum.saturating_add(number_in(number).saturating_mul(reports));
+        }
+    }
+    Ok(queues)
+}
+
+fn number_in(field: &Field) -> u64 {
+    match field {
+        Field::Int(number) => u64::try_from(*number).unwrap_or(0),
+        _ => 0,
+    }
+}

@@ -1,0 +1,160 @@
+//! Each worker keeps a tuple in the space, so that people and other workers can see it.
+
+use std::time::Duration;
+
+use bts_core::ids::{ContentHash, PublicKey, VersionId};
+use bts_core::template::{Pattern, Template};
+use futures_util::TryStreamExt;
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::access::WriteOptions;
+use crate::entries::Entries;
+use crate::error::Error;
+use crate::space::Space;
+use crate::tasks::record::Group;
+use crate::tasks::record::tuple::json;
+use crate::tuple::{Field, Tuple};
+
+/// The first field of a worker's tuple. Its queue and a [`WorkerInfo`] as JSON follow.
+pub(crate) const WORKER: &str = "task worker";
+pub(crate) const FIELDS: usize = 3;
+/// How often a busy worker updates its numbers.
+const UPDATE_EVERY: Duration = Duration::from_secs(1);
+/// How long the tuple of a dead worker stays, at least.
+const TTL_MIN: Duration = Duration::from_secs(4);
+
+/// A worker, as it describes itself.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct WorkerInfo {
+    /// The name of its queue.
+    pub queue: String,
+    /// Its name: `CLIENT@HOST:PID/NUMBER`.
+    pub name: String,
+    /// Its client key. Unlike the other fields, nobody can forge this.
+    #[serde(skip)]
+    pub client: Option<PublicKey>,
+    /// The name of its host.
+    pub host: String,
+    /// How many tasks it can run at a time.
+    pub slots: usize,
+    /// How many inputs it has finished successfully.
+    pub finished: u64,
+    /// How many of its attempts have failed.
+    pub failed: u64,
+    /// Whether its last three attempts have failed.
+    pub is_failing: bool,
+    /// The names of the first few submitters whose results and retries fill the room that it has for them. It leaves their tasks
+    /// waiting.
+    pub full_for: Vec<String>,
+    /// The only tasks that it claims, if it is local.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) group: Option<Group>,
+}
+
+impl WorkerInfo {
+    /// Returns whether the worker claims the tasks of this group.
+    pub(crate) fn serves(&self, group: Option<&Group>) -> bool {
+        self.group.is_none() || self.group.as_ref() == group
+    }
+}
+
+pub(crate) fn template(queue: Option<&str>) -> Template {
+    let queue = queue.map_or(Pattern::Any, |it| Pattern::Exact(it.into()));
+    Template::new(vec![Pattern::Exact(WORKER.into()), queue, Pattern::Any])
+}
+
+/// Returns the workers, sorted by queue and name.
+pub(crate) async fn list(space: &Space, queue: Option<&str>) -> Result<Vec<WorkerInfo>, Error> {
+    let all: Vec<_> = space.entries.list(template(queue)).try_collect().await?;
+    let parsed = all.iter().filter_map(|found| match found.tuple.fields() {
+        [_, _, Field::Text(json)] => Some(WorkerInfo {
+            client: found.author(),
+            ..serde_json::from_str(json).ok()?
+        }),
+        _ => None,
+    });
+    let mut workers: Vec<WorkerInfo> = parsed.collect();
+    workers.sort_by(|one, next| (&one.queue, &one.name).cmp(&(&next.queue, &next.name)));
+    // A worker that was cut off writes a new tuple, while its old one may still exist.
+    workers.dedup_by(|one, next| one.name == next.name);
+    Ok(workers)
+}
+
+/// The latest version of a worker's tuple.
+struct Written {
+    version: VersionId,
+    hash: ContentHash,
+    info: WorkerInfo,
+    at: Instant,
+}
+
+/// Keeps the tuple of a worker up to date with what `describe` returns. Removes the tuple when `alive` or the client closes.
+pub(crate) async fn maintain(
+    entries: Entries,
+    describe: impl Fn() -> Option<WorkerInfo>,
+    ttl: Duration,
+    mut alive: watch::Receiver<()>,
+) -> Result<(), Error> {
+    let ttl = ttl.max(TTL_MIN);
+    let mut closing = entries.shared.closing.subscribe();
+    let mut written: Option<Written> = None;
+    while let Some(info) = describe() {
+        let is_current = |it: &Written| it.info == info && it.at.elapsed() < ttl / 4;
+        if !written.as_ref().is_some_and(is_current) {
+            // The tuple expires if a quota or an outage holds up the write.
+            let gave_up = async {
+                let _ = alive.changed().await;
+                sleep(UPDATE_EVERY).await;
+            };
+            written = tokio::select! {
+                written = write(&entries, written, info, ttl) => written?,
+                () = gave_up => return Ok(()),
+            };
+        }
+        tokio::select! {
+            () = sleep(UPDATE_EVERY) => {}
+            _ = alive.changed() => break,
+            _ = closing.wait_for(|is_closing| *is_closing) => break,
+        }
+    }
+    if let Some(last) = written {
+        let removal = entries.compare_and_swap(&last.version, last.hash, None);
+        let _ = timeout(ttl, removal).await;
+    }
+    Ok(())
+}
+
+/// Returns `None` if the tuple has expired meanwhile.
+async fn write(
+    entries: &Entries,
+    earlier: Option<Written>,
+    info: WorkerInfo,
+    ttl: Duration,
+) -> Result<Option<Written>, Error> {
+    let options = WriteOptions {
+        ttl: Some(ttl),
+        ..WriteOptions::default()
+    };
+    let fields = [WORKER, &info.queue, &json(&info)].map(Field::from);
+    let content = options.apply(Tuple(fields.into()));
+    let written = match earlier {
+        None => entries.write(content).await.map(Some),
+        Some(it) => {
+            let swapped = entries.compare_and_swap(&it.version, it.hash, Some(content));
+            swapped.await.map(|hash| Some((it.version.next(), hash?)))
+        }
+    };
+    match written {
+        Ok(Some((version, hash))) => Ok(Some(Written {
+            version,
+            hash,
+            info,
+            at: Instant::now(),
+        })),
+        Ok(None) | Err(Error::Forgotten) => Ok(None),
+        Err(error) => Err(error),
+    }
+}

@@ -1,0 +1,367 @@
+//! Reads tasks, and applies steps to them.
+
+use std::future::ready;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bts_core::client::TakeCallback;
+use bts_core::codec::encoded_len;
+use bts_core::content::NewTuple;
+use bts_core::ids::{ContentHash, PublicKey, VersionId};
+use bts_core::message::FoundVersion;
+use bts_core::template::{Origin, Template};
+use ed25519_dalek::SigningKey;
+use futures_util::{Stream, StreamExt, TryStreamExt};
+
+use crate::access::{Access, now_ms};
+use crate::entries::{Entries, TakeOutcome};
+use crate::error::Error;
+use crate::large::reference::is_reference;
+use crate::large::{self, Upload};
+use crate::space::Space;
+use crate::tasks::record::tuple::{self, Phase, Position, Storage, TASK, VERSION};
+use crate::tasks::record::{Event, PLACES_PER_MS, Step, Task, TaskState, Terms, step};
+use crate::tuple::Field;
+use crate::{calls, host};
+
+/// Number of tasks that an operation on many tasks handles at the same time.
+pub(crate) const CONCURRENT: usize = 64;
+/// The first field of the entry with which the tasks of a process end. Its token follows.
+pub(crate) const OWNER: &str = "task owner";
+pub(crate) const OWNER_FIELDS: usize = 2;
+/// A client that waits for an entry checks that it still exists after this part of its time so far, within these limits.
+const RECHECK_DIVISOR: u32 = 4;
+const RECHECK_MIN: Duration = Duration::from_secs(1);
+const RECHECK_MAX: Duration = Duration::from_secs(120);
+
+#[derive(Clone, Debug)]
+pub(crate) struct Queue {
+    pub(crate) space: Space,
+    pub(crate) name: String,
+    /// The only clients whose signatures count. With `None`, nothing is checked, and results are not signed.
+    pub(crate) trusted: Option<Arc<[PublicKey]>>,
+}
+
+/// One version of a task.
+#[derive(Clone, Debug)]
+pub(crate) struct Stored {
+    pub(crate) version: VersionId,
+    pub(crate) hash: ContentHash,
+    pub(crate) author: Option<PublicKey>,
+    /// The submitter's access lists, which all steps keep.
+    pub(crate) access: Access,
+    /// The bytes of the task's pieces that this client knows it pays for. A reference proves nothing.
+    pub(crate) pieces_bytes: u64,
+    pub(crate) task: Task,
+}
+
+/// The result of [`Queue::apply`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Applied {
+    Replaced,
+    Removed,
+    /// The event cannot happen in this status.
+    Impossible,
+    /// The version was gone.
+    Stale,
+}
+
+impl Stored {
+    /// Fails with [`Error::Unreadable`] if the tuple is malformed, or has another version.
+    pub(crate) fn of(found: &FoundVersion) -> Result<Self, Error> {
+        match Task::parse(&found.tuple) {
+            Ok(task) => Ok(Self::with(found, task)),
+            Err(why) => Err(Error::Unreadable {
+                signer: found.signer,
+                reason: why.to_string(),
+            }),
+        }
+    }
+
+    pub(crate) fn with(found: &FoundVersion, task: Task) -> Self {
+        Self {
+            version: found.id.clone(),
+            hash: found.hash,
+            author: found.author(),
+            access: access_of(found),
+            pieces_bytes: 0,
+            task,
+        }
+    }
+
+    /// Returns the client that has created the entry. Nobody can forge this.
+    pub(crate) fn submitter(&self) -> PublicKey {
+        *self.version.origin()
+    }
+
+    /// Returns the content with which a task replaces this version.
+    pub(crate) fn next_content(&self, next: &Task) -> NewTuple {
+        next.content(Storage {
+            access: &self.access,
+            submitter: self.submitter(),
+            size: next.size(self.pieces_bytes),
+            now: now_ms(),
+        })
+    }
+
+    /// Notes that this client has replaced the version.
+    pub(crate) fn advance(&mut self, hash: ContentHash, me: PublicKey) {
+        self.version = self.version.next();
+        self.hash = hash;
+        self.author = Some(me);
+    }
+}
+
+impl Queue {
+    pub(crate) fn new(space: &Space, name: &str) -> Self {
+        Self {
+            space: space.clone(),
+            name: name.into(),
+            trusted: None,
+        }
+    }
+
+    pub(crate) fn without_timeout(&self) -> Self {
+        Self {
+            space: self.space.without_timeout(),
+            ..self.clone()
+        }
+    }
+
+    pub(crate) fn entries(&self) -> &Entries {
+        &self.space.entries
+    }
+
+    pub(crate) fn me(&self) -> PublicKey {
+        self.entries().shared.public_key()
+    }
+
+    pub(crate) fn signing_key(&self) -> SigningKey {
+        self.entries().shared.config.identity.signing_key().clone()
+    }
+
+    /// Returns the name of a client in the cluster file, or else its public key.
+    pub(crate) fn name_of(&self, key: PublicKey) -> String {
+        let name = self.entries().shared.name_of(key);
+        name.unwrap_or_else(|| bts_link::hex(&key.0))
+    }
+
+    /// Returns a new task with a new id.
+    pub(crate) fn new_task(&self, input: Field, terms: Terms) -> Task {
+        let terms = Terms {
+            nonce: host::random(),
+            ..terms
+        };
+        Task::new(&self.name, Self::new_id(), input, terms, self.next_place())
+    }
+
+    pub(crate) fn new_id() -> String {
+        let id = uuid::Builder::from_unix_timestamp_millis(now_ms(), &host::random());
+        id.into_uuid().to_string()
+    }
+
+    /// Returns the current time as a place in a queue. The places of one client increase.
+    pub(crate) fn next_place(&self) -> u64 {
+        let next = &self.entries().shared.next_place;
+        next.fetch_max(now_ms().saturating_mul(PLACES_PER_MS), Ordering::Relaxed);
+        next.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Returns the template for the tasks of this queue that have these fields, whatever their version.
+    pub(crate) fn tasks<const N: usize>(&self, fields: [(Position, Field); N]) -> Template {
+        let kind = (Position::Kind, TASK.into());
+        let queue = (Position::Queue, self.name.as_str().into());
+        tuple::template([kind, queue].into_iter().chain(fields))
+    }
+
+    /// Returns the template for the tasks and runs of this queue that have these fields, and that this release understands.
+    pub(crate) fn work(&self, fields: impl IntoIterator<Item = (Position, Field)>) -> Template {
+        let version = (Position::Version, VERSION.into());
+        let queue = (Position::Queue, self.name.as_str().into());
+        tuple::template([version, queue].into_iter().chain(fields))
+    }
+
+    pub(crate) fn in_state(&self, state: TaskState) -> Template {
+        self.tasks([(Position::State, state.name().into())])
+    }
+
+    pub(crate) fn with_id(&self, id: &str) -> Template {
+        self.tasks([(Position::Id, id.into())])
+    }
+
+    /// Reads a task by its id. Fails with [`Error::Unreadable`] like [`Stored::of`].
+    pub(crate) async fn find(&self, id: &str) -> Result<Option<Stored>, Error> {
+        let found = self.entries().find(self.with_id(id), false).await?;
+        found.as_ref().map(Stored::of).transpose()
+    }
+
+    /// Reads the current version of a task or a run. An entry that holds something else now counts as gone.
+    pub(crate) async fn current(&self, entry: &VersionId) -> Result<Option<Stored>, Error> {
+        let found = self.entries().find_entry(entry, tuple::FIELDS).await?;
+        Ok(found.and_then(|it| self.own(&it)))
+    }
+
+    /// Waits until a task or a run is in this phase, and returns it unless it is malformed. Does not end if the entry is removed.
+    pub(crate) async fn until_in(
+        &self,
+        entry: &VersionId,
+        phase: Phase,
+    ) -> Result<Option<Stored>, Error> {
+        let template = tuple::template([(Position::Phase, phase.into())]);
+        let template = template.with_origin(Origin::Entry(Box::new(entry.at(0))));
+        let found = self.entries().find(template, true).await?;
+        Ok(found.and_then(|it| self.own(&it)))
+    }
+
+    /// Lists tasks in the order of their ranks. Skips the tuples that it cannot read.
+    pub(crate) fn list(
+        &self,
+        template: Template,
+    ) -> impl Stream<Item = Result<Stored, Error>> + Send + use<> {
+        let all = self.entries().list(template);
+        all.try_filter_map(|found| ready(Ok(Stored::of(&found).ok())))
+    }
+
+    pub(crate) async fn has_owner(&self, entry: &VersionId) -> Result<bool, Error> {
+        let found = self.entries().find_entry(entry, OWNER_FIELDS).await?;
+        Ok(found.is_some())
+    }
+
+    /// Returns whether there is a match that this client may take.
+    pub(crate) async fn may_take_any(&self, template: Template) -> Result<bool, Error> {
+        let entries = self.entries();
+        let Some(found) = entries.find(template.clone(), false).await? else {
+            return Ok(false);
+        };
+        if entries.may_take(&found) {
+            return Ok(true);
+        }
+        let decline = TakeCallback::Check(Box::new(|_| false));
+        let taken = entries.take(template, false, decline).await?;
+        Ok(!matches!(taken, TakeOutcome::Absent))
+    }
+
+    /// Applies an event to one version, and updates `stored`.
+    pub(crate) async fn apply(&self, stored: &mut Stored, event: &Event) -> Result<Applied, Error> {
+        let next = match next_step(stored, event, self.me()) {
+            Step::Next(next) => Some(*next),
+            Step::Remove => None,
+            Step::Impossible => return Ok(Applied::Impossible),
+        };
+        let content = next.as_ref().map(|it| stored.next_content(it));
+        let swap = self
+            .entries()
+            .compare_and_swap(&stored.version, stored.hash, content);
+        Ok(match (swap.await?, next) {
+            (None, _) => Applied::Stale,
+            (Some(_), None) => Applied::Removed,
+            (Some(hash), Some(next)) => {
+                stored.task = next;
+                stored.advance(hash, self.me());
+                Applied::Replaced
+            }
+        })
+    }
+
+    /// Removes the matches that this client may take and that qualify, and returns their number.
+    pub(crate) async fn remove_all(
+        &self,
+        template: Template,
+        qualifies: impl Fn(&FoundVersion) -> bool,
+    ) -> Result<u64, Error> {
+        let entries = self.entries();
+        let mut removed = 0;
+        // A task whose rank changes can escape a listing, and one that is swapped escapes its removal.
+        let mut empty_rounds = 0;
+        while empty_rounds < 2 {
+            let listed = entries.list(template.clone());
+            let wanted = listed.try_filter(|it| ready(entries.may_take(it) && qualifies(it)));
+            let removals = wanted.map(|found| async move {
+                let found = found?;
+                entries.compare_and_swap(&found.id, found.hash, None).await
+            });
+            let outcomes: Vec<_> = removals
+                .buffer_unordered(2 * CONCURRENT)
+                .inspect_ok(|_| calls::note_progress())
+                .try_collect()
+                .await?;
+            removed += outcomes.iter().flatten().count() as u64;
+            empty_rounds = if outcomes.is_empty() {
+                empty_rounds + 1
+            } else {
+                0
+            };
+        }
+        Ok(removed)
+    }
+
+    /// Moves a field into pieces if it exceeds `bytes_max`, or if it looks like a reference.
+    pub(crate) async fn upload(
+        &self,
+        field: &mut Field,
+        bytes_max: usize,
+        access: &Access,
+    ) -> Result<Option<Upload>, Error> {
+        if encoded_len(field) <= bytes_max && !is_reference(field) {
+            return Ok(None);
+        }
+        let upload = large::upload(self.entries(), field, access.read.clone());
+        Box::pin(upload).await.map(Some)
+    }
+
+    /// Returns the value of a field that may be a reference. The inner error says why the value cannot be read.
+    pub(crate) async fn download(&self, field: &Field) -> Result<Result<Field, String>, Error> {
+        let mut fields = [field.clone()];
+        let downloaded = match is_reference(field) {
+            true => Box::pin(self.space.download(&mut fields)).await?,
+            false => Ok(()),
+        };
+        let [value] = fields;
+        Ok(downloaded.map(|()| value))
+    }
+
+    fn own(&self, found: &FoundVersion) -> Option<Stored> {
+        let stored = Stored::of(found).ok();
+        stored.filter(|it| it.task.queue == self.name)
+    }
+}
+
+/// Returns what an event that the client `me` causes now makes of a version.
+pub(crate) fn next_step(stored: &Stored, event: &Event, me: PublicKey) -> Step {
+    let mut next = step(&stored.task, event, now_ms(), host::random());
+    if let Step::Next(task) = &mut next {
+        task.history.is_passed_on |= event.passes_on() && stored.author != Some(me);
+    }
+    next
+}
+
+pub(crate) fn access_of(found: &FoundVersion) -> Access {
+    let attributes = found.attributes.as_ref();
+    Access {
+        read: attributes.and_then(|it| it.read.clone()),
+        take: attributes.and_then(|it| it.take.clone()),
+    }
+}
+
+/// Returns whether a long pause of this client or of the cluster has ended an operation. It can take no effect from now on.
+pub(crate) fn is_interrupted(error: &Error) -> bool {
+    matches!(error.reason(), Error::Forgotten | Error::UploadStalled)
+}
+
+/// Repeats an operation for as long as it is [interrupted](is_interrupted). Repeating it must do no harm.
+pub(crate) async fn patiently<V, F: Future<Output = Result<V, Error>>>(
+    mut operation: impl FnMut() -> F,
+) -> Result<V, Error> {
+    loop {
+        match operation().await {
+            Err(error) if is_interrupted(&error) => {}
+            result => return result,
+        }
+    }
+}
+
+/// Returns when a client that has waited for this time should check that what it waits for still exists.
+pub(crate) fn recheck_after(waited: Duration) -> Duration {
+    (waited / RECHECK_DIVISOR).clamp(RECHECK_MIN, RECHECK_MAX)
+}

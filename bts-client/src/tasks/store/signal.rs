@@ -1,0 +1,223 @@
+//! Signals, which tell dependants how a task has ended.
+//!
+//! A blocked task names a version of another entry as the parent of its timer, so the replicas wake it. That entry cannot be
+//! the dependency itself: each renewal of a claim replaces it, and its result may be removed before the dependant looks. So a push
+//! writes a *signal* for each unfinished dependency, and marks the dependency as awaited. Only three things change a signal:
+//!
+//! - The dependency succeeds. Its worker puts the proof into the signal, which then stays without the dependency.
+//! - The dependency fails or is cancelled. The signal gets an equal new version, which wakes the dependants.
+//! - The dependency is removed before it has succeeded. The signal ends with it.
+//!
+//! An awaited task stays until this is done. If the client that has ended it dies first, the task becomes claimable.
+
+use bts_core::codec;
+use bts_core::content::{Attributes, NewTuple};
+use bts_core::ids::{PublicKey, VersionId};
+use bts_core::message::FoundVersion;
+use bts_core::template::{Pattern, Template};
+use futures_util::TryStreamExt;
+use serde::{Deserialize, Serialize};
+
+use super::queue::{Applied, CONCURRENT, Queue, Stored};
+use super::trust::{Digest, Proof};
+use crate::access::now_ms;
+use crate::calls;
+use crate::error::Error;
+use crate::large::reference::bytes_of;
+use crate::tasks::record::tuple::{ending_after, ending_with};
+use crate::tasks::record::{Event, Task, TaskState};
+use crate::tuple::{Field, Tuple};
+
+/// The first field of a signal. The queue, the digest of the dependency, and its proof or `false` follow.
+pub(crate) const SIGNAL: &str = "task signal";
+pub(crate) const FIELDS: usize = 4;
+const DIGEST: usize = 2;
+const PROOF: usize = 3;
+/// How long a signal stays after its dependency has succeeded, unless its only dependant succeeds first.
+const KEEP_MS: u64 = 7 * 24 * 3_600_000;
+
+/// The contents of [`Task::dependencies`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Dependencies {
+    /// The tasks that were not done at the time of the push.
+    pub(crate) list: Vec<Awaited>,
+    /// The clients that the submitter trusts. The workers of a queue need not trust each other.
+    pub(crate) trusted: Option<Vec<PublicKey>>,
+    /// Whether other tasks use the same signals.
+    pub(crate) are_shared: bool,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Awaited {
+    pub(crate) id: String,
+    pub(crate) digest: Digest,
+    pub(crate) signal: VersionId,
+}
+
+/// How far a dependency is.
+#[derive(Clone, Debug)]
+pub(crate) enum Progress {
+    Done,
+    /// Its end will replace this version of its signal.
+    Unfinished(VersionId),
+    /// The text completes the sentence "its dependency X".
+    Failed(&'static str),
+}
+
+impl Dependencies {
+    pub(crate) fn parse(field: &Field) -> Option<Self> {
+        codec::decode_peer(bytes_of(field)).ok()
+    }
+
+    pub(crate) fn to_field(&self) -> Field {
+        Field::Bytes(codec::encode(self))
+    }
+}
+
+impl Queue {
+    /// Returns the template for all signals of this queue.
+    pub(crate) fn signals(&self) -> Template {
+        let mut template = Template::from(Tuple(vec![SIGNAL.into(), self.name.as_str().into()]));
+        template.patterns.resize(FIELDS, Pattern::Any);
+        template
+    }
+
+    /// Writes a signal for a task. It is useless until the task is marked as awaited.
+    pub(crate) async fn write_signal(&self, dependency: &Stored) -> Result<Awaited, Error> {
+        let digest = self.digest_of(&dependency.task);
+        let tuple = Tuple(vec![
+            SIGNAL.into(),
+            self.name.as_str().into(),
+            Field::Bytes(digest.0.into()),
+            false.into(),
+        ]);
+        let attributes = Some(Attributes {
+            take: dependency.access.take.clone(),
+            expiry: Some(ending_with(&dependency.version)),
+            ..Attributes::default()
+        });
+        let (signal, _) = self.entries().write(NewTuple { tuple, attributes }).await?;
+        let id = dependency.task.id.clone();
+        Ok(Awaited { id, digest, signal })
+    }
+
+    pub(crate) async fn remove_signal(&self, awaited: &Awaited) -> Result<(), Error> {
+        match self.signal_of(awaited).await? {
+            Some(signal) => self.replace_signal(&signal, None).await.map(drop),
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the dependencies of a task, or `None` if they cannot be read.
+    pub(crate) async fn dependencies_of(&self, task: &Task) -> Result<Option<Dependencies>, Error> {
+        let field = self.download(&task.dependencies).await?.ok();
+        Ok(field.as_ref().and_then(Dependencies::parse))
+    }
+
+    /// Finds out how far a dependency is. A result counts only if this handle would accept it.
+    pub(crate) async fn progress_of(&self, awaited: &Awaited) -> Result<Progress, Error> {
+        let judge = |proof: Option<Proof>| match proof
+            .is_some_and(|it| self.check_proof(awaited.digest, &it).is_ok())
+        {
+            true => Progress::Done,
+            false => Progress::Failed("lacks the signature of a client that the submitter trusts"),
+        };
+        // A dependency that has succeeded may be removed between the two reads, but only after its signal has the proof.
+        for _ in 0..2 {
+            let Some(signal) = self.signal_of(awaited).await? else {
+                break;
+            };
+            if let Field::Bytes(proof) = &signal.tuple.0[PROOF] {
+                return Ok(judge(codec::decode_payload(proof).ok()));
+            }
+            let Some(entry) = parent_of(&signal) else {
+                break;
+            };
+            let current = self.current(entry).await?.map(|it| it.task);
+            let Some(task) = current.filter(|it| self.digest_of(it) == awaited.digest) else {
+                continue;
+            };
+            return Ok(match task.state() {
+                TaskState::Done => judge(Some(Proof::of(&task))),
+                TaskState::Failed => Progress::Failed("has failed"),
+                TaskState::Cancelled => Progress::Failed("was cancelled"),
+                _ => Progress::Unfinished(signal.id),
+            });
+        }
+        Ok(Progress::Failed(
+            "is gone: it was removed before it had succeeded",
+        ))
+    }
+
+    /// Tells the dependants of a task that has ended, unless they have been told. Records this in the task.
+    pub(crate) async fn announce(&self, ended: &mut Stored) -> Result<Applied, Error> {
+        if !ended.task.owes_notice() {
+            return Ok(Applied::Impossible);
+        }
+        let digest = self.digest_of(&ended.task);
+        let mut template = self.signals();
+        template.patterns[DIGEST] = Pattern::Exact(Field::Bytes(digest.0.into()));
+        template.patterns[PROOF] = Pattern::Exact(false.into());
+        let tell = |signal| self.tell(signal, ended);
+        let signals = self.entries().list(template);
+        Box::pin(signals.try_for_each_concurrent(CONCURRENT, tell)).await?;
+        self.apply(ended, &Event::Announced).await
+    }
+
+    async fn tell(&self, mut signal: FoundVersion, ended: &Stored) -> Result<(), Error> {
+        let entry = ended.version.at(u64::MAX);
+        let is_done = ended.task.state() == TaskState::Done;
+        while parent_of(&signal) == Some(&entry) {
+            let mut tuple = signal.tuple.clone();
+            let mut attributes = Attributes {
+                take: ended.access.take.clone(),
+                expiry: Some(ending_with(&entry)),
+                ..Attributes::default()
+            };
+            if is_done {
+                tuple.0[PROOF] = Field::Bytes(codec::encode(&Proof::of(&ended.task)));
+                attributes.expiry = Some(ending_after(KEEP_MS, now_ms()));
+            }
+            let attributes = Some(attributes);
+            let next = NewTuple { tuple, attributes };
+            if self.replace_signal(&signal, Some(next)).await? {
+                break;
+            }
+            // A client that announces an earlier failure may have been faster.
+            match self.entries().find_entry(&signal.id, FIELDS).await? {
+                Some(later) => signal = later,
+                None => break,
+            }
+        }
+        calls::note_progress();
+        Ok(())
+    }
+
+    /// Returns false if the version was gone. Leaves a signal that another client has protected.
+    async fn replace_signal(
+        &self,
+        signal: &FoundVersion,
+        next: Option<NewTuple>,
+    ) -> Result<bool, Error> {
+        let entries = self.entries();
+        if !entries.may_take(signal) {
+            return Ok(true);
+        }
+        let swapped = entries.compare_and_swap(&signal.id, signal.hash, next);
+        Ok(swapped.await?.is_some())
+    }
+
+    async fn signal_of(&self, awaited: &Awaited) -> Result<Option<FoundVersion>, Error> {
+        self.entries().find_entry(&awaited.signal, FIELDS).await
+    }
+}
+
+fn parent_of(signal: &FoundVersion) -> Option<&VersionId> {
+    signal
+        .attributes
+        .as_ref()?
+        .expiry
+        .as_ref()?
+        .parent
+        .as_deref()
+}

@@ -1,0 +1,143 @@
+//! Lets new tasks wait for others, by means of [signals](crate::tasks::store::signal).
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+
+use crate::calls;
+use crate::tasks::error::TaskError;
+use crate::tasks::record::{Event, Status, Task, TaskState};
+use crate::tasks::store::signal::{Awaited, Dependencies, Progress};
+use crate::tasks::store::{Applied, CONCURRENT, Queue, Stored};
+use crate::tuple::Field;
+
+/// So that workers can decode the list.
+const DEPENDENCIES_MAX: usize = 40_000;
+
+/// What the tasks of one push wait for.
+#[derive(Debug)]
+pub(crate) enum Prerequisites {
+    None,
+    /// The encoded list, its length, and the status in which the tasks begin.
+    Some(Field, usize, Status),
+}
+
+/// How far a dependency was when it had been marked.
+enum Marked {
+    Done,
+    Unfinished(Awaited),
+    Failed(Awaited),
+}
+
+impl Prerequisites {
+    pub(crate) fn apply(&self, task: &mut Task) {
+        if let Self::Some(list, length, status) = self {
+            task.dependencies = list.clone();
+            task.history.dependencies_left = *length;
+            task.status = status.clone();
+        }
+    }
+}
+
+/// Marks these tasks as awaited. `are_shared` says whether more than one task will wait for them.
+pub(crate) async fn await_all(
+    queue: &Queue,
+    tasks: Vec<Stored>,
+    are_shared: bool,
+) -> Result<Prerequisites, TaskError> {
+    // A refusal must come before the first write.
+    if tasks.len() > DEPENDENCIES_MAX {
+        let reason = format!("a task can wait for at most {DEPENDENCIES_MAX} others");
+        return Err(TaskError::invalid("dependency")(reason));
+    }
+    for stored in &tasks {
+        check(queue, stored)?;
+    }
+    let marking = stream::iter(tasks).map(|it| mark(queue, it));
+    let marked: Vec<_> = marking
+        .buffered(CONCURRENT)
+        .inspect_ok(calls::progress_every(CONCURRENT))
+        .try_collect()
+        .await?;
+    let mut list = Vec::new();
+    let mut failed = Vec::new();
+    for it in marked {
+        match it {
+            Marked::Done => {}
+            Marked::Unfinished(awaited) => list.push(awaited),
+            Marked::Failed(awaited) => failed.push(awaited),
+        }
+    }
+    // Workers look at the last dependency first.
+    let status = match (failed.is_empty(), list.last()) {
+        (false, _) => Status::Waiting,
+        (true, Some(last)) => Status::Blocked(last.signal.clone()),
+        (true, None) => return Ok(Prerequisites::None),
+    };
+    list.extend(failed);
+    let all = Dependencies {
+        list,
+        trusted: queue.trusted.as_deref().map(Vec::from),
+        are_shared,
+    };
+    Ok(Prerequisites::Some(all.to_field(), all.list.len(), status))
+}
+
+/// Fails if this client cannot rely on a task, or cannot mark it.
+fn check(queue: &Queue, stored: &Stored) -> Result<(), TaskError> {
+    let takers = stored.access.take.as_ref();
+    let checked = match stored.task.state() {
+        TaskState::Done => queue.check_result(&stored.task),
+        _ if takers.is_some_and(|it| !it.contains(&queue.me())) => {
+            Err("its access list does not let this client mark it as awaited".into())
+        }
+        _ => queue.check_task(&stored.task),
+    };
+    checked.map_err(|why| unusable(&stored.task.id, &why))
+}
+
+async fn mark(queue: &Queue, mut stored: Stored) -> Result<Marked, TaskError> {
+    if stored.task.state() == TaskState::Done {
+        return Ok(Marked::Done);
+    }
+    let awaited = queue.write_signal(&stored).await?;
+    // The client that ends the task must see the signal. So a step or a read must find the task unfinished after this write.
+    let mut is_fresh = false;
+    loop {
+        match queue.apply(&mut stored, &Event::Await).await? {
+            Applied::Replaced => break,
+            Applied::Impossible if is_fresh => break,
+            Applied::Impossible | Applied::Stale | Applied::Removed => {}
+        }
+        match queue.current(&stored.version).await? {
+            Some(later) => stored = later,
+            None => return when_gone(queue, &awaited).await,
+        }
+        is_fresh = true;
+    }
+    Ok(match stored.task.state() {
+        TaskState::Done => {
+            check(queue, &stored)?;
+            queue.remove_signal(&awaited).await?;
+            Marked::Done
+        }
+        TaskState::Failed | TaskState::Cancelled => Marked::Failed(awaited),
+        _ => Marked::Unfinished(awaited),
+    })
+}
+
+/// The task has left the queue during the push. Its signal may show that it had succeeded.
+async fn when_gone(queue: &Queue, awaited: &Awaited) -> Result<Marked, TaskError> {
+    let progress = queue.progress_of(awaited).await?;
+    queue.remove_signal(awaited).await?;
+    match progress {
+        Progress::Done => Ok(Marked::Done),
+        _ => Err(TaskError::Gone {
+            id: awaited.id.clone(),
+            queue: queue.name.clone(),
+            hint: None,
+        }),
+    }
+}
+
+fn unusable(id: &str, why: &str) -> TaskError {
+    TaskError::invalid("dependency")(format!("{id}: {why}"))
+}

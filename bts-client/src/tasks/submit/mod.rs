@@ -1,0 +1,21 @@
+//! What a submitter does with ordinary tasks: it adds them, waits for them, and changes them.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `push`, `unique`, `dependencies` | new tasks, their ids, and the tasks that they wait for |
+//! | `owner`, `parts` | tasks that end with their process, and the large parts that they share |
+//! | `read`, `follow` | the end of one task, and the results of all |
+
+mod dependencies;
+mod follow;
+mod owner;
+pub(crate) mod parts;
+mod push;
+mod read;
+pub(crate) mod unique;
+
+pub(crate) use dependencies::{Prerequisites, await_all};
+pub(crate) use follow::{Reported, follow};
+pub(crate) use owner::Owner;
+pub(crate) use push::{check_same, push_unique, write, write_owned};
+pub(crate) use read::{change, result_of, until_ended};

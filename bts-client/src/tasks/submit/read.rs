@@ -1,0 +1,91 @@
+//! Waits for one task, reads its result, and changes it.
+
+use bts_core::ids::VersionId;
+use tokio::time::{Instant, sleep};
+
+use crate::error::Error;
+use crate::tasks::error::Failed;
+use crate::tasks::record::tuple::Phase;
+use crate::tasks::record::{Event, FailureReason, Status, Task, TaskState};
+use crate::tasks::store::{Applied, Queue, Stored, recheck_after};
+use crate::tuple::Field;
+
+/// Waits until the task of this entry has finished, and thus reached this phase. Returns `None` if the task is gone.
+pub(crate) async fn until_ended(
+    queue: &Queue,
+    entry: &VersionId,
+    phase: Phase,
+) -> Result<Option<Stored>, Error> {
+    let gone = async {
+        let began = Instant::now();
+        loop {
+            sleep(recheck_after(began.elapsed())).await;
+            match queue.current(entry).await? {
+                Some(open) if !open.task.is_finished() => {}
+                found => return Ok(found),
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        finished = queue.until_in(entry, phase) => finished,
+        gone = gone => gone,
+    }
+}
+
+/// Returns the result of a finished task, or `None` if it was discarded, or dropped before the client had read all pieces.
+pub(crate) async fn result_of(
+    queue: &Queue,
+    entry: &VersionId,
+    task: &Task,
+) -> Result<Option<Result<Field, Failed>>, Error> {
+    if let Some(reason) = task.failure_reason() {
+        let errors = task.history.errors.clone();
+        return Ok(Some(Err(Failed { reason, errors })));
+    }
+    if task.status != Status::Done {
+        return Ok(None);
+    }
+    if let Err(why) = queue.check_result(task) {
+        return Ok(Some(Err(Failed::new(FailureReason::Invalid, why))));
+    }
+    match queue.download(&task.output).await? {
+        Ok(output) => Ok(Some(Ok(output))),
+        Err(_) if queue.current(entry).await?.is_none() => Ok(None),
+        Err(reason) => Err(Error::BadValue {
+            name: format!("task {}", task.id),
+            reason,
+        }),
+    }
+}
+
+/// Applies an event to a task if its state qualifies. Returns whether it did, or `None` if the task is gone.
+pub(crate) async fn change(
+    queue: &Queue,
+    mut stored: Stored,
+    qualifies: impl Fn(TaskState) -> bool,
+    event: &Event,
+) -> Result<Option<bool>, Error> {
+    while qualifies(stored.task.state()) {
+        // The dependants must learn of a success before the task goes.
+        let applied = match (event, queue.announce(&mut stored).await?) {
+            (Event::Remove, applied @ (Applied::Removed | Applied::Stale)) => applied,
+            _ => queue.apply(&mut stored, event).await?,
+        };
+        match applied {
+            Applied::Impossible => break,
+            Applied::Removed => return Ok(Some(true)),
+            Applied::Replaced => {
+                queue.announce(&mut stored).await?;
+                return Ok(Some(true));
+            }
+            Applied::Stale => {}
+        }
+        let current = queue.current(&stored.version).await?;
+        match current.filter(|it| it.task.terms.nonce == stored.task.terms.nonce) {
+            Some(later) => stored = later,
+            None => return Ok(None),
+        }
+    }
+    Ok(Some(false))
+}

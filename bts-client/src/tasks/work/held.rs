@@ -1,0 +1,262 @@
+//! The steps that a worker applies to a task while it holds the claim.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Mutex;
+
+use super::context::Context;
+use super::job::{Job, OVERRUN_TIME};
+use super::take::Taken;
+use crate::error::Error;
+use crate::large::Attached;
+use crate::large::reference::referenced_bytes;
+use crate::tasks::error::TaskError;
+use crate::tasks::record::tuple::OUTPUT_BYTES_MAX;
+use crate::tasks::record::{
+    Event, Failure, FailureKind, FailureReason, Fingerprint, Parent, Success, Task, batch,
+};
+use crate::tasks::store::{Applied, Stored, is_interrupted, patiently, presence};
+use crate::tuple::Field;
+
+/// Number of renewals within the TTL of a claim.
+const RENEWALS: u32 = 4;
+
+#[derive(Debug)]
+pub(super) struct Held {
+    pub(super) worker: Arc<Context>,
+    pub(super) job: Job,
+    /// The task as it was claimed. Another client may change the input in a later version, so signatures cover this one.
+    pub(super) claimed: Stored,
+    was_declined: bool,
+    /// Steps take turns.
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+pub(super) enum State {
+    /// With the latest version that the worker knows.
+    Holding(Stored),
+    /// A step of this worker has ended the claim with this version.
+    Ended(Stored),
+    /// This task has succeeded, and is removed because nobody wants its result.
+    Discarded(Task),
+    /// This worker has removed the task without running it.
+    Removed,
+    /// Another client has ended the claim, or the outcome of this worker's last step is unknown. With the task, if it exists.
+    Lost(Option<Task>),
+}
+
+impl Held {
+    pub(super) fn new(worker: &Arc<Context>, taken: Taken, slot: usize) -> Self {
+        Self {
+            worker: Arc::clone(worker),
+            job: Job::new(&taken.stored.task, slot, worker.stopper.clone()),
+            claimed: taken.stored.clone(),
+            was_declined: taken.was_declined,
+            state: Mutex::new(State::Holding(taken.stored)),
+        }
+    }
+
+    pub(super) fn into_state(self) -> State {
+        self.state.into_inner()
+    }
+
+    pub(super) fn renewal_interval(&self) -> Duration {
+        self.worker.settings.claim_ttl / RENEWALS
+    }
+
+    /// Renews the claim until that fails.
+    pub(super) async fn keep_renewing(&self) -> TaskError {
+        let mut is_cut = false;
+        loop {
+            let mut pause = self.renewal_interval();
+            if self.job.has_later_inputs() && !is_cut {
+                pause = pause.min(OVERRUN_TIME + OVERRUN_TIME / 4);
+            }
+            tokio::time::sleep(pause).await;
+            let renewal = self.job.renewal();
+            is_cut = renewal.cut.is_some();
+            if let Err(error) = self.apply(&Event::Renew(renewal)).await {
+                return error;
+            }
+        }
+    }
+
+    /// Notes that the worker pays for further pieces of the task.
+    pub(super) async fn add_pieces(&self, bytes: u64) {
+        if let State::Holding(latest) = &mut *self.state.lock().await {
+            latest.pieces_bytes += bytes;
+        }
+    }
+
+    pub(super) async fn fail(&self, failure: Failure) -> Result<(), TaskError> {
+        self.worker.note_attempts(0, 1);
+        let limits = self.worker.setup.limits;
+        self.apply(&Event::Fail(failure, self.job.reported(), limits))
+            .await
+    }
+
+    /// Leaves the task to other workers. The task of a trusting owner, who waits for it, fails if all workers have declined it.
+    pub(super) async fn decline(&self, reason: String) -> Result<(), TaskError> {
+        let task = &self.claimed.task;
+        if self.was_declined {
+            self.worker.gate.note_repeated_decline();
+        }
+        let is_awaited =
+            matches!(task.terms.parent, Some(Parent::Owner(_))) && task.terms.is_trusting;
+        if !task.was_declined_by(&self.worker.name) {
+            tracing::warn!(
+                task = self.job.id(),
+                reason,
+                "leaving a task to other workers"
+            );
+        } else if is_awaited && Box::pin(self.have_all_declined()).await? {
+            let error = format!("no worker can run it: {reason}");
+            return self
+                .apply(&Event::Abort(FailureReason::Declined, error))
+                .await;
+        }
+        self.apply(&Event::Decline(reason)).await
+    }
+
+    /// Records what the function has made of the first inputs. A run needs the fingerprint of its input.
+    pub(super) async fn record(
+        &self,
+        mut items: Vec<batch::Item>,
+        input: Option<Fingerprint>,
+    ) -> Result<(), TaskError> {
+        items.truncate(self.claimed.task.inputs() as usize);
+        let done = items.iter().filter(|it| it.is_ok()).count();
+        let failed = items.len() - done;
+        let output = match self.claimed.task.is_batch() {
+            true => batch::pack(items),
+            false => match items.swap_remove(0) {
+                Ok(output) => output,
+                Err(failure) => return self.fail(failure).await,
+            },
+        };
+        let queue = self.worker.queue();
+        let (output, answer) = match input {
+            None => (output, None),
+            Some(input) => match self
+                .worker
+                .setup
+                .runs
+                .answer(queue, &self.claimed, input, output)
+            {
+                Some((encrypted, signature)) => (encrypted, Some(signature)),
+                None => {
+                    let error = "the result cannot be encrypted for the submitter";
+                    return self.fail(Failure::new(FailureKind::Error, error)).await;
+                }
+            },
+        };
+        self.deliver(output, answer).await?;
+        self.worker.note_attempts(done as u64, failed as u64);
+        Ok(())
+    }
+
+    /// Applies an event, if this worker still has the claim. An expired claim counts while no other worker has claimed the task, so
+    /// neither an outage of the cluster nor a sleep of the worker wastes the work.
+    pub(super) async fn apply(&self, event: &Event) -> Result<(), TaskError> {
+        let mut state = self.state.lock().await;
+        while let State::Holding(latest) = &mut *state {
+            match self.worker.queue().apply(latest, event).await {
+                Ok(Applied::Replaced) if latest.task.claim_token().is_some() => return Ok(()),
+                Ok(Applied::Replaced) => {
+                    *state = State::Ended(latest.clone());
+                    return Ok(());
+                }
+                Ok(Applied::Removed) => {
+                    *state = match event {
+                        Event::Remove => State::Removed,
+                        _ => State::Discarded(latest.task.clone()),
+                    };
+                    return Ok(());
+                }
+                Ok(Applied::Stale) => *state = self.read_again(latest).await?,
+                Err(error) if is_interrupted(&error) => *state = self.read_again(latest).await?,
+                // Another client has protected the task against this worker.
+                Err(Error::Refused { .. }) if latest.access != self.claimed.access => {
+                    *state = State::Lost(None);
+                }
+                Ok(Applied::Impossible) => *state = State::Lost(None),
+                Err(error) => return Err(error.into()),
+            }
+        }
+        Err(self.lost())
+    }
+
+    pub(super) fn lost(&self) -> TaskError {
+        let id = self.job.id().into();
+        TaskError::ClaimLost { id }
+    }
+
+    async fn read_again(&self, known: &Stored) -> Result<State, Error> {
+        let current = self.worker.queue().current(&known.version).await?;
+        Ok(match current {
+            Some(mut own) if own.task.claim_token() == known.task.claim_token() => {
+                own.pieces_bytes = known.pieces_bytes;
+                State::Holding(own)
+            }
+            other => State::Lost(other.map(|it| it.task)),
+        })
+    }
+
+    /// `answer` is the signature of a run.
+    async fn deliver(&self, output: Field, answer: Option<String>) -> Result<(), TaskError> {
+        let task = &self.claimed.task;
+        let limits = self.worker.setup.limits;
+        let (output, pieces) = match task.wants_result(limits) {
+            true => {
+                let (output, pieces) = patiently(|| self.store(output.clone())).await?;
+                (Some(output), pieces)
+            }
+            false => (None, None),
+        };
+        if pieces.is_some() {
+            self.add_pieces(referenced_bytes(output.as_slice())).await;
+        }
+        let sign = || self.worker.queue().sign_result(task, output.as_ref());
+        let success = Success {
+            signature: answer.unwrap_or_else(sign),
+            output: output.clone(),
+            report: self.job.reported(),
+            limits,
+        };
+        let delivered = self.apply(&Event::Succeed(success)).await;
+        // A step whose outcome is forgotten may have stored the reference.
+        let is_unused = |state: &State| match state {
+            State::Lost(task) => task.as_ref().map(|it| &it.output) != output.as_ref(),
+            _ => false,
+        };
+        if let Some(pieces) = pieces
+            && is_unused(&*self.state.lock().await)
+        {
+            pieces.discard().await;
+        }
+        delivered
+    }
+
+    /// Moves a large output into pieces that end with the task.
+    async fn store(&self, mut output: Field) -> Result<(Field, Option<Attached>), Error> {
+        let queue = self.worker.queue();
+        let upload = queue.upload(&mut output, OUTPUT_BYTES_MAX, &self.claimed.access);
+        let pieces = match upload.await? {
+            Some(upload) => Some(Box::pin(upload.attach(self.claimed.version.at(u64::MAX))).await?),
+            None => None,
+        };
+        Ok((output, pieces))
+    }
+
+    async fn have_all_declined(&self) -> Result<bool, Error> {
+        let queue = self.worker.queue();
+        let task = &self.claimed.task;
+        let workers = presence::list(&queue.space, Some(&queue.name)).await?;
+        let mut serving = workers
+            .iter()
+            .filter(|it| it.serves(task.terms.group.as_ref()));
+        Ok(serving.all(|it| task.was_declined_by(&it.name)))
+    }
+}

@@ -1,0 +1,32 @@
+//! Workers: they claim tasks, run them, and deliver their outcomes.
+//!
+//! A *slot* runs in the program. Each of its claims has a *keeper*, which runs on the client's thread, so that no task can delay it.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `worker`, `slots` | the settings of a worker, and the loop that fills its slots |
+//! | `claim`, `job`, `stopper` | what the program sees of a claim, and how it stops a worker |
+//! | `keeper` | the life of a claim, whose parts are `take`, `prepare` and `held` |
+//! | `context` | what the claims of a worker share, which includes `gate`, `room` and `parts` |
+
+mod claim;
+mod context;
+mod gate;
+mod held;
+mod job;
+mod keeper;
+mod parts;
+mod prepare;
+mod room;
+mod slots;
+mod stopper;
+mod take;
+mod worker;
+
+pub use claim::{Claim, Outcome};
+pub use context::Worked;
+pub(crate) use context::{Runs, Scope, Setup, Wanted};
+pub use job::Job;
+pub use slots::TaskOutput;
+pub use stopper::Stopper;
+pub use worker::Worker;

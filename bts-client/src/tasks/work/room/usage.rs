@@ -1,0 +1,220 @@
+//! How a worker shares the quota of its client key among submitters, without I/O.
+//!
+//! Kept results and unfinished tasks cannot be dropped, so each submitter gets a limited room for them: three times what is still free.
+//! So one submitter can use about two thirds of the quota, and something is always left for the next one. This is the dynamic threshold
+//! of Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998. Other results may use a part of
+//! what is free.
+
+use std::collections::BTreeMap;
+
+use bts_core::client::Counts;
+use bts_core::ids::PublicKey;
+
+use crate::tasks::record::tuple::{Phase, Position, Stage};
+use crate::tuple::Field;
+
+/// The positions by which the tasks that a client key has written are counted.
+pub(super) const COUNTED_BY: [Position; 5] = [
+    Position::Queue,
+    Position::Phase,
+    Position::Stage,
+    Position::Submitter,
+    Position::Size,
+];
+/// This part of the quota is left for all that is not counted.
+const MARGIN_DIVISOR: u64 = 8;
+const ROOM_FACTOR: u64 = 3;
+/// Droppable results may use this many eighths of what is free.
+const DROPPABLE_EIGHTHS: u64 = 3;
+
+/// The bytes that a client key pays for in a space.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub(super) struct Usage {
+    pub(super) quota: u64,
+    submitters: BTreeMap<PublicKey, Share>,
+    droppable: BTreeMap<String, Results>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Share {
+    kept: u64,
+    /// The size of the largest kept result. A task that is running may well need as much.
+    largest: u64,
+    /// Tasks that run, or that wait for a retry or a dependency.
+    unfinished: u64,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+struct Results {
+    number: u64,
+    bytes: u64,
+}
+
+/// Which tasks of a submitter a worker claims.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Admitted {
+    All,
+    /// Those that its client key pays for already.
+    Own,
+    Nothing,
+}
+
+impl Usage {
+    pub(super) fn of(counts: &Counts) -> Self {
+        let mut usage = Self {
+            quota: counts.quota_bytes,
+            ..Self::default()
+        };
+        for (fields, number) in &counts.groups {
+            if let [
+                Field::Text(queue),
+                phase,
+                stage,
+                submitter,
+                Field::Int(size),
+            ] = &fields[..]
+                && let Some(submitter) = key_in(submitter)
+            {
+                let size = u64::try_from(*size).unwrap_or(0);
+                let bytes = size.saturating_mul(*number).min(1 << 50);
+                if *stage == Stage::Droppable.into() {
+                    let results = usage.droppable.entry(queue.clone()).or_default();
+                    results.number = results.number.saturating_add(*number);
+                    results.bytes = results.bytes.saturating_add(bytes);
+                } else if *phase == Phase::Open.into() {
+                    let share = usage.submitters.entry(submitter).or_default();
+                    share.unfinished = share.unfinished.saturating_add(bytes);
+                } else {
+                    let share = usage.submitters.entry(submitter).or_default();
+                    share.kept = share.kept.saturating_add(bytes);
+                    share.largest = share.largest.max(size);
+                }
+            }
+        }
+        usage
+    }
+
+    /// Returns which tasks of a submitter have room, besides the results of this many claims.
+    pub(super) fn admitted(&self, submitter: &PublicKey, claims: u64) -> Admitted {
+        let share = self.submitters.get(submitter).copied().unwrap_or_default();
+        share.admitted(self.free(), claims)
+    }
+
+    /// Returns the submitters for whom there is not enough room, besides the results of this many claims.
+    pub(super) fn full_for(&self, claims: u64) -> impl Iterator<Item = PublicKey> {
+        let free = self.free();
+        let is_full =
+            move |it: &Share| it.total() > 0 && it.admitted(free, claims) != Admitted::All;
+        let full = self.submitters.iter().filter(move |it| is_full(it.1));
+        full.map(|it| *it.0)
+    }
+
+    pub(super) fn is_limited(&self, claims: u64) -> bool {
+        self.full_for(claims).next().is_some()
+    }
+
+    /// Returns a queue that has too many droppable results, and how many. If they use too many bytes, this is the queue that uses most.
+    pub(super) fn excess<'a>(&'a self, own: &'a str, results_max: u64) -> Option<(&'a str, u64)> {
+        // The worker's only result stays. It does not count, or a huge one would displace all others.
+        let is_counted = |(name, results): &(&String, &Results)| *name != own || results.number > 1;
+        let counted = self.droppable.iter().filter(is_counted);
+        let total = counted
+            .clone()
+            .map(|it| it.1.bytes)
+            .fold(0, u64::saturating_add);
+        let bytes_over = total.saturating_sub(self.free() / 8 * DROPPABLE_EIGHTHS);
+        let by_bytes = counted.max_by_key(|it| it.1.bytes).map(|(name, results)| {
+            let mean = results.bytes / results.number.max(1);
+            let over = bytes_over.div_ceil(mean.max(1));
+            (
+                name.as_str(),
+                over.min(results.number - u64::from(name == own)),
+            )
+        });
+        let own_number = self.droppable.get(own).map_or(0, |it| it.number);
+        let by_number = (own, own_number.saturating_sub(results_max));
+        let largest = by_bytes
+            .into_iter()
+            .chain([by_number])
+            .max_by_key(|it| it.1);
+        largest.filter(|it| it.1 > 0)
+    }
+
+    fn free(&self) -> u64 {
+        let shares = self.submitters.values().map(Share::total);
+        let usable = self.quota - self.quota / MARGIN_DIVISOR;
+        usable.saturating_sub(shares.fold(0, u64::saturating_add))
+    }
+}
+
+impl Share {
+    fn total(&self) -> u64 {
+        self.kept.saturating_add(self.unfinished)
+    }
+
+    fn admitted(&self, free: u64, claims: u64) -> Admitted {
+        let expected = self.largest.saturating_mul(claims);
+        let room = free.saturating_sub(expected).saturating_mul(ROOM_FACTOR);
+        if self.total().saturating_add(expected) < room {
+            Admitted::All
+        } else if self.kept.saturating_add(expected) <= room {
+            // Only running these tasks frees their room.
+            Admitted::Own
+        } else {
+            Admitted::Nothing
+        }
+    }
+}
+
+/// Reads the value of [`Position::Submitter`].
+pub(super) fn key_in(field: &Field) -> Option<PublicKey> {
+    match field {
+        Field::Bytes(bytes) => bytes.as_slice().try_into().ok().map(PublicKey),
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const ALICE: PublicKey = PublicKey([1; 32]);
+    const BOB: PublicKey = PublicKey([2; 32]);
+
+    /// Returns the usage of a quota of 800 bytes by single tasks of alice.
+    fn usage(tasks: &[(&str, Phase, Stage, u64)]) -> Usage {
+        let group = |&(queue, phase, stage, size): &(&str, Phase, Stage, u64)| {
+            let alice = Field::Bytes(ALICE.0.into());
+            let fields = vec![queue.into(), phase.into(), stage.into(), alice, size.into()];
+            (fields, 1)
+        };
+        Usage::of(&Counts {
+            groups: tasks.iter().map(group).collect(),
+            quota_bytes: 800,
+        })
+    }
+
+    #[test]
+    fn results_of_one_submitter_leave_room_for_another() {
+        let kept = |size| usage(&[("q", Phase::Finished, Stage::Held, size)]);
+        assert_eq!(kept(520).admitted(&ALICE, 0), Admitted::All);
+        assert_eq!(kept(530).admitted(&ALICE, 0), Admitted::Nothing);
+        assert_eq!(kept(530).admitted(&BOB, 0), Admitted::All);
+        assert_eq!(kept(200).admitted(&ALICE, 2), Admitted::Nothing);
+        assert_eq!(kept(200).admitted(&BOB, 2), Admitted::All);
+    }
+
+    #[test]
+    fn retries_that_fill_the_room_still_run() {
+        let usage = usage(&[("q", Phase::Open, Stage::Held, 900)]);
+        assert_eq!(usage.admitted(&ALICE, 0), Admitted::Own);
+    }
+
+    #[test]
+    fn only_result_of_another_queue_is_dropped_too() {
+        let one = |queue, size| (queue, Phase::Finished, Stage::Droppable, size);
+        let both = |old| usage(&[one("new", 800), one("old", old)]);
+        assert_eq!(both(200).excess("new", 9), None);
+        assert_eq!(both(400).excess("new", 9), Some(("old", 1)));
+    }
+}

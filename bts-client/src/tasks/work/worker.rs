@@ -1,0 +1,149 @@
+//! A worker and its settings.
+
+use std::marker::PhantomData;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::claim::Claim;
+use super::context::{Context, Settings, Setup};
+use super::keeper;
+use super::stopper::Stopper;
+use crate::lease::Lease;
+use crate::tasks::error::{TaskError, check_queue};
+use crate::tasks::store::presence;
+
+const GRACE: Duration = Duration::from_secs(25);
+const RESULTS_MAX: u64 = 100_000;
+
+/// A worker of a queue. [`Tasks::worker`](crate::tasks::Tasks::worker) creates it, and [`run`](Self::run) starts it.
+///
+/// It takes tasks by priority, and then roughly the oldest first. It waits for a cluster that is not up yet, and through outages.
+///
+/// - It declines tasks that it cannot convert to `T`, and leaves them to other workers.
+/// - While all its attempts fail and those of another worker do not, it pauses before each claim, because its host may be broken.
+/// - A task that has lost three claims runs alone, and fails after three more. So a task that kills workers fails, but not the
+///   tasks that ran beside it.
+/// - If the kept results and the retries of one submitter fill their part of its quota, it leaves this submitter's tasks waiting.
+#[derive(Debug)]
+pub struct Worker<T, R> {
+    setup: Setup,
+    settings: Settings,
+    stopper: Stopper,
+    context: OnceLock<Arc<Context>>,
+    types: PhantomData<fn(T) -> R>,
+}
+
+impl<T, R> Worker<T, R> {
+    pub(crate) fn new(setup: Setup) -> Self {
+        let settings = Settings {
+            slots: std::thread::available_parallelism().map_or(1, usize::from),
+            grace: GRACE,
+            until_empty: false,
+            idle_timeout: None,
+            claim_ttl: Lease::TTL_DEFAULT,
+            results_max: RESULTS_MAX,
+        };
+        Self {
+            setup,
+            settings,
+            stopper: Stopper::new(),
+            context: OnceLock::new(),
+            types: PhantomData,
+        }
+    }
+
+    /// Sets how many tasks run at a time. The default is the number of processors that the process may use.
+    #[must_use]
+    pub fn slots(mut self, slots: usize) -> Self {
+        self.settings.slots = slots.max(1);
+        self
+    }
+
+    /// Sets how long running tasks may continue after the first [`Stopper::stop`]. The default is 25 seconds.
+    #[must_use]
+    pub fn grace(mut self, grace: Duration) -> Self {
+        self.settings.grace = grace;
+        self
+    }
+
+    /// Lets the worker end when all tasks of the queue that this client may take have finished.
+    #[must_use]
+    pub fn until_empty(mut self) -> Self {
+        self.settings.until_empty = true;
+        self
+    }
+
+    /// Lets the worker end when it has run no task for this time, whatever other workers are doing. Tasks that it declines do not
+    /// count.
+    #[must_use]
+    pub fn idle_timeout(mut self, timeout: Duration) -> Self {
+        self.settings.idle_timeout = Some(timeout);
+        self
+    }
+
+    /// Sets how long the worker may be silent before it loses its tasks. The default is 15 seconds. The time is clamped like the
+    /// TTL of a [`Lease`]. The worker renews its claims four times in this time, so long tasks need no long TTL.
+    #[must_use]
+    pub fn claim_ttl(mut self, ttl: Duration) -> Self {
+        self.settings.claim_ttl = ttl.clamp(Lease::TTL_MIN, Lease::TTL_MAX);
+        self
+    }
+
+    /// Sets about how many finished tasks of the queue the worker's client key keeps. The default is 100,000. The worker drops the
+    /// oldest ones beyond this number, and when they use more than a third of what is free of its quota. It never drops those that
+    /// a user has [asked to keep](crate::tasks::Tasks::keep_results).
+    #[must_use]
+    pub fn results_max(mut self, results: u64) -> Self {
+        self.settings.results_max = results;
+        self
+    }
+
+    /// Returns the number of [slots](Self::slots).
+    pub fn slot_count(&self) -> usize {
+        self.settings.slots
+    }
+
+    /// Returns the handle that stops [`run`](Self::run).
+    pub fn stopper(&self) -> Stopper {
+        self.stopper.clone()
+    }
+
+    /// The first call makes the worker visible.
+    pub(super) fn context(&self) -> &Arc<Context> {
+        self.context.get_or_init(|| {
+            let context = Context::new(self.setup.clone(), self.settings, self.stopper());
+            let context = Arc::new(context);
+            let weak = Arc::downgrade(&context);
+            let describe = move || weak.upgrade().map(|it| it.info());
+            let entries = context.queue().entries();
+            let alive = context.alive.subscribe();
+            let ttl = self.settings.claim_ttl;
+            // Only a forked process cannot spawn, and its first claim says so.
+            let _ = entries
+                .shared
+                .spawn(presence::maintain(entries.clone(), describe, ttl, alive));
+            context
+        })
+    }
+}
+
+impl<T: DeserializeOwned, R: Serialize> Worker<T, R> {
+    /// Claims a task, waiting for one. Use this only if [`run`](Self::run) does not fit your program. Dropping the future is safe:
+    /// a task that it has claimed returns to the queue at once.
+    pub async fn claim(&self) -> Result<Claim<T, R>, TaskError> {
+        self.claim_for(0).await
+    }
+
+    pub(super) async fn claim_for(&self, slot: usize) -> Result<Claim<T, R>, TaskError> {
+        check_queue(&self.setup.queue.name)?;
+        loop {
+            let offer = keeper::claim(self.context(), slot).await?;
+            if let Some(claim) = Claim::accept(offer).await? {
+                return Ok(claim);
+            }
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! Jobs, which stay without their submitter.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+
+use bts_client::tasks::{Outcome, TaskError};
+
+use super::*;
+
+#[tokio::test]
+async fn job_outlives_its_submitter_and_runs_no_finished_input_again() -> Tested {
+    let (client, space) = connect("job").await;
+    let first = space.tasks::<u32, u32>("q").map_job("night", 0..20).await?;
+    drop(first);
+    client.close().await;
+
+    let tasks = connect_as("bob", "job").await.1.tasks::<u32, u32>("q");
+    // The submitter has crashed before it had pushed this input.
+    assert!(tasks.task("night:7").remove_if(|_| true).await?);
+    tasks
+        .worker()
+        .claim()
+        .await?
+        .finish(vec![Outcome::Done(0)])
+        .await?;
+    let mut again = tasks.map_job("night", 0..20).await?;
+    let runs = Arc::new(AtomicU32::new(0));
+    let counted = Arc::clone(&runs);
+    tokio::spawn(tasks.worker_for(&again).results_max(1).run(move |number| {
+        counted.fetch_add(1, Ordering::Relaxed);
+        async move { 2 * number }
+    }));
+    for number in 0..20 {
+        assert_eq!(again.next().await?, Some(Ok(2 * number)));
+    }
+    again.close().await;
+    assert_eq!(runs.load(Ordering::Relaxed), 19);
+    assert_eq!(tasks.info().await?.jobs["night"].count(TaskState::Done), 20);
+    assert_eq!(tasks.remove_job("night").await?, 20);
+    assert_eq!(total(&tasks).await, 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn job_refuses_other_inputs_under_its_name() -> Tested {
+    let tasks = queue::<u32, u32>("job-inputs").await;
+    drop(tasks.map_job("night", [1, 2, 3]).await?);
+    assert!(tasks.task("night:0").remove_if(|_| true).await?);
+    for other in [vec![1, 2], vec![1, 2, 3, 4], vec![1, 3, 2], vec![]] {
+        let refused = tasks.map_job("night", other).await;
+        assert!(matches!(
+            refused,
+            Err(TaskError::Invalid { what: "job", .. })
+        ));
+    }
+    assert_eq!(total(&tasks).await, 2);
+    Ok(())
+}
+
+#[tokio::test]
+async fn local_worker_of_a_job_runs_no_other_input() -> Tested {
+    let tasks = queue::<u32, u32>("job-local").await;
+    let (_, bob) = connect_as("bob", "job-local").await;
+    let job = tasks.map_job("night", [1, 2]).await?;
+    bob.swap(having(INPUT, 2), |it| with(it, vec![(INPUT, 66.into())]))
+        .await?;
+    tasks.push(3).await?;
+    let worked = tasks
+        .worker_for(&job)
+        .until_empty()
+        .run(async |it| it)
+        .await?;
+    assert_eq!(worked.finished, 1);
+    Ok(())
+}

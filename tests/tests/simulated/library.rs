@@ -1,0 +1,27 @@
+//! Short runs of the simulation of the client library. For long runs, use `cargo run --release -p bts-tests -- library --seeds 10000`.
+
+use bts_tests::kit::short_or_long;
+use bts_tests::library::{self, Detail};
+
+const SEEDS: u64 = short_or_long(6, 200);
+
+#[test]
+fn library_seeds_hold() {
+    let tell = |seed, violation: &str| panic!("seed {seed}: {violation}");
+    let batch = library::run_all(1..SEEDS + 1, 1, Detail::Nothing, tell);
+    assert!(
+        batch.coverage.len() >= 8,
+        "hardly anything happened: {:?}",
+        batch.coverage
+    );
+}
+
+#[test]
+fn library_seed_always_produces_the_same_run() {
+    if library::IS_REPLAYABLE {
+        assert_eq!(
+            library::run(3, Detail::Nothing),
+            library::run(3, Detail::Nothing)
+        );
+    }
+}
