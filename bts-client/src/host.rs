@@ -2,8 +2,8 @@
 //! each of its processes [within] a [`SimulatedHost`], which supplies the time, random numbers and connections. All other code of
 //! the library is the same in both.
 //!
-//! So the library must get the time from [`clock`](crate::clock) or tokio, get random numbers from here, and spawn only futures
-//! that [`inherit`] their host.
+//! So the library must get the time from `clock` or tokio, get random numbers from here, and spawn only futures
+//! that `inherit` their host.
 
 use std::fmt::Debug;
 use std::future::poll_fn;

@@ -6,12 +6,14 @@
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
+use std::sync::Once;
 use std::time::Duration;
 
 use bincode::config::standard;
 use bincode::serde::{decode_from_slice, encode_into_std_write};
 use bts_client::Field;
 use bts_client::tasks::{Job, Outcome};
+use bts_command::Descendants;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
 use rustix::io::Errno;
@@ -70,7 +72,7 @@ pub(crate) struct Child {
     process: Option<Pid>,
 }
 
-/// Ends the process group of a child when its worker dies. Its thread does not need the GIL, which a task may never release.
+/// Ends a child with its descendants when its worker dies. Its thread does not need the GIL, which a task may never release.
 #[pyclass(frozen, module = "bts._native")]
 #[derive(Clone, Copy)]
 pub(crate) struct Guard {
@@ -152,7 +154,7 @@ impl Child {
         }
     }
 
-    /// Ends the child with its process group, and returns the process. A thread ends only when its function returns, for which
+    /// Ends the child with its descendants, and returns the process. A thread ends only when its function returns, for which
     /// this waits until `gave_up`.
     pub(crate) async fn end(mut self, gave_up: impl Future<Output = ()>) -> Option<Pid> {
         let Some(pid) = self.process else {
@@ -165,16 +167,17 @@ impl Child {
             }
             return None;
         };
-        let send = |signal| {
-            process::kill_process_group(pid, signal).or_else(|_| process::kill_process(pid, signal))
-        };
-        let _ = send(Signal::TERM);
+        // A child that is not ready leads no group yet.
+        if process::test_kill_process_group(pid).is_err() {
+            let _ = process::kill_process(pid, Signal::TERM);
+        }
+        let descendants = Descendants::terminate(pid);
         let _ = timeout(
             CLEAN_UP,
             tokio::io::copy(&mut self.socket, &mut tokio::io::sink()),
         )
         .await;
-        let _ = send(Signal::KILL);
+        descendants.kill();
         Some(pid)
     }
 }
@@ -254,14 +257,18 @@ impl Guard {
         Ok(guard)
     }
 
-    /// Ends the process group if the worker has died. The child calls this before it exits, because the thread ends with it.
+    /// Ends the process with its descendants if the worker has died. The child calls this before it exits, because the thread ends with it.
     fn check(&self) {
         if process::getppid() != self.parent
             || process::test_kill_process(self.worker) == Err(Errno::SRCH)
         {
-            let _ = process::kill_current_process_group(Signal::TERM);
-            std::thread::sleep(CLEAN_UP);
-            let _ = process::kill_current_process_group(Signal::KILL);
+            // A second caller would not find the descendants whose parents the first one has ended.
+            static ENDING: Once = Once::new();
+            ENDING.call_once(|| {
+                let descendants = Descendants::terminate(process::getpid());
+                std::thread::sleep(CLEAN_UP);
+                descendants.kill();
+            });
         }
     }
 }

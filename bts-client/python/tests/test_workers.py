@@ -35,7 +35,7 @@ WORKER = """
         return hang_async() if what == "hang async" else hang(what == "hang in C")
 
     def start_stubborn_program():
-        program = subprocess.Popen(["sh", "-c", "trap '' TERM; echo; exec sleep 1000"], stdout=subprocess.PIPE)
+        program = subprocess.Popen(["sh", "-c", "trap '' TERM; echo; exec sleep 1000"], stdout=subprocess.PIPE, start_new_session=True)
         program.stdout.readline()
         os.write(1, f"{os.getpid()} {program.pid}\\n".encode())
 

@@ -29,7 +29,7 @@ async fn cause_one(lab: &Lab) {
     sleep(lab.up_to(60)).await;
     let mut rng = lab.rng();
     let seconds = match lab.plan.length {
-        Length::Minutes => rng.one_of([2, 20, 20, 90]),
+        Length::Minutes => rng.one_of([2, 20, 40, 90]),
         Length::TwoDays => rng.one_of([20, 3600]),
     };
     let time = Duration::from_millis(rng.between(seconds * 500, seconds * 1000));

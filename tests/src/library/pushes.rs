@@ -136,7 +136,7 @@ fn draw(program: &Program) -> (Input, Push) {
     let mut input = Input {
         submitter: program.process.name,
         behavior: draw_behavior(lab, &mut rng),
-        duration: lab.up_to(rng.one_of([1, 1, 5, 25])),
+        duration: lab.up_to(rng.one_of([1, 1, 1, 5, 25, 60])),
         input_bytes: rng.sometimes(if has_room { 50 } else { 0 }, 21_000, 22_000) as usize,
         output_bytes: rng.sometimes(if has_room { 50 } else { 0 }, 17_000, 18_000) as usize,
         keep: rng.one_of([None, None, Some(Duration::ZERO), Some(7 * DAY)]),

@@ -108,9 +108,12 @@ async fn behave(program: &Program, number: usize) -> End {
     let lab = &program.lab;
     let behavior = lab.ledger().inputs[number].behavior.clone();
     let duration = lab.ledger().inputs[number].duration;
+    let is_checked = lab.ledger().inputs[number].is_checked;
     match behavior {
         Behavior::DeclinedBy(name) if name == program.process.name => return End::Declined,
         Behavior::Endless if program.process.name != "bob" => return End::Declined,
+        // The owners differ in speed.
+        _ if is_checked => sleep(duration / lab.rng().between(1, 4) as u32).await,
         _ => sleep(duration).await,
     }
     match behavior {

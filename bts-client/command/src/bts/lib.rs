@@ -19,6 +19,7 @@ mod loopback;
 mod manual;
 mod output;
 mod pipe;
+mod printer;
 mod process_tree;
 mod program;
 mod progress;
@@ -51,6 +52,8 @@ use evidence::Evidence;
 use exit::{Exit, Failure};
 use output::{Output, Stderr};
 
+#[cfg(unix)]
+pub use process_tree::watchdog::Descendants;
 pub use program::set_command;
 
 /// Runs the command. The first of the `arguments` is the name of the program.

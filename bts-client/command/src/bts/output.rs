@@ -8,6 +8,7 @@ use bts_client::text::{escape, escape_json, show_tuple, show_tuple_as_json};
 use bts_client::{Error, Field, ResultStream, Tuple};
 
 use crate::exit::{Exit, Failure};
+use crate::printer::Printer;
 use crate::{pipe, value};
 
 #[derive(Clone, Copy)]
@@ -142,7 +143,7 @@ impl Output {
 
     /// Prints a message to stderr. Ignores errors, because nothing can be done if stderr is closed.
     pub(crate) fn message(&self, message: &str) {
-        let _ = writeln!(Stderr, "bts: {message}");
+        let _ = Stderr.write_all(format!("bts: {message}\n").as_bytes());
     }
 }
 
@@ -159,7 +160,9 @@ impl Write for Stderr {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let text = String::from_utf8_lossy(bytes);
         let lines: Vec<_> = text.split('\n').map(escape).collect();
-        io::stderr().write_all(lines.join("\n").as_bytes())?;
+        let escaped = lines.join("\n");
+        let print = move || io::stderr().write_all(escaped.as_bytes());
+        Printer::submit(print)?;
         Ok(bytes.len())
     }
 

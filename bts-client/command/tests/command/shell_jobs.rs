@@ -14,7 +14,8 @@ fn shell_job_is_continued_after_a_crash_listed_and_removed() {
         work q -j 1 -- sh -c 'echo $0 >> ran; [ $0 != 3 ] && echo $0 || exit 65' {} > worked 2> log
         code bob tasks map q --job night < in 2> log; bts tasks ls | tr -s ' '
         seq 5 | code bts tasks map q --job night 2>&1 | cut -c 1-70
-        bts tasks retry q; bts tasks map q --job night -- echo {} < in 2> log; wc -l < ran
+        bts tasks retry q; bts tasks rm q night:0 > removed
+        bts tasks map q --job night -- echo {} < in 2> log; grep -q missing=1 log; wc -l < ran
         bts tasks rm q --job night; code bts tasks rm q --job night 2> log"#;
     let printed = r#"1
 2
@@ -48,6 +49,25 @@ fn shell_program_gives_up_declines_and_asks_for_a_later_retry() {
         has q 75 'due *in 59'; counts q"#;
     let printed = "q 0 1 1 0 0 1 0 0\n";
     step(&site, script, printed);
+}
+
+#[test]
+fn shell_program_that_fails_while_its_worker_stops_uses_no_attempt() {
+    let site = Site::start();
+    let script = r#"echo x | push q --id a --attempts 1
+        start work q -- sh -c 'trap "sleep 3; exit 143" TERM; echo $$ > pid; sleep 100 & wait'
+        eventually 'test -s pid'; kill $w; eventually 'grep stopping log'; kill $(cat pid); wait $w; counts q"#;
+    step(&site, script, "q 0 0 1 0 0 0 0 0\n");
+}
+
+#[test]
+fn shell_worker_goes_on_while_nobody_reads_its_errors() {
+    let site = Site::start();
+    let script = r#"mkfifo pipe; exec 3<> pipe; touch log; echo 'yes >&2 & sleep 1; touch full; wait' | push q --id loud
+        bts tasks work q -j 2 --claim-ttl 2 --grace 0 -- sh > out 2> pipe & w=$!
+        eventually 'test -e full'; echo 'echo why >&2; exit 65' | push q --id quiet; eventually 'has q quiet "state *failed"'
+        kill $w; wait $w; counts q"#;
+    step(&site, script, "q 0 0 1 0 0 1 0 0\n");
 }
 
 #[test]

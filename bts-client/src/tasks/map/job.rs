@@ -24,6 +24,7 @@ use crate::tasks::checked::entry;
 use crate::tasks::counts::Census;
 use crate::tasks::error::TaskError;
 use crate::tasks::found::{Ended, Target};
+use crate::tasks::handle::Handle;
 use crate::tasks::push::check_job;
 use crate::tasks::record::tuple::{Position, group_field};
 use crate::tasks::record::{Fingerprint, Group, Task, TaskState, check_id};
@@ -48,7 +49,7 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// call has returned, you may close the map or the laptop.
     ///
     /// The same call continues the job, on any host: it pushes the inputs that are missing, and returns all results. No finished
-    /// input runs again, and a failed one only after a [retry](Self::retry_failed). Results stay for a week, or
+    /// input runs again, and a failed one only after a [retry](Self::retry_failed). Each result stays for a week, or
     /// [as long as you say](Self::keep_results), or until you [remove the job](Self::remove_job). Each input is a task with the id
     /// `NAME:POSITION`, beginning with 0. This suits inputs that take seconds or more.
     ///
@@ -118,15 +119,23 @@ impl Job {
     async fn submit(&mut self, inputs: Vec<Field>) -> Result<Vec<Target>, TaskError> {
         self.check_name().await?;
         let mut inputs = inputs.into_iter().enumerate();
-        let mut targets = Vec::new();
+        let mut handles = Vec::new();
         // Of two submitters with different inputs, only one gets further.
         if let Some(first) = inputs.next() {
-            targets.push(self.push(first).await?);
+            handles.push(self.push(first).await?);
         }
         self.tasks.queue = self.tasks.queue.without_timeout();
         let pushes = stream::iter(inputs).map(|it| self.push(it));
-        targets.extend(pushes.buffered(CONCURRENT).try_collect::<Vec<_>>().await?);
-        Ok(targets)
+        handles.extend(pushes.buffered(CONCURRENT).try_collect::<Vec<_>>().await?);
+        let missing = handles.iter().filter(|it| it.is_new()).count();
+        if 0 < missing && missing < handles.len() {
+            tracing::warn!(
+                job = self.name,
+                missing,
+                "these inputs run now: they had not been submitted, or their results have expired or were removed"
+            );
+        }
+        Ok(handles.into_iter().map(|it| it.target).collect())
     }
 
     /// Fails if a job with other inputs has the name.
@@ -182,7 +191,7 @@ impl Job {
     }
 
     /// Pushes an input, unless the job has it.
-    async fn push(&self, (position, input): (usize, Field)) -> Result<Target, TaskError> {
+    async fn push(&self, (position, input): (usize, Field)) -> Result<Handle<Field>, TaskError> {
         let task = Task {
             id: format!("{}:{position}", self.name),
             ..self.tasks.new_task(input)
@@ -191,12 +200,12 @@ impl Job {
         if self.tasks.check.is_none()
             && let Some(older) = self.tasks.queue.find(&task.id).await?
         {
-            return Ok(self.tasks.older(older, &task).await?.target);
+            return self.tasks.older(older, &task).await;
         }
         loop {
             match Box::pin(self.tasks.push_unique(&task)).await {
                 Err(TaskError::Space(error)) if is_interrupted(&error) => {}
-                pushed => return Ok(pushed?.target),
+                pushed => return pushed,
             }
         }
     }

@@ -286,6 +286,11 @@ impl Task {
         self.is_finished() && self.history.notice == Notice::Owed
     }
 
+    /// Returns whether it waits behind all other tasks, because a worker has declined it.
+    pub(crate) fn is_declined_at(&self, now: u64) -> bool {
+        matches!(self.status, Status::Declined(end) if end > now)
+    }
+
     pub(crate) fn has_dependencies(&self) -> bool {
         self.dependencies != false.into()
     }

@@ -82,7 +82,7 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
         pieces_bytes: own_reference
             .filter(|_| task.run_of().is_none())
             .map_or(0, |it| it.size),
-        inputs: inputs_of(task, input)?,
+        inputs: inputs_of(task, input).map_err(Obstacle::Declined)?,
     })
 }
 
@@ -164,14 +164,14 @@ async fn check_dependencies(worker: &Context, task: &Task) -> Result<(), Obstacl
     Ok(())
 }
 
-fn inputs_of(task: &Task, input: Field) -> Result<Vec<Field>, Obstacle> {
+fn inputs_of(task: &Task, input: Field) -> Result<Vec<Field>, String> {
     if !task.is_batch() {
         return Ok(vec![input]);
     }
     let items = batch::unpack(&input).unwrap_or_default().into_iter();
     let inputs = Vec::from_iter(items.map_while(Result::ok).take(task.inputs() as usize));
     match inputs.is_empty() {
-        true => Err(Obstacle::Declined("the batch is malformed".into())),
+        true => Err("the batch is malformed".into()),
         false => Ok(inputs),
     }
 }

@@ -2,13 +2,14 @@
 
 use std::any::Any;
 use std::fmt::Display;
-use std::future::poll_fn;
+use std::future::{poll_fn, ready};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use futures_util::TryStreamExt;
 use futures_util::future::{Either, OptionFuture};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -22,11 +23,13 @@ use super::context::{Context, Worked};
 use super::job::Job;
 use super::stopper::Mode;
 use super::worker::Worker;
+use crate::access::now_ms;
 use crate::error::Error;
 use crate::host;
 use crate::mutex::lock;
 use crate::tasks::error::TaskError;
-use crate::tasks::record::tuple::{Phase, Position};
+use crate::tasks::record::tuple::{Phase, Position, Stage};
+use crate::tasks::store::Stored;
 
 /// How long a worker that ends waits for a function whose job was stopped.
 const CLEAN_UP: Duration = Duration::from_secs(5);
@@ -266,7 +269,7 @@ where
             };
         });
         let served = served.unwrap_or(Ok(Vec::new()));
-        if !context.stopper.excuses_failure() {
+        if !context.stopper.is_stopping() {
             return served;
         }
         let outcomes = served.unwrap_or_default().into_iter();
@@ -296,7 +299,7 @@ async fn pace(worker: Arc<Context>, activity: watch::Receiver<Activity>) -> Resu
     let unneeded = tokio::select! {
         () = stopper.reached(Mode::Stopping) => Ok(()),
         emptied = until_empty(&worker), if worker.settings.until_empty => emptied,
-        () = until_idle(activity, idle_timeout.unwrap_or_default()), if idle_timeout.is_some() => Ok(()),
+        idle = until_idle(&worker, activity, idle_timeout.unwrap_or_default()), if idle_timeout.is_some() => idle,
     };
     if unneeded.is_ok() {
         stopper.advance_to(Mode::Finishing);
@@ -322,7 +325,37 @@ async fn until_empty(worker: &Context) -> Result<(), Error> {
     }
 }
 
-async fn until_idle(mut activity: watch::Receiver<Activity>, time: Duration) {
+/// The time alone proves nothing, because the worker may have slept, or the cluster may have been down.
+async fn until_idle(
+    worker: &Context,
+    mut activity: watch::Receiver<Activity>,
+    time: Duration,
+) -> Result<(), Error> {
+    loop {
+        until_quiet(&mut activity, time).await;
+        // A task that a slot claims during the first look has arrived after the second one.
+        let has_work = has_work(worker).await? || has_work(worker).await?;
+        if !has_work && !activity.has_changed().unwrap_or(false) {
+            return Ok(());
+        }
+        sleep(EMPTY_PAUSE_MAX).await;
+    }
+}
+
+/// Returns whether the worker has a task, or could claim one that has not just been declined.
+async fn has_work(worker: &Context) -> Result<bool, Error> {
+    let entries = worker.queue().entries();
+    let claimable = entries.list(worker.in_scope(Position::Stage, Stage::Claimable));
+    let mut offered = pin!(claimable.try_filter(|it| ready(entries.may_take(it))));
+    // Declined tasks come last.
+    let first = offered.try_next().await?;
+    let is_declined = |it: Stored| it.task.is_declined_at(now_ms());
+    let is_wanted = first.is_some_and(|it| !Stored::of(&it).is_ok_and(is_declined));
+    Ok(is_wanted || worker.won_claims() > 0)
+}
+
+/// Waits until no attempt has run for this time.
+async fn until_quiet(activity: &mut watch::Receiver<Activity>, time: Duration) {
     loop {
         let Activity { running, since } = *activity.borrow_and_update();
         tokio::select! {

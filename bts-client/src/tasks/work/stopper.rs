@@ -1,19 +1,11 @@
 //! Stops a worker in two steps.
 
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
-
 use tokio::sync::watch;
-use tokio::time::Instant;
-
-/// A task that fails this soon after the first stop may have got the same signal as its worker.
-const SIGNAL_TIME: Duration = Duration::from_secs(2);
 
 /// Stops a worker. The library handles no signals, so call [`stop`](Self::stop) for each Ctrl-C or SIGTERM.
 #[derive(Clone, Debug)]
 pub struct Stopper {
     mode: watch::Sender<Mode>,
-    first_call: Arc<OnceLock<Instant>>,
 }
 
 /// A worker passes these modes in this order, but may skip some.
@@ -32,14 +24,13 @@ impl Stopper {
     pub(super) fn new() -> Self {
         Self {
             mode: watch::Sender::new(Mode::Working),
-            first_call: Arc::default(),
         }
     }
 
     /// After the first call, the worker claims no more tasks, and lets the running ones finish. After the second call or the
     /// [grace period](super::Worker::grace), it stops them, and returns them to the queue without counting an attempt.
+    /// A task that fails after the first call uses no attempt either, because it may have got the same signal as its worker.
     pub fn stop(&self) {
-        self.first_call.get_or_init(Instant::now);
         self.mode.send_modify(|mode| {
             *mode = match mode {
                 Mode::Working | Mode::Finishing => Mode::Stopping,
@@ -51,12 +42,6 @@ impl Stopper {
     /// Returns whether [`stop`](Self::stop) was called.
     pub fn is_stopping(&self) -> bool {
         *self.mode.borrow() >= Mode::Stopping
-    }
-
-    /// Returns whether the signal that has stopped the worker may be why a task has just failed.
-    pub(super) fn excuses_failure(&self) -> bool {
-        let first_call = self.first_call.get();
-        first_call.is_some_and(|at| at.elapsed() < SIGNAL_TIME)
     }
 
     pub(super) fn advance_to(&self, wanted: Mode) {

@@ -16,7 +16,7 @@ use crate::entries::TakeOutcome;
 use crate::error::Error;
 use crate::mutex::lock;
 use crate::tasks::record::tuple::{Position, Stage};
-use crate::tasks::record::{Claimant, Event, Status, Step, Task, Terms};
+use crate::tasks::record::{Claimant, Event, Step, Task, Terms};
 use crate::tasks::store::{Stored, is_interrupted, next_step};
 
 /// A version that this worker has written.
@@ -143,7 +143,7 @@ impl Take {
 /// Returns what a claimable version becomes.
 fn successor(worker: &Context, found: &FoundVersion, token: u64) -> Taken {
     let parsed = Stored::of(found).ok();
-    let is_behind = |it: &Stored| matches!(it.task.status, Status::Declined(end) if end > now_ms());
+    let is_behind = |it: &Stored| it.task.is_declined_at(now_ms());
     let was_declined = parsed.as_ref().is_some_and(is_behind);
     let me = worker.queue().me();
     let step = parsed.map(|it| next_step(&it, &event_for(worker, &it.task, token), me));

@@ -76,8 +76,8 @@ impl<T, R> Worker<T, R> {
         self
     }
 
-    /// Lets the worker end when it has run no task for this time, whatever other workers are doing. Tasks that it declines do not
-    /// count.
+    /// Lets the worker end when it has run no task for this time, and the replicas confirm that none waits for it. Tasks that
+    /// it declines, and those that other workers run, do not count.
     #[must_use]
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
         self.settings.idle_timeout = Some(timeout);

@@ -61,23 +61,6 @@ async fn first_stop_lets_tasks_finish_and_the_second_returns_them() {
 }
 
 #[tokio::test]
-async fn failure_long_after_a_stop_counts() {
-    let tasks = queue::<u64, u64>("late-failure").await.attempts(1);
-    let (task, worker) = (
-        tasks.push(1).await.expect("a task"),
-        tasks.worker().grace(LONG),
-    );
-    let stopper = worker.stopper();
-    let working = worker.run_blocking(move |_, _| {
-        stopper.stop();
-        std::thread::sleep(3 * TTL);
-        Err::<u64, _>("no")
-    });
-    assert_eq!(working.await.expect("it ends").failed, 1);
-    assert!(matches!(task.wait().await, Err(TaskError::Failed { .. })));
-}
-
-#[tokio::test]
 async fn end_of_the_grace_period_returns_tasks() {
     let tasks = queue::<u64, u64>("grace").await;
     let (task, worker) = (
@@ -174,6 +157,17 @@ async fn idle_worker_ends_while_another_one_is_busy() -> Tested {
         tokio::time::timeout(PATIENCE, declining).await??.finished,
         0
     );
+    Ok(())
+}
+
+#[tokio::test]
+async fn worker_that_could_not_look_for_tasks_is_not_idle() -> Tested {
+    let tasks = queue::<u64, u64>("not-idle").await;
+    tasks.push_all([0, 1]).await?;
+    let pause = async |_| tokio::time::sleep(20 * SHORT).await;
+    let serve = async |(), _, _| Ok(vec![Outcome::Done(0)]);
+    let worker = tasks.worker().slots(1).idle_timeout(SHORT);
+    assert_eq!(worker.serve_when(pause, serve).await?.finished, 2);
     Ok(())
 }
 

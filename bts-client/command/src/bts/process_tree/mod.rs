@@ -32,7 +32,7 @@ mod unix {
     use tokio::signal::unix::signal;
 
     use super::Placement;
-    use super::watchdog::{Watch, children};
+    use super::watchdog::{Watch, children, terminate_groups};
 
     /// How long descendants may clean up after a signal has ended the program.
     const GRACE: Duration = Duration::from_secs(10);
@@ -123,14 +123,7 @@ mod unix {
 
         /// Sends SIGTERM to an isolated program and its descendants, and waits up to `within` until all have exited.
         pub(crate) async fn terminate(&mut self, within: Duration) {
-            // Programs such as `timeout` start process groups of their own.
-            let (mut all, mut unvisited) = (Vec::new(), vec![self.root]);
-            while let Some(pid) = unvisited.pop() {
-                unvisited.extend(children(pid));
-                all.push(pid);
-            }
-            all.retain(|pid| kill_process_group(*pid, Signal::TERM).is_ok());
-            self.signalled = all;
+            self.signalled = terminate_groups(vec![self.root]);
             self.was_signalled = true;
             let exited = async {
                 let _ = self.child.wait().await;

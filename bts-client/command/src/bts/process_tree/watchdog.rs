@@ -51,6 +51,14 @@ pub(super) struct Watch {
     root: Option<Pid>,
 }
 
+/// The processes that the leader of a session has started. The Python package ends the children of its workers with this.
+#[derive(Debug)]
+pub struct Descendants {
+    leader: Pid,
+    /// Once their parents have exited, they cannot be found through them.
+    signalled: Vec<Pid>,
+}
+
 /// Kills the programs that have these process ids or marks.
 pub(crate) fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let items = arguments.filter_map(|it| it.into_string().ok());
@@ -58,6 +66,25 @@ pub(crate) fn main(arguments: impl Iterator<Item = OsString>) -> ExitCode {
     let roots: Vec<_> = ids.iter().filter_map(|it| parse_pid(it)).collect();
     kill(&roots, &marks);
     ExitCode::SUCCESS
+}
+
+impl Descendants {
+    /// Sends SIGTERM to the leader, its session and their descendants.
+    pub fn terminate(leader: Pid) -> Self {
+        let signalled = terminate_groups(in_session(leader));
+        Self { leader, signalled }
+    }
+
+    /// Kills all that are left. The leader comes last, because it may be this process.
+    pub fn kill(self) {
+        let mut roots = in_session(self.leader);
+        roots.extend(self.signalled);
+        roots.extend(children(self.leader));
+        roots.retain(|it| *it != self.leader);
+        kill(&roots, &[]);
+        let _ = kill_process_group(self.leader, Signal::KILL);
+        let _ = kill_process(self.leader, Signal::KILL);
+    }
 }
 
 impl Watch {
@@ -106,6 +133,19 @@ pub(super) fn children(parent: Pid) -> Vec<Pid> {
     pids.split_whitespace().filter_map(parse_pid).collect()
 }
 
+/// Sends SIGTERM to the groups that these processes and their descendants lead, and returns the leaders. Programs such as `timeout`
+/// start groups of their own.
+pub(super) fn terminate_groups(mut unvisited: Vec<Pid>) -> Vec<Pid> {
+    let mut found = HashSet::new();
+    while let Some(pid) = unvisited.pop() {
+        if found.insert(pid) {
+            unvisited.extend(children(pid));
+        }
+    }
+    let is_signalled = |pid: &Pid| kill_process_group(*pid, Signal::TERM).is_ok();
+    found.into_iter().filter(is_signalled).collect()
+}
+
 /// Adds an item to the watchdog's list with `+`, or removes it with `-`.
 fn tell(change: char, item: impl std::fmt::Display) {
     if let Some(mut input) = WATCHDOG.as_ref() {
@@ -143,16 +183,26 @@ fn kill(roots: &[Pid], marks: &[String]) {
 fn marked(marks: &[String]) -> Vec<Pid> {
     let session = session_of("self");
     let is_mark = |variable: &[u8]| marks.iter().any(|it| variable.starts_with(it.as_bytes()));
-    let if_marked = |entry: fs::DirEntry| {
+    let is_marked = |pid: &Pid| {
+        let variables = fs::read(format!("/proc/{}/environ", pid.as_raw_nonzero()));
+        variables.is_ok_and(|all| all.split(|it| *it == 0).any(is_mark))
+    };
+    members(session).filter(is_marked).collect()
+}
+
+/// Returns a process, and the members of the session that it leads.
+fn in_session(leader: Pid) -> Vec<Pid> {
+    let session = leader.as_raw_nonzero().get().cast_unsigned();
+    members(Some(session)).chain([leader]).collect()
+}
+
+/// Finds nothing on a system without `/proc`.
+fn members(session: Option<u32>) -> impl Iterator<Item = Pid> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(move |entry| {
         let name = entry.file_name().into_string().ok()?;
-        let pid = parse_pid(&name).filter(|_| session_of(&name) == session)?;
-        let variables = fs::read(entry.path().join("environ")).ok()?;
-        variables.split(|it| *it == 0).any(is_mark).then_some(pid)
-    };
-    let Ok(entries) = fs::read_dir("/proc") else {
-        return Vec::new();
-    };
-    entries.flatten().filter_map(if_marked).collect()
+        parse_pid(&name).filter(|_| session_of(&name) == session)
+    })
 }
 
 /// rustix's `getsid` cannot return the session 0, which kernel threads and some processes in containers have.

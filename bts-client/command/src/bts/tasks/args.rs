@@ -175,7 +175,7 @@ pub(crate) struct WorkOptions {
     /// Exit when all tasks of the queue have finished, except for the runs of other owners
     #[arg(long)]
     pub(super) until_empty: bool,
-    /// Exit when this worker has run no task for this time, even if other workers are still busy
+    /// Exit when this worker has run no task for this time and none is waiting, even if other workers are still busy
     #[arg(long, value_name = "SECONDS", value_parser = seconds)]
     pub(super) idle_timeout: Option<Duration>,
     /// How long running tasks may continue after Ctrl-C or SIGTERM

@@ -126,7 +126,7 @@ fn counts(queues: &[QueueInfo]) -> Vec<String> {
     }
     let mut lines = table(
         &[&["QUEUE"][..], &states, &["WORKERS"]].concat(),
-        queue_rows.into_iter(),
+        queue_rows,
     );
     lines.extend(section(
         &[&["JOB", "QUEUE"][..], &states].concat(),

@@ -17,10 +17,11 @@ use indicatif::ProgressBar;
 use super::args::MapOptions;
 use super::lines::{self, Reading};
 use super::program::Program;
-use super::terminal::{self, above, counted};
+use super::terminal::{self, counted};
 use super::{Queue, no_worker_note, results};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
+use crate::printer::above;
 use crate::signals::Signals;
 use crate::{authors, pipe, value};
 

@@ -8,15 +8,18 @@ use std::time::Duration;
 
 use bts_client::Field;
 use bts_client::tasks::{Job, Outcome};
+use futures_util::future::OptionFuture;
 use indicatif::ProgressBar;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, Take};
 use tokio::process::{ChildStderr, ChildStdin, ChildStdout, Command};
 use tokio::sync::watch;
+use tokio::task::JoinHandle;
 
-use super::{field, terminal};
+use super::field;
 use crate::exit::{Exit, Failure};
 use crate::output::for_terminal;
 use crate::pipe::{self, Readable};
+use crate::printer::above;
 use crate::process_tree::{Placement, ProcessTree};
 use crate::value;
 
@@ -190,6 +193,7 @@ impl Program {
     /// Copies whole lines to the worker's standard error, so that the lines of two programs do not mix. Returns the last ones.
     async fn pass_errors_on(&self, mut pipe: Reader<ChildStderr>, job: &Job) -> io::Result<String> {
         let (mut unprinted, mut tail) = (Vec::new(), Vec::new());
+        let mut printing = None;
         loop {
             let known = unprinted.len();
             let has_more = pipe.read(&mut unprinted).await?;
@@ -203,11 +207,19 @@ impl Program {
             let end = unprinted.iter().rposition(|it| matches!(it, b'\n' | b'\r'));
             let all = (unprinted.len() >= CHUNK_BYTES).then_some(unprinted.len());
             if let Some(length) = end.map(|end| end + 1).or(all) {
-                let (lines, bar) = (unprinted.drain(..length).collect(), self.bar.clone());
-                // A slow reader must delay only the programs that write, not the whole worker.
-                let _ = tokio::task::spawn_blocking(move || print_errors(lines, &bar)).await;
+                let lines = unprinted.drain(..length).collect();
+                let print = print_after(printing.take(), lines, self.bar.clone());
+                printing = Some(tokio::spawn(print));
+            }
+            // A slow reader delays a program that writes, but not its outcome.
+            if let Some(print) = &mut printing {
+                tokio::select! {
+                    _ = print => printing = None,
+                    () = pipe.exited() => {}
+                }
             }
             if !has_more {
+                let _ = tokio::time::timeout(DRAIN_TIME, OptionFuture::from(printing)).await;
                 return Ok(whole_lines(&tail));
             }
         }
@@ -226,6 +238,13 @@ impl<P: AsyncRead + Readable + Unpin> Reader<P> {
     fn new(pipe: P, has_exited: &watch::Sender<bool>) -> Self {
         let (pipe, has_exited) = (pipe.take(u64::MAX), Some(has_exited.subscribe()));
         Self { pipe, has_exited }
+    }
+
+    /// Waits until the program has exited.
+    async fn exited(&self) {
+        if let Some(mut has_exited) = self.has_exited.clone() {
+            let _ = has_exited.wait_for(|it| *it).await;
+        }
     }
 
     /// Appends some bytes. Returns false at the end.
@@ -264,12 +283,17 @@ async fn write(
     }
 }
 
+async fn print_after(earlier: Option<JoinHandle<()>>, lines: Vec<u8>, bar: ProgressBar) {
+    OptionFuture::from(earlier).await;
+    let _ = tokio::task::spawn_blocking(move || print_errors(lines, &bar)).await;
+}
+
 fn print_errors(mut lines: Vec<u8>, bar: &ProgressBar) {
     if io::stderr().is_terminal() {
         lines = for_terminal(&with_line_feeds(&lines)).into_bytes();
     }
     // Nothing can be done if stderr is closed.
-    let _ = terminal::above(bar, || io::stderr().write_all(&lines));
+    let _ = above(bar, || io::stderr().write_all(&lines));
 }
 
 /// Returns the end of a standard error as text, without a first line that has lost its beginning.
@@ -295,9 +319,12 @@ fn outcome_of(status: ExitStatus, output: &[u8], errors: &str) -> Outcome<Field>
         Some(RETRY_AFTER) => {
             let output = String::from_utf8_lossy(output);
             let last_line = output.trim_end().lines().next_back().unwrap_or_default();
-            match value::seconds_or_zero(last_line.trim()) {
-                Ok(time) => Outcome::RetryAfter(time, error),
-                Err(_) => Outcome::Failed(error),
+            match last_line.trim().parse::<f64>() {
+                Ok(seconds) if seconds >= 0.0 => {
+                    let time = Duration::try_from_secs_f64(seconds).unwrap_or(Duration::MAX);
+                    Outcome::RetryAfter(time, error)
+                }
+                _ => Outcome::Failed(error),
             }
         }
         _ => Outcome::Failed(error),

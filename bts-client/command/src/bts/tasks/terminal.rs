@@ -23,15 +23,6 @@ pub(super) fn progress_bar(queue: &str, template: &str) -> ProgressBar {
     bar
 }
 
-/// Runs a function that prints, and keeps the line of progress below the printed lines.
-pub(super) fn above<V>(bar: &ProgressBar, print: impl FnOnce() -> V) -> V {
-    match bar.is_hidden() {
-        // Other threads must be able to update the bar while a full pipe blocks this one.
-        true => print(),
-        false => bar.suspend(print),
-    }
-}
-
 /// Formats the input of a task on one line.
 pub(super) fn task(input: &Field) -> String {
     without_middle(&value::show(input), TASK_WIDTH)

@@ -12,10 +12,11 @@ use serde_json::json;
 use super::Queue;
 use super::args::WorkOptions;
 use super::program::Program;
-use super::terminal::{self, above, counted};
+use super::terminal::{self, counted};
 use crate::authors;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
+use crate::printer::Printer;
 use crate::signals::Signals;
 
 /// How long the worker waits for the cluster before it says so.
@@ -50,7 +51,8 @@ pub(super) async fn run(
         output: *output,
         counts: Mutex::default(),
     });
-    let say = |message: &str| above(&bar, || output.message(message));
+    let printer = Printer::start(bar.clone()).map_err(|it| Failure::new(Exit::Failed, it))?;
+    let say = |message: &str| output.message(message);
     bar.set_message("connecting");
     let ready = async {
         wait_for_cluster(client, say).await?;
@@ -88,6 +90,7 @@ pub(super) async fn run(
             false => "stopping now: running tasks return to the queue".into(),
         });
     };
+    drop(printer);
     bar.finish_and_clear();
     output.line(&summary(queue.name(), worked?, output.json))?;
     Ok(Exit::Done)
@@ -184,12 +187,8 @@ impl Runner {
             let task = terminal::task(input);
             messages.push(format!("task {id} ({task}), attempt {attempt}: stopped"));
         }
-        if !messages.is_empty() {
-            let print = move || {
-                let print = || messages.iter().for_each(|it| self.output.message(it));
-                above(&self.program.bar, print);
-            };
-            let _ = tokio::task::spawn_blocking(print).await;
+        for message in messages {
+            self.output.message(&message);
         }
         Ok(outcomes)
     }
