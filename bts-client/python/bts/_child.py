@@ -8,6 +8,7 @@ import contextlib
 import contextvars
 import inspect
 import logging
+import math
 import os
 import select
 import signal
@@ -28,6 +29,9 @@ _log = logging.getLogger("bts")
 # A batch ends after this many seconds, so that other workers can share its remaining inputs.
 _BATCH_TIME = 1.0
 _NEXT_INPUT = _native.pack_next_input()
+
+launched_at = math.inf
+"""When a worker asked for this process, in seconds since 1970. That was before the process imported anything."""
 
 
 class Declined(Exception):
@@ -111,8 +115,10 @@ class Stopped(SystemExit):
     """The process has received SIGTERM. asyncio lets only `SystemExit` and `KeyboardInterrupt` pass."""
 
 
-def run_process(connection: socket.socket, function: Function, initializer: Callable[[], object] | None, worker: int, is_parent: bool) -> None:
+def run_process(connection: socket.socket, asked_at: float, function: Function, initializer: Callable[[], object] | None, worker: int, is_parent: bool) -> None:
     """Serve a worker until SIGTERM. `is_parent` is false if a fork server has started this process."""
+    global launched_at
+    launched_at = asked_at
     # The worker ends this process with its group. A new session also keeps the terminal's signals away.
     os.setsid()
     child = _Child(connection, function)

@@ -10,7 +10,6 @@ import math
 import os
 import socket
 import sys
-import time
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from importlib.machinery import ModuleSpec, SourceFileLoader
@@ -20,6 +19,7 @@ from typing import Any
 
 import cloudpickle  # type: ignore[import-untyped, unused-ignore]
 
+from . import _child
 from ._child import Declined, Outdated
 
 _STANDARD_LIBRARY = os.path.dirname(os.__file__) + os.sep
@@ -43,15 +43,18 @@ _loaded: dict[str, _Loaded] = {}
 _own: set[str] = set()
 # Replacing this process can help only the calls that were made after this time. For others, it could repeat forever.
 _replaceable_after = math.inf
+# A file has changed while this process started, so nobody knows which version the process has imported.
+_is_in_doubt = False
 # The executor and the versions of the latest call that has run. Reading the files again for each such call would be slow.
 _accepted: tuple[str, dict[str, str]] | None = None
 
 
 def note_start() -> None:
     """Record the modules with which a process begins on the submitter's host."""
-    global _replaceable_after
+    global _is_in_doubt, _replaceable_after
     note_imports()
-    _replaceable_after = time.time()
+    _replaceable_after = _child.launched_at
+    _is_in_doubt = any(_modified_at(_loaded[name].path) >= _child.launched_at for name in _own)
 
 
 def note_imports() -> None:
@@ -73,7 +76,7 @@ def versions(functions: Iterable[object]) -> dict[str, str]:
 def required(wanted: dict[str, str], executor: str, called_at: float) -> Iterator[None]:
     """Guard a call. Raise `Outdated` if it needs a new process, and `Declined` if a module has another version."""
     global _accepted, _replaceable_after
-    if _accepted != (executor, wanted) and called_at > _replaceable_after and _is_outdated(wanted):
+    if _accepted != (executor, wanted) and called_at > _replaceable_after and (_is_in_doubt or _is_outdated(wanted)):
         raise Outdated
     _replaceable_after = -math.inf
     _accepted = None
@@ -133,6 +136,13 @@ def _hash(path: str) -> str:
         return hashlib.sha256(Path(path).read_bytes()).hexdigest()[:16]
     except OSError:
         return "unreadable"
+
+
+def _modified_at(path: str) -> float:
+    try:
+        return os.stat(path).st_mtime
+    except OSError:
+        return -math.inf
 
 
 def _was_edited(spec: ModuleSpec, variables: dict[str, Any]) -> bool:

@@ -10,6 +10,7 @@ import signal
 import socket
 import sys
 import threading
+import time
 from collections.abc import Callable, Iterator
 from multiprocessing.process import BaseProcess
 from typing import Any
@@ -76,7 +77,7 @@ class Processes:
         self._processes: dict[int | None, BaseProcess] = {}
 
     def start(self, connection: socket.socket) -> int | None:
-        process: BaseProcess = self._context.Process(target=_child.run_process, args=(connection, *self._arguments), name="bts-worker")
+        process: BaseProcess = self._context.Process(target=_child.run_process, args=(connection, time.time(), *self._arguments), name="bts-worker")
         process.start()
         self._processes[process.pid] = process
         return process.pid

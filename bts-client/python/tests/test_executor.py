@@ -247,6 +247,38 @@ def test_local_processes_follow_reloaded_modules(script, tmp_path, start):
     assert process.communicate()[0] == "old\nold\ncorrected\nfinal\n"
 
 
+def test_process_that_starts_during_an_edit_is_replaced(script, tmp_path):
+    (tmp_path / "model.py").write_text("SCORE = 'old'\ndef score(): return SCORE")
+    process = script("""
+        import bts, importlib, model, multiprocessing, os, pathlib, time
+        def wait_for(name):
+            while not os.path.exists(name):
+                time.sleep(0.01)
+        def is_first_process():
+            try:
+                os.mkdir("first")
+                return True
+            except FileExistsError:
+                return False
+        def meet(number):
+            pathlib.Path(f"call{number}").touch()
+            wait_for(f"call{1 - number}")
+            return model.score()
+        if __name__ == "__main__":
+            with bts.Executor(2, multiprocessing.get_context("spawn")) as executor:
+                executor.submit(model.score).result()
+                wait_for("second")
+                pathlib.Path("model.py").write_text("SCORE = 'corrected'\\ndef score(): return SCORE")
+                importlib.reload(model)
+                pathlib.Path("edited").touch()
+                print(*executor.map(meet, [0, 1]))
+        elif not is_first_process():
+            pathlib.Path("second").touch()
+            wait_for("edited")
+    """)
+    assert process.communicate()[0] == "corrected corrected\n"
+
+
 def test_foreign_pickles_are_never_loaded(config, other, worker, name, tmp_path):
     call = b"".join(_pickles.Calls(None, (), False).dumps((print, (Evil(tmp_path / "call"),), {})))
     with bts.connect(other) as mallory:
