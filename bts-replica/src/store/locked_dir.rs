@@ -19,7 +19,7 @@ const PROCESS_LOCK: &str = "process.lock";
 pub(crate) struct LockedDir {
     path: PathBuf,
     /// The system releases the lock when the process ends.
-    _lock: File,
+    lock: File,
 }
 
 /// The state of a write-ahead log when it was closed.
@@ -41,6 +41,13 @@ impl Closed {
         let (hash, body) = bytes.split_first_chunk::<16>()?;
         let is_intact = *hash == digest(&[b"closed", body]);
         is_intact.then(|| codec::decode_peer(body).ok()).flatten()
+    }
+}
+
+/// Closing the file is not enough. A child that another thread is just starting has a copy of it, which would keep the lock.
+impl Drop for LockedDir {
+    fn drop(&mut self) {
+        let _ = self.lock.unlock();
     }
 }
 
@@ -95,7 +102,7 @@ impl LockedDir {
         let _ = write!(lock, "{}", std::process::id());
         Ok(Self {
             path: path.to_owned(),
-            _lock: lock,
+            lock,
         })
     }
 
@@ -189,5 +196,19 @@ fn create(path: &Path) -> io::Result<()> {
     {
         Some(parent) => sync_dir(parent),
         None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lock_ends_although_a_child_has_a_copy_of_its_file() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let locked = LockedDir::lock(directory.path()).expect("it is free");
+        let _of_child = locked.lock.try_clone().expect("a descriptor");
+        drop(locked);
+        LockedDir::lock(directory.path()).expect("it is free again");
     }
 }
