@@ -121,6 +121,11 @@ def tasks_survive_a_killed_worker(page):
     for state in ["waiting", "running", "done"]:
         expect(page.locator(f".task.{state}").first).to_be_visible()
     expect(page.locator(".task.running", has_text="worker-1").first).to_be_visible()
+    read = "[+document.querySelector('[data-queue=demo]').closest('tr').querySelector('[data-figure=running]').textContent, document.querySelectorAll('.board .task.running').length]"
+    for _ in range(40):
+        counted, listed = page.evaluate(read)
+        assert counted == listed or counted > listed == 6, (counted, listed)
+        page.wait_for_timeout(100)
     press(page, "#demo", "Kill a worker")
     expect(page.locator("#demo")).to_contain_text("2 of 3 workers run")
     expect_progress(page)
@@ -157,6 +162,7 @@ def tasks_wait_without_a_quorum(page):
 def liar_is_caught(page):
     press(page, "#replica-3", "Make it lie")
     expect(page.locator("#replica-3")).to_contain_text("caught lying")
+    expect(page.locator("#health")).to_contain_text("replica-3 caught lying")
     press(page, "#replica-2", "Make it lie")
     expect(page.locator("#notice")).to_contain_text("tolerate one liar")
     with page.expect_download() as download:
