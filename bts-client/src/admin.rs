@@ -8,11 +8,10 @@
 //!
 //! # async fn exclude(stolen: bts_client::PublicKey) -> Result<(), Box<dyn std::error::Error>> {
 //! let mut operator = Operator::connect(&Config::load("operator.toml")?).await?;
-//! let mut change = operator.cluster().unchanged();
-//! change.policy.remove(&stolen);
+//! let change = operator.change().exclude(stolen);
 //! match operator.approve(change).await? {
 //!     ApprovalOutcome::Pending { given, needed } => println!("{given} of {needed} approvals"),
-//!     ApprovalOutcome::Done => println!("the client key is excluded"),
+//!     _ => println!("the client key is excluded"),
 //! }
 //! # Ok(()) }
 //! ```
@@ -25,19 +24,20 @@ use bts_core::crypto::sign::Signer;
 use bts_core::hash::Digest;
 use bts_core::ids::PublicKey;
 use bts_core::quorum::{ClusterSize, reached_by};
-use bts_core::reconfiguration::{ChangeReply, ChangeRequest, InvalidChange, SignedChange};
+use bts_core::reconfiguration::{
+    ChangeReply, ChangeRequest, ConfigurationChange, InvalidChange, Selection, SignedChange,
+};
 use bts_core::verified::Verifier;
 use bts_link::cluster::{Cluster, ReplicaInfo};
-use bts_link::toml_file::FileError;
+use bts_link::toml_file::{FileError, TomlFile};
 use bts_link::{LinkError, LocalIdentity, Poller};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
 
-pub use bts_core::reconfiguration::{ConfigurationChange, Selection};
-
 use crate::config::{Config, OPERATION_TIMEOUT};
 use crate::driver::connection::printable;
+use crate::error::ErrorKind;
 use crate::transitions::{Follower, Shown};
 
 /// Pause between two requests to a replica.
@@ -58,9 +58,36 @@ pub struct Operator {
     expected_pause: Option<Duration>,
 }
 
+/// A change of the cluster. Begin one with [`Operator::change`] or [`Operator::change_to`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use = "a change has no effect until operators approve it"]
+pub struct Change(ConfigurationChange);
+
+impl Change {
+    /// Removes a client or an operator. Its data stays.
+    pub fn exclude(mut self, client: PublicKey) -> Self {
+        self.0.policy.remove(&client);
+        self
+    }
+
+    /// Drops the tuples that a client has created and the keys that it has written last, even permanent ones.
+    pub fn drop_data_of(mut self, client: PublicKey) -> Self {
+        self.0.drops.push(Selection::Client(client));
+        self
+    }
+}
+
+#[doc(hidden)]
+impl From<ConfigurationChange> for Change {
+    fn from(change: ConfigurationChange) -> Self {
+        Self(change)
+    }
+}
+
 /// The result of an approval.
 #[allow(missing_docs)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum ApprovalOutcome {
     /// Further operators must approve the same change.
     Pending { given: usize, needed: usize },
@@ -72,15 +99,15 @@ pub enum ApprovalOutcome {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AdminError {
-    /// The change breaks a rule, or the caller is not an operator.
-    #[error(transparent)]
-    Invalid(#[from] InvalidChange),
-    /// The change would give an invalid cluster file.
-    #[error("the new configuration is invalid: {0}")]
-    File(#[from] FileError),
+    /// The change breaks a rule, or would give an invalid cluster file.
+    #[error("{0}")]
+    Invalid(String),
+    /// The caller is not an operator.
+    #[error("{}", InvalidChange::NotAnOperator(*.0))]
+    NotAnOperator(PublicKey),
     /// No socket could be opened.
-    #[error(transparent)]
-    Link(#[from] LinkError),
+    #[error("{0}")]
+    Link(String),
     /// Too few of the current replicas answer. Nothing was approved.
     #[error("too few replicas answer: {0}")]
     NoQuorum(Unanswered),
@@ -103,6 +130,43 @@ pub enum AdminError {
         "another change has led to configuration {0}: check it, and repeat yours if it is still needed"
     )]
     Superseded(u64),
+}
+
+impl AdminError {
+    /// Returns the class of the error.
+    pub fn kind(&self) -> ErrorKind {
+        match self {
+            Self::Invalid(_) => ErrorKind::Invalid,
+            Self::NotAnOperator(_) | Self::Superseded(_) => ErrorKind::Refused,
+            Self::NoQuorum(_) | Self::NotStarted(_) => ErrorKind::NoQuorum,
+            Self::Incomplete(_) | Self::NoBackup(_) => ErrorKind::Timeout,
+            Self::Link(_) | Self::LackOfResources(_) => ErrorKind::Other,
+        }
+    }
+}
+
+#[doc(hidden)]
+impl From<InvalidChange> for AdminError {
+    fn from(error: InvalidChange) -> Self {
+        match error {
+            InvalidChange::NotAnOperator(key) => Self::NotAnOperator(key),
+            other => Self::Invalid(other.to_string()),
+        }
+    }
+}
+
+#[doc(hidden)]
+impl From<FileError> for AdminError {
+    fn from(error: FileError) -> Self {
+        Self::Invalid(format!("the new configuration is invalid: {error}"))
+    }
+}
+
+#[doc(hidden)]
+impl From<LinkError> for AdminError {
+    fn from(error: LinkError) -> Self {
+        Self::Link(error.to_string())
+    }
 }
 
 /// The replicas that did not give the expected reply, by name, with the reasons.
@@ -160,12 +224,33 @@ impl Operator {
     }
 
     /// Returns the latest configuration that this operator knows.
+    #[doc(hidden)]
     pub fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
-    /// Returns the replicas' estimate of how long clients wait during a change that is not
-    /// [light](ConfigurationChange::is_light). There is none while the cluster pauses.
+    /// Returns the text of the latest cluster file that this operator knows.
+    pub fn cluster_file(&self) -> String {
+        self.cluster.to_toml()
+    }
+
+    /// Begins a change that keeps all replicas, clients and rights.
+    pub fn change(&self) -> Change {
+        Change(self.cluster.unchanged())
+    }
+
+    /// Begins a change to the replicas, clients and rights of an edited [cluster file](Self::cluster_file). Fails if the text is
+    /// invalid, or if the cluster has changed since it was read.
+    pub fn change_to(&self, cluster_file: &str) -> Result<Change, AdminError> {
+        let edited = Cluster::parse(&TomlFile::given("cluster.toml", cluster_file))?;
+        let change = self.cluster.change_to(&edited);
+        change
+            .map(Change)
+            .ok_or(InvalidChange::OtherConfiguration.into())
+    }
+
+    /// Returns the replicas' estimate of how long clients wait during a change that does more than add clients or rights. There is
+    /// none while the cluster pauses.
     pub fn expected_pause(&self) -> Option<Duration> {
         self.expected_pause
     }
@@ -175,8 +260,9 @@ impl Operator {
     /// An approval cannot be withdrawn. It stays valid until the configuration changes, but a replica that restarts loses it.
     pub async fn approve(
         &mut self,
-        change: ConfigurationChange,
+        change: impl Into<Change>,
     ) -> Result<ApprovalOutcome, AdminError> {
+        let Change(change) = change.into();
         let (ending, hash) = (self.cluster.configuration().clone(), change.hash());
         let signer = Signer::new(
             self.identity.signing_key().clone(),

@@ -23,9 +23,9 @@ pub fn as_one_call<F: Future>(calls: F) -> impl Future<Output = F::Output> {
 }
 
 /// Runs the steps of a call. Within another call, they become steps of that one.
-pub(crate) fn run<T, E: CallError>(
-    steps: impl Future<Output = Result<T, E>>,
-) -> impl Future<Output = Result<T, E>> {
+pub(crate) fn run<T>(
+    steps: impl Future<Output = Result<T, Error>>,
+) -> impl Future<Output = Result<T, Error>> {
     let call = CallState::current();
     let steps = call.clone().scope(steps);
     steps.map_err(move |error| match call.effect() {
@@ -56,18 +56,6 @@ pub(crate) fn outside<T>(function: impl FnOnce() -> T) -> T {
     let result = CURRENT.sync_scope(None, function);
     lock(&CallState::current().0).since += uptime().saturating_sub(began);
     result
-}
-
-/// An error that a call can return.
-pub(crate) trait CallError {
-    /// Returns the same error with [`Effect::Possible`].
-    fn after_write(self) -> Self;
-}
-
-impl CallError for Error {
-    fn after_write(self) -> Self {
-        Self::after_write(self)
-    }
 }
 
 /// The state that the steps of one call share.

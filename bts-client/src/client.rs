@@ -26,7 +26,7 @@ use crate::driver::call::{Call, Command, Commands, Ended, Overdue, WatchEvents};
 use crate::driver::connection::printable;
 use crate::driver::process::Process;
 use crate::driver::replicas::ConnectionTable;
-use crate::error::{ConnectError, Effect, Error, Forked, LinkState};
+use crate::error::{Effect, Error, Forked, LinkState};
 use crate::host;
 use crate::memo::Memo;
 use crate::transitions::Follower;
@@ -91,6 +91,7 @@ pub(crate) enum Suspect {
 }
 
 /// The state of a replica, returned by [`Client::inspect`].
+#[doc(hidden)]
 #[allow(missing_docs)]
 #[derive(Clone, Debug)]
 pub struct ReplicaStatus {
@@ -116,7 +117,7 @@ impl Client {
     ///
     /// If the cluster pauses for a change or a renewal, the client logs a warning and waits for the end. Only
     /// [`Config::with_timeout`] limits this wait.
-    pub async fn connect(config: Config) -> Result<Self, ConnectError> {
+    pub async fn connect(config: Config) -> Result<Self, Error> {
         let within = config.connect_timeout;
         let in_a_pause = match config.timeout {
             Timeout::Total(total) => total,
@@ -129,42 +130,39 @@ impl Client {
 
     /// Waits until a quorum of the replicas has accepted the client. Fails like [`connect`](Self::connect), but the client keeps
     /// trying.
-    pub async fn connected(&self, within: Duration) -> Result<(), ConnectError> {
+    pub async fn connected(&self, within: Duration) -> Result<(), Error> {
         self.wait_for_quorum(within, within).await
     }
 
-    async fn wait_for_quorum(
-        &self,
-        within: Duration,
-        in_a_pause: Duration,
-    ) -> Result<(), ConnectError> {
+    async fn wait_for_quorum(&self, within: Duration, in_a_pause: Duration) -> Result<(), Error> {
         let (answer, mut connected) = oneshot::channel();
         self.shared.send(Command::Ready {
             within,
             in_a_pause,
             answer,
         });
-        let ended = || Err(std::io::Error::other("the thread of the client has ended").into());
+        let ended = || Err(Error::Start("its thread has ended".into()));
         let answer = self.shared.commands.answer(&mut connected).await?;
         answer.unwrap_or_else(ended)
     }
 
     /// Returns the pause of the cluster for a change or a renewal, if there is one now.
+    #[doc(hidden)]
     pub fn pause(&self) -> Option<Pause> {
         self.shared.connections.pause()
     }
 
     /// Starts a client without waiting for any replica. The operations wait for the connections instead, within their timeouts.
     /// Use this to examine a cluster that may be broken.
-    pub fn start(config: Config) -> Result<Self, ConnectError> {
+    pub fn start(config: Config) -> Result<Self, Error> {
         if host::simulated().is_some() {
             let (client, driving) = Self::start_here(config)?;
             client.shared.spawn(driving)?;
             return Ok(client);
         }
         // Otherwise processes that were forked from the same parent could choose the same session.
-        rand::rng().reseed().map_err(std::io::Error::other)?;
-        let thread = Process::current().threads.assign()?;
+        rand::rng().reseed().map_err(cannot_start)?;
+        let thread = Process::current().threads.assign().map_err(cannot_start)?;
         let (client, driving) = {
             let _within = thread.runtime.enter();
             Self::start_here(config)?
@@ -176,7 +174,7 @@ impl Client {
     /// Creates a client, and the future that drives it. Call this within the runtime that will run the future.
     fn start_here(
         config: Config,
-    ) -> Result<(Self, impl Future<Output = ()> + Send + use<>), ConnectError> {
+    ) -> Result<(Self, impl Future<Output = ()> + Send + use<>), Error> {
         let config = Arc::new(config);
         let configuration = config.cluster.configuration();
         let size = configuration.size();
@@ -202,7 +200,8 @@ impl Client {
             Arc::clone(&table),
             machine,
             Follower::new(config.transitions.clone()),
-        )?;
+        )
+        .map_err(cannot_start)?;
         let (running, warning) = (driver.run(received), warn_of_expiry(Arc::clone(&config)));
         let driving = async move {
             tokio::select! {
@@ -238,8 +237,14 @@ impl Client {
         self.shared.public_key()
     }
 
+    /// Returns the text of the current cluster file. It is newer than that of the settings if operators have changed the cluster since.
+    pub fn cluster_file(&self) -> String {
+        self.cluster().to_toml()
+    }
+
     /// Returns the current configuration of the cluster. It is newer than the cluster file if operators have changed the cluster
     /// since.
+    #[doc(hidden)]
     pub fn cluster(&self) -> Arc<Cluster> {
         self.shared.cluster()
     }
@@ -254,7 +259,7 @@ impl Client {
     pub fn public_key_of(&self, text: &str) -> Option<PublicKey> {
         let cluster = self.cluster();
         let named = cluster.configuration().policy().names.get(text).copied();
-        bts_link::from_hex(text).map(PublicKey).or(named)
+        text.parse().ok().or(named)
     }
 
     /// Returns the state of the connection to each replica.
@@ -264,6 +269,7 @@ impl Client {
     }
 
     /// Returns the bytes of all replies that this client has received so far.
+    #[doc(hidden)]
     pub fn received_bytes(&self) -> u64 {
         self.shared
             .connections
@@ -273,6 +279,7 @@ impl Client {
 
     /// Asks all replicas for their status reports. Returns when all reachable replicas have answered, or after the timeout
     /// `within`. The result has an element for each replica, also for those that did not answer.
+    #[doc(hidden)]
     pub async fn inspect(&self, within: Duration) -> Result<Vec<ReplicaStatus>, Error> {
         let call = self.shared.call(Op::Inspect, Timeout::Total(within));
         let ended = call.ended().await;
@@ -457,6 +464,10 @@ impl Shared {
         // If the driver has ended, the caller learns that from the missing answer.
         let _ = self.commands.send(command);
     }
+}
+
+fn cannot_start(why: impl ToString) -> Error {
+    Error::Start(why.to_string())
 }
 
 /// Logs a warning once a day while the client's certificate is near its end. Never returns.

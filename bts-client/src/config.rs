@@ -4,11 +4,11 @@ use std::path::Path;
 use std::time::Duration;
 
 use bts_link::cluster::Cluster;
-use bts_link::toml_file::{FileError, TomlFile};
-use bts_link::{Identity, LoadError, LocalIdentity, Role};
+use bts_link::toml_file::TomlFile;
+use bts_link::{Identity, LocalIdentity, Role};
 use serde::Deserialize;
-use thiserror::Error;
 
+use crate::error::Error;
 use crate::transitions::TransitionFile;
 
 /// Default of the setting `operation_ms`.
@@ -59,26 +59,34 @@ pub struct Config {
     pub(crate) connect_timeout: Duration,
 }
 
-/// Why settings cannot be used.
-#[derive(Debug, Error)]
-#[non_exhaustive]
-pub enum ConfigError {
-    /// The settings file or the cluster file cannot be read, or is invalid.
-    #[error(transparent)]
-    File(#[from] FileError),
-    /// The certificate, the private key or the authority's certificate cannot be used.
-    #[error(transparent)]
-    Identity(#[from] LoadError),
-    /// The certificate belongs to a replica, not to a client.
-    #[error("the certificate is that of {0}, but a client needs the certificate of a client")]
-    NotAClient(Identity),
-}
-
 impl Config {
+    /// Creates settings from the contents of the files, for example from a store of secrets. `cluster` is TOML, and the others are
+    /// PEM. Without an `authority`, the client trusts the public keys in the cluster file. The timeouts have their defaults.
+    ///
+    /// Such a client touches no file. So each start asks the replicas for the changes since `cluster`, and a renewed certificate
+    /// needs a new client. Fails with [`Error::Config`].
+    pub fn from_bytes(
+        cluster: &[u8],
+        certificate: &[u8],
+        key: &[u8],
+        authority: Option<&[u8]>,
+    ) -> Result<Self, Error> {
+        let text =
+            str::from_utf8(cluster).map_err(|_| unusable("the cluster file is not UTF-8"))?;
+        let cluster = Cluster::parse(&TomlFile::given("the cluster file", text));
+        let cluster = cluster.map_err(unusable)?;
+        let identity = LocalIdentity::from_pem_for_cluster(certificate, key, authority, &cluster);
+        Self::new(cluster, identity.map_err(unusable)?)
+    }
+
     /// Creates settings with the default timeouts.
-    pub fn new(cluster: Cluster, identity: LocalIdentity) -> Result<Self, ConfigError> {
+    #[doc(hidden)]
+    pub fn new(cluster: Cluster, identity: LocalIdentity) -> Result<Self, Error> {
         if identity.identity().role != Role::Client {
-            return Err(ConfigError::NotAClient(identity.identity().clone()));
+            return Err(unusable(format!(
+                "the certificate is that of {}, but a client needs the certificate of a client",
+                identity.identity()
+            )));
         }
         Ok(Self {
             cluster,
@@ -89,20 +97,21 @@ impl Config {
         })
     }
 
-    /// Reads a settings file, and the files that it names.
-    pub fn load(path: impl AsRef<Path>) -> Result<Self, ConfigError> {
-        Self::parse(&TomlFile::read(path.as_ref())?)
+    /// Reads a settings file, and the files that it names. Fails with [`Error::Config`].
+    pub fn load(path: impl AsRef<Path>) -> Result<Self, Error> {
+        Self::parse(&TomlFile::read(path.as_ref()).map_err(unusable)?)
     }
 
     /// Reads the settings from a loaded file, and the files that it names.
-    pub fn parse(file: &TomlFile) -> Result<Self, ConfigError> {
-        let settings: ConfigFile = file.parse()?;
+    #[doc(hidden)]
+    pub fn parse(file: &TomlFile) -> Result<Self, Error> {
+        let settings: ConfigFile = file.parse().map_err(unusable)?;
         let certificate = file.resolve(&settings.certificate);
         let path = certificate.with_extension("transitions");
         let transitions = TransitionFile {
             // The program may change its working directory.
             path: std::path::absolute(&path).unwrap_or(path),
-            given: Cluster::load(&file.resolve(&settings.cluster))?,
+            given: Cluster::load(&file.resolve(&settings.cluster)).map_err(unusable)?,
         };
         let cluster = transitions.newest();
         let identity = LocalIdentity::load_for_cluster(
@@ -110,7 +119,8 @@ impl Config {
             &file.resolve(&settings.key),
             settings.ca.map(|ca| file.resolve(&ca)).as_deref(),
             &cluster,
-        )?;
+        )
+        .map_err(unusable)?;
         let mut config = Self::new(cluster, identity)?;
         config.transitions = Some(transitions);
         if let Some(ms) = settings.timeouts.operation_ms {
@@ -141,22 +151,29 @@ impl Config {
     }
 
     /// Returns the contents of the cluster file, or a newer configuration that the client has remembered.
+    #[doc(hidden)]
     pub fn cluster(&self) -> &Cluster {
         &self.cluster
     }
 
     /// Returns the identity in the client's certificate.
+    #[doc(hidden)]
     pub fn identity(&self) -> &Identity {
         self.identity.identity()
     }
 
     /// Returns a warning if the certificate in the client's file is near its end. Clients use a renewed file by themselves.
+    #[doc(hidden)]
     pub fn expiry_warning(&self) -> Option<String> {
         self.identity.expiry_warning()?;
         let mut newest = self.identity.clone();
         let error = newest.renew().err().map(|it| format!(" ({it})"));
         Some(newest.expiry_warning()? + &error.unwrap_or_default())
     }
+}
+
+fn unusable(why: impl ToString) -> Error {
+    Error::Config(why.to_string())
 }
 
 #[derive(Deserialize)]
@@ -189,7 +206,7 @@ mod tests {
         create_deployment(directory, &plan, Existing::Keep).expect("a new directory");
     }
 
-    fn load(directory: &Path, text: &str) -> Result<Config, ConfigError> {
+    fn load(directory: &Path, text: &str) -> Result<Config, Error> {
         let path = directory.join("test.toml");
         std::fs::write(&path, text).expect("the directory can be written to");
         Config::load(path)
@@ -211,6 +228,32 @@ mod tests {
         let short = Timeout::ExceptWaiting(Duration::from_millis(5));
         assert_eq!(config.timeout, short);
         assert_eq!(config.connect_timeout, CONNECT_TIMEOUT);
+    }
+
+    #[test]
+    fn config_from_bytes_is_checked_like_the_files() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        deployment(directory.path());
+        let read = |name: &str| std::fs::read(directory.path().join(name)).expect(name);
+        let build = |key: &str, authority: Option<&[u8]>| {
+            let certificate = read("alice.crt");
+            Config::from_bytes(&read("cluster.toml"), &certificate, &read(key), authority)
+        };
+        for authority in [Some(&read("ca.crt")[..]), None] {
+            let config = build("alice.key", authority).expect("valid settings");
+            assert_eq!(config.identity().name, "alice");
+            assert_eq!(config.identity.has_authority(), authority.is_some());
+        }
+        let other = tempfile::tempdir().expect("a temporary directory");
+        deployment(other.path());
+        let foreign = std::fs::read(other.path().join("ca.crt")).expect("it is there");
+        for (wrong, message) in [
+            (build("replica-0.key", None), "is not the key"),
+            (build("alice.key", Some(&foreign)), "(authority: "),
+        ] {
+            let error = wrong.expect_err(message);
+            assert!(error.to_string().contains(message), "{error}");
+        }
     }
 
     #[test]

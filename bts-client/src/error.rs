@@ -5,39 +5,31 @@ use std::fmt;
 use std::time::Duration;
 
 use bts_core::ids::{PublicKey, ReplicaId};
-use bts_core::message::Pause;
 use bts_link::LinkError;
 use thiserror::Error;
 
+#[cfg(feature = "tasks")]
+use crate::failed::Failed;
 use crate::tuple::{FromTupleError, ToTupleError, Tuple};
 
-/// Why a client could not be started or connected.
-#[derive(Debug, Error)]
-#[non_exhaustive]
-pub enum ConnectError {
-    /// The operating system refused a resource, such as a thread.
-    #[error("cannot start the client: {0}")]
-    Start(#[from] std::io::Error),
-    /// No socket could be opened, or TLS could not be set up.
-    #[error("cannot start the client: {0}")]
-    Link(#[from] LinkError),
-    /// So many replicas refuse the client, or have the wrong identity, that no quorum is left. The client's certificate may be
-    /// invalid, or its cluster file may describe another cluster.
-    #[error("refused by too many replicas: {0}")]
-    Refused(ReplicaAnswers),
-    /// Too few replicas accepted the client in time.
-    #[error("no quorum: {0}")]
-    NoQuorum(ReplicaAnswers),
-    /// The process was forked while the client connected. Only the parent process can use the client.
-    #[error(transparent)]
-    Forked(#[from] Forked),
-}
-
-/// Why an operation failed.
+/// Why a call failed. Match on its [`kind`](Self::kind), and check its [`effect`](Self::effect) before you repeat the call.
 #[allow(missing_docs)]
 #[derive(Clone, Debug, Error)]
 #[non_exhaustive]
 pub enum Error {
+    /// The settings, the cluster file, a certificate or the private key cannot be used. The text names the file.
+    #[error("{0}")]
+    Config(String),
+    /// The operating system refused a thread or a socket, or TLS could not be set up.
+    #[error("cannot start the client: {0}")]
+    Start(String),
+    /// So many replicas refuse the client, or have the wrong identity, that no quorum is left. The client's certificate may be
+    /// invalid, or its cluster file may describe another cluster.
+    #[error("refused by too many replicas: {0}")]
+    NotAdmitted(ReplicaAnswers),
+    /// A name or an id is not allowed, or a task or a result cannot be stored.
+    #[error("invalid {what}: {reason}")]
+    Invalid { what: &'static str, reason: String },
     /// Too few replicas answered in time.
     #[error("no quorum: {answers}; {effect}")]
     NoQuorum {
@@ -134,9 +126,121 @@ pub enum Error {
     /// The process was forked after the client had been created. Only the parent process can use the client.
     #[error(transparent)]
     Forked(#[from] Forked),
+    /// The task has failed permanently, was cancelled, or is disputed.
+    #[cfg(feature = "tasks")]
+    #[error("task {id} has failed: {failed}")]
+    TaskFailed { id: String, failed: Failed },
+    /// The input of a [`Map`](crate::tasks::Map) with this index, from 0, has no result. The map continues.
+    #[cfg(feature = "tasks")]
+    #[error("input {index} has failed: {failed}")]
+    InputFailed { index: u64, failed: Failed },
+    /// The queue has no task with this id. If a push returned the id, the task's result was dropped, or a client removed the task.
+    #[cfg(feature = "tasks")]
+    #[error(
+        "queue {queue:?} has no task {id:?}: its result was dropped or removed, or it was never pushed{}",
+        hint.as_ref().map_or(String::new(), |hint| format!("; {hint}"))
+    )]
+    TaskGone {
+        id: String,
+        queue: String,
+        /// A likely cause, such as a mistyped name of the queue.
+        hint: Option<String>,
+    },
+    /// The task did not finish within the [timeout](crate::Space::with_timeout) of the space. It stays in the queue.
+    #[cfg(feature = "tasks")]
+    #[error("task {id} has not finished within {after:?}: wait again, or cancel it")]
+    Unfinished { id: String, after: Duration },
+    /// The task is a checked one, and another client has pushed it.
+    #[cfg(feature = "tasks")]
+    #[error(
+        "task {id} is a checked task, and only its submitter {submitter} can read its result or change it"
+    )]
+    NotSubmitter { id: String, submitter: String },
+    /// The outcome was not recorded: the task was cancelled, reached its time limit, or was given to another worker.
+    #[cfg(feature = "tasks")]
+    #[error(
+        "the claim on task {id} is lost: the task was cancelled, took too long, or was given to another worker"
+    )]
+    ClaimLost { id: String },
+}
+
+/// The class of an [`Error`](enum@Error). The exit codes of the command, the statuses of HTTP and the exceptions of Python follow from it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ErrorKind {
+    /// The settings of the client cannot be used.
+    Config,
+    /// An argument or a value breaks a rule. The same call would fail again.
+    Invalid,
+    /// The client may not do this.
+    Refused,
+    /// Too few replicas have answered. Try again later.
+    NoQuorum,
+    /// The replicas have answered, but the call has not ended in time. Try again.
+    Timeout,
+    /// Stored data is damaged, too large, or of another type.
+    Unreadable,
+    /// A lock or another lease is lost.
+    LeaseLost,
+    /// The client is closed.
+    Closed,
+    /// The client belongs to the parent of this process. Create another one.
+    Forked,
+    /// A task has failed permanently, or was cancelled.
+    TaskFailed,
+    /// The queue has no such task.
+    TaskGone,
+    /// A task has not finished in time.
+    Unfinished,
+    /// The worker no longer has the task.
+    ClaimLost,
+    /// Any other cause.
+    Other,
 }
 
 impl Error {
+    /// Returns the class of the error. That of [`Incomplete`](Self::Incomplete) is the class of its reason.
+    pub fn kind(&self) -> ErrorKind {
+        use SealingKeyError::{InvalidMember, UnknownMember};
+        match self {
+            Self::Incomplete(reason) => reason.kind(),
+            Self::Config(_) => ErrorKind::Config,
+            Self::Invalid { .. }
+            | Self::Malformed(_)
+            | Self::NotATuple(_)
+            | Self::BadValue { .. }
+            | Self::SealingKey(InvalidMember(_) | UnknownMember(_)) => ErrorKind::Invalid,
+            Self::NotAdmitted(_)
+            | Self::Refused { .. }
+            | Self::Excluded
+            | Self::Dropped { .. }
+            | Self::Sealed { .. }
+            | Self::SealingKey(_)
+            | Self::Permanent { .. }
+            | Self::WriteProtected { .. } => ErrorKind::Refused,
+            Self::NoQuorum { .. } => ErrorKind::NoQuorum,
+            Self::Timeout { .. }
+            | Self::WaitedTooLong { .. }
+            | Self::Contended { .. }
+            | Self::UploadStalled => ErrorKind::Timeout,
+            Self::WrongType { .. } | Self::Unreadable { .. } => ErrorKind::Unreadable,
+            Self::LeaseLost => ErrorKind::LeaseLost,
+            Self::Closed | Self::ClosedDuringOperation(_) => ErrorKind::Closed,
+            Self::Forked(_) => ErrorKind::Forked,
+            Self::Start(_) | Self::Forgotten => ErrorKind::Other,
+            #[cfg(feature = "tasks")]
+            Self::TaskFailed { .. } | Self::InputFailed { .. } => ErrorKind::TaskFailed,
+            #[cfg(feature = "tasks")]
+            Self::TaskGone { .. } => ErrorKind::TaskGone,
+            #[cfg(feature = "tasks")]
+            Self::Unfinished { .. } => ErrorKind::Unfinished,
+            #[cfg(feature = "tasks")]
+            Self::NotSubmitter { .. } => ErrorKind::Refused,
+            #[cfg(feature = "tasks")]
+            Self::ClaimLost { .. } => ErrorKind::ClaimLost,
+        }
+    }
+
     /// Returns whether the failed operation may still take effect.
     pub fn effect(&self) -> Effect {
         match self {
@@ -144,7 +248,18 @@ impl Error {
             | Self::Timeout { effect, .. }
             | Self::ClosedDuringOperation(effect) => *effect,
             Self::Forgotten | Self::Excluded | Self::Incomplete(_) => Effect::Possible,
-            Self::Refused { .. }
+            #[cfg(feature = "tasks")]
+            Self::TaskFailed { .. }
+            | Self::InputFailed { .. }
+            | Self::TaskGone { .. }
+            | Self::Unfinished { .. }
+            | Self::NotSubmitter { .. }
+            | Self::ClaimLost { .. } => Effect::None,
+            Self::Config(_)
+            | Self::Start(_)
+            | Self::NotAdmitted(_)
+            | Self::Invalid { .. }
+            | Self::Refused { .. }
             | Self::Dropped { .. }
             | Self::Malformed(_)
             | Self::NotATuple(_)
@@ -165,6 +280,7 @@ impl Error {
     }
 
     /// Returns the same error with [`Effect::Possible`], for a caller whose earlier steps have written something.
+    #[doc(hidden)]
     #[must_use]
     pub fn after_write(mut self) -> Self {
         if self.effect() == Effect::Possible {
@@ -175,6 +291,14 @@ impl Error {
             | Self::Timeout { effect, .. }
             | Self::ClosedDuringOperation(effect) => *effect = Effect::Possible,
             Self::Closed => return Self::ClosedDuringOperation(Effect::Possible),
+            // These describe a task that the call has left as it was.
+            #[cfg(feature = "tasks")]
+            Self::TaskFailed { .. }
+            | Self::TaskGone { .. }
+            | Self::Unfinished { .. }
+            | Self::NotSubmitter { .. }
+            | Self::ClaimLost { .. } => {}
+            Self::Invalid { .. } => {}
             _ => return Self::Incomplete(Box::new(self)),
         }
         self
@@ -249,6 +373,7 @@ impl fmt::Display for Effect {
 
 /// Which replicas answered, and why the others did not.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct ReplicaAnswers {
     /// Number of replicas that must answer.
     pub needed: usize,
@@ -263,6 +388,7 @@ pub struct ReplicaAnswers {
 /// A replica that did not answer.
 #[allow(missing_docs)]
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct MissingAnswer {
     pub replica: ReplicaId,
     pub address: String,
@@ -270,8 +396,26 @@ pub struct MissingAnswer {
     pub link: LinkState,
 }
 
+/// A time in which a replica serves no clients, because the cluster changes or renews itself. It prints as `1.5 s for a renewal`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Pause(pub(crate) bts_core::message::Pause);
+
+impl Pause {
+    /// Returns how long the pause has taken so far, according to the replica.
+    pub fn duration(self) -> Duration {
+        Duration::from_millis(self.0.duration_ms)
+    }
+}
+
+impl fmt::Display for Pause {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
 /// The state of the connection to a replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum LinkState {
     /// The first attempt to connect is in progress.
     Connecting,

@@ -10,7 +10,7 @@
 //! for evidence in client.evidence(Duration::from_secs(5)).await? {
 //!     let saved = evidence.to_text();
 //!     // Anybody who has the cluster file can check the text, without a connection.
-//!     println!("{}", VerifiedEvidence::check(&saved, &client.cluster())?[0]);
+//!     println!("{}", VerifiedEvidence::check(&saved, &client.cluster_file())?[0]);
 //! }
 //! # Ok(()) }
 //! ```
@@ -21,9 +21,10 @@ use std::time::Duration;
 
 use bts_core::codec;
 use bts_core::crypto::sign::PROTOCOL_VERSION;
-use bts_core::evidence::{Equivocation, Evidence, InvalidEvidence};
+use bts_core::evidence::{Equivocation, Evidence};
 use bts_core::ids::PublicKey;
-pub use bts_link::cluster::Cluster;
+use bts_link::cluster::Cluster;
+use bts_link::toml_file::TomlFile;
 use data_encoding::HEXLOWER;
 
 use crate::client::Client;
@@ -42,6 +43,9 @@ pub struct VerifiedEvidence {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum EvidenceError {
+    /// The cluster file is invalid.
+    #[error("{0}")]
+    ClusterFile(String),
     /// The text has only comments and empty lines.
     #[error("it contains no evidence")]
     Empty,
@@ -55,10 +59,7 @@ pub enum EvidenceError {
     OtherVersion { line: usize, version: u16 },
     /// A signature is invalid, or the statements do not conflict.
     #[error("line {line} proves nothing: {reason}")]
-    Invalid {
-        line: usize,
-        reason: InvalidEvidence,
-    },
+    Invalid { line: usize, reason: String },
     /// The signer is not in the cluster file.
     #[error(
         "line {line} accuses the public key {signer}, which is not that of a replica: if the replica was removed, use an older cluster file"
@@ -92,8 +93,11 @@ impl Client {
 }
 
 impl VerifiedEvidence {
-    /// Verifies a text that contains one or more results of [`to_text`](Self::to_text). Ignores comments.
-    pub fn check(text: &str, cluster: &Cluster) -> Result<Vec<Self>, EvidenceError> {
+    /// Verifies a text that contains one or more results of [`to_text`](Self::to_text). Ignores comments. `cluster_file` is
+    /// the text of a cluster file that lists the accused replicas.
+    pub fn check(text: &str, cluster_file: &str) -> Result<Vec<Self>, EvidenceError> {
+        let cluster = Cluster::parse(&TomlFile::given("the cluster file", cluster_file));
+        let cluster = &cluster.map_err(|it| EvidenceError::ClusterFile(it.to_string()))?;
         let lines = (1..).zip(text.lines().map(str::trim));
         let lines = lines.filter(|(_, hex)| !hex.is_empty() && !hex.starts_with('#'));
         let verified = lines.map(|(line, hex)| {
@@ -139,6 +143,7 @@ impl VerifiedEvidence {
     }
 
     /// Returns the Ed25519 signatures of the two statements.
+    #[doc(hidden)]
     pub fn signatures(&self) -> [[u8; 64]; 2] {
         self.evidence
             .statements
@@ -148,8 +153,10 @@ impl VerifiedEvidence {
 
     fn verify(evidence: Evidence, cluster: &Cluster, line: usize) -> Result<Self, EvidenceError> {
         let equivocation = evidence.verify(cluster.id());
-        let equivocation =
-            equivocation.map_err(|reason| EvidenceError::Invalid { line, reason })?;
+        let equivocation = equivocation.map_err(|reason| EvidenceError::Invalid {
+            line,
+            reason: reason.to_string(),
+        })?;
         let signer = equivocation.signer;
         let found = cluster.replicas().find(|(_, info)| info.key == signer);
         let (_, info) = found.ok_or(EvidenceError::NotAReplica { line, signer })?;

@@ -3,7 +3,7 @@
 //! ```no_run
 //! use bts_client::{Client, Config, template};
 //!
-//! # async fn hello() -> Result<(), Box<dyn std::error::Error>> {
+//! # async fn hello() -> Result<(), bts_client::Error> {
 //! let client = Client::connect(Config::load("client.toml")?).await?;
 //! let jobs = client.space("jobs")?;
 //!
@@ -26,15 +26,36 @@
 //! - [`text`] parses and prints tuples, as the command `bts` does.
 //! - [`admin`] changes the replicas, clients and rights of a cluster. [`backup`] saves and restores its data.
 //!
-//! `docs/guide/` in the repository is a programming guide with more examples.
+//! The [`guide`] explains all of this with more examples.
+//!
+//! # Features
+//!
+//! Without default features, this crate has the tuple space with large values, keys and locks. The default has all but the last of these:
+//!
+//! | feature | adds |
+//! |---|---|
+//! | `tasks` | task queues |
+//! | `checked` | checked tasks and their receipts. Without it, workers decline them, and the client treats its own like those of others |
+//! | `seal` | sealed spaces |
+//! | `admin` | changes of the cluster, and backups |
+//! | `otel` | the export of OpenTelemetry traces |
+//!
+//! The crate turns on `float_roundtrip` in serde_json, which then parses all floats of a program exactly.
 
 // The modules form layers. Each layer uses only those before it in this list:
 // `calls`, `driver`, `client`, `entries`, `watch` and `lease`, `large` and `keys`, `seal`, `space`, `tasks`.
 
-#![warn(missing_docs)]
+#![warn(missing_docs, unnameable_types)]
+// The features share many private helpers. The build with all of them shows what is really unused.
+#![cfg_attr(
+    not(all(feature = "admin", feature = "checked", feature = "seal")),
+    allow(dead_code, unreachable_pub, unnameable_types)
+)]
 
 mod access;
+#[cfg(feature = "admin")]
 pub mod admin;
+#[cfg(feature = "admin")]
 pub mod backup;
 mod calls;
 mod client;
@@ -42,9 +63,15 @@ mod clock;
 mod combining;
 mod config;
 mod driver;
+#[cfg(any(feature = "checked", feature = "seal"))]
+mod encryption;
 mod entries;
 mod error;
 pub mod evidence;
+#[cfg(feature = "tasks")]
+mod failed;
+#[cfg(doc)]
+pub mod guide;
 #[doc(hidden)]
 pub mod host;
 pub mod keys;
@@ -52,10 +79,12 @@ mod large;
 mod lease;
 mod memo;
 mod mutex;
+#[cfg(feature = "seal")]
 pub mod seal;
 mod space;
 mod spaces;
 mod stream;
+#[cfg(feature = "tasks")]
 pub mod tasks;
 pub mod template;
 pub mod text;
@@ -65,16 +94,21 @@ mod value;
 mod watch;
 
 pub use access::Access;
-pub use bts_core::ids::{BadSpaceName, PublicKey, ReplicaId, SpaceName, VersionId};
-pub use bts_core::message::{
-    AntiEntropyProgress, NearLimit, Pause, PauseCause, Problem, ReportedWaiter, StatusReport,
-};
+pub use bts_core::ids::{BadPublicKey, PublicKey, ReplicaId};
 pub use calls::as_one_call;
 pub use client::{Client, ReplicaStatus};
-pub use config::{Config, ConfigError};
-pub use error::{ConnectError, Effect, Error, Forked, LinkState, MissingAnswer, ReplicaAnswers};
+pub use config::Config;
+pub use error::{
+    Effect, Error, ErrorKind, Forked, LinkState, MissingAnswer, Pause, ReplicaAnswers,
+    SealingKeyError,
+};
+/// The trait that [`ResultStream`] implements.
+#[doc(no_inline)]
+pub use futures_util::Stream;
 pub use lease::Lease;
-pub use space::{Event, Mode, Plain, SIZE_LIMIT, Sealed, Space};
+#[cfg(feature = "seal")]
+pub use space::Sealed;
+pub use space::{Event, Mode, Plain, SIZE_LIMIT, Space, TupleId};
 pub use spaces::SpaceInfo;
 pub use stream::ResultStream;
 pub use template::{Authored, Query, Template, TypedTemplate};

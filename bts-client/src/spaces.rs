@@ -14,6 +14,7 @@ use crate::error::Error;
 /// A space and its size, returned by [`Client::spaces`].
 #[allow(missing_docs)]
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct SpaceInfo {
     pub name: String,
     /// The number of its tuples, including tasks and the tuples that access lists hide.

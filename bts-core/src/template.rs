@@ -74,6 +74,7 @@ impl Origin {
 pub struct Template {
     #[serde(deserialize_with = "codec::at_most::<FIELDS_MAX, _, _>")]
     pub patterns: Vec<Pattern>,
+    #[doc(hidden)] // `bts-client` exports this type, and only its own code chooses an origin
     pub origin: Origin,
 }
 
@@ -87,6 +88,7 @@ impl Template {
     }
 
     /// Returns the same patterns for the versions of this origin.
+    #[doc(hidden)]
     #[must_use]
     pub fn with_origin(self, origin: Origin) -> Self {
         Self { origin, ..self }

@@ -128,7 +128,7 @@ impl<C: Clock + Clone + Default> EventLog<C> {
             let known = of_kind.filter(|(key, _)| key.as_ref().is_none_or(&may_know));
             for (key, counter) in known.take(REPORTED_KEYS_MAX) {
                 let whose = key.map_or("others".into(), |key| key.to_string());
-                let name = format!("{} ({whose})", kind.phrase());
+                let name = format!("{} ({whose:.8})", kind.phrase());
                 report.counters.push((name, counter.total));
             }
         }

@@ -3,8 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bts_client::{Client, Error, ReplicaId, StatusReport};
+use bts_client::{Client, Error, ReplicaId};
 use bts_core::counters;
+use bts_core::message::StatusReport;
 
 /// How long the client waits for a replica that is connected but does not answer.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(10);

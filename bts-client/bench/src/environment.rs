@@ -220,7 +220,7 @@ impl Environment {
             Some((_, directory)) => settings_path(directory.path(), &client_name(client)),
             None => self.context.config.clone(),
         };
-        let config = Config::load(path).map_err(BenchError::Config)?;
+        let config = Config::load(path)?;
         Ok((self.context.apply_timeout)(config))
     }
 

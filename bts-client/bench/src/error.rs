@@ -2,27 +2,17 @@
 
 use std::fmt::Display;
 
-use bts_client::tasks::TaskError;
-use bts_client::{ConfigError, ConnectError};
-
 /// Why a benchmark has ended early.
 #[derive(Debug, thiserror::Error)]
 pub enum BenchError {
     /// The options contradict each other, or name something that does not exist.
     #[error("{0}")]
     Usage(String),
-    /// The settings for `--cluster` cannot be loaded.
-    #[error(transparent)]
-    Config(ConfigError),
     /// The temporary cluster has failed.
     #[error(transparent)]
     Cluster(#[from] bts_cluster::ClusterError),
     #[error(transparent)]
-    Connect(#[from] ConnectError),
-    #[error(transparent)]
     Operation(#[from] bts_client::Error),
-    #[error(transparent)]
-    Task(#[from] TaskError),
     /// An error during the measurement with this name.
     #[error("{name}: {cause}")]
     Measurement { name: String, cause: Box<Self> },

@@ -15,7 +15,8 @@ mod workload;
 
 use std::path::PathBuf;
 
-use bts_client::{Config, SpaceName};
+use bts_client::Config;
+use bts_core::ids::SpaceName;
 
 use environment::Environment;
 use measure::Figures;

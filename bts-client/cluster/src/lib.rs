@@ -16,7 +16,7 @@ use std::path::Path;
 
 use bts_certs::deployment::{create_deployment, settings_path};
 use bts_certs::directory::{DirectoryError, Existing};
-use bts_client::{ConfigError, ConnectError, Space};
+use bts_client::Space;
 use bts_link::replica_name;
 use bts_link::toml_file::FileError;
 use tempfile::TempDir;
@@ -27,6 +27,7 @@ pub use threads::{CLIENT, Cluster, Machine, Running};
 
 /// Why the cluster could not be started or used.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum ClusterError {
     /// Private keys, certificates or settings could not be written.
     #[error("cannot create the cluster: {0}")]
@@ -37,12 +38,9 @@ pub enum ClusterError {
     /// The files of an earlier run are damaged.
     #[error("cannot start the cluster: {0}. To begin again without data, delete its directory")]
     Settings(#[from] FileError),
-    /// The settings of a client cannot be loaded.
+    /// A client cannot load its settings, or cannot connect.
     #[error(transparent)]
-    Config(#[from] ConfigError),
-    /// A client cannot connect.
-    #[error(transparent)]
-    Connect(#[from] ConnectError),
+    Client(#[from] bts_client::Error),
     /// A process could not be started, or has ended.
     #[error("{0}")]
     Process(String),
@@ -54,8 +52,8 @@ pub enum ClusterError {
 /// Starts four replicas on threads, one of which lies, and returns a space in this cluster.
 pub async fn playground() -> Result<(Cluster, Space), ClusterError> {
     let cluster = Cluster::start_with_faulty(4, 1, &[CLIENT])?;
-    let space = cluster.client(CLIENT).await?.space("demo");
-    Ok((cluster, space.expect("a valid name")))
+    let space = cluster.client(CLIENT).await?.space("demo")?;
+    Ok((cluster, space))
 }
 
 /// Returns the plan of a cluster on free ports, whose replicas keep their data only in memory.

@@ -29,7 +29,6 @@ from .errors import (
     NoQuorumError,
     ReceiptError,
     RefusedError,
-    SealingKeyError,
     TaskError,
     TaskGoneError,
     TimeoutError,
@@ -40,7 +39,7 @@ from .errors import (
 __all__ = [
     "Client", "ClosedError", "ConfigError", "Declined", "Error", "Executor", "Field", "Finished", "ForkedError", "Handle", "Job", "Key",
     "Lease", "LeaseLostError", "Log", "MalformedError", "Map", "MissedEventsError", "NoQuorumError", "Pattern", "Progress", "Queue",
-    "QueueInfo", "RefusedError", "Space", "SealingKey", "SealingKeyError", "Stopper", "Stream", "TaskError", "TaskGoneError", "TaskInfo",
+    "QueueInfo", "RefusedError", "Space", "SealingKey", "Stopper", "Stream", "TaskError", "TaskGoneError", "TaskInfo",
     "Tasks", "TimeoutError", "Tuple", "UnfinishedError", "UnreadableError", "Versioned", "Worked", "WorkerInfo", "connect", "current_job",
     "KeyInfo", "LockInfo", "SpaceInfo", "ReceiptError", "Verdict", "Vote", "verify", "GiveUp", "RetryAfter",
 ]  # fmt: skip

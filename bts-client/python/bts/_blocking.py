@@ -237,6 +237,16 @@ class Space:
         """Return one of several permits, to enter with ``with``. All processes must pass the same number."""
         return Lease(lambda: self._native.keys().semaphore(name, permits, lease))
 
+    def try_lock(self, name: str, *, shared: bool = False, lease: float = 15) -> Lease | None:
+        """Acquire a lock if it is free, and otherwise return None. Release it with ``with``."""
+        held = wait(self._native.keys().try_lock(name, shared, lease))
+        return self.lock(name, shared=shared, lease=lease)._holding(held) if held else None
+
+    def try_semaphore(self, name: str, permits: int, *, lease: float = 15) -> Lease | None:
+        """Acquire a permit if one is free, and otherwise return None. Release it with ``with``."""
+        held = wait(self._native.keys().try_semaphore(name, permits, lease))
+        return self.semaphore(name, permits, lease=lease)._holding(held) if held else None
+
     def hold(self, *fields: Field, lease: float = 15) -> Lease:
         """Keep a tuple in the space during ``with``."""
         return Lease(lambda: self._native.keys().hold_tuple(fields, lease))
@@ -640,6 +650,12 @@ class Lease:
     def __init__(self, acquire: Callable[[], _native.Call]) -> None:
         self._acquire = acquire
         self._native: _native.Lease | None = None
+        self._is_acquired_early = False
+
+    def _holding(self, native: _native.Lease) -> Lease:
+        self._native = native
+        self._is_acquired_early = True
+        return self
 
     @property
     def token(self) -> int | None:
@@ -657,7 +673,9 @@ class Lease:
             wait(self._native.lost())
 
     def __enter__(self) -> Lease:
-        self._native = wait(self._acquire())
+        if not self._is_acquired_early:
+            self._native = wait(self._acquire())
+        self._is_acquired_early = False
         return self
 
     def __exit__(self, *exception: object) -> None:

@@ -253,6 +253,16 @@ class Space:
         """Return one of several permits, to enter with ``async with``. All processes must pass the same number."""
         return Lease(lambda: self._native.keys().semaphore(name, permits, lease))
 
+    async def try_lock(self, name: str, *, shared: bool = False, lease: float = 15) -> Lease | None:
+        """Acquire a lock if it is free, and otherwise return None. Release it with ``async with``."""
+        held = await wait_async(self._native.keys().try_lock(name, shared, lease))
+        return self.lock(name, shared=shared, lease=lease)._holding(held) if held else None
+
+    async def try_semaphore(self, name: str, permits: int, *, lease: float = 15) -> Lease | None:
+        """Acquire a permit if one is free, and otherwise return None. Release it with ``async with``."""
+        held = await wait_async(self._native.keys().try_semaphore(name, permits, lease))
+        return self.semaphore(name, permits, lease=lease)._holding(held) if held else None
+
     def hold(self, *fields: Field, lease: float = 15) -> Lease:
         """Keep a tuple in the space during ``async with``."""
         return Lease(lambda: self._native.keys().hold_tuple(fields, lease))
@@ -664,6 +674,12 @@ class Lease:
     def __init__(self, acquire: Callable[[], _native.Call]) -> None:
         self._acquire = acquire
         self._native: _native.Lease | None = None
+        self._is_acquired_early = False
+
+    def _holding(self, native: _native.Lease) -> Lease:
+        self._native = native
+        self._is_acquired_early = True
+        return self
 
     @property
     def token(self) -> int | None:
@@ -681,7 +697,9 @@ class Lease:
             await wait_async(self._native.lost())
 
     async def __aenter__(self) -> Lease:
-        self._native = await wait_async(self._acquire())
+        if not self._is_acquired_early:
+            self._native = await wait_async(self._acquire())
+        self._is_acquired_early = False
         return self
 
     async def __aexit__(self, *exception: object) -> None:

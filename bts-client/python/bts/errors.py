@@ -43,7 +43,7 @@ class ReceiptError(Error):
 
 
 class RefusedError(Error):
-    """The cluster does not admit this client, the client lacks a right, or the key is permanent or write-protected."""
+    """The cluster does not admit this client, the client lacks a right or a sealing key, or the key is permanent or write-protected."""
 
     _advice = "`bts admin show` prints the clients and their rights."
 
@@ -54,10 +54,6 @@ class MalformedError(Error, ValueError):
 
 class UnreadableError(Error):
     """A matching tuple is damaged or too large. It stays in the space; `Space.purge` removes damaged tuples."""
-
-
-class SealingKeyError(Error):
-    """A sealing key cannot be created or used."""
 
 
 class LeaseLostError(Error):

@@ -1,7 +1,6 @@
 //! Turns the errors of the Rust client into the exceptions of `bts/errors.py`.
 
-use bts_client::tasks::TaskError;
-use bts_client::{ConfigError, ConnectError, Effect, Error};
+use bts_client::{Effect, Error, ErrorKind};
 use pyo3::prelude::*;
 
 /// An error on its way to Python.
@@ -26,59 +25,22 @@ impl Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let class = match error.reason() {
-            Error::NoQuorum { .. } => "NoQuorumError",
-            Error::Timeout { .. }
-            | Error::WaitedTooLong { .. }
-            | Error::Contended { .. }
-            | Error::UploadStalled => "TimeoutError",
-            Error::Refused { .. }
-            | Error::Permanent { .. }
-            | Error::WriteProtected { .. }
-            | Error::Sealed { .. }
-            | Error::Dropped { .. }
-            | Error::Excluded => "RefusedError",
-            Error::Malformed(_) | Error::NotATuple(_) | Error::BadValue { .. } => "MalformedError",
-            Error::WrongType { .. } | Error::Unreadable { .. } => "UnreadableError",
-            Error::SealingKey(_) => "SealingKeyError",
-            Error::LeaseLost => "LeaseLostError",
-            Error::ClosedDuringOperation(_) | Error::Closed => "ClosedError",
-            Error::Forked(_) => "ForkedError",
+        let class = match error.kind() {
+            ErrorKind::Config => "ConfigError",
+            ErrorKind::Invalid => "MalformedError",
+            ErrorKind::Refused => "RefusedError",
+            ErrorKind::NoQuorum => "NoQuorumError",
+            ErrorKind::Timeout => "TimeoutError",
+            ErrorKind::Unreadable => "UnreadableError",
+            ErrorKind::LeaseLost => "LeaseLostError",
+            ErrorKind::Closed => "ClosedError",
+            ErrorKind::Forked => "ForkedError",
+            ErrorKind::TaskFailed => "TaskError",
+            ErrorKind::TaskGone => "TaskGoneError",
+            ErrorKind::Unfinished => "UnfinishedError",
             _ => "Error",
         };
         Self::new(class, &error, error.effect())
-    }
-}
-
-impl From<TaskError> for Failure {
-    fn from(error: TaskError) -> Self {
-        let class = match error {
-            TaskError::Space(error) => return error.into(),
-            TaskError::Gone { .. } => "TaskGoneError",
-            TaskError::Unfinished { .. } => "UnfinishedError",
-            TaskError::NotSubmitter { .. } => "RefusedError",
-            TaskError::Invalid { .. } => "MalformedError",
-            _ => "Error",
-        };
-        Self::new(class, error, Effect::None)
-    }
-}
-
-impl From<ConnectError> for Failure {
-    fn from(error: ConnectError) -> Self {
-        let class = match error {
-            ConnectError::Refused(_) => "RefusedError",
-            ConnectError::NoQuorum(_) => "NoQuorumError",
-            ConnectError::Forked(_) => "ForkedError",
-            _ => "Error",
-        };
-        Self::new(class, error, Effect::None)
-    }
-}
-
-impl From<ConfigError> for Failure {
-    fn from(error: ConfigError) -> Self {
-        Self::new("ConfigError", error, Effect::None)
     }
 }
 

@@ -149,6 +149,21 @@ impl Keys {
         })
     }
 
+    fn try_lock(&self, name: &str, shared: bool, ttl: LeaseTtl) -> Call {
+        let lock = self.space.with_lease_ttl(ttl.0).rw_lock(name);
+        self.lease_if_free(async move {
+            match shared {
+                true => lock.try_read().await,
+                false => lock.try_write().await,
+            }
+        })
+    }
+
+    fn try_semaphore(&self, name: &str, permits: u32, ttl: LeaseTtl) -> Call {
+        let semaphore = self.space.with_lease_ttl(ttl.0).semaphore(name, permits);
+        self.lease_if_free(async move { semaphore.try_acquire().await })
+    }
+
     fn semaphore(&self, name: &str, permits: u32, ttl: LeaseTtl) -> Call {
         let semaphore = self.space.with_lease_ttl(ttl.0).semaphore(name, permits);
         self.lease(async move { semaphore.acquire().await })
@@ -175,14 +190,20 @@ impl Keys {
         &self,
         acquire: impl Future<Output = Result<bts_client::Lease, Error>> + Send + 'static,
     ) -> Call {
+        self.lease_if_free(async { acquire.await.map(Some) })
+    }
+
+    fn lease_if_free(
+        &self,
+        acquire: impl Future<Output = Result<Option<bts_client::Lease>, Error>> + Send + 'static,
+    ) -> Call {
         let runtime = self.runtime;
         runtime.call(async move {
-            let lease = acquire.await?;
-            Ok(Lease {
+            Ok(acquire.await?.map(|lease| Lease {
                 runtime,
                 token: lease.token(),
                 lease: Some(lease).into(),
-            })
+            }))
         })
     }
 }

@@ -2,8 +2,9 @@
 
 use std::sync::{Arc, Mutex};
 
+use bts_client::Error;
 use bts_client::Field;
-use bts_client::tasks::{self, Failed, TaskError, Tasks};
+use bts_client::tasks::{self, Failed, Tasks};
 use futures_util::{StreamExt, stream};
 use pyo3::prelude::*;
 use tokio::sync::mpsc;
@@ -31,10 +32,7 @@ enum Item {
 }
 
 impl Map {
-    pub(crate) async fn start(
-        runtime: Runtime,
-        tasks: Tasks<Field, Field>,
-    ) -> Result<Self, TaskError> {
+    pub(crate) async fn start(runtime: Runtime, tasks: Tasks<Field, Field>) -> Result<Self, Error> {
         let (sender, mut chunks) = mpsc::channel::<Vec<Value>>(1);
         let chunks = stream::poll_fn(move |context| chunks.poll_recv(context));
         let inputs = chunks.flat_map(stream::iter).map(|it| it.0);
@@ -69,7 +67,7 @@ impl Map {
             let room = async { inputs.as_ref()?.reserve().await.ok().map(drop) };
             let first = tokio::select! {
                 biased;
-                first = map.next() => match first? {
+                first = map.next_outcome() => match first? {
                     None => return Ok(None),
                     first => first,
                 },
@@ -79,7 +77,9 @@ impl Map {
             while let Some(result) = next {
                 items.push(item(result));
                 verdicts.extend(as_json(map.verdict()).map(|it| (items.len() - 1, it)));
-                next = (items.len() < CHUNK).then(|| map.try_next()).flatten();
+                next = (items.len() < CHUNK)
+                    .then(|| map.arrived_outcome())
+                    .flatten();
             }
             let (has_room, progress) = (inputs.is_some_and(|it| it.capacity() > 0), map.progress());
             Ok(Some((

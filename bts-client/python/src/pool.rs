@@ -7,8 +7,9 @@ use std::os::unix::net::UnixStream;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bts_client::Error;
 use bts_client::tasks::{self, Job, Outcome, Stopper};
-use bts_client::{Client, ConnectError, Effect, Field};
+use bts_client::{Client, Effect, Field};
 use futures_util::FutureExt;
 use pyo3::prelude::*;
 use rustix::process::Pid;
@@ -170,7 +171,7 @@ async fn serve(
         // If the child has died while it was idle, the task returns to the queue without an outcome.
         outcomes.await.unwrap_or(Ok(Vec::new()))
     };
-    let worked = worker.serve_when(ready, run).await;
+    let worked = worker.serve(ready, run).await;
     pool.is_over.send_replace(true);
     (keepers.join_all().await.into_iter()).collect::<Result<(), _>>()?;
     Ok(worked?)
@@ -183,7 +184,7 @@ impl Pool {
         loop {
             match self.unless_over(client.connected(QUIET_TIME)).await {
                 None | Some(Ok(())) => return Ok(()),
-                Some(Err(error @ ConnectError::NoQuorum(_))) => {
+                Some(Err(error @ Error::NoQuorum { .. })) => {
                     if !std::mem::replace(&mut has_warned, true) {
                         let warning = format!("waiting for the cluster: {error}");
                         let _ = self.events.send(Ok(Event::Warning(warning)));

@@ -3,8 +3,9 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bts_client::Error;
 use bts_client::Field;
-use bts_client::tasks::{Handle, TaskError, TaskState};
+use bts_client::tasks::{Handle, TaskState};
 use pyo3::prelude::*;
 use tokio::sync::{Notify, oneshot, watch};
 use tokio::time::timeout;
@@ -38,7 +39,7 @@ enum State {
 impl Sent {
     pub(crate) fn start(
         runtime: Runtime,
-        push: impl Future<Output = Result<Handle<Field>, TaskError>> + Send + 'static,
+        push: impl Future<Output = Result<Handle<Field>, Error>> + Send + 'static,
     ) -> Self {
         let ((mut sender, outcome), (state, seen)) =
             (oneshot::channel(), watch::channel(State::Pushing));

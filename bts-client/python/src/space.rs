@@ -7,7 +7,6 @@ use bts_client::seal::Protection;
 use bts_client::{
     Access, Authored, Config, Event, PublicKey, Query, Sealed, SpaceInfo, Tuple, WatchOptions,
 };
-use bts_link::hex;
 use futures_util::TryStreamExt;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
@@ -150,13 +149,13 @@ impl Client {
         (
             value,
             author.map(|key| self.name_of(key)),
-            author.map(|key| hex(&key.0)),
+            author.map(|key| key.to_string()),
         )
     }
 
     pub(crate) fn name_of(&self, key: PublicKey) -> String {
         let named = self.client.name_of(key);
-        named.unwrap_or_else(|| hex(&key.0))
+        named.unwrap_or_else(|| key.to_string())
     }
 
     /// Returns the public keys of clients, each given in hexadecimal or by its name in the cluster file.

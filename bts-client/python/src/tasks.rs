@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use bts_client::Error;
 use bts_client::tasks::{
-    self, Check, Failed, Finished, Push, QueueInfo, Receipt, StateCounts, TaskError, TaskInfo,
-    TaskState, Tasks, Verdict,
+    self, Check, Failed, Finished, Push, QueueInfo, Receipt, StateCounts, TaskInfo, TaskState,
+    Tasks, Verdict,
 };
 use bts_client::{Effect, Field, PublicKey};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -284,7 +285,7 @@ pub(crate) fn verify(
     let key_of = |text: &String| {
         let invalid =
             || PyValueError::new_err(format!("{text:?} is not a public key in hexadecimal"));
-        bts_link::from_hex(text).map(PublicKey).ok_or_else(invalid)
+        text.parse::<PublicKey>().map_err(|_| invalid())
     };
     let keys = owners.iter().map(key_of).collect::<PyResult<Vec<_>>>()?;
     let verified =
@@ -303,10 +304,10 @@ pub(crate) fn as_json(verdict: Option<&Verdict>) -> Option<String> {
     verdict.map(|it| serde_json::json!(it).to_string())
 }
 
-pub(crate) fn ended(result: Result<Field, TaskError>) -> Result<Ended, Failure> {
+pub(crate) fn ended(result: Result<Field, Error>) -> Result<Ended, Failure> {
     match result {
         Ok(result) => Ok((Some(Value(result)), None)),
-        Err(TaskError::Failed { failed, .. }) => Ok((None, Some(errors_of(failed)))),
+        Err(Error::TaskFailed { failed, .. }) => Ok((None, Some(errors_of(failed)))),
         Err(error) => Err(error.into()),
     }
 }

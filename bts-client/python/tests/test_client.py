@@ -79,6 +79,9 @@ def test_keys_logs_and_locks(space):
         assert first.is_held
     with space.lock("m", lease=120) as second, space.semaphore("s", 2, lease=120), space.hold("here", lease=120):
         assert not first.is_held and second.token > first.token and space.rdp("here")
+    with space.try_lock("m", lease=120) as third, space.try_semaphore("s", 1, lease=120):
+        assert third.token > second.token and third.is_held
+        assert space.try_lock("m") is None and space.try_lock("m", shared=True) is None and space.try_semaphore("s", 1) is None
     with space.elect("e", "me", lease=120), key.hold(1.5, lease=120):
         assert space.leader("e") == "me" and key.get().value == 1.5
     assert space.leader("e") is None and space.rdp("here") is None and space.barrier("b", 1) == 0
@@ -97,7 +100,7 @@ def test_access_lists_expiry_and_sealing(client, config, name):
         assert plain.is_sealed() and plain.rdp("pay", "bob", 100) is None
         with pytest.raises(bts.RefusedError, match="is sealed"):
             plain.out("pay", "bob", 100)
-        with pytest.raises(bts.SealingKeyError, match="ask a member"):
+        with pytest.raises(bts.RefusedError, match="ask a member"):
             other.space(name).load_sealing_key("alice")
         key.replace(add=[other.name])
         assert sorted(key.members()) == ["alice", "producer"]

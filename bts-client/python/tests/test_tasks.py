@@ -242,7 +242,7 @@ def test_rust_and_python_share_tuples(space, name):
 
 
 def test_rust_and_python_share_tasks(client):
-    """`factors` is the Rust program of the README."""
+    """`factors` is one of the Rust examples."""
     queue = client.space().queue("factors")
     with working(queue.work, lambda task: json.dumps({"primes": [2, json.loads(task)["number"] // 2]})):
         assert subprocess.check_output([PROGRAMS / "factors", "6"], text=True) == "6: [2, 3]\n"

@@ -24,6 +24,13 @@ pub enum BackupError {
     NotABackup(PathBuf),
     #[error("cannot access {}: {error}", path.display())]
     File { path: PathBuf, error: io::Error },
-    #[error(transparent)]
-    Restore(#[from] RestoreError),
+    #[error("{0}")]
+    Restore(String),
+}
+
+#[doc(hidden)]
+impl From<RestoreError> for BackupError {
+    fn from(error: RestoreError) -> Self {
+        Self::Restore(error.to_string())
+    }
 }

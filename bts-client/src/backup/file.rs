@@ -67,6 +67,7 @@ impl Writer {
 }
 
 /// A backup that [`save`](super::save) has written.
+#[doc(hidden)]
 #[derive(Debug)]
 pub struct Backup {
     pub(super) made_at_ms: u64,

@@ -1,7 +1,7 @@
 //! Backups. A backup is the state of a cluster at one instant, on which the replicas have agreed. [`save`] fetches
-//! and merges their snapshots, and [`Backup::restore`] turns the result into the state with which a new cluster begins.
+//! and merges their snapshots, and `bts restore` turns the result into the state with which a new cluster begins.
 //!
-//! Both block the calling thread while they access files. `docs/operations.md` has the procedure.
+//! `save` blocks the calling thread while it accesses files. `docs/operations.md` has the procedure.
 
 mod error;
 mod fetch;

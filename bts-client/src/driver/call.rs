@@ -14,7 +14,8 @@ use tokio::sync::{mpsc, oneshot};
 
 use crate::calls::CallState;
 use crate::config::Timeout;
-use crate::error::{ConnectError, Effect, Forked};
+use crate::error::Error;
+use crate::error::{Effect, Forked};
 
 /// A command from a caller to the driver.
 pub(crate) enum Command {
@@ -31,7 +32,7 @@ pub(crate) enum Command {
     Ready {
         within: Duration,
         in_a_pause: Duration,
-        answer: oneshot::Sender<Result<(), ConnectError>>,
+        answer: oneshot::Sender<Result<(), Error>>,
     },
     /// Closes the client. The driver answers when this is done.
     Close(oneshot::Sender<()>),

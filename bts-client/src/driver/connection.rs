@@ -17,7 +17,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::process::Process;
 use super::replicas::ConnectionTable;
-use crate::error::LinkState;
+use crate::error::{LinkState, Pause};
 use crate::host::{self, LinkEvent, SimulatedHost};
 use crate::transitions::Shown;
 
@@ -254,7 +254,8 @@ impl Connection {
         loop {
             match self.hello_reply(&mut reader).await? {
                 HelloReply::Paused(pause) => {
-                    self.table.set_state(self.replica, LinkState::Paused(pause));
+                    self.table
+                        .set_state(self.replica, LinkState::Paused(Pause(pause)));
                     let _ = self.events.send(Event::Paused).await;
                 }
                 reply => {
@@ -296,7 +297,7 @@ impl Connection {
             HelloReply::Refused(reason) | HelloReply::WalRejected(reason) => {
                 Err(LinkState::RefusesUs(printable(&reason)))
             }
-            HelloReply::Paused(pause) => Err(LinkState::Paused(pause)),
+            HelloReply::Paused(pause) => Err(LinkState::Paused(Pause(pause))),
             HelloReply::Changing => Err(LinkState::Unreachable(
                 "it waits for a change of the configuration".into(),
             )),

@@ -30,7 +30,8 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use crate::calls::CallState;
 use crate::clock::{Clock, uptime};
 use crate::config::Timeout;
-use crate::error::{ConnectError, Effect};
+use crate::error::Effect;
+use crate::error::Error;
 use crate::transitions::Follower;
 use call::{Command, Ended, Invocation, WatchEvents};
 use connection::{Connections, Event, Writer};
@@ -82,7 +83,7 @@ impl Encoded {
 
 /// A caller that waits for connections to a quorum.
 struct QuorumWaiter {
-    answer: oneshot::Sender<Result<(), ConnectError>>,
+    answer: oneshot::Sender<Result<(), Error>>,
     within: Duration,
     deadline: Time,
     /// A pause of the cluster extends the deadline up to this time.

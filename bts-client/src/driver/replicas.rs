@@ -145,7 +145,7 @@ impl ConnectionTable {
         let states = self.states();
         let connected = states.iter().filter(|it| **it == LinkState::Connected);
         let pause_of = |state: &LinkState| match state {
-            LinkState::Paused(pause) => Some(*pause),
+            LinkState::Paused(pause) => Some(pause.0),
             _ => None,
         };
         let mut pauses: Vec<_> = states.iter().filter_map(pause_of).collect();

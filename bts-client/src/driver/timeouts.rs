@@ -9,7 +9,8 @@ use tokio::time::Instant;
 use super::call::{Ended, Overdue};
 use super::{Driver, QuorumWaiter};
 use crate::config::Timeout;
-use crate::error::{ConnectError, Effect};
+use crate::error::Effect;
+use crate::error::Error;
 
 /// The driver wakes at least this often, so that a longer gap shows that the process has slept.
 const WAKE_INTERVAL: Duration = Duration::from_secs(1);
@@ -166,8 +167,11 @@ impl Driver {
             let answers = || self.table.answers(self.writers.keys().copied().collect());
             let result = match (connected, refused) {
                 (true, _) => Ok(()),
-                (false, true) => Err(ConnectError::Refused(answers())),
-                (false, false) => Err(ConnectError::NoQuorum(answers())),
+                (false, true) => Err(Error::NotAdmitted(answers())),
+                (false, false) => Err(Error::NoQuorum {
+                    answers: answers(),
+                    effect: Effect::None,
+                }),
             };
             let _ = waiter.answer.send(result);
         }

@@ -42,6 +42,7 @@ pub struct Versioned<T> {
 
 /// An item of [`Key::watch`].
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct KeyChange<T> {
     /// The new value, or `None` if the key has none.
     pub value: Option<T>,

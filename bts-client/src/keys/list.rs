@@ -22,6 +22,7 @@ const LOCKS: [(&str, LockKind); 4] = [
 /// A key that has a value, returned by [`Space::keys`](crate::Space::keys).
 #[allow(missing_docs)]
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub struct KeyInfo {
     pub name: String,
     /// The number of changes so far.
@@ -33,6 +34,7 @@ pub struct KeyInfo {
 /// One holder of a lock, returned by [`Space::locks`](crate::Space::locks).
 #[allow(missing_docs)]
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub struct LockInfo {
     pub name: String,
     pub kind: LockKind,
@@ -42,6 +44,7 @@ pub struct LockInfo {
 
 /// How a client holds a lock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub enum LockKind {
     /// It holds a mutex or a write lock, or is next as soon as the readers have left.
     Exclusive,

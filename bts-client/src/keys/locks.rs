@@ -4,8 +4,11 @@
 //! acquires its own key. So no reader can enter while a writer holds the writer's key. Readers and writers wait in the same line
 //! for it.
 
+use std::pin::pin;
+
 use bts_core::tuple::Field;
 use futures_util::future::{try_join, try_join_all};
+use futures_util::{StreamExt, TryStreamExt, stream};
 
 use super::group::KeyGroup;
 use super::line::Place;
@@ -16,6 +19,8 @@ use crate::lease::Lease;
 
 /// Maximum number of readers' keys that a writer reads at the same time.
 const READS_AT_ONCE: u64 = 64;
+/// The value of the writer's key while a reader holds it.
+const ENTERING: Field = Field::Bool(false);
 
 /// A lock with one holder at a time, returned by [`Space::mutex`](crate::Space::mutex).
 #[derive(Clone, Debug)]
@@ -44,6 +49,11 @@ impl Mutex {
     pub async fn lock(&self) -> Result<Lease, Error> {
         self.0.write().await
     }
+
+    /// Acquires the lock if it is free, and otherwise returns `None`. It waits only for the replicas, and may overtake waiting clients.
+    pub async fn try_lock(&self) -> Result<Option<Lease>, Error> {
+        self.0.try_write().await
+    }
 }
 
 impl RwLock {
@@ -58,15 +68,51 @@ impl RwLock {
     /// Waits until no writer holds the lock, and shares it with other readers.
     pub async fn read(&self) -> Result<Lease, Error> {
         calls::run(async {
+            loop {
+                let entering = self.writer.hold(1, &ENTERING).await?;
+                if let Some(lease) = self.enter(entering).await? {
+                    return Ok(lease);
+                }
+            }
+        })
+        .await
+    }
+
+    /// Works like [`read`](Self::read), but returns `None` if a writer holds the lock, or is next. It waits only for the replicas,
+    /// and for readers that are just entering.
+    pub async fn try_read(&self) -> Result<Option<Lease>, Error> {
+        calls::run(async {
+            let mut changes = self.writer.changes();
+            loop {
+                let current = self.writer.entries.get(self.writer.id(0)).await?;
+                match current.value() {
+                    Some(value) if *value == ENTERING => changes.wait(|_, _| true).await?,
+                    Some(_) => return Ok(None),
+                    None => {
+                        if let Some(entering) = self.writer.acquire(current, &ENTERING).await?
+                            && let Some(lease) = self.enter(entering).await?
+                        {
+                            return Ok(Some(lease));
+                        }
+                    }
+                }
+            }
+        })
+        .await
+    }
+
+    /// Acquires the lock exclusively if no reader or writer holds it, like [`Mutex::try_lock`].
+    pub async fn try_write(&self) -> Result<Option<Lease>, Error> {
+        calls::run(async {
             let holder = holder(&self.writer);
             loop {
-                let entering = self.writer.hold(1, &holder).await?;
-                let lease = self.add_reader(&holder).await?;
-                match entering.end(None, self.writer.entries.timeout).await {
-                    Ok(()) if lease.is_held() => return Ok(lease.without_token()),
-                    // A writer may have entered meanwhile.
-                    Ok(()) | Err(Error::LeaseLost) => {}
-                    Err(error) => return Err(error),
+                let current = self.writer.entries.get(self.writer.id(0)).await?;
+                if current.value().is_some() || self.find_reader(0).await?.is_some() {
+                    return Ok(None);
+                }
+                // If this client replaces the free version, no reader has entered since it was written.
+                if let Some(lease) = self.writer.acquire(current, &holder).await? {
+                    return Ok(Some(lease));
                 }
             }
         })
@@ -93,6 +139,16 @@ impl RwLock {
             }
         })
         .await
+    }
+
+    /// Exchanges the writer's key for that of a reader. Returns `None` if a writer may have entered meanwhile.
+    async fn enter(&self, entering: Lease) -> Result<Option<Lease>, Error> {
+        let lease = self.add_reader(&holder(&self.writer)).await?;
+        match entering.end(None, self.writer.entries.timeout).await {
+            Ok(()) if lease.is_held() => Ok(Some(lease.without_token())),
+            Ok(()) | Err(Error::LeaseLost) => Ok(None),
+            Err(error) => Err(error),
+        }
     }
 
     /// Holds the first key of a reader that has no value. All keys before it are written, because a writer searches no further.
@@ -154,6 +210,25 @@ impl Semaphore {
         Ok(calls::run(self.keys.hold(permits, &holder))
             .await?
             .without_token())
+    }
+
+    /// Acquires a permit if one is free, like [`Mutex::try_lock`].
+    pub async fn try_acquire(&self) -> Result<Option<Lease>, Error> {
+        calls::run(async {
+            let holder = holder(&self.keys);
+            let indexes = stream::iter(0..self.permits.into());
+            let reads = indexes.map(|index| self.keys.entries.get(self.keys.id(index)));
+            let mut versions = pin!(reads.buffered(READS_AT_ONCE as usize));
+            while let Some(version) = versions.try_next().await? {
+                if version.value().is_none()
+                    && let Some(lease) = self.keys.acquire(version, &holder).await?
+                {
+                    return Ok(Some(lease.without_token()));
+                }
+            }
+            Ok(None)
+        })
+        .await
     }
 }
 

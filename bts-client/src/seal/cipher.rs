@@ -29,6 +29,7 @@ pub(crate) type SymmetricKey = [u8; 32];
 
 /// The protection of a field in a sealed space. Replicas always see its type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
 pub enum Protection {
     /// Replicas see the value.
     Open,

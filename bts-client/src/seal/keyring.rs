@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
 use super::cipher::{Cipher, Protection, SymmetricKey, decrypt, encrypt, key_number};
-use super::for_client::{decrypt_with, encrypt_for};
+use crate::encryption::{decrypt_with, encrypt_for};
 use crate::error::{Error, SealingKeyError};
 use crate::mutex::lock;
 use crate::template::Template;

@@ -28,10 +28,9 @@
 //! if a field may be negative. A sealing key can have about 500 members. With fewer than 250 members, it can be replaced
 //! about 1,000 times.
 //!
-//! `docs/guide/sealed.md` says what replicas and former members can still learn.
+//! The [guide](crate::guide::sealed) says what replicas and former members can still learn.
 
 pub(crate) mod cipher;
-pub(crate) mod for_client;
 pub(crate) mod keyring;
 
 use std::collections::BTreeSet;
@@ -46,8 +45,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use crate::calls::{self, CallState};
 use crate::config::Timeout;
 use crate::entries::Entries;
-use crate::error::Error;
-pub use crate::error::SealingKeyError;
+use crate::error::{Error, SealingKeyError};
 use crate::keys::Key;
 use crate::large::reference::bytes_of;
 use crate::tuple::Field;

@@ -3,14 +3,13 @@
 use std::pin::pin;
 use std::sync::Arc;
 
-use bts_core::ids::VersionId;
 use bts_core::message::FoundVersion;
 use futures_util::stream::{self, FuturesUnordered};
 use futures_util::{Stream, StreamExt, TryFutureExt, TryStreamExt};
 use serde::Serialize;
 
 use super::convert::read;
-use super::{Mode, Space};
+use super::{Mode, Space, TupleId};
 use crate::calls;
 use crate::error::Error;
 use crate::large::large_bytes;
@@ -42,7 +41,7 @@ impl<M: Mode> Space<M> {
     pub async fn out_all<T: Serialize>(
         &self,
         tuples: impl IntoIterator<Item = T>,
-    ) -> Result<Vec<VersionId>, Error> {
+    ) -> Result<Vec<TupleId>, Error> {
         calls::run(async {
             // Otherwise each of the first writes would check this.
             self.entries.check_not_sealed().await?;
@@ -50,7 +49,7 @@ impl<M: Mode> Space<M> {
             let mut tuples = tuples.into_iter();
             while let Some(tuple) = calls::outside(|| tuples.next()) {
                 let write = self.encode_and_write(self.entries.options.apply(to_tuple(&tuple)?));
-                writing.push_back(write.inspect_ok(|_| calls::note_progress()));
+                writing.push_back(write.map_ok(TupleId).inspect_ok(|_| calls::note_progress()));
                 if writing.len() == CONCURRENT_WRITES {
                     ids.extend(writing.try_next().await?);
                 }

@@ -5,6 +5,7 @@
 //! stack.
 
 use std::pin::pin;
+#[cfg(feature = "seal")]
 use std::sync::Arc;
 
 use bts_core::content::NewTuple;
@@ -19,7 +20,9 @@ use crate::config::Timeout;
 use crate::error::Error;
 use crate::large::reference::{Reference, has_foreign_reference, is_reference};
 use crate::large::{self, Upload, next_field_to_move};
+#[cfg(feature = "seal")]
 use crate::seal::keyring::Keyring;
+#[cfg(feature = "seal")]
 use crate::seal::update_keyring;
 use crate::template::Template;
 use crate::tuple::{Field, Tuple};
@@ -33,6 +36,7 @@ pub(super) enum Encoding {
     /// Moves long fields into pieces.
     Plain,
     /// Seals the tuples, and then moves long fields into pieces.
+    #[cfg(feature = "seal")]
     Sealed(Arc<Keyring>),
 }
 
@@ -42,6 +46,7 @@ impl Encoding {
         match self {
             Self::Raw => true,
             Self::Plain => tuple.check().is_ok() && !tuple.fields().iter().any(is_reference),
+            #[cfg(feature = "seal")]
             Self::Sealed(_) => false,
         }
     }
@@ -166,6 +171,7 @@ impl<M: Mode> Space<M> {
         let suspects: Vec<_> = uploads.chain([Suspect::Content(found.hash)]).collect();
         let attempt = |suspect: &Suspect| match &self.encoding {
             Encoding::Raw | Encoding::Plain => (*suspect, self.size_limit, None),
+            #[cfg(feature = "seal")]
             Encoding::Sealed(keyring) => (*suspect, self.size_limit, Some(keyring.last_hash())),
         };
         let unreadable = &self.entries.shared.unreadable;
@@ -195,6 +201,7 @@ impl<M: Mode> Space<M> {
         if self.encoding.leaves_unchanged(&new.tuple) {
             return Ok((new, uploads));
         }
+        #[cfg(feature = "seal")]
         if let Encoding::Sealed(keyring) = &self.encoding {
             // The tuple needs the latest sealing key, so that removed members cannot read it.
             Box::pin(update_keyring(&self.entries, keyring)).await?;
@@ -223,6 +230,7 @@ impl<M: Mode> Space<M> {
 
     /// Fails if the space is sealed, and this client lacks the latest sealing key.
     pub(super) async fn check_member(&self) -> Result<(), Error> {
+        #[cfg(feature = "seal")]
         if let Encoding::Sealed(keyring) = &self.encoding {
             Box::pin(update_keyring(&self.entries, keyring)).await?;
             keyring.check_member()?;
@@ -233,6 +241,7 @@ impl<M: Mode> Space<M> {
     pub(super) fn encode_template(&self, template: &Template) -> Result<Template, Error> {
         match &self.encoding {
             Encoding::Raw | Encoding::Plain => Ok(template.clone()),
+            #[cfg(feature = "seal")]
             Encoding::Sealed(keyring) => keyring.seal_template(&self.entries.name, template),
         }
     }
@@ -277,6 +286,7 @@ impl<M: Mode> Space<M> {
                 None => Ok(None),
             };
         }
+        #[cfg(feature = "seal")]
         if let Encoding::Sealed(keyring) = &self.encoding {
             if keyring.lacks_key_of(&tuple) {
                 Box::pin(update_keyring(&self.entries, keyring)).await?;

@@ -5,16 +5,17 @@ mod convert;
 mod encoding;
 mod keys;
 mod own;
+#[cfg(feature = "seal")]
 mod sealed;
 mod take;
 mod watch;
 
-use std::fmt::Debug;
+use std::fmt::{self, Debug, Display};
 use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bts_core::ids::{BadSpaceName, SpaceName, VersionId};
+use bts_core::ids::{SpaceName, VersionId};
 use serde::Serialize;
 
 pub use watch::Event;
@@ -77,6 +78,16 @@ pub struct Space<M: Mode = Plain> {
     mode: PhantomData<M>,
 }
 
+/// Identifies a tuple that [`Space::out`] has written, for logs. Equal tuples have different ids.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct TupleId(#[doc(hidden)] pub VersionId);
+
+impl Display for TupleId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        Display::fmt(&self.0, f)
+    }
+}
+
 /// The kind of a [`Space`]: [`Plain`] or [`Sealed`].
 pub trait Mode: Clone + Debug + Send + Sync + Unpin + 'static {}
 
@@ -85,18 +96,24 @@ pub trait Mode: Clone + Debug + Send + Sync + Unpin + 'static {}
 pub enum Plain {}
 
 /// Marks a [`Space`] whose tuples are [sealed](crate::seal). It has no tasks, keys or locks, because these are not encrypted.
+#[cfg(feature = "seal")]
 #[derive(Clone, Debug)]
 pub enum Sealed {}
 
 impl Mode for Plain {}
+#[cfg(feature = "seal")]
 impl Mode for Sealed {}
 
 impl Client {
     /// Returns the space with this name. You need not create it: a space exists as soon as a program uses it.
-    pub fn space(&self, name: &str) -> Result<Space, BadSpaceName> {
+    pub fn space(&self, name: &str) -> Result<Space, Error> {
+        let name = SpaceName::new(name).map_err(|error| Error::Invalid {
+            what: "name",
+            reason: error.to_string(),
+        })?;
         let entries = Entries {
             shared: Arc::clone(&self.shared),
-            name: SpaceName::new(name)?,
+            name,
             timeout: self.config().timeout,
             options: WriteOptions::default(),
             lease_ttl: None,
@@ -108,6 +125,23 @@ impl Client {
             encoding: Encoding::Plain,
             mode: PhantomData,
         })
+    }
+}
+
+impl Space {
+    /// Returns whether the space is sealed: the policy says so, or this client key has created or loaded a sealing key here. No
+    /// other client can change the result.
+    ///
+    /// In a sealed space, a handle that is neither `sealed` nor [`raw`](Self::raw) refuses to write tuples, tasks,
+    /// keys and logs, with [`Error::Sealed`]. A client checks its own mark only before its first write, and in this call.
+    pub async fn is_sealed(&self) -> Result<bool, Error> {
+        let (known, space) = (&self.entries.shared.sealed, self.entries.name.keys());
+        let is_sealed = self.entries.is_sealed().await?;
+        if is_sealed && !self.entries.policy_seals()? {
+            known.set(space.clone(), true);
+        }
+        // This client may have loaded the sealing key without being able to store its mark.
+        Ok(is_sealed || known.get_or_set(space, false))
     }
 }
 
@@ -185,6 +219,7 @@ impl<M: Mode> Space<M> {
     }
 
     /// Returns the limit that [`with_size_limit`](Self::with_size_limit) sets.
+    #[doc(hidden)]
     pub fn size_limit(&self) -> u64 {
         self.size_limit
     }
@@ -217,9 +252,9 @@ impl<M: Mode> Space<M> {
     /// jobs.out(("task", 17u64, b"payload")).await?;
     /// # Ok(()) }
     /// ```
-    pub async fn out<T: Serialize>(&self, tuple: T) -> Result<VersionId, Error> {
+    pub async fn out<T: Serialize>(&self, tuple: T) -> Result<TupleId, Error> {
         let new = self.entries.options.apply(to_tuple(&tuple)?);
-        calls::run(self.encode_and_write(new)).await
+        calls::run(self.encode_and_write(new)).await.map(TupleId)
     }
 
     /// Reads a matching tuple, if there is one. `None` means that at one instant during this operation nothing matched.

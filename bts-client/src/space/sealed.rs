@@ -29,21 +29,6 @@ impl Space {
         calls::run(SealingKey::load(&self.entries, founder)).await
     }
 
-    /// Returns whether the space is sealed: the policy says so, or this client key has created or loaded a sealing key here. No
-    /// other client can change the result.
-    ///
-    /// In a sealed space, a handle that is neither [`sealed`](Self::sealed) nor [`raw`](Self::raw) refuses to write tuples, tasks,
-    /// keys and logs, with [`Error::Sealed`]. A client checks its own mark only before its first write, and in this call.
-    pub async fn is_sealed(&self) -> Result<bool, Error> {
-        let (known, space) = (&self.entries.shared.sealed, self.entries.name.keys());
-        let is_sealed = self.entries.is_sealed().await?;
-        if is_sealed && !self.entries.policy_seals()? {
-            known.set(space.clone(), true);
-        }
-        // This client may have loaded the sealing key without being able to store its mark.
-        Ok(is_sealed || known.get_or_set(space, false))
-    }
-
     /// Lets this client key write plain data here again, unless the policy says that the space is sealed. The sealing key stays.
     pub async fn forget_sealing_key(&self) -> Result<(), Error> {
         SealingKey::forget(&self.entries).await

@@ -61,6 +61,7 @@ impl<M: Mode> Space<M> {
     ///
     /// Putting the tuple back needs the right to insert. Without this right, the call fails with [`Error::Incomplete`], and the tuple
     /// is lost.
+    #[doc(hidden)]
     pub async fn take_and_consume<Q: Query, T, E>(
         &self,
         query: Q,

@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use super::checked::{self, entry};
-use super::error::TaskError;
 use super::record::TaskState;
 use super::record::tuple::{self, Position, TASK};
 use super::store::presence::{self, WorkerInfo};
@@ -66,13 +65,13 @@ impl QueueInfo {
 impl Space {
     /// Returns the queues that have tasks or workers, sorted by name. The time does not depend on the number of tasks, except for the
     /// undecided [checked](super::Tasks::checked) tasks of this client, whose new answers it records.
-    pub async fn queues(&self) -> Result<Vec<QueueInfo>, TaskError> {
-        Ok(calls::run(settled_queues(self, None)).await?)
+    pub async fn queues(&self) -> Result<Vec<QueueInfo>, Error> {
+        calls::run(settled_queues(self, None)).await
     }
 
     /// Returns the workers of all queues, sorted by queue and name. A worker that was killed stays for the TTL of its claims.
-    pub async fn workers(&self) -> Result<Vec<WorkerInfo>, TaskError> {
-        Ok(presence::list(self, None).await?)
+    pub async fn workers(&self) -> Result<Vec<WorkerInfo>, Error> {
+        presence::list(self, None).await
     }
 }
 
@@ -165,7 +164,7 @@ pub(super) async fn hint(queue: &Queue) -> Option<String> {
 }
 
 /// Returns the error for a task that is not in the queue. `note` is the hint unless there is a better one.
-pub(super) async fn gone(queue: &Queue, id: &str, note: Option<&str>) -> TaskError {
+pub(super) async fn gone(queue: &Queue, id: &str, note: Option<&str>) -> Error {
     let census = Census::take(&queue.space).await.unwrap_or_default();
     let dropped = census.queues.get(&queue.name).filter(|it| it.dropped > 0).map(|it| {
         format!(
@@ -173,7 +172,7 @@ pub(super) async fn gone(queue: &Queue, id: &str, note: Option<&str>) -> TaskErr
             it.dropped
         )
     });
-    TaskError::Gone {
+    Error::TaskGone {
         id: id.into(),
         queue: queue.name.clone(),
         hint: dropped

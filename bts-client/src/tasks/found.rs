@@ -3,17 +3,18 @@
 use bts_core::ids::VersionId;
 
 use super::checked::{self, DISPUTED, Decision, Tally, Verdict, entry};
-use super::error::{Failed, TaskError};
 use super::record::tuple::Position;
 use super::record::{CANCELLED, Event, FailureReason, Task, TaskState};
 use super::store::{Queue, Stored};
 use super::submit;
 use crate::access::now_ms;
 use crate::error::Error;
+use crate::failed::Failed;
 use crate::tuple::Field;
 
 /// How a task has ended.
 #[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct Ended<R> {
     /// The result, or why there is none.
     pub result: Result<R, Failed>,
@@ -117,7 +118,7 @@ impl Found {
     }
 
     /// Fails if this is the checked task of another client.
-    pub(super) fn check_submitter(&self, queue: &Queue) -> Result<(), TaskError> {
+    pub(super) fn check_submitter(&self, queue: &Queue) -> Result<(), Error> {
         match self {
             Self::Checked(tally) if !tally.is_own => Err(tally.entry.not_submitter(queue)),
             _ => Ok(()),
@@ -172,7 +173,7 @@ impl Found {
         queue: &Queue,
         qualifies: impl Fn(TaskState) -> bool,
         change: Change,
-    ) -> Result<Option<bool>, TaskError> {
+    ) -> Result<Option<bool>, Error> {
         self.check_submitter(queue)?;
         let mut entry = match self {
             Self::Checked(tally) => tally.entry,
@@ -182,7 +183,7 @@ impl Found {
                     Change::Retry => Event::Retry(queue.next_place()),
                     Change::Remove => Event::Remove,
                 };
-                return Ok(submit::change(queue, *stored, qualifies, &event).await?);
+                return submit::change(queue, *stored, qualifies, &event).await;
             }
         };
         while qualifies(entry.task.state()) {

@@ -8,7 +8,6 @@ use bts_core::ids::PublicKey;
 use serde::de::DeserializeOwned;
 
 use super::counts;
-use super::error::TaskError;
 use super::found::{Change, Ended, Found, Target};
 use super::info::TaskInfo;
 use super::record::TaskState;
@@ -19,7 +18,7 @@ use crate::calls::{self, CallState};
 use crate::config::Timeout;
 use crate::error::Error;
 use crate::tuple::Field;
-use crate::value::from_field;
+use crate::value::{expanded, from_task_field};
 
 /// The least time that [`Handle::wait`] gives the replicas to answer.
 const READ_TIME: Duration = Duration::from_secs(1);
@@ -70,42 +69,39 @@ impl<R> Handle<R> {
 
     /// Waits until the task has finished, and returns its result. The result stays in the queue.
     ///
-    /// Fails with [`TaskError::Failed`] if the task has failed or was cancelled, with [`TaskError::Gone`] if its result was dropped,
-    /// and with [`TaskError::Unfinished`] after the time that [`with_timeout`](crate::Space::with_timeout) has set. Without that, it
-    /// also waits through outages. For the checked task of another client, it fails with [`TaskError::NotSubmitter`].
-    pub async fn wait(&self) -> Result<R, TaskError>
+    /// Fails with [`Error::TaskFailed`] if the task has failed or was cancelled, with [`Error::TaskGone`] if its result was dropped,
+    /// and with [`Error::Unfinished`] after the time that [`with_timeout`](crate::Space::with_timeout) has set. Without that, it
+    /// also waits through outages. For the checked task of another client, it fails with [`Error::NotSubmitter`].
+    pub async fn wait(&self) -> Result<R, Error>
     where
         R: DeserializeOwned,
     {
         let result = self.ended().await?.result;
         let id = self.id.clone();
-        result.map_err(|failed| TaskError::Failed { id, failed })
+        result.map_err(|failed| Error::TaskFailed { id, failed })
     }
 
     /// Works like [`wait`](Self::wait), but also returns the verdict of a checked task, and a failed task is no error.
-    pub async fn ended(&self) -> Result<Ended<R>, TaskError>
+    pub async fn ended(&self) -> Result<Ended<R>, Error>
     where
         R: DeserializeOwned,
     {
         let ended = calls::run(self.wait_for_end()).await?;
-        Ok(decoded(&self.id, ended)?)
+        decoded(&self.id, ended)
     }
 
     /// Removes the task if it has finished. Returns whether it did. Its id is then free again.
-    pub async fn remove(&self) -> Result<bool, TaskError> {
+    pub async fn remove(&self) -> Result<bool, Error> {
         self.remove_if(TaskState::is_finished).await
     }
 
     /// Removes the task if its state qualifies, in one atomic step. Returns whether it did. A worker stops a running task when it
     /// next renews its claim.
-    pub async fn remove_if(
-        &self,
-        qualifies: impl Fn(TaskState) -> bool,
-    ) -> Result<bool, TaskError> {
+    pub async fn remove_if(&self, qualifies: impl Fn(TaskState) -> bool) -> Result<bool, Error> {
         Ok(calls::run(self.change(qualifies, Change::Remove)).await? == Some(true))
     }
 
-    async fn wait_for_end(&self) -> Result<Ended<Field>, TaskError> {
+    async fn wait_for_end(&self) -> Result<Ended<Field>, Error> {
         let mut queue = for_waiting(&self.queue);
         let mut after = Duration::MAX;
         if let Timeout::Total(total) = queue.entries().timeout {
@@ -120,7 +116,7 @@ impl<R> Handle<R> {
             let patient = queue.without_timeout();
             let ended = tokio::time::timeout(left, open.until_ended(&patient)).await;
             let id = self.id.clone();
-            found = ended.or(Err(TaskError::Unfinished { id, after }))??;
+            found = ended.or(Err(Error::Unfinished { id, after }))??;
         }
         let ended = match found {
             Some(finished) => finished.ended(&queue).await?,
@@ -138,7 +134,7 @@ impl<R> Handle<R> {
         &self,
         qualifies: impl Fn(TaskState) -> bool,
         change: Change,
-    ) -> Result<Option<bool>, TaskError> {
+    ) -> Result<Option<bool>, Error> {
         match self.find().await? {
             Some(found) => found.change(&self.queue, qualifies, change).await,
             None => Ok(None),
@@ -149,7 +145,7 @@ impl<R> Handle<R> {
         self.target.find(&self.queue, &self.id).await
     }
 
-    async fn or_gone<V>(&self, value: Option<V>) -> Result<V, TaskError> {
+    async fn or_gone<V>(&self, value: Option<V>) -> Result<V, Error> {
         let is_only_checked = matches!(self.target, Target::AnyChecked);
         let note = is_only_checked.then_some("only checked tasks count here");
         match value {
@@ -159,10 +155,10 @@ impl<R> Handle<R> {
     }
 }
 
-/// These methods fail with [`TaskError::Gone`] if the queue has no such task.
+/// These methods fail with [`Error::TaskGone`] if the queue has no such task.
 impl<R> Handle<R> {
     /// Returns what is known about the task.
-    pub async fn info(&self) -> Result<TaskInfo, TaskError> {
+    pub async fn info(&self) -> Result<TaskInfo, Error> {
         calls::run(async {
             let found = self.find().await?;
             Ok(self.or_gone(found).await?.info(&self.queue))
@@ -171,7 +167,7 @@ impl<R> Handle<R> {
     }
 
     /// Cancels the task, unless it has finished. Returns whether it did. A worker stops a running task when it next renews its claim.
-    pub async fn cancel(&self) -> Result<bool, TaskError> {
+    pub async fn cancel(&self) -> Result<bool, Error> {
         calls::run(async {
             let changed = self.change(|it| !it.is_finished(), Change::Cancel).await?;
             self.or_gone(changed).await
@@ -181,7 +177,7 @@ impl<R> Handle<R> {
 
     /// Returns the task to the queue with all its attempts, if it has failed or was cancelled. Returns whether it did. All owners run
     /// a checked task again, with a new deadline. The delay and the dependencies of the push still apply.
-    pub async fn retry(&self) -> Result<bool, TaskError> {
+    pub async fn retry(&self) -> Result<bool, Error> {
         calls::run(async {
             let has_no_result = |it| matches!(it, TaskState::Failed | TaskState::Cancelled);
             let changed = self.change(has_no_result, Change::Retry).await?;
@@ -191,8 +187,8 @@ impl<R> Handle<R> {
     }
 
     /// Returns what one owner has delivered for a [checked](super::Tasks::checked) task, so that you can compare differing results.
-    /// Fails with [`TaskError::Invalid`] if there is no such answer.
-    pub async fn output_of(&self, owner: PublicKey) -> Result<Field, TaskError> {
+    /// Fails with [`Error::Invalid`] if there is no such answer.
+    pub async fn output_of(&self, owner: PublicKey) -> Result<Field, Error> {
         calls::run(async {
             let found = self.find().await?;
             let found = self.or_gone(found).await?;
@@ -203,7 +199,8 @@ impl<R> Handle<R> {
             };
             let name = self.queue.name_of(owner);
             let output = output.map_err(|why| format!("cannot read the result of {name}: {why}"));
-            output.map_err(TaskError::invalid("owner"))
+            let output = output.map_err(Error::invalid("owner"))?;
+            Ok(expanded(&output).into_owned())
         })
         .await
     }
@@ -236,7 +233,7 @@ pub(super) fn decoded<R: DeserializeOwned>(
     ended: Ended<Field>,
 ) -> Result<Ended<R>, Error> {
     let result = match ended.result {
-        Ok(field) => Ok(from_field(&field).map_err(|why| bad_value(id, why))?),
+        Ok(field) => Ok(from_task_field(&field).map_err(|why| bad_value(id, why))?),
         Err(failed) => Err(failed),
     };
     let verdict = ended.verdict;

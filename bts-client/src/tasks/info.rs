@@ -16,6 +16,7 @@ use crate::access::now_ms;
 use crate::large::reference::is_reference;
 use crate::text::json::field_value;
 use crate::tuple::Field;
+use crate::value::expanded;
 
 /// What is known about a task. Its submitter and its workers have written this, with the times of their own clocks.
 #[derive(Clone, Debug, PartialEq)]
@@ -31,7 +32,7 @@ pub struct TaskInfo {
     pub priority: Priority,
     /// The name of its [job](super::Tasks::map_job).
     pub job: Option<String>,
-    /// The value that was pushed, unless it is large. For a batch of `map`, its first input. For [parts](super::Tasks::push_parts), the first one.
+    /// The value that was pushed, unless it is large. For a batch of `map`, its first input.
     pub input: Option<Field>,
     /// The number of inputs: 1, except for a batch of `map`.
     pub inputs: u32,
@@ -65,6 +66,7 @@ pub struct TaskInfo {
 impl TaskInfo {
     /// Returns a JSON object with the names of these fields, but `task` for the input. Times are seconds, and dates are Unix time.
     /// `client` describes a client.
+    #[doc(hidden)]
     pub fn to_json(&self, client: impl Fn(PublicKey) -> Value) -> Value {
         let unix = |time: SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default();
         json!({
@@ -93,10 +95,12 @@ impl TaskInfo {
 
 impl Found {
     pub(super) fn info(self, queue: &Queue) -> TaskInfo {
-        match self {
+        let mut info = match self {
             Self::Ordinary(stored) => of_ordinary(*stored),
             Self::Checked(tally) => of_checked(queue, &tally),
-        }
+        };
+        info.input = info.input.map(|it| expanded(&it).into_owned());
+        info
     }
 }
 

@@ -14,6 +14,7 @@ use crate::space::Space;
 use crate::tuple::Field;
 
 /// Returns whether queues use the tuples that have this first field and this number of fields.
+#[doc(hidden)]
 pub fn is_internal(first: &Field, fields: usize) -> bool {
     let Field::Text(kind) = first else {
         return false;
@@ -32,6 +33,7 @@ pub fn is_internal(first: &Field, fields: usize) -> bool {
 impl Space {
     /// Returns templates that together match the tuples with this number of fields, but no tasks. Also returns the number of tuples
     /// that they leave out. The time does not depend on the number of tasks. A few matches may still be [internal](is_internal).
+    #[doc(hidden)]
     pub async fn templates_without_tasks(
         &self,
         fields: usize,

@@ -11,7 +11,6 @@ use futures_util::{StreamExt, TryStreamExt};
 use super::Tasks;
 use super::checked::{entry, settle_all};
 use super::counts::{self, QueueInfo};
-use super::error::TaskError;
 use super::found::{Change, Found};
 use super::info::TaskInfo;
 use super::record::tuple::{Phase, Position, RUN, group_field};
@@ -26,7 +25,7 @@ const CHECKED_AT_ONCE: usize = 8;
 
 impl<T, R> Tasks<T, R> {
     /// Returns the numbers of this queue's tasks and workers, like [`Space::queues`](crate::Space::queues).
-    pub async fn info(&self) -> Result<QueueInfo, TaskError> {
+    pub async fn info(&self) -> Result<QueueInfo, Error> {
         let counting = counts::settled_queues(&self.queue.space, Some(self.name()));
         let mut info = calls::run(counting).await?.pop().unwrap_or_default();
         info.name = self.name().into();
@@ -35,6 +34,7 @@ impl<T, R> Tasks<T, R> {
 
     /// Returns a question such as `did you mean "hashes"?`, if this queue has no tasks or no workers, and a queue with a similar
     /// name has them. Returns `None` if the replicas do not answer.
+    #[doc(hidden)]
     pub async fn hint(&self) -> Option<String> {
         counts::hint(&self.queue).await
     }
@@ -52,6 +52,7 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Lists up to `limit` [checked](Self::checked) tasks that have ended, and as many that have not.
+    #[doc(hidden)]
     pub fn first_checked(&self, limit: usize) -> ResultStream<TaskInfo> {
         let first = |phase: Phase| {
             let template = entry::in_queue(&self.queue, [(Position::Phase, phase.into())]);
@@ -61,7 +62,7 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// [Retries](super::Handle::retry) all failed tasks, but no cancelled ones. Returns their number.
-    pub async fn retry_failed(&self) -> Result<u64, TaskError> {
+    pub async fn retry_failed(&self) -> Result<u64, Error> {
         calls::run(async {
             let queue = &self.queue;
             let failed = || [(Position::State, TaskState::Failed.name().into())];
@@ -80,7 +81,7 @@ impl<T, R> Tasks<T, R> {
 
     /// Removes all tasks that this client may take, whatever their state, and returns their number. Workers stop the running ones.
     /// The runs that this client executes for the checked tasks of others count as tasks.
-    pub async fn clear(&self) -> Result<u64, TaskError> {
+    pub async fn clear(&self) -> Result<u64, Error> {
         calls::run(async {
             let queue = &self.queue;
             let is_foreign = |it: &FoundVersion| *it.id.origin() != queue.me();
@@ -99,9 +100,9 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Removes the tasks of a [job](Self::map_job), whatever their state, and returns their number. Workers stop the running ones.
-    pub async fn remove_job(&self, name: &str) -> Result<u64, TaskError> {
+    pub async fn remove_job(&self, name: &str) -> Result<u64, Error> {
         let job = Group::Job(name.into());
-        Ok(calls::run(remove_group(&self.queue, &job, |_| true)).await?)
+        calls::run(remove_group(&self.queue, &job, |_| true)).await
     }
 
     fn described(
@@ -146,7 +147,7 @@ pub(super) fn list_checked(
     stream::once(listing).try_flatten().boxed()
 }
 
-async fn retry_all(queue: &Queue, tasks: Vec<Found>) -> Result<u64, TaskError> {
+async fn retry_all(queue: &Queue, tasks: Vec<Found>) -> Result<u64, Error> {
     let retry = |it: Found| it.change(queue, |it| it == TaskState::Failed, Change::Retry);
     let count = |sum, changed| ready(Ok(sum + u64::from(changed == Some(true))));
     stream::iter(tasks)

@@ -6,7 +6,7 @@
 //! let squares = space.tasks::<u64, u64>("squares");
 //!
 //! // Any number of workers, on any hosts.
-//! tokio::spawn(squares.worker().run(|number| async move { number * number }));
+//! tokio::spawn(squares.worker().run(|number, _| async move { number * number }));
 //!
 //! // Any program adds a task, and waits for its result.
 //! let task = squares.push(7).await?;
@@ -21,7 +21,7 @@
 //! - Each task ends with exactly one result or failure, unless a client retries it. A task may run more than once: make its side
 //!   effects idempotent.
 //! - If a worker stops responding, the replicas return its tasks to the queue after the [TTL](Worker::claim_ttl) of its claims.
-//! - Once another worker has claimed a task, the earlier one cannot deliver a result ([`TaskError::ClaimLost`]).
+//! - Once another worker has claimed a task, the earlier one cannot deliver a result ([`Error::ClaimLost`]).
 //!
 //! For ordinary tasks, you must trust all clients that may write to the space. A malicious client can add and remove tasks, and deliver wrong
 //! results. Give untrusted clients a space of their own: the policy in the cluster file sets the rights for each space. With
@@ -60,18 +60,24 @@ use std::time::Duration;
 use bts_core::ids::PublicKey;
 
 use crate::access::millis;
+#[cfg(feature = "checked")]
+use crate::error::Error;
 use crate::space::Space;
 
-pub use checked::{Check, Receipt, ReceiptError, Scope, Stance, Verdict, Verified, Vote};
+pub use crate::failed::{Failed, FailureReason};
+#[cfg(not(feature = "checked"))]
+use checked::Check;
+#[cfg(feature = "checked")]
+pub use checked::{Check, ReceiptError, Scope, Verified};
+pub use checked::{Receipt, Stance, Verdict, Vote};
 pub use counts::{QueueInfo, StateCounts};
-pub use error::{Failed, TaskError};
 pub use found::Ended;
 pub use handle::Handle;
 pub use info::TaskInfo;
 pub use internal::is_internal;
 pub use map::{Map, MapProgress};
 pub use push::{Dependency, Push};
-pub use record::{FailureReason, Priority, TaskState};
+pub use record::{Priority, TaskState};
 pub use results::Finished;
 pub use store::presence::WorkerInfo;
 pub use work::{Claim, Job, Outcome, Stopper, TaskOutput, Worked, Worker};
@@ -83,7 +89,7 @@ use submit::Owner;
 
 /// A queue of tasks of type `T` with results of type `R`. Cheap to clone. See the [module](self).
 ///
-/// Text, numbers, booleans and bytes are stored as such, everything else as JSON. A value that JSON would change, such as a NaN in
+/// Text, numbers, booleans and bytes are stored as such, everything else as JSON, in which bytes take about their own size. A value that JSON would change, such as a NaN in
 /// a struct, is an error. Wrap a `serde_json::Value` in a struct, because a reader could not tell its objects from its strings.
 /// Tasks and results may have any size up to the [size limit](Space::with_size_limit) of the workers and readers.
 ///
@@ -164,6 +170,7 @@ impl<T, R> Tasks<T, R> {
 
     /// Names the command that the workers of this handle run. Its `map` [reports](Map::unexpected_worker) a worker that names
     /// another command, or none. Other clients see only a short hash. This detects mistakes, but a malicious worker can lie.
+    #[doc(hidden)]
     #[must_use]
     pub fn command(mut self, command: impl AsRef<[u8]>) -> Self {
         self.command = Some(record::hash_of(command));
@@ -205,7 +212,7 @@ impl<T, R> Tasks<T, R> {
     /// key looks at it or at its queue. Workers should [name](Self::trusting) whom they serve, or a
     /// cheat can get their result by pushing the same input.
     ///
-    /// Fails with [`TaskError::Invalid`] if an owner is named twice, or if less than a majority has to agree.
+    /// Fails with [`Error::Invalid`] if an owner is named twice, or if less than a majority has to agree.
     ///
     /// ```
     /// use bts_client::tasks::Check;
@@ -217,7 +224,7 @@ impl<T, R> Tasks<T, R> {
     /// for (owner, error) in [(&paris, 0), (&oslo, 0), (&lima, 1)] {
     ///     let squares = owner.space("default")?.tasks::<u64, u64>("squares");
     ///     let worker = squares.trusting([alice.public_key()]).worker();
-    ///     tokio::spawn(worker.run(move |number| async move { number * number + error }));
+    ///     tokio::spawn(worker.run(move |number, _| async move { number * number + error }));
     /// }
     /// let owners = [&paris, &oslo, &lima].map(|it| it.public_key());
     /// let squares = alice.space("default")?.tasks::<u64, u64>("squares").checked(Check::by(owners))?;
@@ -228,8 +235,9 @@ impl<T, R> Tasks<T, R> {
     /// receipt.verify(&owners, None, &7, &49)?;
     /// # Ok(()) }
     /// ```
-    pub fn checked(mut self, check: Check) -> Result<Self, TaskError> {
-        check.threshold().map_err(TaskError::invalid("check"))?;
+    #[cfg(feature = "checked")]
+    pub fn checked(mut self, check: Check) -> Result<Self, Error> {
+        check.threshold().map_err(Error::invalid("check"))?;
         self.check = Some(check);
         Ok(self.only_checked())
     }
@@ -247,6 +255,7 @@ impl<T, R> Tasks<T, R> {
     /// tasks of this handle.
     ///
     /// Choose `token` at random, and call this before `map` or `owned`. Handles with the same client key and token count as one.
+    #[doc(hidden)]
     #[must_use]
     pub fn with_local_workers(mut self, token: u64) -> Self {
         self.local_token = Some(token);
@@ -276,6 +285,7 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Returns a [local](Self::with_local_workers) worker that runs only the inputs of this map or job.
+    #[doc(hidden)]
     pub fn worker_for(&self, map: &Map<R>) -> Worker<T, R> {
         self.worker_in(map.scope.clone())
     }

@@ -1,5 +1,6 @@
 //! Adds tasks to a queue.
 
+use std::borrow::Borrow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use serde::Serialize;
 use super::Tasks;
 use super::checked::{self, entry::Entry};
 use super::counts;
-use super::error::{TaskError, check_queue};
+use super::error::check_queue;
 use super::found::{Found, Target};
 use super::handle::Handle;
 use super::record::{Form, Group, Parent, Priority, Task, Terms, check_id};
@@ -81,7 +82,7 @@ impl Push {
         Self { delay, ..self }
     }
 
-    /// Lets the task wait until these tasks of the same queue are done. The push fails with [`TaskError::Gone`] if the queue lacks
+    /// Lets the task wait until these tasks of the same queue are done. The push fails with [`Error::TaskGone`] if the queue lacks
     /// one of them. The task fails if one of them fails, is cancelled, or is removed before it is done. One that is done may be removed.
     /// A waiting task needs no worker, and causes no traffic.
     ///
@@ -94,16 +95,16 @@ impl Push {
 }
 
 impl<T: Serialize, R> Tasks<T, R> {
-    /// Adds a task. Once this returns, workers can claim it.
+    /// Adds a task, given by value or by reference. Once this returns, workers can claim it.
     ///
-    /// After a [`TaskError::Space`] whose [`effect`](Error::effect) is `Possible`, the task may be in the queue. A push with an
+    /// After an error whose [`effect`](Error::effect) is `Possible`, the task may be in the queue. A push with an
     /// [id](Push::id) can be repeated safely.
-    pub async fn push(&self, task: T) -> Result<Handle<R>, TaskError> {
+    pub async fn push(&self, task: impl Borrow<T>) -> Result<Handle<R>, Error> {
         self.push_with(task, Push::default()).await
     }
 
     /// Adds a task with options.
-    pub async fn push_with(&self, task: T, options: Push) -> Result<Handle<R>, TaskError> {
+    pub async fn push_with(&self, task: impl Borrow<T>, options: Push) -> Result<Handle<R>, Error> {
         let mut handles = self.push_all_with([task], options).await?;
         Ok(handles.swap_remove(0))
     }
@@ -112,21 +113,21 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// be in the queue.
     pub async fn push_all(
         &self,
-        tasks: impl IntoIterator<Item = T>,
-    ) -> Result<Vec<Handle<R>>, TaskError> {
+        tasks: impl IntoIterator<Item: Borrow<T>>,
+    ) -> Result<Vec<Handle<R>>, Error> {
         self.push_all_with(tasks, Push::default()).await
     }
 
     /// Adds many tasks like [`push_all`](Self::push_all), all with the same options. With an id, there must be at most one task.
     pub async fn push_all_with(
         &self,
-        tasks: impl IntoIterator<Item = T>,
+        tasks: impl IntoIterator<Item: Borrow<T>>,
         options: Push,
-    ) -> Result<Vec<Handle<R>>, TaskError> {
+    ) -> Result<Vec<Handle<R>>, Error> {
         let keeps_nothing = self.terms.limits.keep_ms == Some(0);
         if self.check.is_some() && (!options.after.is_empty() || keeps_nothing) {
             let reason = "a checked task has no dependencies, and its result must be kept";
-            return Err(TaskError::invalid("option")(reason.into()));
+            return Err(Error::invalid("option")(reason.into()));
         }
         let inputs = self.to_fields(tasks)?;
         calls::run(self.push_inputs(inputs, options)).await
@@ -135,15 +136,15 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// Also checks the name of the queue.
     pub(super) fn to_fields(
         &self,
-        tasks: impl IntoIterator<Item = T>,
-    ) -> Result<Vec<Field>, TaskError> {
+        tasks: impl IntoIterator<Item: Borrow<T>>,
+    ) -> Result<Vec<Field>, Error> {
         check_queue(self.name())?;
         let fields = tasks
             .into_iter()
-            .map(|it| to_task_field(&it, self.check.is_some()));
+            .map(|it| to_task_field::<T>(it.borrow(), self.check.is_some()));
         fields
             .collect::<Result<_, _>>()
-            .map_err(TaskError::invalid("task"))
+            .map_err(Error::invalid("task"))
     }
 }
 
@@ -152,7 +153,7 @@ impl<T, R> Tasks<T, R> {
     /// is dropped, or when the process has been dead, asleep or cut off for 75 minutes.
     /// [`with_lease_ttl`](crate::Space::with_lease_ttl) shortens this time. Until then their results stay, so
     /// [remove](Handle::remove) those that you have used. [`results`](Self::results) omits them.
-    pub async fn owned(&self) -> Result<Self, TaskError> {
+    pub async fn owned(&self) -> Result<Self, Error> {
         let token = self.local_token.unwrap_or_else(host::random);
         let owner = calls::run(Owner::create(&self.queue, token)).await?;
         let mut owned = self.clone();
@@ -163,7 +164,8 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Returns whether this handle is [owned](Self::owned), and has not found that its tasks have disappeared with their owner. It
-    /// finds that out before it reports one of them as [gone](TaskError::Gone).
+    /// finds that out before it reports one of them as [gone](Error::TaskGone).
+    #[doc(hidden)]
     pub fn is_owned(&self) -> bool {
         self.owner.as_ref().is_some_and(|it| !it.is_lost())
     }
@@ -172,11 +174,12 @@ impl<T, R> Tasks<T, R> {
     /// tasks that contain it, and workers cache it. Keep the handle until the task has finished, because it holds the parts.
     /// The push waits while the new parts of other such handles use a quarter of the quota.
     ///
-    /// Fails with [`TaskError::Invalid`] unless this handle is [owned](Self::owned), and not [checked](Self::checked).
+    /// Fails with [`Error::Invalid`] unless this handle is [owned](Self::owned), and not [checked](Self::checked).
+    #[doc(hidden)]
     pub fn push_parts(
         &self,
         parts: Vec<Vec<u8>>,
-    ) -> impl Future<Output = Result<Handle<R>, TaskError>> + Send + use<T, R> {
+    ) -> impl Future<Output = Result<Handle<R>, Error>> + Send + use<T, R> {
         let tasks = self.cast::<(), ()>();
         let mut task = self.new_task(false.into());
         // This happens before the first poll, so that many pushes in progress do not hold many copies of a part.
@@ -185,7 +188,7 @@ impl<T, R> Tasks<T, R> {
         let pushing = async move {
             check_queue(tasks.name())?;
             let reason = "only an owned handle without a check can push parts";
-            let (mut input, owner) = shared.ok_or(TaskError::invalid("task")(reason.into()))?;
+            let (mut input, owner) = shared.ok_or(Error::invalid("task")(reason.into()))?;
             tasks.check_owner()?;
             task.input = owner
                 .parts
@@ -207,7 +210,7 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Adds a task, unless the queue has one with its id. Fails if that one cannot stand for it.
-    pub(super) async fn push_unique(&self, task: &Task) -> Result<Handle<R>, TaskError> {
+    pub(super) async fn push_unique(&self, task: &Task) -> Result<Handle<R>, Error> {
         let queue = &self.queue;
         let pushed = match &self.check {
             Some(check) => checked::push(queue, check, task).await?,
@@ -234,11 +237,11 @@ impl<T, R> Tasks<T, R> {
         &self,
         inputs: Vec<Field>,
         options: Push,
-    ) -> Result<Vec<Handle<R>>, TaskError> {
+    ) -> Result<Vec<Handle<R>>, Error> {
         if let Some(id) = &options.id {
-            check_id(id).map_err(TaskError::invalid("id"))?;
+            check_id(id).map_err(Error::invalid("id"))?;
             if inputs.len() > 1 {
-                return Err(TaskError::invalid("id")(format!(
+                return Err(Error::invalid("id")(format!(
                     "{id:?} can name only one task"
                 )));
             }
@@ -265,7 +268,7 @@ impl<T, R> Tasks<T, R> {
             .await
     }
 
-    async fn push_one(&self, task: Task, has_chosen_id: bool) -> Result<Handle<R>, TaskError> {
+    async fn push_one(&self, task: Task, has_chosen_id: bool) -> Result<Handle<R>, Error> {
         if has_chosen_id || self.check.is_some() {
             return Box::pin(self.push_unique(&task)).await;
         }
@@ -286,12 +289,12 @@ impl<T, R> Tasks<T, R> {
         &self,
         after: &[Dependency],
         tasks: usize,
-    ) -> Result<Prerequisites, TaskError> {
-        let invalid = TaskError::invalid("dependency");
+    ) -> Result<Prerequisites, Error> {
+        let invalid = Error::invalid("dependency");
         after
             .iter()
             .try_for_each(|it| check_id(&it.id))
-            .map_err(TaskError::invalid("id"))?;
+            .map_err(Error::invalid("id"))?;
         let find = async |index: usize| {
             let Dependency { id, target } = &after[index];
             match target.find(&self.queue, id).await? {
@@ -312,7 +315,7 @@ impl<T, R> Tasks<T, R> {
 
     /// Returns the handle of the ordinary task that has kept `new` from using its id. If this handle verifies results, the two tasks
     /// must be alike, because any client can bring back an old task with its result.
-    pub(super) async fn older(&self, older: Stored, new: &Task) -> Result<Handle<R>, TaskError> {
+    pub(super) async fn older(&self, older: Stored, new: &Task) -> Result<Handle<R>, Error> {
         check_job(&older.task.terms, new)?;
         if self.queue.trusted.is_some()
             && let Err(why) = submit::check_same(&self.queue, &older.task, new).await?
@@ -321,7 +324,7 @@ impl<T, R> Tasks<T, R> {
                 "{} is in use, and {why}: remove it, or choose another id",
                 new.id
             );
-            return Err(TaskError::invalid("id")(reason));
+            return Err(Error::invalid("id")(reason));
         }
         Ok(Handle::new(
             &self.queue,
@@ -361,10 +364,10 @@ impl<T, R> Tasks<T, R> {
 }
 
 /// Fails if a new task belongs to a job, and an older task with its id or its job's name belongs to other inputs.
-pub(super) fn check_job(older: &Terms, new: &Task) -> Result<(), TaskError> {
+pub(super) fn check_job(older: &Terms, new: &Task) -> Result<(), Error> {
     match &new.terms.group {
         Some(Group::Job(name)) if older.job_inputs != new.terms.job_inputs => {
-            Err(TaskError::invalid("job")(format!(
+            Err(Error::invalid("job")(format!(
                 "the queue has a job {name:?} with other inputs: give the same inputs, remove that job, or choose another name"
             )))
         }

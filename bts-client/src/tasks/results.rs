@@ -12,7 +12,6 @@ use tokio::time::Instant;
 
 use super::Tasks;
 use super::checked::{Checked, Verdict, entry, settle_all};
-use super::error::{Failed, TaskError};
 use super::found::{Ended, Found, Target};
 use super::handle::{bad_value, decoded, for_waiting};
 use super::manage::list_checked;
@@ -21,8 +20,9 @@ use super::record::tuple::{Phase, Position};
 use super::store::Queue;
 use super::submit::{self, Reported};
 use crate::error::Error;
+use crate::failed::Failed;
 use crate::stream::ResultStream;
-use crate::value::from_field;
+use crate::value::from_task_field;
 
 /// [`Tasks::follow`] looks at checked tasks at most this often, and spends about this part of its time on that.
 const SETTLE_EVERY: Duration = Duration::from_secs(1);
@@ -38,6 +38,7 @@ enum Listed {
 
 /// A finished task.
 #[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct Finished<T, R> {
     /// The id of the task.
     pub id: String,
@@ -73,7 +74,7 @@ where
 
     /// Returns the finished tasks like [`results`](Self::results), and then all that finish later. The stream skips only results
     /// that are dropped or removed while it lags behind. A task that is retried appears again.
-    pub async fn follow(&self) -> Result<ResultStream<Finished<T, R>>, TaskError> {
+    pub async fn follow(&self) -> Result<ResultStream<Finished<T, R>>, Error> {
         let queue = for_waiting(&self.queue);
         let ordinary = async {
             match self.is_only_checked {
@@ -184,7 +185,7 @@ async fn read<T: DeserializeOwned, R: DeserializeOwned>(
     if input.is_err() && entry.find(queue, id).await?.is_none() {
         return Ok(None);
     }
-    let task = input.and_then(|it| from_field(&it));
+    let task = input.and_then(|it| from_task_field(&it));
     let ended = decoded(id, ended)?;
     Ok(Some(Finished {
         id: id.clone(),

@@ -3,11 +3,13 @@
 
 /// Escapes control and format characters as `\u{202e}`. Format characters include those that change the direction of text. The
 /// result is one line.
+#[doc(hidden)]
 pub fn escape(text: &str) -> String {
     escape_with(text, |c| c.escape_unicode().collect())
 }
 
 /// Escapes the same characters in JSON as `\u202e`. In JSON they occur only in strings, except for line feeds, which stay.
+#[doc(hidden)]
 pub fn escape_json(json: &str) -> String {
     let escaped = |c: char| {
         let units = c.encode_utf16(&mut [0; 2]).to_vec();

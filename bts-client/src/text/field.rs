@@ -72,6 +72,7 @@ pub(super) fn template(parsed: Vec<TextField>) -> Result<Template, ParseError> {
 }
 
 /// The tuple that a swap puts in place of the taken one. It can contain fields of the taken tuple.
+#[doc(hidden)]
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SwapTuple {
     fields: Vec<TextField>,
@@ -83,6 +84,7 @@ pub struct SwapTuple {
 #[error(
     "the new tuple refers to ${index}, but the old one has {arity} fields, of which $0 is the first"
 )]
+#[doc(hidden)]
 pub struct NoSuchField {
     pub index: usize,
     pub arity: usize,

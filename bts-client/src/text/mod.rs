@@ -21,7 +21,6 @@
 //! | bytes | `x"00ff"` | `{"bytes": "00ff"}` |
 //! | any of a type | `int` (in templates), also `uint` `float` `bool` `string` `bytes` | `{"type": "int"}` |
 //! | anything | `_` (in templates) | `null` |
-//! | field 2 of the taken tuple | `$2` (in replacements, from `$0`) | `{"taken": 2}` |
 //!
 //! In templates, `int` matches integers that fit into an `i64`, and `uint` those that fit into a `u64`. A NaN with unusual bits
 //! is written as `nan:7ff8000000000001`. Text that starts with `[` is JSON. Parsing a printed tuple or template returns the
@@ -29,6 +28,7 @@
 
 mod escape;
 mod field;
+#[doc(hidden)]
 pub mod json;
 mod parse;
 mod show;
@@ -40,6 +40,7 @@ use crate::tuple::{Tuple, TupleError};
 
 pub use escape::{escape, escape_json};
 pub use field::{NoSuchField, SwapTuple};
+#[doc(inline)]
 pub use json::{parse_tuples, show_tuple_as_json};
 pub use show::{show_template, show_tuple};
 
@@ -82,6 +83,7 @@ pub fn parse_template(text: &str) -> Result<Template, ParseError> {
 
 /// Parses the tuple that a swap puts in place of the taken one, in either syntax. `$0`, `$1`, ... stand for the fields of the
 /// taken tuple.
+#[doc(hidden)]
 pub fn parse_replacement(text: &str) -> Result<SwapTuple, ParseError> {
     Ok(SwapTuple::new(fields(text, Role::SwapTuple)?))
 }

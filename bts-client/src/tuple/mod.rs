@@ -43,6 +43,7 @@ pub use read::{FromTupleError, from_tuple};
 pub use write::{ToTupleError, to_tuple};
 
 /// Returns the name of a type, as in the template `("task", int)`.
+#[doc(hidden)]
 pub fn type_name(field_type: FieldType) -> &'static str {
     match field_type {
         FieldType::Int => "int",

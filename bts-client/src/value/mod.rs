@@ -4,6 +4,7 @@
 //! programs in other languages and the command `bts` can read and write tasks of all types. A value that would not arrive
 //! unchanged is an error.
 
+mod compact;
 mod lossless;
 mod sorted;
 
@@ -14,16 +15,32 @@ use serde::de::DeserializeOwned;
 use serde_json::value::RawValue;
 
 use crate::tuple::{Field, ToTupleError, Tuple, from_tuple, to_tuple};
+pub(crate) use compact::expanded;
 use sorted::Sorted;
 
 const AMBIGUOUS: &str = "the value may be text or JSON, and its type accepts both: use a struct, a map, a list or a string";
 
 pub(crate) fn to_field<T: Serialize + ?Sized>(value: &T) -> Result<Field, String> {
+    Ok(match encode(value)? {
+        Encoded::Field(field) => field,
+        Encoded::Json(json) => Field::Text(json),
+    })
+}
+
+enum Encoded {
+    Field(Field),
+    Json(String),
+}
+
+fn encode<T: Serialize + ?Sized>(value: &T) -> Result<Encoded, String> {
     match to_tuple(&(value,)) {
-        Ok(Tuple(mut fields)) => fields.pop().ok_or_else(|| "it has no value".into()),
+        Ok(Tuple(mut fields)) => fields
+            .pop()
+            .map(Encoded::Field)
+            .ok_or_else(|| "it has no value".into()),
         Err(ToTupleError::Field { .. }) => lossless::check(value)
             .and_then(|()| serde_json::to_string(value))
-            .map(Field::Text)
+            .map(Encoded::Json)
             .map_err(|error| error.to_string()),
         Err(error) => Err(error.to_string()),
     }
@@ -36,17 +53,25 @@ pub(crate) fn to_task_field<T: Serialize + ?Sized>(
     is_checked: bool,
 ) -> Result<Field, String> {
     // Sorting would hide what this rejects.
-    let unsorted = to_field(value)?;
-    match is_checked {
-        true => to_field(&Sorted(value)),
-        false => Ok(unsorted),
+    let mut encoded = encode(value)?;
+    if is_checked {
+        encoded = encode(&Sorted(value))?;
     }
+    Ok(match encoded {
+        Encoded::Field(field) => compact::verbatim(field),
+        Encoded::Json(json) => compact::compact(json),
+    })
 }
 
-/// Returns whether two fields are equal, except for the order of maps.
+/// Reverses [`to_task_field`].
+pub(crate) fn from_task_field<T: DeserializeOwned>(field: &Field) -> Result<T, String> {
+    from_field(&expanded(field))
+}
+
+/// Returns whether two inputs of tasks are equal, except for the order of maps.
 pub(crate) fn is_same_value(one: &Field, other: &Field) -> bool {
-    match (one, other) {
-        _ if one == other => true,
+    match (&*expanded(one), &*expanded(other)) {
+        (one, other) if one == other => true,
         (Field::Text(one), Field::Text(other)) if one.contains('{') => {
             // This parser limits the depth, and so the recursion below.
             serde_json::from_str::<serde_json::Value>(one).is_ok() && is_same_json(one, other)
@@ -205,6 +230,26 @@ mod tests {
         assert!(!is_same_value(&long(6), &long(7)));
         is_stored_as(ordered, r#"{"9":0,"10":0}"#);
         assert!(to_field(&HashMap::from([((1, 2), 3)])).is_err());
+    }
+
+    #[test]
+    fn value_of_a_task_stores_bytes_at_their_own_size() {
+        #[derive(Debug, PartialEq, Serialize, Deserialize)]
+        #[serde(tag = "kind")]
+        enum Work {
+            Scan { name: String, pixels: Vec<u8> },
+        }
+        let work = Work::Scan {
+            name: "a".into(),
+            pixels: (0..=255).cycle().take(10_000).collect(),
+        };
+        for is_checked in [false, true] {
+            let stored = to_task_field(&work, is_checked).expect("it is JSON");
+            assert!(bts_core::codec::encoded_len(&stored) < 10_100);
+            assert_eq!(from_task_field(&stored).as_ref(), Ok(&work));
+            // A worker in another language gets the JSON.
+            assert_eq!(from_task_field(&stored), to_field(&work));
+        }
     }
 
     #[test]

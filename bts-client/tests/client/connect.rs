@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
 use bts_certs::{Authority, Subject, Validity};
-use bts_client::{Client, Config, ConnectError, Error, LinkState, ReplicaAnswers, template};
+use bts_client::{Client, Config, Error, LinkState, ReplicaAnswers, template};
 use bts_core::codec;
 use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::{ClusterId, Incarnation, Lsn, PublicKey, ReplicaId};
@@ -70,7 +70,7 @@ async fn connect_without_quorum_gives_a_reason_for_each_replica() {
         Behavior::Accepts,
     ];
     let config = cluster(behaviors).with_connect_timeout(SHORT_TIMEOUT);
-    let Err(ConnectError::NoQuorum(answers)) = Client::connect(config).await else {
+    let Err(Error::NoQuorum { answers, .. }) = Client::connect(config).await else {
         panic!("two of four are no quorum");
     };
     assert_eq!((answers.needed, answers.answered.len()), (3, 2));
@@ -91,7 +91,7 @@ async fn connect_refused_by_too_many_fails_at_once_with_their_reasons() {
         Behavior::Accepts,
     ];
     let began = Instant::now();
-    let Err(ConnectError::Refused(answers)) = Client::connect(cluster(behaviors)).await else {
+    let Err(Error::NotAdmitted(answers)) = Client::connect(cluster(behaviors)).await else {
         panic!("three of four refuse");
     };
     assert!(
@@ -119,7 +119,7 @@ async fn connect_refuses_a_replica_with_another_key() {
         Behavior::Accepts,
         Behavior::Accepts,
     ];
-    let Err(ConnectError::Refused(answers)) = Client::connect(cluster(behaviors)).await else {
+    let Err(Error::NotAdmitted(answers)) = Client::connect(cluster(behaviors)).await else {
         panic!("two of four are not the replicas of the cluster file");
     };
     let message = link(&answers, 1).to_string();
@@ -133,7 +133,7 @@ async fn connect_refuses_a_replica_with_another_key() {
 async fn connect_with_a_certificate_of_another_authority_says_so() {
     let foreign = Authority::create(Validity::days(1)).expect("an authority");
     let config = cluster_for([Behavior::Accepts; 4], Some(&foreign));
-    let Err(ConnectError::Refused(answers)) = Client::connect(config).await else {
+    let Err(Error::NotAdmitted(answers)) = Client::connect(config).await else {
         panic!("our certificate is of another authority");
     };
     let message = link(&answers, 0).to_string();

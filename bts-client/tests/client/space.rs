@@ -22,7 +22,7 @@ async fn space_out_read_take_and_none() {
         .out(("task", 17u64, vec![1u8, 2]))
         .await
         .expect("a quorum");
-    assert_eq!(id.space().as_str(), "out-read-take");
+    assert_eq!(id.0.space().as_str(), "out-read-take");
 
     let (name, number, payload) = jobs.rd(any()).await.expect("it is there");
     assert_eq!((name.as_str(), number), ("task", 17));

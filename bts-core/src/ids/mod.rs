@@ -1,13 +1,15 @@
-//! Types for the numbers and names of the protocol, and the ids of versions. Public keys and hashes print as their first 8
-//! hex digits.
+//! Types for the numbers and names of the protocol, and the ids of versions. Hashes, and the public keys within ids, print as
+//! their first 8 hex digits.
 
 mod replica_set;
 mod version;
 
 use std::borrow::Borrow;
 use std::fmt;
+use std::str::FromStr;
 use std::sync::Arc;
 
+use data_encoding::HEXLOWER_PERMISSIVE;
 use serde::de::Visitor;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
@@ -81,19 +83,36 @@ impl TakeNumber {
     pub const EXPIRY: Self = Self(u64::MAX);
 }
 
-/// An Ed25519 public key: the identity of a client or of a replica.
+/// An Ed25519 public key: the identity of a client or of a replica. It prints and parses as 64 hexadecimal digits. A precision
+/// shortens it, as in `{:.8}`.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct PublicKey(#[serde(with = "serde_bytes")] pub [u8; 32]);
 
+/// The error for a text that is no public key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a public key has 64 hexadecimal digits")]
+#[non_exhaustive]
+pub struct BadPublicKey;
+
 impl fmt::Display for PublicKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_short_hex(&self.0, f)
+        f.pad(&HEXLOWER_PERMISSIVE.encode(&self.0))
+    }
+}
+
+impl FromStr for PublicKey {
+    type Err = BadPublicKey;
+
+    fn from_str(text: &str) -> Result<Self, BadPublicKey> {
+        let bytes = HEXLOWER_PERMISSIVE.decode(text.as_bytes()).ok();
+        let bytes = bytes.and_then(|it| it.try_into().ok());
+        bytes.map(Self).ok_or(BadPublicKey)
     }
 }
 
 impl fmt::Debug for PublicKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "key {self}")
+        write!(f, "key {self:.8}")
     }
 }
 
@@ -150,7 +169,7 @@ pub struct ClientId {
 
 impl fmt::Display for ClientId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.key, self.session)
+        write!(f, "{:.8}/{}", self.key, self.session)
     }
 }
 

@@ -199,7 +199,7 @@ impl fmt::Display for VersionId {
             seq,
             version,
         } = self;
-        write!(f, "{space}:{creator}/{session}.{seq}")?;
+        write!(f, "{space}:{creator:.8}/{session}.{seq}")?;
         match version {
             0 => Ok(()),
             version => write!(f, "+{version}"),

@@ -251,7 +251,8 @@ async fn hostile_forgeries_are_counted_for_their_sender() {
         ReplyBody::Report(report) => report.counters,
         other => panic!("{other:?}"),
     };
-    let key = PublicKey(fixture.local_identity("w1").identity().key).to_string();
+    let key = PublicKey(fixture.local_identity("w1").identity().key);
+    let key = format!("{key:.8}");
     let own = counters(&mut forger).await;
     let name = format!("relayed a forged message ({key})");
     assert!(own.contains(&(name, 30)), "{own:?}");

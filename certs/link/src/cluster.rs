@@ -66,6 +66,16 @@ impl Cluster {
         ConfigurationChange::new(current, self.replicas.clone(), faults, policy)
     }
 
+    /// Returns the change to the replicas, `f` and policy of an edited copy of this file. Returns `None` for the copy of another
+    /// configuration, which could undo later changes, for example the removal of a compromised client.
+    pub fn change_to(&self, edited: &Self) -> Option<ConfigurationChange> {
+        let version = |it: &Self| (it.id(), it.configuration.number());
+        (version(edited) == version(self)).then(|| ConfigurationChange {
+            after: self.configuration.terms(),
+            ..edited.unchanged()
+        })
+    }
+
     /// Verifies that a transition ends this configuration, in this generation or a later one, and returns the next one.
     pub fn after(&self, transition: &Transition) -> Result<Self, InvalidChange> {
         transition.verify(&self.configuration)?;

@@ -195,6 +195,26 @@ impl LocalIdentity {
         )
     }
 
+    /// Works like [`load_for_cluster`](Self::load_for_cluster), with PEM texts instead of files.
+    pub fn from_pem_for_cluster(
+        certificate: &[u8],
+        key: &[u8],
+        authority: Option<&[u8]>,
+        cluster: &Cluster,
+    ) -> Result<Self, LoadError> {
+        let certificate = Source::given("the given certificate", certificate);
+        let key = Source::given("the given key", key);
+        let Some(authority) = authority else {
+            let trust = Trust::Pinned(Arc::new(PinnedKeys::of(cluster)));
+            return Self::assemble(&certificate, &key, trust);
+        };
+        let authority = Source::given("the given authority", authority);
+        let roots = Arc::new(authority.roots()?);
+        let local = Self::assemble(&certificate, &key, Trust::Authorities(roots.clone()))?;
+        local.check_trusted(&certificate, &authority, &roots)?;
+        Ok(local)
+    }
+
     /// Returns role, name and public key.
     pub fn identity(&self) -> &Identity {
         &self.identity

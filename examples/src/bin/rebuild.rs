@@ -82,7 +82,7 @@ async fn rebuild() -> Result {
 
     let checked = builds(&client)?.checked(Check::by(owners.clone()).agree(AGREE))?;
     let task = checked
-        .push_with(SOURCE.into(), Push::default().id("login"))
+        .push_with(SOURCE.to_owned(), Push::default().id("login"))
         .await?;
     let program = std::env::current_exe()?;
     let start =
@@ -136,8 +136,7 @@ async fn rebuild() -> Result {
 }
 
 fn save(login: &[u8], receipt: &Receipt, owners: &[PublicKey]) -> Result {
-    let line =
-        |(name, key): (&&str, &PublicKey)| format!("{name} = \"{}\"\n", bts_link::hex(&key.0));
+    let line = |(name, key): (&&str, &PublicKey)| format!("{name} = \"{key}\"\n");
     fs::create_dir_all("rebuild")?;
     fs::write(
         "rebuild/owners.toml",

@@ -54,7 +54,7 @@ async fn render(target: Target) -> Result {
     let mut results = tiles(&client)?.map(Tile::all()).await?;
     let (mut picture, mut done) = (Picture::default(), 0);
     for tile in Tile::all() {
-        let pixels = results.next().await?.ok_or("a result is missing")??;
+        let pixels = results.next().await.ok_or("a result is missing")??;
         picture.add(tile, &pixels);
         if stdout().is_terminal() {
             picture.show()?;

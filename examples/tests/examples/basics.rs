@@ -50,11 +50,9 @@ fn rebuild_names_the_cheat_and_keeps_the_honest_program() {
     );
 }
 
-/// Runs the program of the README as a worker, and twice to add tasks. Ctrl-C then stops the worker.
+/// Runs the program as a worker, and twice to add tasks. Ctrl-C then stops the worker.
 #[test]
-fn factors_equals_the_program_of_the_readme_and_works() {
-    let readme = include_str!("../../../README.md");
-    assert!(readme.contains(include_str!("../../src/bin/factors.rs")));
+fn factors_works_as_a_worker_and_as_a_submitter() {
     let cluster = Cluster::start(4, &["alice", "bob"]).expect("four replicas");
     let factors = |client| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_factors"));

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bts_client::tasks::{Check, Push, TaskError};
+use bts_client::Error;
+use bts_client::tasks::{Check, Push};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
@@ -44,7 +45,7 @@ pub(super) async fn submit(lab: Arc<Lab>) {
     lab.run("alice", Faults::Sleeps, program).await;
 }
 
-async fn run_one(program: &Program) -> Result<(), TaskError> {
+async fn run_one(program: &Program) -> Result<(), Error> {
     let lab = &program.lab;
     sleep(lab.up_to(30)).await;
     let mut rng = lab.rng();
@@ -70,7 +71,7 @@ async fn run_one(program: &Program) -> Result<(), TaskError> {
         .push_with(value.clone(), Push::default().id(&id))
         .await
     {
-        Err(TaskError::Space(error)) if matches!(error.reason(), bts_client::Error::Forgotten) => {
+        Err(error) if matches!(error.reason(), Error::Forgotten) => {
             return Ok(());
         }
         pushed => pushed?,

@@ -44,6 +44,15 @@ impl Lock {
             Self::Write => space.rw_lock(self.name()).write().await,
         }
     }
+
+    async fn try_acquire(self, space: &Space) -> Result<Option<Lease>, Error> {
+        match self {
+            Self::Mutex => space.mutex(self.name()).try_lock().await,
+            Self::Permit => space.semaphore(self.name(), PERMITS).try_acquire().await,
+            Self::Read => space.rw_lock(self.name()).try_read().await,
+            Self::Write => space.rw_lock(self.name()).try_write().await,
+        }
+    }
 }
 
 /// Lets the programs compete while there are faults. Afterwards each of them must get each lock.
@@ -83,7 +92,14 @@ async fn hold(program: &Program, holders: &Mutex<Holders>, lock: Lock) -> bool {
     if lab.has_faults() && rng.chance(300) {
         space = space.with_timeout(Duration::from_millis(rng.below(3000)));
     }
-    let Some(Ok(lease)) = lab.sometimes_cancelled(lock.acquire(&space)).await else {
+    let only_if_free = lab.has_faults() && rng.chance(250);
+    let acquiring = async {
+        match only_if_free {
+            true => lock.try_acquire(&space).await,
+            false => lock.acquire(&space).await.map(Some),
+        }
+    };
+    let Some(Ok(Some(lease))) = lab.sometimes_cancelled(acquiring).await else {
         return false;
     };
     let own = program.process.number;

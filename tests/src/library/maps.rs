@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bts_client::tasks::{Map, TaskError};
+use bts_client::Error;
+use bts_client::tasks::Map;
 use tokio::time::sleep;
 
 use super::lab::{Faults, Lab, Program};
@@ -88,9 +89,7 @@ async fn job(lab: &Arc<Lab>) {
             queue.map_job(JOB, [String::new()]).await.map(drop)
         };
         match finishing.await {
-            Err(TaskError::Invalid { what: "job", .. }) => {
-                program.lab.ledger().mark("job finished")
-            }
+            Err(Error::Invalid { what: "job", .. }) => program.lab.ledger().mark("job finished"),
             other => program.lab.ledger().violate(format!(
                 "a job outlasts all faults, and keeps its inputs: {other:?}"
             )),
@@ -138,9 +137,9 @@ fn add_inputs(lab: &Lab, is_short: bool) -> Vec<usize> {
     (0..count).map(add).collect()
 }
 
-async fn read(program: &Program, mut map: Map<String>, numbers: &[usize]) -> Result<(), TaskError> {
+async fn read(program: &Program, mut map: Map<String>, numbers: &[usize]) -> Result<(), Error> {
     for number in numbers {
-        let next = map.next().await?;
+        let next = map.next_outcome().await?;
         let mut ledger = program.lab.ledger();
         match next {
             Some(Ok(result)) => ledger.on_result(*number, &result),

@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bts_client::Effect;
-use bts_client::tasks::{Priority, Push, TaskError};
+use bts_client::Error;
+use bts_client::tasks::{Priority, Push};
 use futures_util::future::join_all;
 use tokio::time::sleep;
 
@@ -86,9 +87,7 @@ pub(super) async fn push(program: &Program, number: usize, options: Push) {
     ledger.inputs[number].submission = match pushed {
         Some(Ok(handle)) => Submission::Pushed(handle.id().into()),
         None => Submission::Uncertain,
-        Some(Err(TaskError::Space(error))) if error.effect() == Effect::Possible => {
-            Submission::Uncertain
-        }
+        Some(Err(error)) if error.effect() == Effect::Possible => Submission::Uncertain,
         Some(Err(_)) => Submission::Void,
     };
     if ledger.inputs[number].submission == Submission::Void {
@@ -221,15 +220,15 @@ async fn read_and_remove(program: &Program, number: usize) {
     let task = program.queue().task(id);
     match task.wait().await {
         Ok(result) => lab.ledger().on_result(number, &result),
-        Err(TaskError::Failed { failed, .. }) => {
+        Err(Error::TaskFailed { failed, .. }) => {
             lab.ledger().on_failure(number, &failed.to_string())
         }
-        Err(TaskError::Gone { .. }) => return check_gone(program, number).await,
+        Err(Error::TaskGone { .. }) => return check_gone(program, number).await,
         // The program has ended.
-        Err(TaskError::Space(error))
+        Err(error)
             if matches!(
                 error.reason(),
-                bts_client::Error::Closed | bts_client::Error::ClosedDuringOperation(_)
+                Error::Closed | Error::ClosedDuringOperation(_)
             ) =>
         {
             return;

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bts_client::tasks::{TaskError, TaskState};
+use bts_client::Error;
+use bts_client::tasks::TaskState;
 use bts_client::template::Pattern;
 use bts_client::{Field, Query, Template, Tuple};
 use futures_util::TryStreamExt;
@@ -146,7 +147,7 @@ async fn remove_the_rest(program: Program) {
             sleep(program.lab.plan.scaled(Duration::from_secs(5))).await;
         }
     };
-    let removed: Result<_, TaskError> = removing.await;
+    let removed: Result<_, Error> = removing.await;
     if let Err(error) = removed {
         program
             .lab
@@ -191,7 +192,7 @@ async fn check_what_is_left(program: Program) {
     }
 }
 
-async fn left_over(program: &Program) -> Result<Option<String>, bts_client::Error> {
+async fn left_over(program: &Program) -> Result<Option<String>, Error> {
     let mallory = Some(program.lab.key_of("mallory"));
     let pieces = program.client.space("lab#pieces").expect("a good name");
     for (space, arities) in [(&program.space, &hostile::ARITIES[..]), (&pieces, &[2, 4])] {

@@ -31,7 +31,7 @@ pub(super) async fn work(program: &Program, queue: Queue, slots: usize) {
     let worker = queue.worker().slots(slots).claim_ttl(lab.plan.claim_ttl());
     let stopper = worker.stopper();
     let own = program.clone();
-    let serving = worker.run_with(move |input, job| run(own.clone(), input, job));
+    let serving = worker.run(move |input, job| run(own.clone(), input, job));
     let stopping = async {
         lab.after_collection().await;
         stopper.stop();

@@ -5,10 +5,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Arc;
 
-use bts_client::{Client, Space, StatusReport};
+use bts_client::{Client, Space};
 use bts_cluster::{Process, Processes};
 use bts_core::configuration::ReplicaInfo;
 use bts_core::ids::ReplicaId;
+use bts_core::message::StatusReport;
 
 use super::TIMEOUT;
 use super::deployment::Deployment;

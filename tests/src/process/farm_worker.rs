@@ -77,7 +77,7 @@ async fn work(settings: &Path) -> Result<(), Failure> {
     }
     let shared = space.clone();
     let square = move |task, job| square(shared.clone(), hesitates, task, job);
-    let worked = worker.run_with(square).await?;
+    let worked = worker.run(square).await?;
     space.out((REFUSED, worked.lost)).await?;
     Ok(())
 }

@@ -3,7 +3,8 @@
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
-use bts_client::{Client, Space, StatusReport, template};
+use bts_client::{Client, Space, template};
+use bts_core::message::StatusReport;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::sleep;
 

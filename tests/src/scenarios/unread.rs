@@ -47,7 +47,7 @@ impl Scenario for Unread {
     async fn workload(&self, [queue, of_worker]: &Self::Round) -> Result {
         let worker = of_worker.worker().slots(SLOTS);
         let stopper = worker.stopper();
-        let working = async { Ok(tokio::spawn(worker.run(|it| async move { it + 1 })).await??) };
+        let working = async { Ok(tokio::spawn(worker.run(|it, _| async move { it + 1 })).await??) };
         let producing = async {
             for first in (0..self.tasks).step_by(CHUNK as usize) {
                 let end = self.tasks.min(first + CHUNK);

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use bts_client::admin::Operator;
-use bts_client::tasks::{Push, TaskError};
-use bts_client::{Client, Config, Effect, Error, Space, SpaceName, Tuple, template};
+use bts_client::tasks::Push;
+use bts_client::{Client, Config, Effect, Error, Space, Tuple, template};
 use bts_core::configuration::{Allow, SpacePolicy};
+use bts_core::ids::SpaceName;
 use bts_tests::process::{Cluster, Deployment, NetworkConditions, Proxies, TIMEOUT, until};
 use futures_util::future::join_all;
 use tokio::time::timeout;
@@ -86,7 +87,7 @@ async fn calls_that_deny_an_effect_have_none() -> Outcome {
         let name = format!("n{step}");
         let id = Push::default().id(&name);
         let pushed = far.tasks::<u64, u64>("q").push_with(1, id.clone()).await;
-        if matches!(pushed, Err(TaskError::Space(it)) if it.effect() == Effect::None) {
+        if matches!(pushed, Err(it) if it.effect() == Effect::None) {
             let again = sites.near.tasks::<u64, u64>("q").push_with(2, id).await?;
             assert!(again.is_new(), "a push that failed in step {step}");
         }
@@ -169,7 +170,7 @@ async fn calls_that_wait_for_results_outlast_an_outage() -> Outcome {
     let follow = async { reader.follow().await.ok()?.next().await?.ok()?.result.ok() };
     let work = async {
         cluster.restart(0);
-        tokio::spawn(queue.worker().run(|number| async move { number + 1 }));
+        tokio::spawn(queue.worker().run(|number, _| async move { number + 1 }));
     };
     let (waited, followed, ()) = tokio::join!(task.wait(), follow, work);
     assert_eq!((waited?, followed), (2, Some(2)));
@@ -205,7 +206,7 @@ async fn calls_without_the_right_sign_nothing() -> Outcome {
         );
     }
     let after = client.space("open")?.out((2,)).await?;
-    assert_eq!(after.seq().0, before.seq().0 + 1, "no entry in between");
+    assert_eq!(after.0.seq().0, before.0.seq().0 + 1, "no entry in between");
     let mut change = operator.cluster().unchanged();
     change.policy.spaces.clear();
     operator.approve(change).await?;

@@ -4,12 +4,13 @@ use std::fs;
 use std::time::{Duration, Instant};
 
 use bts_certs::{Validity, renew};
-use bts_client::admin::{AdminError, ApprovalOutcome, ConfigurationChange, Operator};
+use bts_client::admin::{AdminError, ApprovalOutcome, Operator};
 use bts_client::{Client, Error, PublicKey, ReplicaId, template};
 use bts_core::configuration::{Allow, SpacePolicy};
 use bts_core::crypto::sign::Signer;
 use bts_core::ids::SpaceName;
-use bts_core::reconfiguration::{ChangeReply, ChangeRequest, InvalidChange};
+use bts_core::reconfiguration::ConfigurationChange;
+use bts_core::reconfiguration::{ChangeReply, ChangeRequest};
 use bts_link::Poller;
 use bts_tests::faulty::Behavior;
 use bts_tests::process::{Cluster, Deployment, TIMEOUT, Workers, until};
@@ -280,10 +281,7 @@ async fn changes_a8_bring_back_replicas_that_were_down_or_lost_their_data() {
 async fn changes_that_cannot_work_are_not_approved() {
     let mut cluster = Cluster::start(NODE, deployment(), &[]).await;
     let by_client = approve(&cluster, STOLEN, |_| {}).await;
-    assert!(matches!(
-        by_client,
-        Err(AdminError::Invalid(InvalidChange::NotAnOperator(_)))
-    ));
+    assert!(matches!(by_client, Err(AdminError::NotAnOperator(_))));
     let too_faulty = approve(&cluster, 0, |it| it.faults = 2).await;
     assert!(
         too_faulty

@@ -67,8 +67,8 @@ async fn faulty_two_votes_are_survived_and_proven() {
         .iter()
         .map(VerifiedEvidence::to_text)
         .collect();
-    let proofs =
-        VerifiedEvidence::check(&text, cluster.deployment().cluster()).expect("it is valid");
+    let proofs = VerifiedEvidence::check(&text, &cluster.deployment().cluster().to_toml())
+        .expect("it is valid");
     assert_eq!(
         proofs
             .iter()
@@ -76,7 +76,7 @@ async fn faulty_two_votes_are_survived_and_proven() {
             .collect::<Vec<_>>(),
         ["replica-1"]
     );
-    assert!(VerifiedEvidence::check(&text, Deployment::new(4, 1, 1).cluster()).is_err());
+    assert!(VerifiedEvidence::check(&text, &Deployment::new(4, 1, 1).cluster().to_toml()).is_err());
 }
 
 #[tokio::test]
@@ -173,7 +173,7 @@ async fn forgeries_of(cluster: &Cluster, faulty: u16) -> u64 {
 
 /// Returns how many undecodable messages this replica has sent, according to the others.
 async fn broken_by(cluster: &Cluster, faulty: u16) -> u64 {
-    let name = format!("broke the protocol ({})", key_of(cluster, faulty));
+    let name = format!("broke the protocol ({:.8})", key_of(cluster, faulty));
     sum_of(cluster, &name, |report| report.counters).await
 }
 

@@ -58,7 +58,7 @@ async fn empty_queue(space: &Space, tasks: Vec<Handle<u64>>) {
         (7, 1) => Err("not yet"),
         _ => Ok(number * number),
     };
-    let working = tokio::time::timeout(4 * TIMEOUT, queue.worker().until_empty().run_with(square));
+    let working = tokio::time::timeout(4 * TIMEOUT, queue.worker().until_empty().run(square));
     let worked = working.await.expect("no step needs more space");
     assert_eq!(worked.expect("it has the rights").finished, 20);
     for (number, task) in (0..).zip(tasks) {

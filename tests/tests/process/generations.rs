@@ -1,9 +1,11 @@
 //! Renewals and drops with real processes.
 
-use bts_client::admin::{ApprovalOutcome, Operator, Selection};
-use bts_client::{Error, SpaceName, template};
+use bts_client::admin::{ApprovalOutcome, Operator};
+use bts_client::{Error, template};
 use bts_core::ids::ReplicaId;
+use bts_core::ids::SpaceName;
 use bts_core::key;
+use bts_core::reconfiguration::Selection;
 use bts_core::reconfiguration::{ChangeReply, ChangeRequest};
 use bts_link::Poller;
 use bts_tests::process::{Cluster, Deployment, TIMEOUT};

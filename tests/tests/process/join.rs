@@ -8,8 +8,9 @@ use std::time::Duration;
 use bts_certs::JoinRole;
 use bts_certs::deployment::{DeploymentPlan, settings_path};
 use bts_certs::join::{check, combine, join};
+use bts_client::Error;
 use bts_client::admin::{ApprovalOutcome, Operator};
-use bts_client::{Client, Config, ConnectError, template};
+use bts_client::{Client, Config, template};
 use bts_cluster::Process;
 
 use crate::NODE;
@@ -54,7 +55,7 @@ async fn join_cluster_serves_listed_clients_refuses_others_and_replaces_a_replic
     join(&dir("mallory"), "alice", JoinRole::Operator).expect("a new directory");
     hand_out(&file, "mallory").expect("a copy");
     match Client::connect(config(&dir("mallory"), "alice")).await {
-        Err(error @ ConnectError::Refused(_)) => {
+        Err(error @ Error::NotAdmitted(_)) => {
             assert!(error.to_string().contains("does not list"), "{error}");
         }
         other => panic!("{other:?}"),

@@ -116,7 +116,7 @@ async fn large_tasks_and_results_arrive_and_leave_no_pieces() -> Outcome {
     let handles = queue.push_all(tasks.clone()).await?;
     let working = files(&worker).tasks::<Vec<u8>, Vec<u8>>("doubles");
     let working = working.worker().slots(2).until_empty();
-    assert_eq!(working.run(async |task| task.repeat(2)).await?.failed, 0);
+    assert_eq!(working.run(async |task, _| task.repeat(2)).await?.failed, 0);
     for (task, handle) in tasks.iter().zip(handles) {
         assert!(handle.wait().await? == task.repeat(2));
         assert!(handle.remove().await?);

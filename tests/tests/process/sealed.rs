@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use bts_client::SealingKeyError;
 use bts_client::seal::Protection::{Matchable, Open, Secret};
-use bts_client::seal::SealingKeyError;
 use bts_client::{Error, Query, template};
 use bts_tests::faulty::Behavior;
 

@@ -9,35 +9,31 @@ use serde_json::Value;
 use crate::demand_none;
 use crate::tree;
 
-/// The README builds the examples and then the programs. If a crate had other features in the second build, cargo would compile it
-/// again, and everything that depends on it.
+/// Cargo gives a program the features that any of its dependencies asks for.
 #[test]
-fn dependencies_have_the_same_features_in_both_builds_of_the_readme() {
-    let features = |packages: &[&str]| {
-        let mut cargo = Command::new(env!("CARGO"));
-        cargo.args(["tree", "--locked", "--edges=normal", "--prefix=none"]);
-        cargo
-            .args(["--no-dedupe", "--format={p}|{f}"])
-            .args(packages);
-        run(cargo.current_dir(tree::root()))
-    };
-    let (examples, programs) = (features(&["--package=bts-examples"]), features(&[]));
-    let programs: BTreeSet<_> = programs
-        .lines()
-        .filter_map(|it| it.split_once('|'))
-        .collect();
-    let examples: BTreeSet<_> = examples
-        .lines()
-        .filter_map(|it| it.split_once('|'))
-        .collect();
-    let findings: Vec<String> = examples
-        .difference(&programs)
-        .filter(|(name, _)| programs.iter().any(|(other, _)| other == name))
-        .map(|(name, features)| format!("{name}: {features}"))
-        .collect();
+fn dependencies_of_the_client_do_not_change_the_programs_of_users() {
+    let mut cargo = Command::new(env!("CARGO"));
+    cargo.args(["tree", "--locked", "--package=bts-client", "--edges=normal"]);
+    cargo.args(["--prefix=none", "--no-dedupe", "--format={p}|{f}"]);
+    let listed = run(cargo.current_dir(tree::root()));
+    let unwanted = [
+        ("serde_json ", "preserve_order"),
+        ("serde_json ", "arbitrary_precision"),
+        ("tokio ", "rt-multi-thread"),
+        ("tokio ", "signal"),
+        ("tracing ", "log"),
+    ];
+    let mut findings = BTreeSet::new();
+    for (name, features) in listed.lines().filter_map(|it| it.split_once('|')) {
+        for (package, feature) in unwanted {
+            if name.starts_with(package) && features.split(',').any(|it| it == feature) {
+                findings.insert(format!("{name}: {feature}"));
+            }
+        }
+    }
     demand_none(
-        "features: enable them for both builds in Cargo.toml",
-        &findings,
+        "features: enable them only in the package that needs them",
+        &Vec::from_iter(findings),
     );
 }
 

@@ -140,10 +140,12 @@ fn resolves(file: &Source, directory: &Path, target: &str) -> bool {
         && headings(&tree::read(&other.to_string_lossy())).contains(heading)
 }
 
-/// Returns the `target` of every `[text](target)`, without its title.
+/// Returns the `target` of every `[text](target)` and `[label]: target`, without its title.
 fn link_targets(line: &str) -> Vec<&str> {
+    let definitions = line.match_indices("]: ").filter(|_| line.starts_with('['));
     let rests = line
         .match_indices("](")
+        .chain(definitions)
         .map(|(at, mark)| &line[at + mark.len()..]);
     rests
         .filter_map(|rest| rest.split([')', ' ']).next())

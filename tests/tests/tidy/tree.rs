@@ -73,7 +73,7 @@ fn collect(directory: &Path, paths: &mut Vec<PathBuf>) {
         let is_hidden = path
             .file_name()
             .is_some_and(|name| name.to_string_lossy().starts_with('.'));
-        if path.is_dir() && !is_hidden {
+        if path.is_dir() && !is_hidden && !path.is_symlink() {
             collect(&path, paths);
         } else if path.is_file() {
             paths.push(path);

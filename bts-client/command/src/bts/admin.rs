@@ -5,12 +5,13 @@ use std::num::NonZeroU16;
 use std::path::PathBuf;
 
 use bts_certs::{JoinCode, JoinRole};
-use bts_client::admin::{ApprovalOutcome, ConfigurationChange, Operator};
+use bts_client::admin::{ApprovalOutcome, Operator};
 use bts_client::{Client, Config, PublicKey};
 use bts_core::configuration::{Allow, Policy, SpacePolicy};
 use bts_core::quorum::ClusterSize;
+use bts_core::reconfiguration::ConfigurationChange;
 use bts_link::cluster::{Cluster, ReplicaInfo};
-use bts_link::{from_hex, hex};
+use bts_link::from_hex;
 use clap::Subcommand;
 
 use crate::drops::{Dropped, Target};
@@ -107,7 +108,7 @@ pub(crate) async fn run(
         ApprovalOutcome::Pending { given, needed } => {
             format!("{given} of {needed} approvals: ask another operator to run the same command")
         }
-        ApprovalOutcome::Done => format!("done: the cluster serves in configuration {number}"),
+        _ => format!("done: the cluster serves in configuration {number}"),
     })?;
     Ok(Exit::Done)
 }
@@ -163,7 +164,7 @@ fn clients_named(policy: &Policy, name: &str) -> Vec<PublicKey> {
     let mut listed: BTreeSet<_> = policy.names.values().copied().collect();
     listed.extend(policy.clients.union(&policy.operators));
     let is_named = |key: &PublicKey| {
-        let is_prefix = name.len() >= KEY_DIGITS_MIN && hex(&key.0).starts_with(name);
+        let is_prefix = name.len() >= KEY_DIGITS_MIN && key.to_string().starts_with(name);
         is_prefix || policy.names.get(name) == Some(key)
     };
     listed.into_iter().filter(is_named).collect()
@@ -172,8 +173,8 @@ fn clients_named(policy: &Policy, name: &str) -> Vec<PublicKey> {
 /// Returns a client key with its name, if the policy has one.
 fn describe(policy: &Policy, key: &PublicKey) -> String {
     match policy.names.iter().find(|(_, named)| *named == key) {
-        Some((name, _)) => format!("{name}, key {}", hex(&key.0)),
-        None => hex(&key.0),
+        Some((name, _)) => format!("{name}, key {key}"),
+        None => key.to_string(),
     }
 }
 
@@ -183,15 +184,9 @@ impl ChangeArgs {
         let mut change = current.unchanged();
         if let Some(path) = &self.to {
             let edited = Cluster::load(path).map_err(|error| error.to_string())?;
-            // An outdated file would undo later changes, for example the removal of a compromised client.
-            if (edited.id(), edited.configuration().number()) != (current.id(), change.number - 1) {
-                let why = "the file does not describe the current configuration: edit the output of `bts admin show`";
-                return Err(format!("{}: {why}", path.display()));
-            }
-            change = ConfigurationChange {
-                after: change.after,
-                ..edited.unchanged()
-            };
+            let why = "the file does not describe the current configuration: edit the output of `bts admin show`";
+            let to = current.change_to(&edited);
+            change = to.ok_or_else(|| format!("{}: {why}", path.display()))?;
         }
         let before = change.replicas.len();
         let mut vacant = Vec::new();
@@ -311,14 +306,8 @@ fn statements(change: &ConfigurationChange) -> BTreeSet<String> {
             operators.len()
         ),
     ]);
-    let replica = |it: &ReplicaInfo| {
-        format!(
-            "replica {} at {}, key {}",
-            it.name,
-            it.address,
-            hex(&it.key.0)
-        )
-    };
+    let replica =
+        |it: &ReplicaInfo| format!("replica {} at {}, key {}", it.name, it.address, it.key);
     all.extend(change.replicas.iter().map(replica));
     all.extend(
         operators

@@ -8,7 +8,8 @@ use bts_bench::Bench;
 use bts_client::text::{
     ParseError, SwapTuple, escape, parse_replacement, parse_template, parse_tuple,
 };
-use bts_client::{Config, SpaceName, Template, Tuple};
+use bts_client::{Config, Template, Tuple};
+use bts_core::ids::SpaceName;
 use clap::{Parser, Subcommand};
 
 use crate::admin::Admin;
@@ -17,7 +18,7 @@ use crate::backup::{Backup, Restore};
 use crate::console::ConsoleOptions;
 use crate::evidence::Evidence;
 use crate::exit::{Exit, Failure};
-use crate::hold::{Lock, Program};
+use crate::hold::{Lock, Program, Semaphore};
 use crate::keys::{CounterCommand, KeyCommand, LogCommand, NamedValue};
 use crate::seal::{self, SealCommand};
 use crate::tasks;
@@ -98,14 +99,7 @@ pub(crate) enum Command {
     /// List the held locks, permits and elections, with their holders
     Locks,
     /// Wait for one of several permits, and hold it while a program runs
-    Semaphore {
-        name: String,
-        /// The number of permits. All processes must pass the same number
-        #[arg(value_parser = clap::value_parser!(u32).range(1..))]
-        permits: u32,
-        #[command(flatten)]
-        program: Program,
-    },
+    Semaphore(Semaphore),
     /// Keep a tuple, or the value of a key, as long as a program runs
     #[command(subcommand)]
     Hold(Hold),
@@ -285,7 +279,7 @@ impl Command {
             other => matches!(
                 other,
                 Self::Lock(_)
-                    | Self::Semaphore { .. }
+                    | Self::Semaphore(_)
                     | Self::Hold(_)
                     | Self::Elect(_)
                     | Self::Serve(_)
@@ -435,6 +429,10 @@ fn timeout(text: &str) -> Result<Timeout, String> {
     }
     let seconds = text.parse().ok();
     let timeout = seconds.and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    if timeout == Some(Duration::ZERO) {
+        let why = "the replicas need time to answer. To not wait for other clients, use `lock --try`, `semaphore --try`, `inp` or `rdp`";
+        return Err(why.into());
+    }
     timeout
         .map(Timeout::After)
         .ok_or_else(|| "expected seconds, such as 5 or 0.5, or `none`".into())

@@ -30,7 +30,7 @@ impl ShowAuthors {
             (true, false) => match author {
                 Some(key) => format!(
                     "{line} by {}",
-                    client.name_of(key).unwrap_or_else(|| hex(&key.0))
+                    client.name_of(key).unwrap_or_else(|| key.to_string())
                 ),
                 None => format!("{line} without author"),
             },
@@ -55,7 +55,7 @@ pub(crate) fn short_name(client: &Client, key: PublicKey) -> String {
 }
 
 pub(crate) fn json(client: &Client, key: PublicKey) -> serde_json::Value {
-    serde_json::json!({ "name": client.name_of(key), "key": hex(&key.0) })
+    serde_json::json!({ "name": client.name_of(key), "key": key.to_string() })
 }
 
 /// Returns the public key of a client. The user gives the key itself, a certificate file, or a name in the cluster file. Names come

@@ -2,11 +2,11 @@
 
 use std::str::FromStr;
 
-use bts_client::admin::Selection;
 use bts_client::text::escape;
 use bts_client::{Client, PublicKey, SpaceInfo};
 use bts_core::ids::SpaceName;
 use bts_core::key;
+use bts_core::reconfiguration::Selection;
 use indicatif::HumanBytes;
 
 use crate::exit::Failure;

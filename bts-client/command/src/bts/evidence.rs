@@ -5,8 +5,9 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bts_client::evidence::{Cluster, VerifiedEvidence};
+use bts_client::evidence::VerifiedEvidence;
 use bts_client::{Client, Config};
+use bts_link::cluster::Cluster;
 use bts_link::hex;
 use clap::Subcommand;
 
@@ -80,7 +81,8 @@ pub(crate) fn check(
             format!("{error}\nname the cluster file with --cluster"),
         )
     })?;
-    let proofs = VerifiedEvidence::check(&String::from_utf8_lossy(&read(file)?), &cluster);
+    let proofs =
+        VerifiedEvidence::check(&String::from_utf8_lossy(&read(file)?), &cluster.to_toml());
     let proofs = proofs
         .map_err(|error| Failure::new(Exit::NotFound, format!("{}: {error}", file.display())))?;
     print(&proofs, output)?;

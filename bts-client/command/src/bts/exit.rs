@@ -6,10 +6,8 @@ use std::process::ExitCode;
 
 use bts_bench::BenchError;
 use bts_client::admin::AdminError;
-use bts_client::seal::SealingKeyError;
-use bts_client::{ConfigError, ConnectError, Error};
+use bts_client::{Error, ErrorKind};
 use bts_cluster::ClusterError;
-use bts_core::reconfiguration::InvalidChange;
 
 /// An exit code. `bts --help` explains them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +22,19 @@ pub(crate) enum Exit {
     Interrupted,
     /// The exit code of a program that `bts` has run.
     Program(u8),
+}
+
+impl From<ErrorKind> for Exit {
+    fn from(kind: ErrorKind) -> Self {
+        match kind {
+            ErrorKind::TaskFailed => Self::NotFound,
+            ErrorKind::Config | ErrorKind::Invalid | ErrorKind::TaskGone => Self::Usage,
+            ErrorKind::Timeout | ErrorKind::Unfinished => Self::Timeout,
+            ErrorKind::Refused => Self::Refused,
+            ErrorKind::NoQuorum => Self::NoQuorum,
+            _ => Self::Failed,
+        }
+    }
 }
 
 impl Exit {
@@ -68,21 +79,12 @@ impl Failure {
         let path = path.display();
         Self::new(Exit::Usage, format!("cannot {verb} {path}: {why}"))
     }
-
-    pub(crate) fn of_config(error: ConfigError) -> Self {
-        let help = "name the settings of a client with --config or BTS_CONFIG; `bts-certs` makes them with its certificate\n\
-                    to try BTS, run `bts up` in this directory, in another terminal";
-        Self::new(Exit::Usage, format!("{error}\n{help}"))
-    }
 }
 
 impl From<BenchError> for Failure {
     fn from(error: BenchError) -> Self {
         match error {
-            BenchError::Config(error) => Self::of_config(error),
-            BenchError::Connect(error) => error.into(),
             BenchError::Operation(error) => error.into(),
-            BenchError::Task(error) => error.into(),
             BenchError::Measurement { name, cause } => {
                 let Self { exit, message } = (*cause).into();
                 Self::new(exit, format!("{name}: {message}"))
@@ -104,64 +106,26 @@ impl From<ClusterError> for Failure {
     }
 }
 
-impl From<ConnectError> for Failure {
-    fn from(error: ConnectError) -> Self {
-        let exit = match error {
-            ConnectError::Refused(_) => Exit::Refused,
-            ConnectError::NoQuorum(_) => Exit::NoQuorum,
-            _ => Exit::Failed,
-        };
-        Self::new(exit, error)
-    }
-}
-
 impl From<AdminError> for Failure {
     fn from(error: AdminError) -> Self {
-        let exit = match error {
-            AdminError::Invalid(InvalidChange::NotAnOperator(_)) | AdminError::Superseded(_) => {
-                Exit::Refused
-            }
-            AdminError::Invalid(_) | AdminError::File(_) => Exit::Usage,
-            AdminError::NoQuorum(_) | AdminError::NotStarted(_) => Exit::NoQuorum,
-            AdminError::Incomplete(_) | AdminError::NoBackup(_) => Exit::Timeout,
-            _ => Exit::Failed,
-        };
-        Self::new(exit, error)
+        Self::new(error.kind().into(), error)
     }
 }
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let exit = match error.reason() {
-            Error::NoQuorum { .. } => Exit::NoQuorum,
-            Error::Timeout { .. } | Error::Contended { .. } | Error::WaitedTooLong { .. } => {
-                Exit::Timeout
+        let help = match error.reason() {
+            Error::Config(_) => {
+                "\nname the settings of a client with --config or BTS_CONFIG; `bts-certs` makes them with its certificate\n\
+                 to try BTS, run `bts up` in this directory, in another terminal"
             }
-            Error::SealingKey(
-                SealingKeyError::InvalidMember(_) | SealingKeyError::UnknownMember(_),
-            ) => Exit::Usage,
-            Error::Refused { .. }
-            | Error::SealingKey(_)
-            | Error::Dropped { .. }
-            | Error::Excluded
-            | Error::Permanent { .. }
-            | Error::WriteProtected { .. } => Exit::Refused,
-            Error::Sealed { .. } => {
-                let help = "pass --sealed FOUNDER, or --raw to bypass the encryption";
-                return Self::new(Exit::Usage, format!("{error}\n{help}"));
-            }
+            Error::Sealed { .. } => "\npass --sealed FOUNDER, or --raw to bypass the encryption",
             Error::Unreadable { .. } => {
-                return Self::new(
-                    Exit::Failed,
-                    format!(
-                        "{error}\n`bts purge` removes damaged tuples, and --size-limit raises the limit"
-                    ),
-                );
+                "\n`bts purge` removes damaged tuples, and --size-limit raises the limit"
             }
-            Error::Malformed(_) | Error::NotATuple(_) | Error::BadValue { .. } => Exit::Usage,
-            _ => Exit::Failed,
+            _ => "",
         };
-        Self::new(exit, error)
+        Self::new(error.kind().into(), format!("{error}{help}"))
     }
 }
 

@@ -39,6 +39,7 @@ Replicas:
 Exit codes:
   0  success; status: all replicas are ready, and there is no warning
   1  nothing matches (rdp, inp, swapp); the key has no value; there is no leader;
+     lock, semaphore --try: it is busy;
      --if-version does not match; tasks map, wait: a task has failed or is
      disputed; verify: the receipt is refused;
      tasks cancel, retry, rm: a task is in the wrong state;

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use bts_client::{Error, Lease, Space};
 use clap::value_parser;
+use futures_util::future::LocalBoxFuture;
+use futures_util::{FutureExt, TryFutureExt};
 use tokio::process::Command;
 
 use crate::exit::{Exit, Failure};
@@ -23,6 +25,22 @@ pub(crate) struct Lock {
     /// Share the lock with other holders that use this option (a read lock)
     #[arg(long)]
     shared: bool,
+    /// Do not wait: if the lock is busy, exit with code 1
+    #[arg(long = "try")]
+    only_if_free: bool,
+    #[command(flatten)]
+    program: Program,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Semaphore {
+    name: String,
+    /// The number of permits. All processes must pass the same number
+    #[arg(value_parser = value_parser!(u32).range(1..))]
+    permits: u32,
+    /// Do not wait: if no permit is free, exit with code 1
+    #[arg(long = "try")]
+    only_if_free: bool,
     #[command(flatten)]
     program: Program,
 }
@@ -40,24 +58,58 @@ pub(crate) struct Program {
 
 impl Lock {
     pub(crate) async fn run(&self, space: &Space) -> Result<Exit, Failure> {
-        let acquire = async |space: Space| match self.shared {
-            true => space.rw_lock(&self.name).read().await,
-            false => space.mutex(&self.name).lock().await,
+        let acquire = async |space: Space| {
+            let lock = space.rw_lock(&self.name);
+            let lease = match (self.shared, self.only_if_free) {
+                (true, false) => Some(lock.read().await?),
+                (true, true) => lock.try_read().await?,
+                (false, false) => Some(lock.write().await?),
+                (false, true) => lock.try_write().await?,
+            };
+            lease.ok_or_else(|| busy("lock", &self.name))
         };
         self.program.run(space, acquire).await
     }
 }
 
+impl Semaphore {
+    pub(crate) async fn run(&self, space: &Space) -> Result<Exit, Failure> {
+        let acquire = async |space: Space| {
+            let semaphore = space.semaphore(&self.name, self.permits);
+            let lease = match self.only_if_free {
+                true => semaphore.try_acquire().await?,
+                false => Some(semaphore.acquire().await?),
+            };
+            lease.ok_or_else(|| busy("semaphore", &self.name))
+        };
+        self.program.run(space, acquire).await
+    }
+}
+
+fn busy(kind: &str, name: &str) -> Failure {
+    let message = format!("the {kind} {name:?} is busy: `bts locks` shows who holds it");
+    Failure::new(Exit::NotFound, message)
+}
+
 impl Program {
     /// Acquires a lease, runs the program, and releases the lease.
-    pub(crate) async fn run(
+    pub(crate) async fn run<E: Into<Failure>>(
         &self,
         space: &Space,
-        acquire: impl AsyncFnOnce(Space) -> Result<Lease, Error>,
+        acquire: impl AsyncFnOnce(Space) -> Result<Lease, E>,
+    ) -> Result<Exit, Failure> {
+        let space = space.with_lease_ttl(Duration::from_secs(self.lease_ttl));
+        let acquiring = acquire(space).map_err(Into::into);
+        self.run_when(acquiring.boxed_local()).await
+    }
+
+    async fn run_when(
+        &self,
+        acquiring: LocalBoxFuture<'_, Result<Lease, Failure>>,
     ) -> Result<Exit, Failure> {
         let mut interrupted = pin!(interrupted());
         let lease = tokio::select! {
-            lease = acquire(space.with_lease_ttl(Duration::from_secs(self.lease_ttl))) => lease?,
+            lease = acquiring => lease?,
             () = &mut interrupted => return Err(Failure::new(Exit::Interrupted, "interrupted")),
         };
         let name = &self.words[0];

@@ -126,7 +126,7 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     if let Command::Up(options) = &args.command {
         return runtime.block_on(up::run(options, interrupted(), output));
     }
-    let config = Config::load(&args.config).map_err(Failure::of_config)?;
+    let config = Config::load(&args.config)?;
     let config = args.apply_timeout()(config);
     let running = Box::pin(connect_and_execute(&args, config, output));
     let done = match args.command.is_one_call() {
@@ -175,8 +175,7 @@ async fn connect_and_execute(
 }
 
 async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, Failure> {
-    let space = client.space(args.space());
-    let space = space.map_err(|error| Failure::new(Exit::Usage, error))?;
+    let space = client.space(args.space())?;
     let space = space.with_size_limit(args.size_limit);
     let space = if args.raw { space.raw() } else { space };
     match &args.command {
@@ -192,14 +191,7 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         Command::Counter(command) => keys::counter(&space, command, output).await,
         Command::Log(command) => keys::log(client, &space, command, output).await,
         Command::Lock(lock) => lock.run(&space).await,
-        Command::Semaphore {
-            name,
-            permits,
-            program,
-        } => {
-            let acquire = async |it: Space| it.semaphore(name, *permits).acquire().await;
-            program.run(&space, acquire).await
-        }
+        Command::Semaphore(semaphore) => semaphore.run(&space).await,
         Command::Hold(Hold::Tuple { tuple, program }) => {
             program.run(&space, async |it| it.hold(tuple).await).await
         }

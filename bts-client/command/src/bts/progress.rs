@@ -2,7 +2,8 @@
 //!
 //! A replica reports how many entries it has compared with each peer. The peer's own report says how many entries the peer has.
 
-use bts_client::{AntiEntropyProgress, ReplicaStatus, StatusReport};
+use bts_client::ReplicaStatus;
+use bts_core::message::{AntiEntropyProgress, StatusReport};
 use serde_json::{Value, json};
 
 /// Whether a replica has the entries that its peers have.

@@ -1,8 +1,8 @@
 //! `bts seal`: creates the sealing key of a space, and changes its members: the clients that share this key.
 
 use bts_client::seal::{Protection, SealingKey};
-use bts_client::{Client, PublicKey, Space, SpaceName};
-use bts_link::hex;
+use bts_client::{Client, PublicKey, Space};
+use bts_core::ids::SpaceName;
 use clap::Subcommand;
 
 use crate::authors::{self, resolve};
@@ -112,7 +112,7 @@ async fn print(client: &Client, key: &SealingKey, output: &Output) -> Result<Exi
             client
                 .name_of(key)
                 .unwrap_or_else(|| "without a name".into()),
-            hex(&key.0)
+            key
         )
     };
     let mut lines: Vec<_> = members.map(member).collect();

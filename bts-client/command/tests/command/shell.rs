@@ -116,6 +116,38 @@ fn shell_locks_elections_and_barriers_print_values_and_exit_codes() {
             0,
             "",
         ),
+        ("bts lock t --try -- echo free", 0, "free\n"),
+        (
+            "bts lock t --timeout 0 -- true 2>&1 | grep -c -e --try",
+            0,
+            "1\n",
+        ),
+        ("bts lock t -- bts lock t --try -- echo twice", 1, ""),
+        (
+            "bts lock t -- bts lock t --shared --try -- echo twice",
+            1,
+            "",
+        ),
+        (
+            "bts lock t --shared -- bts lock t --try -- echo twice",
+            1,
+            "",
+        ),
+        (
+            "for _ in 1 2 3 4; do bts lock t --shared --try -- echo shared & done; wait",
+            0,
+            "shared\nshared\nshared\nshared\n",
+        ),
+        (
+            "bts semaphore s 2 -- bts semaphore s 2 --try -- echo second",
+            0,
+            "second\n",
+        ),
+        (
+            "bts semaphore s 1 -- bts semaphore s 1 --try -- echo second",
+            1,
+            "",
+        ),
         ("bts elect e me -- bts leader e; bts leader e", 1, "me\n"),
         ("bts barrier b 2 --timeout 5", 3, ""),
         ("bts barrier b 2 --timeout 5", 3, ""),

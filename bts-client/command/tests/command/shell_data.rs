@@ -141,7 +141,7 @@ fn shell_sealed_space_follows_its_members() {
             &"(1, \"carol\", 52)\n".repeat(2),
         ),
         (&format!("{bob} rdp '(1, _, 52)'"), 2, ""),
-        ("bts out '(1, \"erin\", 99)'", 2, ""),
+        ("bts out '(1, \"erin\", 99)'", 4, ""),
         (
             &format!("bts --raw dump | bob --raw load -; {bob} purge '(_, _, _)'; {bob} dump"),
             0,

@@ -1,25 +1,24 @@
 //! How an owner answers, and how the submitter reads the answer (docs/wire.md).
 //!
 //! A run that is done has two ciphertexts: the output, and a short one with its fingerprint and the signature for the receipt. So the
-//! submitter reads only one of the outputs. The output may be huge, so HPKE encrypts only a random key for it.
+//! submitter reads only one of the outputs.
 
 use bts_core::codec;
 use bts_core::ids::{PublicKey, VersionId};
 use data_encoding::BASE64;
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, Nonce, UnboundKey};
 use serde::{Deserialize, Serialize};
 
 use super::receipt::Statement;
 use super::record::Checked;
+#[cfg(feature = "checked")]
+use crate::encryption;
 use crate::error::Error;
-use crate::seal::for_client::{decrypt_with, encrypt_for};
 use crate::tasks::record::{Fingerprint, Status, batch};
 use crate::tasks::store::{Queue, Stored};
 use crate::tuple::Field;
 use crate::value::shortened;
+use encryption::{decrypt_large_with, decrypt_with, encrypt_for, encrypt_large_for};
 
-/// The encapsulated key of HPKE, the key for the output, and a tag.
-const ENCRYPTED_KEY_BYTES: usize = 32 + 32 + 16;
 /// The length as JSON of the error of an owner.
 const ERROR_BYTES: usize = 280;
 
@@ -112,15 +111,11 @@ pub(super) fn write(
     let statement = Statement::new(queue, run.task.run_of()?, run.submitter(), input, output);
     let signed = codec::encode(&(output, statement.sign(&queue.signing_key())));
     let signed = Secret::Signature.encrypt(&run.version, &signed)?;
-    let key: [u8; 32] = crate::host::random();
-    let Field::Bytes(mut bytes) = batch::pack([Ok(result)]) else {
+    let Field::Bytes(packed) = batch::pack([Ok(result)]) else {
         return None;
     };
-    let (cipher, nonce) = cipher(&key)?;
-    cipher
-        .seal_in_place_append_tag(nonce, Aad::empty(), &mut bytes)
-        .ok()?;
-    bytes.extend(Secret::OutputKey.encrypt(&run.version, &key)?);
+    let info = Secret::OutputKey.info(&run.version);
+    let bytes = encrypt_large_for(run.version.origin(), &info, packed)?;
     Some((Field::Bytes(bytes), BASE64.encode(&signed)))
 }
 
@@ -131,16 +126,11 @@ pub(super) async fn read_output(
     wanted: Fingerprint,
 ) -> Result<Result<Field, String>, Error> {
     let open = |stored: Field| {
-        let Field::Bytes(mut packed) = stored else {
+        let Field::Bytes(bytes) = stored else {
             return None;
         };
-        let key = packed.split_off(packed.len().checked_sub(ENCRYPTED_KEY_BYTES)?);
-        let (cipher, nonce) = cipher(&Secret::OutputKey.decrypt(queue, &run.version, &key)?)?;
-        let length = cipher
-            .open_in_place(nonce, Aad::empty(), &mut packed)
-            .ok()?
-            .len();
-        packed.truncate(length);
+        let info = Secret::OutputKey.info(&run.version);
+        let packed = decrypt_large_with(&queue.signing_key(), &info, bytes)?;
         let result = batch::unpack(&Field::Bytes(packed))?.pop()?.ok()?;
         (Fingerprint::of(&result) == wanted).then_some(result)
     };
@@ -148,8 +138,19 @@ pub(super) async fn read_output(
     Ok(stored.and_then(|it| open(it).ok_or("it is not what its owner has signed".into())))
 }
 
-/// Each key encrypts one output, so the nonce is constant.
-fn cipher(key: &[u8]) -> Option<(LessSafeKey, Nonce)> {
-    let key = UnboundKey::new(&CHACHA20_POLY1305, key).ok()?;
-    Some((LessSafeKey::new(key), Nonce::assume_unique_for_key([0; 12])))
+/// Without the feature, no task is this client's own, and workers decline all runs. So nothing is encrypted or decrypted.
+#[cfg(not(feature = "checked"))]
+mod encryption {
+    use bts_core::ids::PublicKey;
+    use ed25519_dalek::SigningKey;
+
+    pub(super) fn encrypt_for(_: &PublicKey, _: &[u8], _: impl AsRef<[u8]>) -> Option<Vec<u8>> {
+        None
+    }
+
+    pub(super) fn decrypt_with(_: &SigningKey, _: &[u8], _: impl AsRef<[u8]>) -> Option<Vec<u8>> {
+        None
+    }
+
+    pub(super) use {decrypt_with as decrypt_large_with, encrypt_for as encrypt_large_for};
 }

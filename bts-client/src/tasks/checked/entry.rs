@@ -12,7 +12,6 @@ use futures_util::{Stream, TryStreamExt};
 use super::record::{CHECKED, Checked, FIELDS, GROUP};
 use crate::access::{Access, now_ms};
 use crate::error::Error;
-use crate::tasks::error::TaskError;
 use crate::tasks::record::Group;
 use crate::tasks::record::tuple::{Position, Unusable, group_field};
 use crate::tasks::store::{Digest, Queue, Signed, access_of, hash_of_access};
@@ -138,18 +137,22 @@ impl Entry {
             && signer() == Some(client)
     }
 
+    /// Returns whether this client may read the answers and decide the task. That needs the feature.
     pub(crate) fn is_own(&self, queue: &Queue) -> bool {
-        self.is_submitted_by(queue, queue.me())
+        cfg!(feature = "checked") && self.is_submitted_by(queue, queue.me())
     }
 
     /// Returns the error for a caller that would need to be the submitter.
-    pub(crate) fn not_submitter(&self, queue: &Queue) -> TaskError {
+    pub(crate) fn not_submitter(&self, queue: &Queue) -> Error {
         match self.author == Some(queue.me()) {
-            true => TaskError::Space(Error::Unreadable {
+            true if !cfg!(feature = "checked") => Error::Refused {
+                reason: super::NO_FEATURE.into(),
+            },
+            true => Error::Unreadable {
                 signer: self.signer,
                 reason: Unusable::Malformed.to_string(),
-            }),
-            false => TaskError::NotSubmitter {
+            },
+            false => Error::NotSubmitter {
                 id: self.task.id.clone(),
                 submitter: queue.name_of(self.signer),
             },

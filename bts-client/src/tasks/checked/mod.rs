@@ -30,8 +30,13 @@ mod verdict;
 
 pub use check::Check;
 pub(crate) use push::{push, retry};
-pub use receipt::{Receipt, ReceiptError, Scope, Verified};
+pub use receipt::Receipt;
+#[cfg(feature = "checked")]
+pub use receipt::{ReceiptError, Scope, Verified};
 pub(crate) use record::{CHECKED, Checked, DISPUTED, Decision, FIELDS, PROPOSAL};
 pub(crate) use runs::CheckedRuns;
 pub(crate) use tally::{Tally, settle_all};
 pub use verdict::{Stance, Verdict, Vote};
+
+const NO_FEATURE: &str =
+    "the task is checked, but this program was built without the feature `checked` of bts-client";

@@ -13,17 +13,16 @@ use super::record::{Checked, PROPOSAL, Roster, Round};
 use crate::access::{Access, millis, now_ms};
 use crate::error::Error;
 use crate::large;
-use crate::tasks::error::TaskError;
 use crate::tasks::record::tuple::{INPUT_BYTES_MAX, Position, Storage, propose};
 use crate::tasks::record::{Fingerprint, Parent, Status, Task, Terms};
 use crate::tasks::store::Queue;
 use crate::tasks::submit::unique::{Candidate, Pushed, push_once};
 
 /// Adds a task as a checked one, unless this client has one with its id. Fails if that one has another input or another check.
-pub(crate) async fn push(queue: &Queue, check: &Check, task: &Task) -> Result<Pushed, TaskError> {
+pub(crate) async fn push(queue: &Queue, check: &Check, task: &Task) -> Result<Pushed, Error> {
     let roster = Roster {
         owners: check.owners.clone(),
-        agree: check.threshold().map_err(TaskError::invalid("check"))?,
+        agree: check.threshold().map_err(Error::invalid("check"))?,
         time_ms: millis(check.deadline),
         input: Fingerprint::of(&task.input),
         round: Round {
@@ -43,7 +42,7 @@ pub(crate) async fn push(queue: &Queue, check: &Check, task: &Task) -> Result<Pu
     if let Pushed::Existing(older) = &pushed
         && !Entry::of(older)?.task.is_like(&new.task)
     {
-        return Err(TaskError::invalid("id")(format!(
+        return Err(Error::invalid("id")(format!(
             "{} is in use, and the task has another input, other owners or another threshold: remove it, or choose another id",
             new.task.id
         )));

@@ -147,7 +147,7 @@ impl Receipt {
 
     pub(super) fn new(statement: &Statement, signatures: &[(PublicKey, &[u8])]) -> Self {
         let signed = |(key, signature): &(PublicKey, &[u8])| Signed {
-            keyid: hex(&key.0),
+            keyid: key.to_string(),
             sig: BASE64.encode(signature),
         };
         Self {
@@ -188,11 +188,11 @@ impl Receipt {
             let key = key.ok_or_else(|| malformed("a keyid is no public key"))?;
             let signature = BASE64.decode(sig.as_bytes()).unwrap_or_default();
             if !owners.contains(&key) {
-                return Err(ReceiptError::UnknownSigner(hex(&key.0)));
+                return Err(ReceiptError::UnknownSigner(key.to_string()));
             } else if signers.contains(&key) {
-                return Err(ReceiptError::RepeatedSigner(hex(&key.0)));
+                return Err(ReceiptError::RepeatedSigner(key.to_string()));
             } else if !statement.is_signed_by(&key, &signature) {
-                return Err(ReceiptError::BadSignature(hex(&key.0)));
+                return Err(ReceiptError::BadSignature(key.to_string()));
             }
             signers.push(key);
         }

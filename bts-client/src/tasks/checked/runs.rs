@@ -35,6 +35,9 @@ impl Runs for CheckedRuns {
 }
 
 async fn is_wanted(queue: &Queue, run: &Stored) -> Result<Wanted, Error> {
+    if !cfg!(feature = "checked") {
+        return Ok(Wanted::NotHere(super::NO_FEATURE.into()));
+    }
     let submitter = run.submitter();
     if let Err(why) = queue.check_trusted(submitter) {
         return Ok(Wanted::NotHere(format!("the task {why}")));

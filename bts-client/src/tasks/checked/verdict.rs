@@ -51,6 +51,7 @@ pub struct Vote {
 /// How the answer of an owner relates to the others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
+#[non_exhaustive]
 pub enum Stance {
     /// It has delivered the result. If there is none, more owners have delivered its bytes than any others.
     Agreed,
@@ -148,5 +149,5 @@ impl Tally {
 }
 
 fn as_hex<S: Serializer>(key: &PublicKey, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.serialize_str(&hex(&key.0))
+    serializer.serialize_str(&key.to_string())
 }

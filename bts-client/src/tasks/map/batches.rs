@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use bts_core::codec::encoded_len;
 
 use super::results::failure;
-use crate::tasks::error::Failed;
+use crate::failed::Failed;
 use crate::tasks::found::Ended;
 use crate::tasks::record::tuple::INPUT_BYTES_MAX;
 use crate::tasks::record::{

@@ -3,6 +3,7 @@
 //! A job is nothing but its tasks. The task for the input at position `N` has the id `NAME:N`, so no crash and no second submitter can
 //! add it twice. Each task carries the hash of all inputs, so any one of them shows whether a job has the same inputs.
 
+use std::borrow::Borrow;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,7 +23,6 @@ use crate::error::Error;
 use crate::tasks::Tasks;
 use crate::tasks::checked::entry;
 use crate::tasks::counts::Census;
-use crate::tasks::error::TaskError;
 use crate::tasks::found::{Ended, Target};
 use crate::tasks::handle::Handle;
 use crate::tasks::push::check_job;
@@ -53,18 +53,18 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// [as long as you say](Self::keep_results), or until you [remove the job](Self::remove_job). Each input is a task with the id
     /// `NAME:POSITION`, beginning with 0. This suits inputs that take seconds or more.
     ///
-    /// Fails with [`TaskError::Invalid`] if the queue has a job of this name with other inputs, if the name would be no good
+    /// Fails with [`Error::Invalid`] if the queue has a job of this name with other inputs, if the name would be no good
     /// [id](crate::tasks::Push::id), if an input cannot be stored, or if this handle is [owned](Self::owned) or keeps no results.
     ///
     /// ```
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let (_cluster, space) = bts_cluster::playground().await?;
     /// let squares = space.tasks::<u64, u64>("squares");
-    /// tokio::spawn(squares.worker().run(|number| async move { number * number }));
+    /// tokio::spawn(squares.worker().run(|number, _| async move { number * number }));
     /// for _day in ["today", "tomorrow"] {
     ///     let mut results = squares.map_job("night", [2, 3]).await?;
-    ///     assert_eq!(results.next().await?, Some(Ok(4)));
-    ///     assert_eq!(results.next().await?, Some(Ok(9)));
+    ///     assert_eq!(results.next().await.transpose()?, Some(4));
+    ///     assert_eq!(results.next().await.transpose()?, Some(9));
     /// }
     /// assert_eq!(squares.remove_job("night").await?, 2);
     /// # Ok(()) }
@@ -72,8 +72,8 @@ impl<T: Serialize, R> Tasks<T, R> {
     pub async fn map_job(
         &self,
         name: &str,
-        inputs: impl IntoIterator<Item = T>,
-    ) -> Result<Map<R>, TaskError> {
+        inputs: impl IntoIterator<Item: Borrow<T>>,
+    ) -> Result<Map<R>, Error> {
         let inputs = self.to_fields(inputs)?;
         let fingerprints = Vec::from_iter(inputs.iter().map(Fingerprint::of));
         let mut job = Job::new(self.cast(), name, &fingerprints)?;
@@ -99,8 +99,8 @@ impl Job {
         mut tasks: Tasks<Field, Field>,
         name: &str,
         inputs: &[Fingerprint],
-    ) -> Result<Self, TaskError> {
-        let invalid = TaskError::invalid("job");
+    ) -> Result<Self, Error> {
+        let invalid = Error::invalid("job");
         check_id(name)
             .and(check_id(&format!("{name}:{}", inputs.len())))
             .map_err(&invalid)?;
@@ -116,7 +116,7 @@ impl Job {
     }
 
     /// Pushes the inputs that are missing. Only the first steps have a timeout.
-    async fn submit(&mut self, inputs: Vec<Field>) -> Result<Vec<Target>, TaskError> {
+    async fn submit(&mut self, inputs: Vec<Field>) -> Result<Vec<Target>, Error> {
         self.check_name().await?;
         let mut inputs = inputs.into_iter().enumerate();
         let mut handles = Vec::new();
@@ -139,7 +139,7 @@ impl Job {
     }
 
     /// Fails if a job with other inputs has the name.
-    async fn check_name(&self) -> Result<(), TaskError> {
+    async fn check_name(&self) -> Result<(), Error> {
         let queue = &self.tasks.queue;
         let group = Group::Job(self.name.clone());
         let sample = self.tasks.new_task(false.into());
@@ -157,7 +157,7 @@ impl Job {
         }
         if checked.is_some() && self.tasks.check.is_none() {
             let reason = format!("{:?} is a checked job: name the same owners", self.name);
-            return Err(TaskError::invalid("job")(reason));
+            return Err(Error::invalid("job")(reason));
         }
         Ok(())
     }
@@ -169,7 +169,7 @@ impl Job {
         scope: &Scope,
         outputs: mpsc::Sender<Ended<Field>>,
         news: &News,
-    ) -> Result<(), TaskError> {
+    ) -> Result<(), Error> {
         let reading = async {
             let reads = stream::iter(targets).map(|it| self.read(it, news));
             let mut results = reads.buffered(READS_AT_ONCE);
@@ -186,12 +186,12 @@ impl Job {
         tokio::select! {
             biased;
             ended = reading => ended,
-            Err(error) = self.keep_counting(scope, news) => Err(error.into()),
+            Err(error) = self.keep_counting(scope, news) => Err(error),
         }
     }
 
     /// Pushes an input, unless the job has it.
-    async fn push(&self, (position, input): (usize, Field)) -> Result<Handle<Field>, TaskError> {
+    async fn push(&self, (position, input): (usize, Field)) -> Result<Handle<Field>, Error> {
         let task = Task {
             id: format!("{}:{position}", self.name),
             ..self.tasks.new_task(input)
@@ -204,13 +204,13 @@ impl Job {
         }
         loop {
             match Box::pin(self.tasks.push_unique(&task)).await {
-                Err(TaskError::Space(error)) if is_interrupted(&error) => {}
+                Err(error) if is_interrupted(&error) => {}
                 pushed => return pushed,
             }
         }
     }
 
-    async fn read(&self, target: Target, news: &News) -> Result<Ended<Field>, TaskError> {
+    async fn read(&self, target: Target, news: &News) -> Result<Ended<Field>, Error> {
         let queue = &self.tasks.queue;
         if let Some(found) = target.find(queue, "").await?
             && let Some(finished) = found.until_ended(queue).await?

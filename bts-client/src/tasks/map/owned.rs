@@ -1,5 +1,6 @@
 //! A map whose tasks end with its process. It keeps only as many tasks in the queue as the workers need.
 
+use std::borrow::Borrow;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use crate::error::Error;
 use crate::mutex::lock;
 use crate::tasks::Tasks;
 use crate::tasks::checked::{self, Checked, Tally};
-use crate::tasks::error::{TaskError, check_queue};
+use crate::tasks::error::check_queue;
 use crate::tasks::found::{Change, Ended, Found};
 use crate::tasks::manage::remove_group;
 use crate::tasks::record::tuple::{Phase, Position, Stage, group_field};
@@ -48,10 +49,10 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// # let (_cluster, space) = bts_cluster::playground().await?;
     /// let squares = space.tasks::<u64, u64>("squares");
-    /// tokio::spawn(squares.worker().run(|number| async move { number * number }));
+    /// tokio::spawn(squares.worker().run(|number, _| async move { number * number }));
     /// let mut results = squares.map(1..=1000).await?;
     /// let mut sum = 0;
-    /// while let Some(square) = results.next().await? {
+    /// while let Some(square) = results.next().await {
     ///     sum += square?;
     /// }
     /// assert_eq!(sum, 333_833_500);
@@ -59,22 +60,22 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// ```
     pub async fn map(
         &self,
-        inputs: impl IntoIterator<Item = T, IntoIter: Send + 'static>,
-    ) -> Result<Map<R>, TaskError> {
+        inputs: impl IntoIterator<Item: Borrow<T>, IntoIter: Send + 'static>,
+    ) -> Result<Map<R>, Error> {
         self.map_stream(stream::iter(inputs)).await
     }
 
     /// Works like [`map`](Self::map), with inputs that arrive over time.
     pub async fn map_stream(
         &self,
-        inputs: impl Stream<Item = T> + Send + 'static,
-    ) -> Result<Map<R>, TaskError> {
+        inputs: impl Stream<Item: Borrow<T>> + Send + 'static,
+    ) -> Result<Map<R>, Error> {
         check_queue(self.name())?;
         let token = self.local_token.unwrap_or_else(host::random);
         let mapper =
             calls::run(Mapper::start(self.cast().with_local_workers(token), token)).await?;
         let is_checked = self.check.is_some();
-        let fields = inputs.map(move |input| to_task_field(&input, is_checked));
+        let fields = inputs.map(move |input| to_task_field::<T>(input.borrow(), is_checked));
         let inputs = fields.ready_chunks(CHUNK).boxed();
         Ok(Map::start(&self.queue, Scope::Owner(token), |driver| {
             mapper.drive(inputs, driver)
@@ -88,7 +89,7 @@ struct Mapper {
     token: u64,
     batches: Batches,
     /// One future for each task in the queue.
-    running: FuturesUnordered<BoxFuture<'static, Result<(String, Report), TaskError>>>,
+    running: FuturesUnordered<BoxFuture<'static, Result<(String, Report), Error>>>,
 }
 
 impl Maker for Owned {
@@ -102,7 +103,7 @@ impl Maker for Owned {
 }
 
 impl Mapper {
-    async fn start(tasks: Owned, token: u64) -> Result<Self, TaskError> {
+    async fn start(tasks: Owned, token: u64) -> Result<Self, Error> {
         let workers = presence::template(Some(tasks.name()));
         let quota_bytes = tasks
             .queue
@@ -121,7 +122,7 @@ impl Mapper {
         })
     }
 
-    async fn drive(mut self, inputs: Inputs, mut driver: Driver) -> Result<(), TaskError> {
+    async fn drive(mut self, inputs: Inputs, mut driver: Driver) -> Result<(), Error> {
         let ended = driver
             .stop
             .or(self.run(inputs, driver.outputs, &driver.news))
@@ -135,7 +136,7 @@ impl Mapper {
         inputs: Inputs,
         outputs: mpsc::Sender<Ended<Field>>,
         news: &Arc<News>,
-    ) -> Result<(), TaskError> {
+    ) -> Result<(), Error> {
         let mut inputs = inputs.fuse();
         let mut slots = self.slot_counts(news);
         let mut cuts = self.cuts();
@@ -220,7 +221,7 @@ impl Mapper {
     }
 
     /// Pushes all unfinished inputs again for a new owner, because the tasks have ended with the old one.
-    async fn begin_again(&mut self) -> Result<(), TaskError> {
+    async fn begin_again(&mut self) -> Result<(), Error> {
         self.running.clear();
         self.batches.on_owner_lost();
         self.tasks = self.tasks.owned().await?;
@@ -246,11 +247,7 @@ impl Mapper {
 }
 
 /// Pushes a task, waits for it, and removes it. Returns its id with its end.
-async fn run_once(
-    tasks: Owned,
-    task: Task,
-    news: Arc<News>,
-) -> Result<(String, Report), TaskError> {
+async fn run_once(tasks: Owned, task: Task, news: Arc<News>) -> Result<(String, Report), Error> {
     let queue = &tasks.queue;
     let finished = match &tasks.check {
         Some(check) => Box::pin(run_checked(&tasks, check, &task)).await?,
@@ -281,9 +278,7 @@ async fn run_once(
     };
     match finished.change(queue, |_| true, Change::Remove).await {
         // A task that is not removed here ends with its owner. Another client may have protected it.
-        Err(TaskError::Space(Error::Refused { .. } | Error::Forgotten)) | Ok(_) => {
-            Ok((task.id, report))
-        }
+        Err(Error::Refused { .. } | Error::Forgotten) | Ok(_) => Ok((task.id, report)),
         Err(error) => Err(error),
     }
 }
@@ -292,12 +287,12 @@ async fn run_checked(
     tasks: &Owned,
     check: &checked::Check,
     task: &Task,
-) -> Result<Option<Found>, TaskError> {
+) -> Result<Option<Found>, Error> {
     let entry = loop {
         match checked::push(&tasks.queue, check, task).await {
             Ok(Pushed::New(entry)) => break entry,
             Ok(Pushed::Existing(found)) => break found.id,
-            Err(TaskError::Space(error)) if is_interrupted(&error) => {}
+            Err(error) if is_interrupted(&error) => {}
             Err(error) => return Err(error),
         }
     };

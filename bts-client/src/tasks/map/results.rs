@@ -1,26 +1,29 @@
 //! The program's end of a map, and what the future that drives the map tells it.
 
+use std::future::poll_fn;
 use std::marker::PhantomData;
+use std::pin::Pin;
 use std::sync::{Arc, Mutex, OnceLock};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use futures_util::{FutureExt, Stream, StreamExt};
 use serde::de::DeserializeOwned;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::calls::CallError;
 use crate::error::Error;
+use crate::failed::Failed;
 use crate::host;
 use crate::mutex::lock;
 use crate::tasks::checked::Verdict;
-use crate::tasks::error::{Failed, TaskError};
 use crate::tasks::found::{Ended, Found};
 use crate::tasks::record::FailureReason;
 use crate::tasks::store::{Queue, presence, recheck_after};
 use crate::tasks::work::Scope;
 use crate::tuple::Field;
-use crate::value::from_field;
+use crate::value::from_task_field;
 
 /// Number of results that wait for the program.
 const RESULTS_MAX: usize = 1024;
@@ -29,17 +32,22 @@ const SLOTS_MAX: usize = 4096;
 /// The slots are counted at most this often.
 const COUNT_EVERY: Duration = Duration::from_secs(2);
 
-/// The results of [`Tasks::map`](crate::tasks::Tasks::map) or of a job. Dropping it removes the tasks in the background, unless they
-/// belong to a job.
+/// The results of [`Tasks::map`](crate::tasks::Tasks::map) or of a job, as a [`Stream`] in the order of the inputs. Dropping it removes
+/// the tasks in the background, unless they belong to a job.
+///
+/// The stream continues after [`Error::InputFailed`]. An input that cannot be stored, or whose result is no `R`, counts as failed too.
+/// The stream ends after any other error.
 #[derive(Debug)]
 #[must_use = "dropping a map ends it"]
 pub struct Map<R> {
     outputs: mpsc::Receiver<Ended<Field>>,
+    /// Number of inputs whose outcomes the program has got.
+    returned: u64,
     verdict: Option<Verdict>,
     news: Arc<News>,
     /// The tasks of this map.
     pub(crate) scope: Scope,
-    running: Option<JoinHandle<Result<(), TaskError>>>,
+    running: Option<JoinHandle<Result<(), Error>>>,
     /// Stops the map when dropped.
     stop: oneshot::Sender<()>,
     result: PhantomData<fn() -> R>,
@@ -47,6 +55,7 @@ pub struct Map<R> {
 
 /// How far a [`Map`] is. Inputs finish in any order.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct MapProgress {
     /// Inputs that have a result.
     pub done: u64,
@@ -82,7 +91,7 @@ impl<R> Map<R> {
     /// Spawns the future that drives a map.
     pub(super) fn start<F>(queue: &Queue, scope: Scope, drive: impl FnOnce(Driver) -> F) -> Self
     where
-        F: Future<Output = Result<(), TaskError>> + Send + 'static,
+        F: Future<Output = Result<(), Error>> + Send + 'static,
     {
         let (sender, outputs) = mpsc::channel(RESULTS_MAX);
         let (stop, stopped) = oneshot::channel();
@@ -93,9 +102,10 @@ impl<R> Map<R> {
             news: Arc::clone(&news),
             stop: Stop { stopped, closing },
         });
-        let driving = async { driving.await.map_err(CallError::after_write) };
+        let driving = async { driving.await.map_err(Error::after_write) };
         Self {
             outputs,
+            returned: 0,
             verdict: None,
             news,
             scope,
@@ -107,22 +117,20 @@ impl<R> Map<R> {
 }
 
 impl<R: DeserializeOwned> Map<R> {
-    /// Waits for the result of the next input, or for its failure. Returns `None` after the last one. An input that cannot be
-    /// stored, or whose result is no `R`, counts as failed. An error ends the map. Dropping the future loses no result.
-    pub async fn next(&mut self) -> Result<Option<Result<R, Failed>>, TaskError> {
-        if let Some(output) = self.outputs.recv().await {
-            return Ok(Some(self.convert(output)));
-        }
-        if let Some(running) = &mut self.running {
-            let ended = running.await;
-            self.running = None;
-            ended.unwrap_or_else(|it| std::panic::resume_unwind(it.into_panic()))?;
-        }
-        Ok(None)
+    /// Waits for the result of the next input. Returns `None` after the last one. Dropping the future loses no result.
+    pub async fn next(&mut self) -> Option<Result<R, Error>> {
+        StreamExt::next(self).await
     }
 
-    /// Returns the result of the next input, if it has arrived.
-    pub fn try_next(&mut self) -> Option<Result<R, Failed>> {
+    /// Works like [`next`](Self::next), but tells a failed input from the end of the map.
+    #[doc(hidden)]
+    pub async fn next_outcome(&mut self) -> Result<Option<Result<R, Failed>>, Error> {
+        poll_fn(|context| self.poll_outcome(context)).await
+    }
+
+    /// Returns the outcome of the next input, if it has arrived.
+    #[doc(hidden)]
+    pub fn arrived_outcome(&mut self) -> Option<Result<R, Failed>> {
         let output = self.outputs.try_recv().ok()?;
         Some(self.convert(output))
     }
@@ -138,6 +146,7 @@ impl<R: DeserializeOwned> Map<R> {
     }
 
     /// Returns the name of the first worker that has finished an input with another [command](crate::tasks::Tasks::command).
+    #[doc(hidden)]
     pub fn unexpected_worker(&self) -> Option<&str> {
         self.news.unexpected_worker.get().map(String::as_str)
     }
@@ -150,9 +159,35 @@ impl<R: DeserializeOwned> Map<R> {
         }
     }
 
+    fn poll_outcome(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Result<Option<Result<R, Failed>>, Error>> {
+        if let Some(output) = ready!(self.outputs.poll_recv(context)) {
+            return Poll::Ready(Ok(Some(self.convert(output))));
+        }
+        if let Some(running) = &mut self.running {
+            let ended = ready!(running.poll_unpin(context));
+            self.running = None;
+            ended.unwrap_or_else(|it| std::panic::resume_unwind(it.into_panic()))?;
+        }
+        Poll::Ready(Ok(None))
+    }
+
     fn convert(&mut self, ended: Ended<Field>) -> Result<R, Failed> {
+        self.returned += 1;
         self.verdict = ended.verdict;
-        from_field(&ended.result?).map_err(unreadable)
+        from_task_field(&ended.result?).map_err(unreadable)
+    }
+}
+
+impl<R: DeserializeOwned> Stream for Map<R> {
+    type Item = Result<R, Error>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let index = self.returned;
+        let outcome = ready!(self.poll_outcome(context))?;
+        Poll::Ready(outcome.map(|it| it.map_err(|failed| Error::InputFailed { index, failed })))
     }
 }
 
@@ -160,12 +195,12 @@ impl Stop {
     /// Runs the work of a map until the program stops it, or the client closes.
     pub(super) async fn or(
         &mut self,
-        work: impl Future<Output = Result<(), TaskError>>,
-    ) -> Result<(), TaskError> {
+        work: impl Future<Output = Result<(), Error>>,
+    ) -> Result<(), Error> {
         tokio::select! {
             biased;
             _ = &mut self.stopped => Ok(()),
-            _ = self.closing.wait_for(|it| *it) => Err(Error::Closed.into()),
+            _ = self.closing.wait_for(|it| *it) => Err(Error::Closed),
             ended = work => ended,
         }
     }

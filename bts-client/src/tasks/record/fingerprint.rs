@@ -6,6 +6,7 @@ use sha2::{Digest, Sha256};
 use crate::large::reference::bytes_of;
 use crate::text::show_tuple;
 use crate::tuple::{Field, Tuple};
+use crate::value::expanded;
 
 /// The type of an input or output, and the hash of its bytes. Numbers and booleans count as their text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -26,6 +27,7 @@ pub(crate) enum Kind {
 
 impl Fingerprint {
     pub(crate) fn of(field: &Field) -> Self {
+        let field = &*expanded(field);
         let kind = match field {
             Field::Text(_) => Kind::Text,
             Field::Bytes(_) => Kind::Bytes,

@@ -16,8 +16,9 @@ mod task;
 mod tests;
 pub(crate) mod tuple;
 
+pub(crate) use crate::failed::FailureReason;
 pub(crate) use fingerprint::{Fingerprint, Kind};
-pub use state::{FailureReason, Priority, TaskState};
+pub use state::{Priority, TaskState};
 pub(crate) use step::{Claimant, Event, LOST_BEFORE_ALONE, Renewal, Step, Success, doubled, step};
 pub(crate) use task::{
     CANCELLED, Failure, FailureKind, Form, Group, Limits, PLACES_PER_MS, Parent, Status, Task,

@@ -18,6 +18,7 @@ pub enum Priority {
 /// The state of a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
+#[non_exhaustive]
 pub enum TaskState {
     /// Waits for other tasks.
     Blocked,
@@ -33,33 +34,6 @@ pub enum TaskState {
     Failed,
     /// A client has cancelled it. Only a retry that names its id revives it.
     Cancelled,
-}
-
-/// Why a task has no result.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-#[non_exhaustive]
-pub enum FailureReason {
-    /// Its last attempt has failed.
-    Attempts,
-    /// Its last attempt has reached the time limit.
-    TimeLimit,
-    /// Its function has asked not to try it again.
-    GaveUp,
-    /// Too many workers have stopped responding while they ran it.
-    LostClaims,
-    /// A task that it waited for has failed, was cancelled, or is gone.
-    Dependency,
-    /// All workers have declined it.
-    Declined,
-    /// It is checked, and too few of its owners have agreed in time.
-    Disputed,
-    /// A client has cancelled it.
-    Cancelled,
-    /// The task or its result is malformed, forged, or of another type.
-    Invalid,
-    /// A client has removed it while a `map` waited for it.
-    Removed,
 }
 
 impl TaskState {
@@ -95,23 +69,5 @@ impl TaskState {
     /// Returns whether the state is `Done`, `Failed` or `Cancelled`.
     pub fn is_finished(self) -> bool {
         self >= Self::Done
-    }
-}
-
-impl FailureReason {
-    /// Returns the name that JSON has, such as `time_limit`.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Attempts => "attempts",
-            Self::TimeLimit => "time_limit",
-            Self::GaveUp => "gave_up",
-            Self::LostClaims => "lost_claims",
-            Self::Dependency => "dependency",
-            Self::Declined => "declined",
-            Self::Disputed => "disputed",
-            Self::Cancelled => "cancelled",
-            Self::Invalid => "invalid",
-            Self::Removed => "removed",
-        }
     }
 }

@@ -2,10 +2,10 @@
 
 use bts_core::ids::VersionId;
 
-use super::state::FailureReason;
 use super::task::{
     CANCELLED, Claim, Failure, FailureKind, History, Limits, Notice, Status, Task, hash_of,
 };
+use crate::failed::FailureReason;
 use crate::tuple::Field;
 use crate::value::shortened;
 

@@ -5,7 +5,8 @@ use bts_core::ids::VersionId;
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-use super::state::{FailureReason, Priority, TaskState};
+use super::state::{Priority, TaskState};
+use crate::failed::FailureReason;
 use crate::tuple::Field;
 
 /// The unit of [`History::place`] is this part of a millisecond.

@@ -12,12 +12,13 @@ use bts_core::rank::Rank;
 use bts_core::template::{Pattern, Template};
 use serde::{Deserialize, Serialize};
 
-use super::state::{FailureReason, Priority, TaskState};
+use super::state::{Priority, TaskState};
 use super::step::{DECLINERS_MAX, EARLIER_ERROR_BYTES, ERROR_BYTES, ERRORS_MAX, REPORT_BYTES};
 use super::task::{
     Form, Group, History, PLACES_PER_MS, Status, Task, Terms, check_id, check_queue,
 };
 use crate::access::Access;
+use crate::failed::FailureReason;
 use crate::tuple::{Field, Tuple};
 
 /// The version of the record. A later version keeps the number of fields, and the fields up to [`Position::State`].

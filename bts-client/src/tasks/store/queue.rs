@@ -144,7 +144,7 @@ impl Queue {
     /// Returns the name of a client in the cluster file, or else its public key.
     pub(crate) fn name_of(&self, key: PublicKey) -> String {
         let name = self.entries().shared.name_of(key);
-        name.unwrap_or_else(|| bts_link::hex(&key.0))
+        name.unwrap_or_else(|| key.to_string())
     }
 
     /// Returns a new task with a new id.

@@ -3,7 +3,7 @@
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::calls;
-use crate::tasks::error::TaskError;
+use crate::error::Error;
 use crate::tasks::record::{Event, Status, Task, TaskState};
 use crate::tasks::store::signal::{Awaited, Dependencies, Progress};
 use crate::tasks::store::{Applied, CONCURRENT, Queue, Stored};
@@ -42,11 +42,11 @@ pub(crate) async fn await_all(
     queue: &Queue,
     tasks: Vec<Stored>,
     are_shared: bool,
-) -> Result<Prerequisites, TaskError> {
+) -> Result<Prerequisites, Error> {
     // A refusal must come before the first write.
     if tasks.len() > DEPENDENCIES_MAX {
         let reason = format!("a task can wait for at most {DEPENDENCIES_MAX} others");
-        return Err(TaskError::invalid("dependency")(reason));
+        return Err(Error::invalid("dependency")(reason));
     }
     for stored in &tasks {
         check(queue, stored)?;
@@ -82,7 +82,7 @@ pub(crate) async fn await_all(
 }
 
 /// Fails if this client cannot rely on a task, or cannot mark it.
-fn check(queue: &Queue, stored: &Stored) -> Result<(), TaskError> {
+fn check(queue: &Queue, stored: &Stored) -> Result<(), Error> {
     let takers = stored.access.take.as_ref();
     let checked = match stored.task.state() {
         TaskState::Done => queue.check_result(&stored.task),
@@ -94,7 +94,7 @@ fn check(queue: &Queue, stored: &Stored) -> Result<(), TaskError> {
     checked.map_err(|why| unusable(&stored.task.id, &why))
 }
 
-async fn mark(queue: &Queue, mut stored: Stored) -> Result<Marked, TaskError> {
+async fn mark(queue: &Queue, mut stored: Stored) -> Result<Marked, Error> {
     if stored.task.state() == TaskState::Done {
         return Ok(Marked::Done);
     }
@@ -125,12 +125,12 @@ async fn mark(queue: &Queue, mut stored: Stored) -> Result<Marked, TaskError> {
 }
 
 /// The task has left the queue during the push. Its signal may show that it had succeeded.
-async fn when_gone(queue: &Queue, awaited: &Awaited) -> Result<Marked, TaskError> {
+async fn when_gone(queue: &Queue, awaited: &Awaited) -> Result<Marked, Error> {
     let progress = queue.progress_of(awaited).await?;
     queue.remove_signal(awaited).await?;
     match progress {
         Progress::Done => Ok(Marked::Done),
-        _ => Err(TaskError::Gone {
+        _ => Err(Error::TaskGone {
             id: awaited.id.clone(),
             queue: queue.name.clone(),
             hint: None,
@@ -138,6 +138,6 @@ async fn when_gone(queue: &Queue, awaited: &Awaited) -> Result<Marked, TaskError
     }
 }
 
-fn unusable(id: &str, why: &str) -> TaskError {
-    TaskError::invalid("dependency")(format!("{id}: {why}"))
+fn unusable(id: &str, why: &str) -> Error {
+    Error::invalid("dependency")(format!("{id}: {why}"))
 }

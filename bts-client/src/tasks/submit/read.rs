@@ -4,7 +4,7 @@ use bts_core::ids::VersionId;
 use tokio::time::{Instant, sleep};
 
 use crate::error::Error;
-use crate::tasks::error::Failed;
+use crate::failed::Failed;
 use crate::tasks::record::tuple::Phase;
 use crate::tasks::record::{Event, FailureReason, Status, Task, TaskState};
 use crate::tasks::store::{Applied, Queue, Stored, recheck_after};

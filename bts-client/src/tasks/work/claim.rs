@@ -10,15 +10,15 @@ use super::job::Job;
 use super::keeper::{Ending, Offer};
 use crate::access::millis;
 use crate::error::Error;
-use crate::tasks::error::TaskError;
 use crate::tasks::record::{Event, Failure, FailureKind, batch};
-use crate::value::{from_field, shortened, to_task_field};
+use crate::value::{from_task_field, shortened, to_task_field};
 
 /// The length as JSON of the error of one input.
 const ERROR_BYTES: usize = 8_000;
 
 /// How the attempt at one input has ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum Outcome<R> {
     /// The input has this result.
     Done(R),
@@ -54,10 +54,10 @@ impl<R> Outcome<R> {
 
 impl<T: DeserializeOwned, R> Claim<T, R> {
     /// Converts the inputs. A batch ends before the first one that cannot be converted. If none is left, declines the task.
-    pub(super) async fn accept(mut offer: Offer) -> Result<Option<Self>, TaskError> {
+    pub(super) async fn accept(mut offer: Offer) -> Result<Option<Self>, Error> {
         let mut converted = std::mem::take(&mut offer.inputs)
             .into_iter()
-            .map(|it| from_field(&it));
+            .map(|it| from_task_field(&it));
         let why = match converted.next().expect("an offer has an input") {
             Ok(first) => {
                 let others = converted.map_while(Result::ok);
@@ -70,7 +70,7 @@ impl<T: DeserializeOwned, R> Claim<T, R> {
             Err(why) => format!("the worker cannot read the task: {why}"),
         };
         match end(offer, Ending::Decline(why)).await {
-            Ok(()) | Err(TaskError::ClaimLost { .. }) => Ok(None),
+            Ok(()) | Err(Error::ClaimLost { .. }) => Ok(None),
             Err(error) => Err(error),
         }
     }
@@ -88,12 +88,12 @@ impl<T, R: Serialize> Claim<T, R> {
     }
 
     /// Records the outcomes of the first inputs. `map` gives the remaining inputs to workers again. A result that cannot be stored
-    /// counts as a failed attempt. Fails with [`TaskError::ClaimLost`] if the job was stopped. Dropping the future does not stop
+    /// counts as a failed attempt. Fails with [`Error::ClaimLost`] if the job was stopped. Dropping the future does not stop
     /// the delivery.
     pub fn finish(
         self,
         outcomes: Vec<Outcome<R>>,
-    ) -> impl Future<Output = Result<(), TaskError>> + Send + use<T, R> {
+    ) -> impl Future<Output = Result<(), Error>> + Send + use<T, R> {
         let is_checked = self.job().is_checked();
         let ending = match outcomes.first() {
             None => Ending::Step(Event::Release),
@@ -107,10 +107,7 @@ impl<T, R: Serialize> Claim<T, R> {
     }
 
     /// Records that the attempt has failed, without blaming one input of a batch. Otherwise like [`finish`](Self::finish).
-    pub fn fail(
-        self,
-        error: &str,
-    ) -> impl Future<Output = Result<(), TaskError>> + Send + use<T, R> {
+    pub fn fail(self, error: &str) -> impl Future<Output = Result<(), Error>> + Send + use<T, R> {
         let failure = Failure::new(FailureKind::Error, error);
         end(self.offer, Ending::Fail(failure))
     }
@@ -123,15 +120,11 @@ impl<T, R: Serialize> Claim<T, R> {
 }
 
 /// Passes the ending to the keeper at once. The future waits until it is recorded.
-fn end(offer: Offer, ending: Ending) -> impl Future<Output = Result<(), TaskError>> + Send {
+fn end(offer: Offer, ending: Ending) -> impl Future<Output = Result<(), Error>> + Send {
     // If the keeper has ended the claim, its answer says why.
     let _ = offer.ending.send(ending);
     let recorded = offer.recorded;
-    async {
-        recorded
-            .await
-            .unwrap_or(Err(Error::Closed.after_write().into()))
-    }
+    async { recorded.await.unwrap_or(Err(Error::Closed.after_write())) }
 }
 
 /// Returns `None` for a declined input.

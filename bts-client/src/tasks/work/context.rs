@@ -97,6 +97,7 @@ pub(super) struct Settings {
 
 /// What a worker has done.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Worked {
     /// Inputs that it has finished successfully.
     pub finished: u64,

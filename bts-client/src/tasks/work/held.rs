@@ -11,7 +11,6 @@ use super::take::Taken;
 use crate::error::Error;
 use crate::large::Attached;
 use crate::large::reference::referenced_bytes;
-use crate::tasks::error::TaskError;
 use crate::tasks::record::tuple::OUTPUT_BYTES_MAX;
 use crate::tasks::record::{
     Event, Failure, FailureKind, FailureReason, Fingerprint, Parent, Success, Task, batch,
@@ -67,7 +66,7 @@ impl Held {
     }
 
     /// Renews the claim until that fails.
-    pub(super) async fn keep_renewing(&self) -> TaskError {
+    pub(super) async fn keep_renewing(&self) -> Error {
         let mut is_cut = false;
         loop {
             let mut pause = self.renewal_interval();
@@ -90,7 +89,7 @@ impl Held {
         }
     }
 
-    pub(super) async fn fail(&self, failure: Failure) -> Result<(), TaskError> {
+    pub(super) async fn fail(&self, failure: Failure) -> Result<(), Error> {
         self.worker.note_attempts(0, 1);
         let limits = self.worker.setup.limits;
         self.apply(&Event::Fail(failure, self.job.reported(), limits))
@@ -98,7 +97,7 @@ impl Held {
     }
 
     /// Leaves the task to other workers. The task of a trusting owner, who waits for it, fails if all workers have declined it.
-    pub(super) async fn decline(&self, reason: String) -> Result<(), TaskError> {
+    pub(super) async fn decline(&self, reason: String) -> Result<(), Error> {
         let task = &self.claimed.task;
         if self.was_declined {
             self.worker.gate.note_repeated_decline();
@@ -125,7 +124,7 @@ impl Held {
         &self,
         mut items: Vec<batch::Item>,
         input: Option<Fingerprint>,
-    ) -> Result<(), TaskError> {
+    ) -> Result<(), Error> {
         items.truncate(self.claimed.task.inputs() as usize);
         let done = items.iter().filter(|it| it.is_ok()).count();
         let failed = items.len() - done;
@@ -159,7 +158,7 @@ impl Held {
 
     /// Applies an event, if this worker still has the claim. An expired claim counts while no other worker has claimed the task, so
     /// neither an outage of the cluster nor a sleep of the worker wastes the work.
-    pub(super) async fn apply(&self, event: &Event) -> Result<(), TaskError> {
+    pub(super) async fn apply(&self, event: &Event) -> Result<(), Error> {
         let mut state = self.state.lock().await;
         while let State::Holding(latest) = &mut *state {
             match self.worker.queue().apply(latest, event).await {
@@ -182,15 +181,15 @@ impl Held {
                     *state = State::Lost(None);
                 }
                 Ok(Applied::Impossible) => *state = State::Lost(None),
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(error),
             }
         }
         Err(self.lost())
     }
 
-    pub(super) fn lost(&self) -> TaskError {
+    pub(super) fn lost(&self) -> Error {
         let id = self.job.id().into();
-        TaskError::ClaimLost { id }
+        Error::ClaimLost { id }
     }
 
     async fn read_again(&self, known: &Stored) -> Result<State, Error> {
@@ -205,7 +204,7 @@ impl Held {
     }
 
     /// `answer` is the signature of a run.
-    async fn deliver(&self, output: Field, answer: Option<String>) -> Result<(), TaskError> {
+    async fn deliver(&self, output: Field, answer: Option<String>) -> Result<(), Error> {
         let task = &self.claimed.task;
         let limits = self.worker.setup.limits;
         let (output, pieces) = match task.wants_result(limits) {

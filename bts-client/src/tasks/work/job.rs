@@ -98,11 +98,13 @@ impl Job {
     }
 
     /// A function that runs a batch calls this before each input. If an input takes long, other slots then get the later ones.
+    #[doc(hidden)]
     pub fn begin_input(&self) {
         self.0.begun_inputs.fetch_add(1, Ordering::Relaxed);
     }
 
     /// Returns whether a function that runs a batch should return the outcomes that it has, instead of beginning the next input.
+    #[doc(hidden)]
     pub fn should_yield(&self) -> bool {
         self.is_stopped() || self.0.worker.is_stopping() || self.elapsed() > BATCH_TIME
     }

@@ -20,7 +20,6 @@ use crate::access::now_ms;
 use crate::clock::uptime;
 use crate::error::Error;
 use crate::mutex::lock;
-use crate::tasks::error::TaskError;
 use crate::tasks::record::{
     Event, Failure, FailureKind, Fingerprint, LOST_BEFORE_ALONE, Task, TaskState, batch,
 };
@@ -35,7 +34,7 @@ pub(super) struct Offer {
     /// Dropping this returns the task to the queue.
     pub(super) ending: oneshot::Sender<Ending>,
     /// Receives whether the ending was recorded.
-    pub(super) recorded: oneshot::Receiver<Result<(), TaskError>>,
+    pub(super) recorded: oneshot::Receiver<Result<(), Error>>,
 }
 
 /// How a claim ends.
@@ -51,9 +50,9 @@ pub(super) enum Ending {
 /// The slot that a keeper works for.
 enum Slot {
     /// It waits for an offer.
-    Waiting(oneshot::Sender<Result<Offer, TaskError>>),
+    Waiting(oneshot::Sender<Result<Offer, Error>>),
     /// It has the task, and learns here whether its ending was recorded.
-    Served(oneshot::Sender<Result<(), TaskError>>),
+    Served(oneshot::Sender<Result<(), Error>>),
     Gone,
 }
 
@@ -68,7 +67,7 @@ struct Keeper {
 }
 
 /// Waits for a task that may run in the slot with this number. If the future is dropped, the task returns to the queue.
-pub(super) async fn claim(worker: &Arc<Context>, number: usize) -> Result<Offer, TaskError> {
+pub(super) async fn claim(worker: &Arc<Context>, number: usize) -> Result<Offer, Error> {
     let client = &worker.queue().entries().shared;
     let (sender, offer) = oneshot::channel();
     let keeper = Keeper {
@@ -84,7 +83,7 @@ pub(super) async fn claim(worker: &Arc<Context>, number: usize) -> Result<Offer,
         drop(busy);
     });
     client.spawn(running).map_err(Error::from)?;
-    offer.await.unwrap_or(Err(Error::Closed.into()))
+    offer.await.unwrap_or(Err(Error::Closed))
 }
 
 impl Keeper {
@@ -92,7 +91,7 @@ impl Keeper {
         let mut result = Ok(());
         while matches!(&self.slot, Slot::Waiting(it) if !it.is_closed()) && result.is_ok() {
             result = match self.handle_one_task().await {
-                Err(TaskError::ClaimLost { .. }) if matches!(self.slot, Slot::Waiting(_)) => Ok(()),
+                Err(Error::ClaimLost { .. }) if matches!(self.slot, Slot::Waiting(_)) => Ok(()),
                 result => result,
             };
         }
@@ -103,11 +102,11 @@ impl Keeper {
         }
     }
 
-    async fn handle_one_task(&mut self) -> Result<(), TaskError> {
+    async fn handle_one_task(&mut self) -> Result<(), Error> {
         let worker = Arc::clone(&self.worker);
         let permit = tokio::select! {
             biased;
-            gone = self.slot_gone() => return Ok(gone?),
+            gone = self.slot_gone() => return gone,
             permit = worker.gate.pass(worker.queue(), &worker.name) => permit?,
         };
         let take = Take::new(&worker);
@@ -135,7 +134,7 @@ impl Keeper {
     }
 
     /// Keeps a claim until it ends.
-    async fn hold(&mut self, taken: Taken) -> Result<State, TaskError> {
+    async fn hold(&mut self, taken: Taken) -> Result<State, Error> {
         let sent_at = taken.sent_at;
         let held = Held::new(&self.worker, taken, self.number);
         if self.worker.settings.slots > 1 {
@@ -152,14 +151,14 @@ impl Keeper {
         }
         held.job.stop();
         self.turn = None;
-        if let (Err(TaskError::ClaimLost { .. }), Slot::Served(_)) = (&ended, &self.slot) {
+        if let (Err(Error::ClaimLost { .. }), Slot::Served(_)) = (&ended, &self.slot) {
             lock(&self.worker.worked).lost += 1;
         }
         ended.map(|()| held.into_state())
     }
 
     /// Lets the slot run the task if it may run, and applies the step that ends the claim.
-    async fn serve(&mut self, held: &Held, sent_at: Duration) -> Result<(), TaskError> {
+    async fn serve(&mut self, held: &Held, sent_at: Duration) -> Result<(), Error> {
         let worker = Arc::clone(&self.worker);
         let preparing = async {
             let ready = prepare(&worker, &held.claimed).await?;
@@ -180,7 +179,7 @@ impl Keeper {
                 return end(held, Ending::Decline(reason), None).await;
             }
             Err(Obstacle::Event(event)) => return end(held, Ending::Step(event), None).await,
-            Err(Obstacle::Failed(error)) => return Err(error.into()),
+            Err(Obstacle::Failed(error)) => return Err(error),
         };
         self.turn = Some(turn);
         held.add_pieces(ready.pieces_bytes).await;
@@ -192,7 +191,7 @@ impl Keeper {
         self.run_in_slot(held, ready).await
     }
 
-    async fn run_in_slot(&mut self, held: &Held, ready: Ready) -> Result<(), TaskError> {
+    async fn run_in_slot(&mut self, held: &Held, ready: Ready) -> Result<(), Error> {
         let ending = self.offer(held.job.clone(), ready.inputs);
         let overruling = tokio::select! {
             biased;
@@ -209,7 +208,7 @@ impl Keeper {
             // The function may still be running, so the claim is left to expire.
             () = closes(&mut self.closing) => {
                 held.job.stop();
-                return Err(Error::Closed.into());
+                return Err(Error::Closed);
             }
         };
         // The slot's own ending comes too late now.
@@ -252,7 +251,7 @@ async fn closes(closing: &mut watch::Receiver<bool>) {
 }
 
 /// Applies the last step of a claim. A run needs the fingerprint of its input.
-async fn end(held: &Held, ending: Ending, input: Option<Fingerprint>) -> Result<(), TaskError> {
+async fn end(held: &Held, ending: Ending, input: Option<Fingerprint>) -> Result<(), Error> {
     held.job.stop();
     match ending {
         Ending::Outcomes(items) => held.record(items, input).await,

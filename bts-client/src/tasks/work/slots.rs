@@ -27,7 +27,6 @@ use crate::access::now_ms;
 use crate::error::Error;
 use crate::host;
 use crate::mutex::lock;
-use crate::tasks::error::TaskError;
 use crate::tasks::record::tuple::{Phase, Position, Stage};
 use crate::tasks::store::Stored;
 
@@ -91,39 +90,36 @@ where
     /// [is idle](Self::idle_timeout). Fails if the client lacks rights or is closed. Dropping the future returns the running tasks
     /// to the queue.
     ///
-    /// The function gets a task and returns a future of its result, of a `Result`, or of an [`Outcome`]. A panic is a failed attempt.
+    /// The function gets a task and its [`Job`], and returns a future of its result, of a `Result`, or of an [`Outcome`]. A panic is a failed attempt.
     /// If the [job](Job) is stopped, the future is dropped. It runs on the caller's runtime, so use
     /// [`run_blocking`](Self::run_blocking) for a function that computes or blocks. Each attempt has a `tracing` span named `task`.
-    pub async fn run<F, Fut>(self, run: F) -> Result<Worked, TaskError>
-    where
-        F: Fn(T) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output: TaskOutput<R>> + Send + 'static,
-    {
-        self.run_with(move |task, _| run(task)).await
-    }
-
-    /// Works like [`run`](Self::run). The function also gets the [`Job`].
-    pub async fn run_with<F, Fut>(self, run: F) -> Result<Worked, TaskError>
+    pub async fn run<F, Fut>(self, run: F) -> Result<Worked, Error>
     where
         F: Fn(T, Job) -> Fut + Send + Sync + 'static,
         Fut: Future<Output: TaskOutput<R>> + Send + 'static,
     {
         let run = Arc::new(run);
-        self.serve(move |inputs, job| in_turn(Arc::clone(&run), inputs, job))
-            .await
+        self.serve(
+            |_| async {},
+            move |(), inputs, job| in_turn(Arc::clone(&run), inputs, job),
+        )
+        .await
     }
 
-    /// Works like [`run_with`](Self::run_with), but calls the function on a thread of its own, so it may compute or block. Nothing
+    /// Works like [`run`](Self::run), but calls the function on a thread of its own, so it may compute or block. Nothing
     /// can interrupt a thread. So the slot stays busy until the function has returned, which it should do once its job is
     /// [stopped](Job::is_stopped).
-    pub async fn run_blocking<F, O>(self, run: F) -> Result<Worked, TaskError>
+    pub async fn run_blocking<F, O>(self, run: F) -> Result<Worked, Error>
     where
         F: Fn(T, Job) -> O + Send + Sync + 'static,
         O: TaskOutput<R> + 'static,
     {
         let run = Arc::new(run);
-        self.serve(move |inputs, job| on_thread(Arc::clone(&run), inputs, job))
-            .await
+        self.serve(
+            |_| async {},
+            move |(), inputs, job| on_thread(Arc::clone(&run), inputs, job),
+        )
+        .await
     }
 
     /// Works like [`run`](Self::run), for functions that pass tasks to other processes.
@@ -132,23 +128,11 @@ where
     /// returns the outcomes of the first inputs, and [may leave out](Job::should_yield) the others. It returns an error if the attempt
     /// has failed as a whole. Once its job is [stopped](Job::stopped), it should clean up and return. The slot stays busy until then,
     /// but a worker that ends waits only for five seconds.
-    pub async fn serve<F, Fut>(self, serve: F) -> Result<Worked, TaskError>
-    where
-        F: Fn(Vec<T>, Job) -> Fut + Send + Sync + 'static,
-        Fut: Future<Output = Result<Vec<Outcome<R>>, String>> + Send + 'static,
-    {
-        self.serve_when(|_| async {}, move |(), inputs, job| serve(inputs, job))
-            .await
-    }
-
-    /// Works like [`serve`](Self::serve), but a slot claims a task only after `ready` has returned what the task needs, such as an
-    /// idle process. So the time to start a process does not count against the time limit of a task. `ready` gets the number of
-    /// the [slot](Job::slot).
-    pub async fn serve_when<S, G, Ready, F, Fut>(
-        self,
-        ready: G,
-        serve: F,
-    ) -> Result<Worked, TaskError>
+    ///
+    /// A slot claims a task only after `ready` has returned what the task needs, such as an idle process. So the time to start a
+    /// process does not count against the time limit of a task. `ready` gets the number of the [slot](Job::slot).
+    #[doc(hidden)]
+    pub async fn serve<S, G, Ready, F, Fut>(self, ready: G, serve: F) -> Result<Worked, Error>
     where
         S: Send + 'static,
         G: Fn(usize) -> Ready + Send + Sync + 'static,
@@ -205,7 +189,7 @@ where
     Fut: Future<Output = Served<R>>,
 {
     /// Runs one task after the other in the slot with this number. Each delivery overlaps with the next claim.
-    async fn fill(self: Arc<Self>, number: usize) -> Result<(), TaskError> {
+    async fn fill(self: Arc<Self>, number: usize) -> Result<(), Error> {
         let stopper = &self.worker.context().stopper;
         let mut delivering = None;
         loop {
@@ -227,7 +211,7 @@ where
             tokio::select! {
                 () = stopper.reached(Mode::Stopping) => {}
                 previous = OptionFuture::from(delivering.replace(delivery)) => match previous {
-                    None | Some(Ok(()) | Err(TaskError::ClaimLost { .. })) => {}
+                    None | Some(Ok(()) | Err(Error::ClaimLost { .. })) => {}
                     Some(Err(error)) => return Err(error),
                 },
             }
@@ -293,7 +277,7 @@ async fn wait_for_return(worker: &Context, job: &Job, running: impl Future) {
 }
 
 /// Lets the worker finish when it is no longer needed, and ends the grace period.
-async fn pace(worker: Arc<Context>, activity: watch::Receiver<Activity>) -> Result<(), TaskError> {
+async fn pace(worker: Arc<Context>, activity: watch::Receiver<Activity>) -> Result<(), Error> {
     let stopper = &worker.stopper;
     let idle_timeout = worker.settings.idle_timeout;
     let unneeded = tokio::select! {
@@ -307,7 +291,7 @@ async fn pace(worker: Arc<Context>, activity: watch::Receiver<Activity>) -> Resu
         let _ = timeout(worker.settings.grace, stopper.reached(Mode::Stopped)).await;
     }
     stopper.advance_to(Mode::Stopped);
-    Ok(unneeded?)
+    unneeded
 }
 
 async fn until_empty(worker: &Context) -> Result<(), Error> {
@@ -367,12 +351,12 @@ async fn until_quiet(activity: &mut watch::Receiver<Activity>, time: Duration) {
     }
 }
 
-fn joined(ended: Result<Result<(), TaskError>, JoinError>) -> Result<(), TaskError> {
+fn joined(ended: Result<Result<(), Error>, JoinError>) -> Result<(), Error> {
     match ended.map_err(JoinError::try_into_panic) {
         Ok(result) => result,
         Err(Ok(panic)) => resume_unwind(panic),
         // The runtime is shutting down.
-        Err(Err(_)) => Err(Error::Closed.into()),
+        Err(Err(_)) => Err(Error::Closed),
     }
 }
 

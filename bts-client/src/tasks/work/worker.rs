@@ -11,8 +11,9 @@ use super::claim::Claim;
 use super::context::{Context, Settings, Setup};
 use super::keeper;
 use super::stopper::Stopper;
+use crate::error::Error;
 use crate::lease::Lease;
-use crate::tasks::error::{TaskError, check_queue};
+use crate::tasks::error::check_queue;
 use crate::tasks::store::presence;
 
 const GRACE: Duration = Duration::from_secs(25);
@@ -102,6 +103,7 @@ impl<T, R> Worker<T, R> {
     }
 
     /// Returns the number of [slots](Self::slots).
+    #[doc(hidden)]
     pub fn slot_count(&self) -> usize {
         self.settings.slots
     }
@@ -133,11 +135,11 @@ impl<T, R> Worker<T, R> {
 impl<T: DeserializeOwned, R: Serialize> Worker<T, R> {
     /// Claims a task, waiting for one. Use this only if [`run`](Self::run) does not fit your program. Dropping the future is safe:
     /// a task that it has claimed returns to the queue at once.
-    pub async fn claim(&self) -> Result<Claim<T, R>, TaskError> {
+    pub async fn claim(&self) -> Result<Claim<T, R>, Error> {
         self.claim_for(0).await
     }
 
-    pub(super) async fn claim_for(&self, slot: usize) -> Result<Claim<T, R>, TaskError> {
+    pub(super) async fn claim_for(&self, slot: usize) -> Result<Claim<T, R>, Error> {
         check_queue(&self.setup.queue.name)?;
         loop {
             let offer = keeper::claim(self.context(), slot).await?;

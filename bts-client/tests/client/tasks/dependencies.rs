@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use bts_client::tasks::{FailureReason, Outcome, Priority, Push, TaskError};
+use bts_client::Error;
+use bts_client::tasks::{FailureReason, Outcome, Priority, Push};
 use bts_client::{Event, template};
 use futures_util::TryStreamExt;
 
@@ -27,7 +28,7 @@ async fn task_waits_for_more_dependencies_than_its_tuple_can_name() {
         .await
         .expect("a task");
     let others = Arc::new(tasks.clone());
-    tokio::spawn(tasks.worker().slots(4).run(move |number| {
+    tokio::spawn(tasks.worker().slots(4).run(move |number, _| {
         let others = Arc::clone(&others);
         async move {
             match number {
@@ -64,7 +65,7 @@ async fn chain_of_dependencies_costs_a_few_steps_for_each_task() {
     }
     let claims = space.watch(having(STATE, "running")).await;
     let mut claims = claims.expect("a watch");
-    tokio::spawn(tasks.worker().slots(2).run(async |it| it));
+    tokio::spawn(tasks.worker().slots(2).run(async |it, _| it));
     let mut counted = 0;
     let counting = async {
         while claims.next().await.is_some() {
@@ -92,11 +93,11 @@ async fn dependency_must_exist_until_it_is_seen_to_be_done() {
     let after = || Push::default().after([first.id()]);
     assert!(matches!(
         publish.push_with(2, after()).await,
-        Err(TaskError::Gone { .. })
+        Err(Error::TaskGone { .. })
     ));
     let second = build.push_with(2, after()).await.expect("a task");
     assert!(first.cancel().await.expect("an answer") && first.remove().await.expect("an answer"));
-    tokio::spawn(build.worker().run(async |it| it));
+    tokio::spawn(build.worker().run(async |it, _| it));
     let error = second.wait().await.expect_err("it fails").to_string();
     assert!(error.contains("is gone"), "{error}");
 }
@@ -126,7 +127,7 @@ async fn dependants_stay_untouched_while_their_dependency_runs() -> Tested {
         _ = worker.claim() => panic!("a dependant runs"),
     }
     claim.finish(vec![Outcome::Done(0)]).await?;
-    tokio::spawn(worker.run(async |it| it));
+    tokio::spawn(worker.run(async |it, _| it));
     for task in dependants {
         task.wait().await?;
     }
@@ -148,7 +149,7 @@ async fn dependency_that_has_succeeded_stays_so_without_its_result() -> Tested {
     }
     assert!(removed.remove().await?);
     until(async || total(&tasks).await == 1).await;
-    tasks.worker().until_empty().run(async |it| it).await?;
+    tasks.worker().until_empty().run(async |it, _| it).await?;
     assert_eq!(last.wait().await?, 2);
     assert!(
         space
@@ -171,10 +172,10 @@ async fn retry_of_all_lets_a_chain_run_in_its_order() -> Tested {
     tasks
         .worker()
         .until_empty()
-        .run(async |_| Err::<u8, _>("no"))
+        .run(async |_, _| Err::<u8, _>("no"))
         .await?;
     assert_eq!(last.info().await?.reason, Some(FailureReason::Dependency));
-    tokio::spawn(tasks.worker().run(async |it| it));
+    tokio::spawn(tasks.worker().run(async |it, _| it));
     assert_eq!(tasks.retry_failed().await?, 6);
     assert_eq!(last.wait().await?, 5);
     Ok(())

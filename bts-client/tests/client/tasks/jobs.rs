@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use bts_client::tasks::{Outcome, TaskError};
+use bts_client::Error;
+use bts_client::tasks::Outcome;
 
 use super::*;
 
@@ -26,12 +27,17 @@ async fn job_outlives_its_submitter_and_runs_no_finished_input_again() -> Tested
     let mut again = tasks.map_job("night", 0..20).await?;
     let runs = Arc::new(AtomicU32::new(0));
     let counted = Arc::clone(&runs);
-    tokio::spawn(tasks.worker_for(&again).results_max(1).run(move |number| {
-        counted.fetch_add(1, Ordering::Relaxed);
-        async move { 2 * number }
-    }));
+    tokio::spawn(
+        tasks
+            .worker_for(&again)
+            .results_max(1)
+            .run(move |number, _| {
+                counted.fetch_add(1, Ordering::Relaxed);
+                async move { 2 * number }
+            }),
+    );
     for number in 0..20 {
-        assert_eq!(again.next().await?, Some(Ok(2 * number)));
+        assert_eq!(again.next().await.transpose()?, Some(2 * number));
     }
     again.close().await;
     assert_eq!(runs.load(Ordering::Relaxed), 19);
@@ -48,10 +54,7 @@ async fn job_refuses_other_inputs_under_its_name() -> Tested {
     assert!(tasks.task("night:0").remove_if(|_| true).await?);
     for other in [vec![1, 2], vec![1, 2, 3, 4], vec![1, 3, 2], vec![]] {
         let refused = tasks.map_job("night", other).await;
-        assert!(matches!(
-            refused,
-            Err(TaskError::Invalid { what: "job", .. })
-        ));
+        assert!(matches!(refused, Err(Error::Invalid { what: "job", .. })));
     }
     assert_eq!(total(&tasks).await, 2);
     Ok(())
@@ -68,7 +71,7 @@ async fn local_worker_of_a_job_runs_no_other_input() -> Tested {
     let worked = tasks
         .worker_for(&job)
         .until_empty()
-        .run(async |it| it)
+        .run(async |it, _| it)
         .await?;
     assert_eq!(worked.finished, 1);
     Ok(())

@@ -6,6 +6,8 @@ use std::sync::{Arc, Mutex};
 
 use bts_client::tasks::{Outcome, Push};
 
+use bts_client::{Error, ErrorKind};
+
 use super::*;
 
 #[tokio::test]
@@ -14,7 +16,7 @@ async fn map_batches_short_inputs_and_gives_each_its_own_outcome() {
     let runs = Arc::new(Mutex::new(Vec::new()));
     let noted = Arc::clone(&runs);
     let worker = tasks.clone().backoff(SHORT).worker();
-    tokio::spawn(worker.run_with(move |number, job| {
+    tokio::spawn(worker.run(move |number, job| {
         noted
             .lock()
             .expect("no panic")
@@ -29,12 +31,17 @@ async fn map_batches_short_inputs_and_gives_each_its_own_outcome() {
     }));
     let mut map = tasks.map(0..3000).await.expect("a map");
     for number in 0..3000 {
-        match map.next().await.expect("no error").expect("a result") {
+        match map
+            .next_outcome()
+            .await
+            .expect("no error")
+            .expect("a result")
+        {
             Ok(double) => assert_eq!(double, 2 * number),
             Err(failed) => assert_eq!(failed.errors, vec![number.to_string(); 3]),
         }
     }
-    assert_eq!(map.next().await.expect("no error"), None);
+    assert_eq!(map.next_outcome().await.expect("no error"), None);
     assert_eq!((map.progress().done, map.progress().failed), (2994, 6));
     until(async || total(&tasks).await == 0).await;
     let runs = runs.lock().expect("no panic");
@@ -45,18 +52,21 @@ async fn map_batches_short_inputs_and_gives_each_its_own_outcome() {
 #[tokio::test]
 async fn map_blames_a_failed_batch_on_the_right_input() {
     let tasks = queue::<u64, u64>("map-crash").await.attempts(1);
-    tokio::spawn(
-        tasks
-            .worker()
-            .serve(async |inputs: Vec<u64>, _| match inputs.contains(&300) {
-                true => Err("the process has died".into()),
-                // The worker also returns early from each batch.
-                false => Ok(inputs.into_iter().take(9).map(Outcome::Done).collect()),
-            }),
-    );
+    tokio::spawn(tasks.worker().serve(
+        |_| async {},
+        async |(), inputs: Vec<u64>, _| match inputs.contains(&300) {
+            true => Err("the process has died".into()),
+            // The worker also returns early from each batch.
+            false => Ok(inputs.into_iter().take(9).map(Outcome::Done).collect()),
+        },
+    ));
     let mut map = tasks.map(0..400).await.expect("a map");
     for number in 0..400 {
-        let result = map.next().await.expect("no error").expect("a result");
+        let result = map
+            .next_outcome()
+            .await
+            .expect("no error")
+            .expect("a result");
         assert_eq!(result.ok(), Some(number).filter(|it| *it != 300));
     }
 }
@@ -82,10 +92,14 @@ async fn local_worker_runs_no_imitation() {
     of_bob.push(40).await.expect("a task");
     let unrelated = tasks.push(50).await.expect("a task");
 
-    let worked = local.worker().until_empty().run(async |it| it).await;
+    let worked = local.worker().until_empty().run(async |it, _| it).await;
     assert_eq!(worked.expect("no error").finished, 1);
-    assert_eq!(map.next().await.expect("no error"), Some(Ok(1)));
-    let second = map.next().await.expect("no error").expect("a result");
+    assert_eq!(map.next_outcome().await.expect("no error"), Some(Ok(1)));
+    let second = map
+        .next_outcome()
+        .await
+        .expect("no error")
+        .expect("a result");
     assert!(second.is_err_and(|it| it.to_string().contains("forged or changed")));
     assert_eq!(state(&unrelated).await, TaskState::Waiting);
 }
@@ -93,7 +107,7 @@ async fn local_worker_runs_no_imitation() {
 #[tokio::test]
 async fn closed_map_leaves_nothing_behind() {
     let tasks = queue::<u64, u64>("map-closed").await;
-    tokio::spawn(tasks.worker().run(|_| pending::<u64>()));
+    tokio::spawn(tasks.worker().run(|_, _| pending::<u64>()));
     let map = tasks.map(0..).await.expect("a map");
     until_count(&tasks, TaskState::Running, |it| it > 0).await;
     map.close().await;
@@ -116,7 +130,7 @@ async fn tasks_of_a_dead_owner_end_in_every_state() {
             .worker()
             .slots(1)
             .claim_ttl(ttl)
-            .run(async |number| match number {
+            .run(async |number, _| match number {
                 0 => 0,
                 _ => pending().await,
             }),
@@ -146,7 +160,7 @@ async fn no_input_waits_in_a_batch_behind_a_slow_one() -> Tested {
     const INPUTS: usize = 2000;
     let tasks = queue::<usize, usize>("map-slow").await;
     let finished = Arc::new(tokio::sync::Semaphore::new(0));
-    tokio::spawn(tasks.worker().slots(2).run(move |number| {
+    tokio::spawn(tasks.worker().slots(2).run(move |number, _| {
         let finished = Arc::clone(&finished);
         async move {
             match number {
@@ -159,7 +173,7 @@ async fn no_input_waits_in_a_batch_behind_a_slow_one() -> Tested {
     let mut map = tasks.map(0..INPUTS).await?;
     for number in 0..INPUTS {
         assert_eq!(
-            tokio::time::timeout(PATIENCE, map.next()).await??,
+            tokio::time::timeout(PATIENCE, map.next_outcome()).await??,
             Some(Ok(number))
         );
     }
@@ -175,8 +189,29 @@ async fn map_whose_owner_is_gone_pushes_its_inputs_again() -> Tested {
     // The replicas do this after a long sleep.
     space.take(bts_client::template!["task owner", _]).await?;
     space.rd(bts_client::template!["task owner", _]).await?;
-    tokio::spawn(tasks.worker().run(async |it| it));
-    assert_eq!(map.next().await?, Some(Ok(1)));
-    assert_eq!(map.next().await?, Some(Ok(2)));
+    tokio::spawn(tasks.worker().run(async |it, _| it));
+    assert_eq!(map.next_outcome().await?, Some(Ok(1)));
+    assert_eq!(map.next_outcome().await?, Some(Ok(2)));
+    Ok(())
+}
+
+#[tokio::test]
+async fn map_is_a_stream_that_continues_after_a_failed_input() -> Tested {
+    let tasks = queue::<u64, u64>("map-stream").await;
+    tokio::spawn(tasks.worker().run(async |number, _| match number {
+        2 => Outcome::GiveUp("two".into()),
+        _ => Outcome::<u64>::Done(number),
+    }));
+    let inputs: &'static [u64] = &[1, 2, 3];
+    let results: Vec<_> = futures_util::StreamExt::collect(tasks.map(inputs).await?).await;
+    let [
+        Ok(1),
+        Err(failed @ Error::InputFailed { index: 1, .. }),
+        Ok(3),
+    ] = &results[..]
+    else {
+        panic!("{results:?}");
+    };
+    assert_eq!(failed.kind(), ErrorKind::TaskFailed);
     Ok(())
 }

@@ -2,7 +2,8 @@
 
 use std::sync::{Arc, Mutex};
 
-use bts_client::tasks::{FailureReason, Outcome, Priority, Push, TaskError, TaskState};
+use bts_client::Error;
+use bts_client::tasks::{FailureReason, Outcome, Priority, Push, TaskState};
 use futures_util::TryStreamExt;
 use futures_util::future::join_all;
 
@@ -17,7 +18,7 @@ async fn result_can_be_read_by_id_until_it_is_removed() {
         .push_all(["ann".into(), long.clone()])
         .await
         .expect("two tasks");
-    tokio::spawn(tasks.worker().run(|name| async move { name + "!" }));
+    tokio::spawn(tasks.worker().run(|name, _| async move { name + "!" }));
     let elsewhere = queue::<String, String>("own-result")
         .await
         .task(pushed[0].id());
@@ -41,7 +42,7 @@ async fn result_can_be_read_by_id_until_it_is_removed() {
     assert!(elsewhere.remove().await.expect("an answer"));
     assert!(matches!(
         pushed[0].wait().await,
-        Err(TaskError::Gone { .. })
+        Err(Error::TaskGone { .. })
     ));
 }
 
@@ -52,12 +53,12 @@ async fn waiting_ends_with_the_timeout_or_with_the_task() {
     let impatient = space.with_timeout(SHORT).tasks::<u8, u8>("q");
     let waited = impatient.task(task.id()).wait().await;
     assert!(
-        matches!(waited, Err(TaskError::Unfinished { .. })),
+        matches!(waited, Err(Error::Unfinished { .. })),
         "{waited:?}"
     );
     let tasks = space.tasks::<u8, u8>("q");
     let (waited, cleared) = tokio::join!(task.wait(), tasks.clear());
-    assert!(matches!(waited, Err(TaskError::Gone { .. })), "{waited:?}");
+    assert!(matches!(waited, Err(Error::TaskGone { .. })), "{waited:?}");
     assert_eq!(cleared.expect("a number"), 1);
 }
 
@@ -73,17 +74,17 @@ async fn results_end_by_time_or_number_and_the_oldest_go_first() {
             .expect("a task");
     }
     let worker = || tasks.worker().slots(1).results_max(5).until_empty();
-    worker().run(async |it| it).await.expect("it ends");
+    worker().run(async |it, _| it).await.expect("it ends");
     until(async || total(&tasks).await == 0).await;
     let mut pushed = Vec::new();
     for number in 0..12 {
         pushed.push(tasks.push(number).await.expect("a task"));
-        worker().run(async |it| it).await.expect("it ends");
+        worker().run(async |it, _| it).await.expect("it ends");
     }
     until(async || total(&tasks).await == 5).await;
     assert!(matches!(
         pushed[0].wait().await,
-        Err(TaskError::Gone { .. })
+        Err(Error::TaskGone { .. })
     ));
     assert_eq!(pushed[11].wait().await.expect("a result"), 11);
 }
@@ -101,7 +102,7 @@ async fn pushes_of_one_id_from_several_clients_add_one_task() {
         assert_eq!(handles.iter().filter(|it| it.is_new()).count(), 1);
     }
     let tasks = &queues[0];
-    let worked = tasks.worker().until_empty().run(async |it| it).await;
+    let worked = tasks.worker().until_empty().run(async |it, _| it).await;
     assert_eq!(worked.expect("it ends").finished, 8);
     let again = async || {
         tasks
@@ -128,7 +129,7 @@ async fn one_worker_takes_tasks_by_priority_and_then_the_oldest_first() {
     let order = Arc::new(Mutex::new(Vec::new()));
     let noted = Arc::clone(&order);
     let worker = tasks.worker().slots(1).until_empty();
-    let worked = worker.run(move |number| {
+    let worked = worker.run(move |number, _| {
         noted.lock().expect("no panic").push(number);
         async move { number }
     });
@@ -141,7 +142,7 @@ async fn delayed_and_failed_tasks_occupy_no_worker() {
     let tasks = queue::<String, u32>("time").await;
     let delayed = async |delay| {
         tasks
-            .push_with("ok".into(), Push::default().delay(delay))
+            .push_with("ok".to_owned(), Push::default().delay(delay))
             .await
     };
     let (late, soon) = (
@@ -151,16 +152,16 @@ async fn delayed_and_failed_tasks_occupy_no_worker() {
     let slow = tasks
         .clone()
         .backoff(LONG)
-        .push("bad".into())
+        .push("bad".to_owned())
         .await
         .expect("a task");
     let quick = tasks
         .clone()
         .backoff(SHORT)
-        .push("bad".into())
+        .push("bad".to_owned())
         .await
         .expect("a task");
-    tokio::spawn(tasks.worker().slots(1).run_with(|task, job| async move {
+    tokio::spawn(tasks.worker().slots(1).run(|task, job| async move {
         job.report("a log");
         if task == "ok" {
             Ok(job.attempt())
@@ -169,7 +170,7 @@ async fn delayed_and_failed_tasks_occupy_no_worker() {
         }
     }));
     assert_eq!(soon.wait().await.expect("a result"), 1);
-    let Err(TaskError::Failed { failed, .. }) = quick.wait().await else {
+    let Err(Error::TaskFailed { failed, .. }) = quick.wait().await else {
         panic!("the task must fail");
     };
     assert_eq!(failed.errors, ["attempt 1", "attempt 2", "attempt 3"]);
@@ -192,7 +193,7 @@ async fn queues_are_listed_and_a_mistyped_name_gets_a_hint() {
         .await
         .expect("tasks");
     let worker = space.tasks::<u8, u8>("idle").worker();
-    tokio::spawn(worker.run(async |it| it));
+    tokio::spawn(worker.run(async |it, _| it));
     until(async || space.workers().await.expect("workers").len() == 1).await;
     let queues = space.queues().await.expect("queues");
     let rows = queues
@@ -229,7 +230,7 @@ async fn malformed_task_fails_with_its_input_without_reaching_the_program() -> T
         tasks
             .worker()
             .until_empty()
-            .run(async |it| it)
+            .run(async |it, _| it)
             .await?
             .finished,
         0
@@ -264,7 +265,7 @@ async fn task_of_an_unknown_version_stays_untouched() -> Tested {
         tasks
             .worker()
             .until_empty()
-            .run(async |it| it)
+            .run(async |it, _| it)
             .await?
             .finished,
         0
@@ -298,7 +299,7 @@ async fn only_a_retry_by_id_revives_a_cancelled_task() -> Tested {
 async fn function_gives_up_or_chooses_the_time_of_its_retry() -> Tested {
     let tasks = queue::<u8, u8>("outcomes").await.backoff(SHORT);
     let pushed = tasks.push_all([0, 1]).await?;
-    tokio::spawn(tasks.worker().run(async |number| match number {
+    tokio::spawn(tasks.worker().run(async |number, _| match number {
         0 => Outcome::<u8>::GiveUp("bad input".into()),
         _ => Outcome::RetryAfter(LONG, "busy".into()),
     }));

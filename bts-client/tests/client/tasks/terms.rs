@@ -1,6 +1,7 @@
 //! The terms of a signed task: its push, settings, delay and dependencies. `bob` is the attacker.
 
-use bts_client::tasks::{self, Handle, Push, TaskError, TaskInfo, TaskState, Tasks};
+use bts_client::Error;
+use bts_client::tasks::{self, Handle, Push, TaskInfo, TaskState, Tasks};
 use bts_client::{Access, Query, Space, Template, Tuple};
 use serde_json::{Value, json};
 
@@ -185,9 +186,9 @@ async fn result_belongs_to_one_push() -> Outcome {
     let task = queue.push_with(1, id("a")).await?;
     let copy = old.clone();
     change(&bob, "a", move |it| with_outcome_of(it, &copy)).await?;
-    assert!(matches!(task.wait().await, Err(TaskError::Failed { .. })));
+    assert!(matches!(task.wait().await, Err(Error::TaskFailed { .. })));
     change(&bob, "a", move |_| old.clone()).await?;
-    assert!(matches!(task.wait().await, Err(TaskError::Gone { .. })));
+    assert!(matches!(task.wait().await, Err(Error::TaskGone { .. })));
     assert!(!task.remove().await?);
     Ok(())
 }
@@ -198,7 +199,7 @@ async fn old_result_does_not_answer_a_later_push_of_another_input() -> Outcome {
     bob.out(old_result(&queue, &bob, "a").await?).await?;
     for options in [id("a"), id("a").after(["dropped"])] {
         let other = queue.push_with(2, options.clone()).await;
-        assert!(matches!(other, Err(TaskError::Invalid { .. })));
+        assert!(matches!(other, Err(Error::Invalid { .. })));
         assert_eq!(queue.push_with(1, options).await?.wait().await?, 1);
     }
     Ok(())
@@ -218,11 +219,11 @@ async fn signatures_survive_the_settings_of_a_worker_and_a_retry() -> Outcome {
     worker.claim().await?.fail("no").await?;
     assert_eq!(super::state(&task).await, TaskState::Failed);
     assert!(first.remove().await? && task.retry().await?);
-    tokio::spawn(worker.run(async |input| input));
+    tokio::spawn(worker.run(async |input, _| input));
     assert_eq!(task.wait().await?, 2);
     let mut map = queue.map(0..200).await?;
     for input in 0..200 {
-        assert_eq!(map.next().await?, Some(Ok(input)));
+        assert_eq!(map.next_outcome().await?, Some(Ok(input)));
     }
     Ok(())
 }

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use bts_client::tasks::{Push, TaskError, TaskState, Tasks};
+use bts_client::Error;
+use bts_client::tasks::{Push, TaskState, Tasks};
 use bts_client::{Access, Field, Query, Space, Tuple, template};
 use futures_util::TryStreamExt;
 
@@ -21,7 +22,7 @@ async fn take(space: &Space, id: &str) -> Tuple {
 fn echo(tasks: &Tasks<Field, Field>) -> Arc<AtomicU32> {
     let runs = Arc::new(AtomicU32::new(0));
     let counted = Arc::clone(&runs);
-    tokio::spawn(tasks.worker().slots(1).run(move |input| {
+    tokio::spawn(tasks.worker().slots(1).run(move |input, _| {
         counted.fetch_add(1, Ordering::Relaxed);
         async { input }
     }));
@@ -43,7 +44,7 @@ async fn worker_runs_only_the_task_that_a_trusted_client_has_signed() {
         .map(|(space, name)| space.tasks::<Field, Field>(name).trusting([]));
     let id = |id: &str| Push::default().id(id);
     tasks
-        .push_with("work".into(), id("a"))
+        .push_with(Field::from("work"), id("a"))
         .await
         .expect("a task");
     let genuine = take(&bob, "a").await;
@@ -92,14 +93,14 @@ async fn result_counts_only_for_its_task_and_from_a_trusted_client() {
     let of_bob = bob.tasks("q").trusting([alice.public_key()]);
     echo(&of_bob);
     let ids = friendly
-        .push_all([1.into(), 2.into(), 3.into()])
+        .push_all([1, 2, 3].map(Field::from))
         .await
         .expect("tasks");
     for (task, number) in ids.iter().zip(1..) {
         assert_eq!(task.wait().await.expect("a result"), Field::from(number));
     }
     let refusal = async |tasks: &Tasks<Field, Field>, id: &str| match tasks.task(id).wait().await {
-        Err(TaskError::Failed { failed, .. }) => failed.to_string(),
+        Err(Error::TaskFailed { failed, .. }) => failed.to_string(),
         other => panic!("{other:?}"),
     };
     assert!(
@@ -109,7 +110,7 @@ async fn result_counts_only_for_its_task_and_from_a_trusted_client() {
     );
     let mut map = wary.map([Field::from(7)]).await.expect("a map");
     assert!(
-        map.next()
+        map.next_outcome()
             .await
             .expect("an answer")
             .expect("an input")
@@ -127,7 +128,7 @@ async fn result_counts_only_for_its_task_and_from_a_trusted_client() {
             "the result has no valid signature"
         );
     }
-    let foreign = of_bob.push(4.into()).await.expect("a task");
+    let foreign = of_bob.push(Field::from(4)).await.expect("a task");
     assert!(
         refusal(&wary, foreign.id())
             .await
@@ -145,7 +146,12 @@ async fn task_cannot_be_replayed_after_its_owner_has_ended() {
     );
     let tasks = space.tasks::<Field, Field>("q").trusting([]);
     let owned = tasks.owned().await.expect("a lease");
-    let id = owned.push(1.into()).await.expect("a task").id().to_owned();
+    let id = owned
+        .push(Field::from(1))
+        .await
+        .expect("a task")
+        .id()
+        .to_owned();
     let lease = || template!["task owner", _].template();
     let copies = [
         bob.rd(lease()).await.expect("a lease"),
@@ -170,7 +176,7 @@ async fn task_that_is_protected_while_it_runs_does_not_stop_the_worker() {
         read: None,
         take: Some(vec![client.public_key()]),
     });
-    let running = tokio::spawn(tasks.worker().slots(1).run(move |input| {
+    let running = tokio::spawn(tasks.worker().slots(1).run(move |input, _| {
         let bob = bob.clone();
         async move {
             if input == 1 {
@@ -197,7 +203,7 @@ async fn copies_of_a_lease_do_not_hide_it() {
     bob.out_all(vec![lease.expect("a lease"); 30])
         .await
         .expect("writes");
-    let task = owned.push(1.into()).await.expect("a task");
+    let task = owned.push(Field::from(1)).await.expect("a task");
     echo(&tasks);
     assert_eq!(task.wait().await.expect("a result"), 1.into());
 }
@@ -230,7 +236,7 @@ async fn large_part_is_stored_once_and_ends_with_its_tasks() {
     let count = async || pieces.count(template![_, _, _, _]).await.expect("a count");
     assert!(matches!(
         tasks.push_parts(Vec::new()).await,
-        Err(TaskError::Invalid { .. })
+        Err(Error::Invalid { .. })
     ));
     let (owned, large) = (tasks.owned().await.expect("a lease"), vec![7; 17_000]);
     let inputs = [b"a".to_vec(), b"bts-large-value:".to_vec()]
@@ -256,7 +262,7 @@ async fn large_part_is_stored_once_and_ends_with_its_tasks() {
     tokio::spawn(
         tasks
             .worker()
-            .run(move |input| std::future::ready(Field::from(inputs.contains(&input)))),
+            .run(move |input, _| std::future::ready(Field::from(inputs.contains(&input)))),
     );
     for handle in handles {
         assert_eq!(handle.wait().await.expect("a result"), true.into());

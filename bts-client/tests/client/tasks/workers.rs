@@ -4,7 +4,8 @@ use std::future::pending;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bts_client::tasks::{FailureReason, Outcome, Priority, Push, TaskError, TaskState};
+use bts_client::Error;
+use bts_client::tasks::{FailureReason, Outcome, Priority, Push, TaskState};
 use tokio::sync::Semaphore;
 
 use super::*;
@@ -31,7 +32,7 @@ async fn first_stop_lets_tasks_finish_and_the_second_returns_them() {
         Arc::new(Semaphore::new(0)),
     );
     let (stopper, opened) = (worker.stopper(), Arc::clone(&gate));
-    let working = tokio::spawn(worker.run(move |number| {
+    let working = tokio::spawn(worker.run(move |number, _| {
         let gate = Arc::clone(&opened);
         async move {
             if number > 0 {
@@ -68,7 +69,7 @@ async fn end_of_the_grace_period_returns_tasks() {
         tasks.worker().grace(SHORT),
     );
     let stopper = worker.stopper();
-    let working = tokio::spawn(worker.run(|_| pending::<u64>()));
+    let working = tokio::spawn(worker.run(|_, _| pending::<u64>()));
     until(async || state(&task).await == TaskState::Running).await;
     stopper.stop();
     working.await.expect("no panic").expect("it ends");
@@ -84,7 +85,7 @@ async fn cancel_and_time_limit_stop_an_async_function() -> Tested {
     let last = tasks.push(1).await?;
     let test_thread = std::thread::current().id();
     let worker = tasks.worker().slots(1).claim_ttl(4 * TTL);
-    tokio::spawn(worker.run(move |number| async move {
+    tokio::spawn(worker.run(move |number, _| async move {
         assert_eq!(std::thread::current().id(), test_thread);
         match number {
             0 => pending().await,
@@ -129,7 +130,7 @@ async fn running_tasks_have_different_slots_and_their_own_spans() -> Tested {
     let tasks = queue::<u64, usize>("slots").await;
     let pushed = tasks.push_all(0..3).await?;
     let all = Arc::new(tokio::sync::Barrier::new(3));
-    tokio::spawn(tasks.worker().slots(3).run_with(move |_, job| {
+    tokio::spawn(tasks.worker().slots(3).run(move |_, job| {
         let all = Arc::clone(&all);
         async move {
             all.wait().await;
@@ -152,7 +153,7 @@ async fn idle_worker_ends_while_another_one_is_busy() -> Tested {
     tasks.push_all([0, 1]).await?;
     let _busy = tasks.worker().claim().await?;
     let idle = tasks.worker().idle_timeout(TTL);
-    let declining = idle.run(async |_| Outcome::<u64>::Declined("no GPU".into()));
+    let declining = idle.run(async |_, _| Outcome::<u64>::Declined("no GPU".into()));
     assert_eq!(
         tokio::time::timeout(PATIENCE, declining).await??.finished,
         0
@@ -167,7 +168,7 @@ async fn worker_that_could_not_look_for_tasks_is_not_idle() -> Tested {
     let pause = async |_| tokio::time::sleep(20 * SHORT).await;
     let serve = async |(), _, _| Ok(vec![Outcome::Done(0)]);
     let worker = tasks.worker().slots(1).idle_timeout(SHORT);
-    assert_eq!(worker.serve_when(pause, serve).await?.finished, 2);
+    assert_eq!(worker.serve(pause, serve).await?.finished, 2);
     Ok(())
 }
 
@@ -228,7 +229,7 @@ async fn task_that_kills_workers_fails_without_its_neighbour() {
         drop(claim);
     }
     assert_eq!(poison.info().await.expect("the task exists").lost_claims, 6);
-    tokio::spawn(tasks.worker().run(async |it| it));
+    tokio::spawn(tasks.worker().run(async |it, _| it));
     assert_eq!(neighbour.wait().await.expect("a result"), 1);
 }
 
@@ -249,7 +250,7 @@ async fn claim_survives_an_outage_unless_another_worker_gets_the_task() {
     let other = tasks.worker().claim_ttl(LONG);
     let second = other.claim().await.expect("a claim");
     let delivered = first.finish(vec![Outcome::Done(1)]).await;
-    assert!(matches!(delivered, Err(TaskError::ClaimLost { .. })));
+    assert!(matches!(delivered, Err(Error::ClaimLost { .. })));
     expire().await;
     // Another slot of the same worker gives the claim back.
     tokio::select! {
@@ -277,9 +278,9 @@ async fn outdated_worker_passes_the_tasks_that_it_cannot_read() {
         .await
         .expect("tasks");
     let usable = old.push(7).await.expect("a task");
-    tokio::spawn(old.worker().run(async |it| it));
+    tokio::spawn(old.worker().run(async |it, _| it));
     assert_eq!(usable.wait().await.expect("a result"), 7);
-    tokio::spawn(new.worker().run(async |_| 1));
+    tokio::spawn(new.worker().run(async |_, _| 1));
     for task in unusable {
         assert_eq!(task.wait().await.expect("a result"), 1);
     }
@@ -298,7 +299,7 @@ async fn retries_do_not_wait_for_a_busy_worker() -> Tested {
         tasks
             .worker()
             .slots(1)
-            .run_with(async |number, job| match job.attempt() {
+            .run(async |number, job| match job.attempt() {
                 1 => Err("the file server is down"),
                 _ => Ok(number),
             }),

@@ -2,7 +2,8 @@
 
 use std::time::{Duration, SystemTime};
 
-use bts_client::tasks::{QueueInfo, TaskError, TaskInfo, TaskState, Verdict, Vote, WorkerInfo};
+use bts_client::Error;
+use bts_client::tasks::{QueueInfo, TaskInfo, TaskState, Verdict, Vote, WorkerInfo};
 use bts_client::{Client, Field, Space};
 use futures_util::future::try_join_all;
 use futures_util::{StreamExt, TryStreamExt};
@@ -21,7 +22,7 @@ const FAILED_MAX: usize = 50;
 const TASKS_MAX: usize = 6;
 
 /// Returns the answer to `/queues`. If the space lacks the queue `wanted`, lists the tasks of the queue with the most tasks.
-pub(super) async fn read(client: &Client, space: &Space, wanted: &str) -> Result<Value, TaskError> {
+pub(super) async fn read(client: &Client, space: &Space, wanted: &str) -> Result<Value, Error> {
     let space = space.with_timeout(TIMEOUT);
     let (queues, workers) = tokio::try_join!(space.queues(), space.workers())?;
     let shown = &queues[..queues.len().min(QUEUES_MAX)];
@@ -33,15 +34,15 @@ pub(super) async fn read(client: &Client, space: &Space, wanted: &str) -> Result
         let tasks = space.tasks::<Field, Field>(&queue.name);
         checked = tasks.first_checked(TASKS_MAX).try_collect().await?;
         for state in TaskState::ALL.into_iter().filter(|it| queue.count(*it) > 0) {
-            let limit = if state == TaskState::Failed {
-                FAILED_MAX
-            } else {
-                TASKS_MAX
-            };
-            listings.push(tasks.list(state).take(limit).try_collect::<Vec<_>>());
+            let listing = tasks.list(state).take(listed_max(state));
+            listings.push(listing.try_collect::<Vec<_>>());
         }
     }
-    let tasks = try_join_all(listings).await?;
+    let tasks = try_join_all(listings).await?.concat();
+    let show_queue = |queue: &QueueInfo| match selected {
+        Some(it) if it.name == queue.name => agreeing_with(&tasks, show_queue(queue)),
+        _ => show_queue(queue),
+    };
     let show_worker = |worker: &WorkerInfo| {
         let queue = shown.iter().position(|it| it.name == worker.queue)?;
         Some(json!({
@@ -59,12 +60,12 @@ pub(super) async fn read(client: &Client, space: &Space, wanted: &str) -> Result
         "workers": workers.iter().filter_map(show_worker).take(WORKERS_MAX).collect::<Value>(),
         "checked": checked.iter().map(|it| show_task(client, it)).collect::<Value>(),
         "selected": selected.map(|it| &it.name),
-        "tasks": tasks.iter().flatten().map(|it| show_task(client, it)).collect::<Value>(),
+        "tasks": tasks.iter().map(|it| show_task(client, it)).collect::<Value>(),
     }))
 }
 
 /// Retries a failed task, or without an id all failed tasks of the queue.
-pub(super) async fn retry(space: &Space, queue: &str, id: Option<String>) -> Result<(), TaskError> {
+pub(super) async fn retry(space: &Space, queue: &str, id: Option<String>) -> Result<(), Error> {
     let tasks = space.with_timeout(TIMEOUT).tasks::<Field, Field>(queue);
     match id {
         Some(id) => tasks.task(id).retry().await.map(drop),
@@ -78,6 +79,25 @@ fn show_queue(queue: &QueueInfo) -> Value {
     // Any client can invent any number of jobs.
     shown["jobs"].take();
     shown
+}
+
+fn listed_max(state: TaskState) -> usize {
+    match state {
+        TaskState::Failed => FAILED_MAX,
+        _ => TASKS_MAX,
+    }
+}
+
+/// Corrects the counts of a queue by its lists, which were read a moment later.
+fn agreeing_with(tasks: &[TaskInfo], mut queue: Value) -> Value {
+    for state in TaskState::ALL {
+        let listed = tasks.iter().filter(|it| it.state == state).count();
+        let counted = queue[state.name()].as_u64().unwrap_or(0);
+        if listed < listed_max(state) || counted < listed as u64 {
+            queue[state.name()] = listed.into();
+        }
+    }
+    queue
 }
 
 fn show_task(client: &Client, task: &TaskInfo) -> Value {

@@ -7,9 +7,9 @@ use std::time::Duration;
 use axum::body::{Body, Bytes};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
-use bts_client::tasks::{FailureReason, TaskError};
+use bts_client::tasks::FailureReason;
 use bts_client::text::{ParseError, parse_tuple};
-use bts_client::{Effect, Error, Field};
+use bts_client::{Effect, Error, ErrorKind, Field};
 use futures_util::{Stream, StreamExt};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -168,24 +168,25 @@ impl IntoResponse for Problem {
 
 impl From<Error> for Problem {
     fn from(error: Error) -> Self {
-        let kind = match error.reason() {
-            Error::NoQuorum { .. } => Kind::NoQuorum,
-            Error::Timeout { .. }
-            | Error::Contended { .. }
-            | Error::WaitedTooLong { .. }
-            | Error::UploadStalled => Kind::Timeout,
-            Error::Refused { .. }
-            | Error::Permanent { .. }
-            | Error::WriteProtected { .. }
-            | Error::Sealed { .. }
-            | Error::Dropped { .. }
-            | Error::Excluded => Kind::Refused,
-            Error::Malformed(_) | Error::NotATuple(_) | Error::BadValue { .. } => Kind::Invalid,
-            Error::WrongType { .. } | Error::Unreadable { .. } => Kind::Unreadable,
+        let kind = match error.kind() {
+            ErrorKind::Invalid => Kind::Invalid,
+            ErrorKind::Refused => Kind::Refused,
+            ErrorKind::NoQuorum => Kind::NoQuorum,
+            ErrorKind::Timeout => Kind::Timeout,
+            ErrorKind::Unreadable => Kind::Unreadable,
+            ErrorKind::TaskFailed => Kind::TaskFailed,
+            ErrorKind::TaskGone => Kind::NoSuchTask,
+            ErrorKind::Unfinished => Kind::Unfinished,
+            ErrorKind::ClaimLost => Kind::ClaimLost,
             _ => Kind::Failed,
+        };
+        let reason = match &error {
+            Error::TaskFailed { failed, .. } => Some(failed.reason),
+            _ => None,
         };
         Self {
             may_take_effect: error.effect() == Effect::Possible,
+            reason,
             ..kind.because(error)
         }
     }
@@ -194,26 +195,5 @@ impl From<Error> for Problem {
 impl From<ParseError> for Problem {
     fn from(error: ParseError) -> Self {
         Kind::Invalid.because(error)
-    }
-}
-
-impl From<TaskError> for Problem {
-    fn from(error: TaskError) -> Self {
-        let kind = match error {
-            TaskError::Space(error) => return error.into(),
-            TaskError::Failed { ref failed, .. } => {
-                return Self {
-                    reason: Some(failed.reason),
-                    ..Kind::TaskFailed.because(&error)
-                };
-            }
-            TaskError::Gone { .. } => Kind::NoSuchTask,
-            TaskError::Unfinished { .. } => Kind::Unfinished,
-            TaskError::NotSubmitter { .. } => Kind::Refused,
-            TaskError::ClaimLost { .. } => Kind::ClaimLost,
-            TaskError::Invalid { .. } => Kind::Invalid,
-            _ => Kind::Failed,
-        };
-        kind.because(error)
     }
 }

@@ -111,10 +111,7 @@ impl Server {
         timeout: Option<Seconds>,
         ttl: Option<Seconds>,
     ) -> Result<Space, Problem> {
-        let space = self
-            .client
-            .space(name)
-            .map_err(|error| Kind::Invalid.because(error))?;
+        let space = self.client.space(name)?;
         let mut space = space.with_size_limit(self.size_limit);
         if let Some(timeout) = timeout {
             space = space.with_timeout(timeout.0);

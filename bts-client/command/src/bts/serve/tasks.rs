@@ -10,7 +10,7 @@ use axum::body::Bytes;
 use axum::extract::{Path, State};
 use axum::routing::{get, post};
 use bts_client::tasks::{
-    self, Check, Ended, Finished, Handle, Priority, QueueInfo, TaskError, TaskState, Tasks,
+    self, Check, Ended, Finished, Handle, Priority, QueueInfo, TaskState, Tasks,
 };
 use bts_client::text::json::field_value;
 use bts_client::{Error, Field, PublicKey};
@@ -114,7 +114,7 @@ pub(super) async fn within<T>(
     queue: &Queue,
     timeout: Option<Seconds>,
     what: &str,
-    future: impl Future<Output = Result<T, TaskError>>,
+    future: impl Future<Output = Result<T, Error>>,
 ) -> Result<T, Problem> {
     let after = timeout.map_or(Duration::MAX, |it| it.0);
     if let Ok(ended) = tokio::time::timeout(after, future).await {
@@ -194,7 +194,7 @@ async fn map(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> An
     let all = async {
         let mut running = unless_sealed(&space, queue.map(inputs)).await?;
         let mut results = Vec::new();
-        while let Some(result) = running.next().await? {
+        while let Some(result) = running.next_outcome().await? {
             results.push(with_result(json!({}), &result, running.verdict()));
         }
         Ok(results)
@@ -226,6 +226,7 @@ async fn results(State(server): Shared, Path(names): Path<Names>, body: Bytes) -
                 task,
                 result,
                 verdict,
+                ..
             }) => {
                 let event = if result.is_ok() { "done" } else { "failed" };
                 let mut line = with_result(json!({}), &result, verdict.as_ref());
@@ -250,8 +251,13 @@ async fn show(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
 async fn wait(State(server): Shared, path: TaskPath, body: Bytes) -> Answer {
     let Wait { timeout } = parse(&body)?;
     let task = server.task(path, timeout)?;
-    let (Ended { result, verdict }, id) = (task.ended().await?, task.id().into());
-    let result = result.map_err(|failed| TaskError::Failed { id, failed })?;
+    let (
+        Ended {
+            result, verdict, ..
+        },
+        id,
+    ) = (task.ended().await?, task.id().into());
+    let result = result.map_err(|failed| Error::TaskFailed { id, failed })?;
     answer(with_result(json!({}), &Ok(result), verdict.as_ref()))
 }
 

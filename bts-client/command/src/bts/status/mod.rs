@@ -6,8 +6,9 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
-use bts_client::{Client, LinkState, Pause, Problem, PublicKey, ReplicaStatus, StatusReport};
+use bts_client::{Client, LinkState, PublicKey, ReplicaStatus};
 use bts_core::limits::CLOCK_TOLERANCE_MS;
+use bts_core::message::{Pause, Problem, StatusReport};
 use bts_link::hex;
 use serde_json::{Value, json};
 
@@ -272,9 +273,9 @@ pub(crate) fn state(replica: &ReplicaStatus) -> String {
         },
         (LinkState::Connected, None) => "silent",
         (LinkState::Paused(_), None) => "paused",
-        (LinkState::Connecting | LinkState::Unreachable(_), None) => "unreachable",
         (LinkState::RefusesUs(_), None) => "refuses you",
         (LinkState::NotTrusted(_), None) => "not trusted",
+        (_, None) => "unreachable",
     };
     state.into()
 }
@@ -359,7 +360,7 @@ fn report_as_json(report: &StatusReport) -> Value {
     let by_key = |counts: &[(PublicKey, u64)]| -> Value {
         counts
             .iter()
-            .map(|(key, count)| (hex(&key.0), json!(count)))
+            .map(|(key, count)| (key.to_string(), json!(count)))
             .collect()
     };
     let problem =

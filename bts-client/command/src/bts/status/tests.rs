@@ -1,6 +1,7 @@
 //! Tests of the table and the exit code of `bts status`.
 
-use bts_client::{AntiEntropyProgress, ReplicaId};
+use bts_client::ReplicaId;
+use bts_core::message::AntiEntropyProgress;
 
 use super::*;
 

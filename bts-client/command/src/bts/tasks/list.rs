@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bts_client::tasks::{QueueInfo, StateCounts, TaskError, TaskInfo, TaskState, WorkerInfo};
+use bts_client::Error;
+use bts_client::tasks::{QueueInfo, StateCounts, TaskInfo, TaskState, WorkerInfo};
 use bts_client::{Client, Space};
 use futures_util::{StreamExt, TryStreamExt};
 use serde_json::{Value, json};
@@ -43,7 +44,7 @@ pub(super) async fn queue(
         queue
             .list(state)
             .take(SHOWN)
-            .err_into::<TaskError>()
+            .err_into::<Error>()
             .try_collect::<Vec<_>>()
     };
     let (info, mut workers, running, failed) = tokio::try_join!(

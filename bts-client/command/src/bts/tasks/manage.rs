@@ -1,6 +1,6 @@
 //! `bts tasks cancel`, `retry`, `rm` and `clear`.
 
-use bts_client::tasks::TaskError;
+use bts_client::Error;
 use futures_util::{StreamExt, stream};
 use serde_json::json;
 
@@ -34,12 +34,12 @@ impl Change {
             match change {
                 Ok(Ok(())) => changed += 1,
                 Ok(Err(why)) => output.message(&why),
-                Err(gone @ TaskError::Gone { .. }) => {
+                Err(gone @ Error::TaskGone { .. }) => {
                     output.message(&gone.to_string());
                     is_any_gone = true;
                 }
                 // The changes of other tasks run at the same time.
-                Err(TaskError::Space(error)) if ids.len() > 1 => {
+                Err(error) if ids.len() > 1 => {
                     return Err(error.after_write().into());
                 }
                 Err(error) => return Err(error.into()),
@@ -53,7 +53,7 @@ impl Change {
     }
 
     /// The inner error says why the task does not qualify.
-    async fn apply_to(self, queue: &Queue, id: &str) -> Result<Result<(), String>, TaskError> {
+    async fn apply_to(self, queue: &Queue, id: &str) -> Result<Result<(), String>, Error> {
         let task = queue.task(id);
         let (is_changed, why) = match self {
             Self::Cancel => (task.cancel().await?, "has finished already"),

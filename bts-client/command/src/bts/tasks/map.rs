@@ -75,10 +75,13 @@ pub(super) async fn run(
     let stopper = worker.stopper();
     let has_own_worker = program.is_some();
     let serve = |program: Arc<Program>| {
-        worker.slots(slots).serve(move |inputs: Vec<Field>, job| {
-            let program = Arc::clone(&program);
-            async move { Ok(program.run_all(&inputs, &job).await) }
-        })
+        worker.slots(slots).serve(
+            |_| async {},
+            move |(), inputs: Vec<Field>, job| {
+                let program = Arc::clone(&program);
+                async move { Ok(program.run_all(&inputs, &job).await) }
+            },
+        )
     };
     let mut serving = pin!(OptionFuture::from(program.map(serve)));
     let mut printer = Printer {
@@ -219,7 +222,7 @@ impl Printer {
             if self.updated.elapsed() >= UPDATE_EVERY {
                 self.update().await;
             }
-            let Ok(next) = tokio::time::timeout(UPDATE_EVERY, self.map.next()).await else {
+            let Ok(next) = tokio::time::timeout(UPDATE_EVERY, self.map.next_outcome()).await else {
                 continue;
             };
             let Some(first) = next? else {
@@ -229,7 +232,7 @@ impl Printer {
             while let Some(result) = next {
                 bytes.extend(self.format(&result));
                 next = (bytes.len() < WRITE_BYTES)
-                    .then(|| self.map.try_next())
+                    .then(|| self.map.arrived_outcome())
                     .flatten();
             }
             let (output, bar) = (self.output, self.bar.clone());
@@ -326,10 +329,11 @@ mod tests {
 
     #[test]
     fn map_progress_has_an_estimate_once_the_total_is_known() {
-        let progress = |done, failed| MapProgress {
-            done,
-            failed,
-            slots: None,
+        let progress = |done, failed| {
+            let mut progress = MapProgress::default();
+            progress.done = done;
+            progress.failed = failed;
+            progress
         };
         let minute = Duration::from_secs(60);
         assert_eq!(describe(progress(0, 0), 50, true, minute), "0/50");

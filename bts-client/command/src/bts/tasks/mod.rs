@@ -15,7 +15,7 @@ mod work;
 
 use std::ffi::OsString;
 
-use bts_client::tasks::{QueueInfo, TaskError, Tasks};
+use bts_client::tasks::{QueueInfo, Tasks};
 use bts_client::{Client, Field, Space};
 
 pub(crate) use args::Command;
@@ -135,19 +135,5 @@ fn field(bytes: Vec<u8>) -> Field {
     match String::from_utf8(bytes) {
         Ok(text) => Field::Text(text),
         Err(error) => Field::Bytes(error.into_bytes()),
-    }
-}
-
-impl From<TaskError> for Failure {
-    fn from(error: TaskError) -> Self {
-        let exit = match error {
-            TaskError::Space(error) => return error.into(),
-            TaskError::Failed { .. } => Exit::NotFound,
-            TaskError::Gone { .. } | TaskError::Invalid { .. } => Exit::Usage,
-            TaskError::NotSubmitter { .. } => Exit::Refused,
-            TaskError::Unfinished { .. } => Exit::Timeout,
-            _ => Exit::Failed,
-        };
-        Self::new(exit, error)
     }
 }

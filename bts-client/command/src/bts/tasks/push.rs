@@ -1,6 +1,7 @@
 //! `bts tasks push`: adds a task for each non-empty line, and prints the task's id.
 
-use bts_client::tasks::{Push, TaskError};
+use bts_client::Error;
+use bts_client::tasks::Push;
 use bts_client::{Client, Effect, Space};
 use futures_util::{StreamExt, stream};
 use serde_json::json;
@@ -78,17 +79,13 @@ fn push_of(options: &PushOptions) -> Result<Push, Failure> {
 }
 
 /// Adds to an error how many tasks are in the queue nevertheless.
-fn with_count(error: TaskError, pushed: usize) -> Failure {
-    let more = match &error {
-        TaskError::Space(error) if error.effect() == Effect::Possible => ", and perhaps some more",
-        _ if pushed == 0 => return error.into(),
-        _ => "",
+fn with_count(error: Error, pushed: usize) -> Failure {
+    let more = match error.effect() {
+        Effect::Possible => ", and perhaps some more",
+        Effect::None if pushed == 0 => return error.into(),
+        Effect::None => "",
     };
-    let error = match error {
-        TaskError::Space(error) => after_writes(pushed, error).into(),
-        other => other,
-    };
-    let Failure { exit, message } = error.into();
+    let Failure { exit, message } = after_writes(pushed, error).into();
     let message = format!("{message}\n{pushed} tasks were added before that{more}");
     Failure { exit, message }
 }

@@ -59,7 +59,9 @@ pub(super) async fn wait(
         let Some((id, ended)) = next else {
             return Ok(exit);
         };
-        let Ended { result, verdict } = ended?;
+        let Ended {
+            result, verdict, ..
+        } = ended?;
         let signed = verdict.as_ref().and_then(|it| it.receipt.as_ref());
         if let Some((signed, path)) = signed.zip(receipt).filter(|_| result.is_ok()) {
             let saved = std::fs::write(path, signed.to_json());
@@ -117,6 +119,7 @@ pub(super) async fn list(queue: &Queue, follow: bool, output: &Output) -> Result
             task,
             result,
             verdict,
+            ..
         } = match next {
             None => return Ok(exit),
             Some(Ok(finished)) => finished,

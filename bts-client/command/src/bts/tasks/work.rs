@@ -5,8 +5,9 @@ use std::pin::pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use bts_client::Error;
 use bts_client::tasks::{Job, Outcome, Worked, Worker};
-use bts_client::{Client, ConnectError, Field, Space};
+use bts_client::{Client, Field, Space};
 use serde_json::json;
 
 use super::Queue;
@@ -72,7 +73,10 @@ pub(super) async fn run(
     bar.set_message("waiting for tasks");
     let worker = worker(&queue, options);
     let stopper = worker.stopper();
-    let mut serving = pin!(worker.serve(move |inputs, job| Arc::clone(&runner).run(inputs, job)));
+    let mut serving = pin!(worker.serve(
+        |_| async {},
+        move |(), inputs, job| Arc::clone(&runner).run(inputs, job)
+    ));
     let mut watching = pin!(watch_cluster(client, say));
     let worked = loop {
         tokio::select! {
@@ -97,12 +101,12 @@ pub(super) async fn run(
 }
 
 /// Waits until a quorum accepts the client. Fails only if the replicas refuse it.
-async fn wait_for_cluster(client: &Client, say: impl Fn(&str)) -> Result<(), ConnectError> {
+async fn wait_for_cluster(client: &Client, say: impl Fn(&str)) -> Result<(), Error> {
     let mut has_waited = false;
     loop {
         match client.connected(QUIET_TIME).await {
-            Err(ConnectError::NoQuorum(_)) if has_waited => {}
-            Err(error @ ConnectError::NoQuorum(_)) => {
+            Err(Error::NoQuorum { .. }) if has_waited => {}
+            Err(error @ Error::NoQuorum { .. }) => {
                 say(&format!("waiting for the cluster: {error}"));
                 has_waited = true;
             }
@@ -149,6 +153,7 @@ fn summary(queue: &str, worked: Worked, as_json: bool) -> String {
         finished,
         failed,
         lost,
+        ..
     } = worked;
     if as_json {
         return json!({ "finished": finished, "failed": failed, "lost": lost }).to_string();

@@ -10,7 +10,8 @@ use std::collections::{BTreeSet, VecDeque};
 use std::convert::Infallible;
 use std::time::Duration;
 
-use bts_client::tasks::{Check, TaskError, TaskInfo, TaskState, Tasks};
+use bts_client::Error;
+use bts_client::tasks::{Check, TaskInfo, TaskState, Tasks};
 use bts_client::{Client, Space};
 use futures_util::TryStreamExt;
 use futures_util::future::try_join_all;
@@ -78,7 +79,7 @@ pub(crate) async fn work(space: &Space, options: WorkerOptions) -> Result<Exit, 
             .tasks::<String, u64>(name)
             .worker()
             .claim_ttl(CLAIM_TTL);
-        worker.slots(slots).run(move |task| async move {
+        worker.slots(slots).run(move |task, _| async move {
             if !lies {
                 sleep(Duration::from_millis(rand::random_range(TASK_MILLIS))).await;
             }
@@ -138,14 +139,14 @@ impl Producer {
 }
 
 /// Pushes one checked task after the other, and leaves the latest ones for the console to show.
-async fn produce_checked(queue: &Squares) -> Result<Infallible, TaskError> {
+async fn produce_checked(queue: &Squares) -> Result<Infallible, Error> {
     let (mut shown, mut number) = (VecDeque::new(), 0);
     queue.clear().await?;
     loop {
         number += 1;
         let task = queue.push(format!("square {number}")).await?;
         match task.ended().await {
-            Ok(_) | Err(TaskError::Gone { .. }) => shown.push_back(task),
+            Ok(_) | Err(Error::TaskGone { .. }) => shown.push_back(task),
             Err(error) => return Err(error),
         }
         if shown.len() >= CHECKED_TASKS
@@ -159,7 +160,7 @@ async fn produce_checked(queue: &Squares) -> Result<Infallible, TaskError> {
 async fn produce(
     queue: &Squares,
     counter: &watch::Sender<DemoCounts>,
-) -> Result<Infallible, TaskError> {
+) -> Result<Infallible, Error> {
     let mut outstanding = BTreeSet::new();
     queue.clear().await?;
     loop {
@@ -178,7 +179,7 @@ async fn produce(
                 continue;
             }
             match queue.task(&id).info().await {
-                Err(TaskError::Gone { .. }) => {
+                Err(Error::TaskGone { .. }) => {
                     outstanding.remove(&id);
                     counter.send_modify(|it| it.lost += 1);
                 }
@@ -195,7 +196,7 @@ async fn produce(
 }
 
 /// Lists the tasks of the demo, the oldest first.
-async fn list(queue: &Squares) -> Result<Vec<TaskInfo>, TaskError> {
+async fn list(queue: &Squares) -> Result<Vec<TaskInfo>, Error> {
     let lists = TaskState::ALL.map(|state| queue.list(state).try_collect::<Vec<_>>());
     let mut tasks = try_join_all(lists).await?.concat();
     tasks.sort_unstable_by(|one, other| one.id.cmp(&other.id));

@@ -80,7 +80,11 @@ async fn backup_restores_tasks_of_every_state_alive_and_in_order() -> Outcome {
     assert_eq!(ids(&jobs, TaskState::Done).await?, done);
     finish_jobs(&jobs, due).await?;
     let fan_in = queue(&bob, "fan-in")?;
-    fan_in.worker().until_empty().run(async |task| task).await?;
+    fan_in
+        .worker()
+        .until_empty()
+        .run(async |task, _| task)
+        .await?;
     assert_eq!(
         ids(&fan_in, TaskState::Done).await?.pop(),
         Some("sum".into())
@@ -125,7 +129,11 @@ async fn finish_jobs(jobs: &Queue, due: Option<SystemTime>) -> Outcome {
     assert!(due.is_some() && matches!(&scheduled[..], [later] if later.due == due));
     assert!(jobs.task("later").cancel().await?);
     assert!(jobs.task("cancelled").retry().await?);
-    let worked = jobs.worker().slots(1).until_empty().run(async |task| task);
+    let worked = jobs
+        .worker()
+        .slots(1)
+        .until_empty()
+        .run(async |task, _| task);
     assert_eq!(worked.await?.finished, 5);
     assert!(jobs.task("a").wait().await? == large(2, 70_000));
     assert!(jobs.task("running").wait().await? == large(3, 60_000));

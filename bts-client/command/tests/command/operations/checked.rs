@@ -119,7 +119,11 @@ async fn verify_tells_a_number_from_its_text() -> Outcome {
     let queue = alice.space("default")?.tasks::<u8, u8>("q");
     let queue = queue.checked(Check::by([alice.public_key()]))?;
     queue.push_with(7, Push::default().id("a")).await?;
-    queue.worker().until_empty().run(async |it| 2 * it).await?;
+    queue
+        .worker()
+        .until_empty()
+        .run(async |it, _| 2 * it)
+        .await?;
     site.expect("alice tasks wait q a --receipt a.json > a.txt", 0, "");
     site.expect(r#"grep -E '^"?alice"? =' cluster.toml > owners"#, 0, "");
     for (types, code, text) in [

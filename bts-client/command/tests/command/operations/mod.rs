@@ -158,7 +158,7 @@ fn operations_only_the_policy_and_the_client_itself_can_seal_a_space() {
     ];
     for client in ["alice --space pay", "bob --space pay", "eve --space vault"] {
         for write in writes {
-            site.expect(&format!("echo 1 | {client} {write}"), 2, "is sealed");
+            site.expect(&format!("echo 1 | {client} {write}"), 4, "is sealed");
         }
     }
     site.expect(

@@ -1,6 +1,7 @@
 //! Owners, submitters and other clients that write whatever they like.
 
-use bts_client::tasks::{Push, Stance, TaskError, TaskState};
+use bts_client::Error;
+use bts_client::tasks::{Push, Stance, TaskState};
 use bts_client::template::Pattern;
 use bts_client::{Authored, Field, Query, Template, Tuple};
 use futures_util::TryStreamExt;
@@ -79,7 +80,7 @@ async fn colluding_owners_and_a_lying_replica_cannot_forge_or_read_a_result() ->
     let secret = "the honest result";
     let reporting = paris.queue.worker().until_empty();
     reporting
-        .run_with(move |_, job| async move { (job.report(secret), text(secret)).1 })
+        .run(move |_, job| async move { (job.report(secret), text(secret)).1 })
         .await?;
     for cheat in [&kyoto, &eve] {
         cheat.answer(text("evil")).await;
@@ -200,7 +201,7 @@ async fn imitations_neither_occupy_an_id_nor_replace_a_result() -> Outcome {
         .out(with_evil_input(run.ok_or("a run")?.value))
         .await?;
     let echo = paris.queue.worker().until_empty();
-    assert_eq!(echo.run(|input| async { input }).await?.finished, 1);
+    assert_eq!(echo.run(|input, _| async { input }).await?.finished, 1);
     assert_eq!(alice.queue.task("a").wait().await?, text("input"));
     let results: Vec<_> = alice.queue.results().try_collect().await?;
     assert_eq!(results.iter().filter(|it| it.verdict.is_some()).count(), 1);
@@ -214,7 +215,7 @@ async fn owner_cannot_let_another_one_execute_its_run() -> Outcome {
     alice.submit("a", &[&paris, &kyoto]).await?;
     kyoto.swap_run("a", with_evil_input).await;
     let worker = paris.queue.trusting([alice.key]).worker().until_empty();
-    assert_eq!(worker.run(|input| async { input }).await?.finished, 1);
+    assert_eq!(worker.run(|input, _| async { input }).await?.finished, 1);
     Ok(())
 }
 
@@ -230,7 +231,7 @@ async fn malicious_submitter_gets_nothing_from_a_worker_that_does_not_serve_it()
     let own = eve.checked_by(&[&paris, &oslo]).push(text("input")).await?;
     let worker = paris.queue.clone().trusting([alice.key]).worker();
     let stopper = worker.stopper();
-    let working = tokio::spawn(worker.run(|input| async { input }));
+    let working = tokio::spawn(worker.run(|input, _| async { input }));
     assert_eq!(task.wait().await?, text("input"));
     until(async || {
         let copy = eve.queue.task("copy").info().await.expect("a task");
@@ -251,7 +252,7 @@ async fn malicious_submitter_gets_nothing_from_a_worker_that_does_not_serve_it()
         .await?;
     let worker = oslo.queue.clone().trusting([eve.key]).worker();
     let stopper = worker.stopper();
-    let working = tokio::spawn(worker.run(async |_| text("secret")));
+    let working = tokio::spawn(worker.run(async |_, _| text("secret")));
     until(async || eve.runs_of(own.id()).await.len() == 1).await;
     stopper.stop();
     assert_eq!(working.await??.finished, 0);
@@ -269,7 +270,7 @@ async fn ordinary_task_never_passes_for_a_checked_one() -> Outcome {
         .queue
         .push_with(text("deploy"), Push::default().after(["a"]))
         .await;
-    assert!(matches!(dependent, Err(TaskError::Invalid { .. })));
+    assert!(matches!(dependent, Err(Error::Invalid { .. })));
     paris.answer(text("good")).await;
     let results: Vec<_> = queue.results().map_ok(|it| it.result).try_collect().await?;
     assert_eq!(results, [Ok(text("good"))]);
@@ -277,7 +278,7 @@ async fn ordinary_task_never_passes_for_a_checked_one() -> Outcome {
     let forged = eve.space.rd(having(PHASE, "finished")).await?;
     assert!(task.remove().await?);
     eve.space.out(forged).await?;
-    assert!(matches!(task.wait().await, Err(TaskError::Gone { .. })));
+    assert!(matches!(task.wait().await, Err(Error::TaskGone { .. })));
     Ok(())
 }
 
@@ -289,7 +290,9 @@ async fn failed_imitation_of_a_run_is_no_answer() -> Outcome {
     let copy = as_ordinary(run);
     eve.space.out(copy).await?;
     let worker = eve.queue.clone().attempts(1).worker().until_empty();
-    worker.run(|_| async { Err::<Field, _>("framed") }).await?;
+    worker
+        .run(|_, _| async { Err::<Field, _>("framed") })
+        .await?;
     assert_eq!(stances(&task).await, [Stance::Silent]);
     Ok(())
 }
@@ -305,7 +308,7 @@ async fn run_with_an_input_that_the_submitter_has_not_signed_is_not_executed() -
         alice.submit(id, &[owner]).await?;
         owner.swap_run(id, with_evil_input).await;
         let worker = queue.worker().until_empty();
-        assert_eq!(worker.run(async |input| input).await?.finished, 0);
+        assert_eq!(worker.run(async |input, _| input).await?.finished, 0);
     }
     Ok(())
 }

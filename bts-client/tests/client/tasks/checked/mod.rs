@@ -7,9 +7,8 @@ use std::collections::HashMap;
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use bts_client::tasks::{
-    Check, Handle, Push, Stance, TaskError, TaskOutput, TaskState, Tasks, Verdict,
-};
+use bts_client::Error;
+use bts_client::tasks::{Check, Handle, Push, Stance, TaskOutput, TaskState, Tasks, Verdict};
 use bts_client::{Field, PublicKey, Space};
 use bts_cluster::Cluster;
 use futures_util::TryStreamExt;
@@ -50,7 +49,7 @@ impl Party {
     }
 
     /// Pushes a checked task with the input `input`.
-    async fn submit(&self, id: &str, owners: &[&Party]) -> Result<Handle<Field>, TaskError> {
+    async fn submit(&self, id: &str, owners: &[&Party]) -> Result<Handle<Field>, Error> {
         let queue = self.checked_by(owners);
         queue.push_with(text("input"), Push::default().id(id)).await
     }
@@ -62,7 +61,7 @@ impl Party {
     /// Answers all runs that this owner has, and returns the number of its results.
     async fn answer<O: TaskOutput<Field> + Clone + Send + Sync + 'static>(&self, output: O) -> u64 {
         let worker = self.queue.worker().slots(1).until_empty();
-        let worked = worker.run(move |_| std::future::ready(output.clone()));
+        let worked = worker.run(move |_, _| std::future::ready(output.clone()));
         worked.await.expect("a worker").finished
     }
 }
@@ -115,10 +114,7 @@ async fn majority_wins_and_late_answers_are_recorded() -> Outcome {
     assert_eq!(alice.queue.task("a").wait().await?, text("good"));
     let again = async |input| queue.push_with(text(input), Push::default().id("a")).await;
     assert!(!again("input").await?.is_new());
-    assert!(matches!(
-        again("other").await,
-        Err(TaskError::Invalid { .. })
-    ));
+    assert!(matches!(again("other").await, Err(Error::Invalid { .. })));
     assert_eq!(task.output_of(kyoto.key).await?, text("evil"));
 
     check_sees_only_who_has_answered(&paris).await?;
@@ -143,12 +139,12 @@ async fn check_sees_only_who_has_answered(owner: &Party) -> Outcome {
     );
     assert!(matches!(
         foreign.wait().await,
-        Err(TaskError::NotSubmitter { .. })
+        Err(Error::NotSubmitter { .. })
     ));
     assert!(owner.queue.results().try_next().await?.is_none());
     assert!(matches!(
         foreign.remove().await,
-        Err(TaskError::NotSubmitter { .. })
+        Err(Error::NotSubmitter { .. })
     ));
     Ok(())
 }
@@ -227,14 +223,14 @@ async fn check_needs_a_majority_of_different_owners() -> Outcome {
     ] {
         assert!(matches!(
             alice.queue.clone().checked(check),
-            Err(TaskError::Invalid { .. })
+            Err(Error::Invalid { .. })
         ));
     }
     let pushed = alice
         .with(four())
         .push_with(text("a"), Push::default().after(["b"]))
         .await;
-    assert!(matches!(pushed, Err(TaskError::Invalid { .. })));
+    assert!(matches!(pushed, Err(Error::Invalid { .. })));
     Ok(())
 }
 
@@ -244,7 +240,7 @@ async fn map_outvotes_a_cheat_and_has_a_receipt_for_each_input() -> Outcome {
     let owners = [alice.key, paris.key, kyoto.key];
     for (owner, error) in [(&alice, 0), (&paris, 0), (&kyoto, 1)] {
         let worker = owner.space.tasks::<u64, u64>("q").worker();
-        tokio::spawn(worker.run(move |it| async move { it * it + error }));
+        tokio::spawn(worker.run(move |it, _| async move { it * it + error }));
     }
     let queue = alice
         .space
@@ -252,7 +248,7 @@ async fn map_outvotes_a_cheat_and_has_a_receipt_for_each_input() -> Outcome {
         .checked(Check::by(owners))?;
     let mut map = queue.map(0..50).await?;
     for input in 0..50_u64 {
-        let square = map.next().await?.ok_or("a result")??;
+        let square = map.next_outcome().await?.ok_or("a result")??;
         assert_eq!(square, input * input);
         let receipt = map
             .verdict()
@@ -278,7 +274,7 @@ async fn output_of_many_mb_and_a_large_input_are_checked() -> Outcome {
     );
     let task = alice
         .checked_by(&[&paris, &oslo])
-        .push(input.clone().into())
+        .push(Field::from(input.clone()))
         .await?;
     for owner in [&paris, &oslo] {
         owner.answer(Field::from(output.clone())).await;
@@ -329,12 +325,15 @@ async fn cancelling_a_task_stops_its_running_runs() -> Outcome {
 async fn owners_agree_on_equal_hash_maps() -> Outcome {
     let [alice, paris, oslo, ..] = parties("hash-maps").await;
     let squares = |end: u32| HashMap::<_, _>::from_iter((0..end).map(|it| (it, it * it)));
-    let task = alice.checked_by(&[&paris, &oslo]).push(99.into()).await?;
+    let task = alice
+        .checked_by(&[&paris, &oslo])
+        .push(Field::from(99))
+        .await?;
     for owner in [&paris, &oslo] {
         let queue = owner.space.tasks::<u32, HashMap<u32, u32>>("q");
         let worker = queue.worker().until_empty();
         worker
-            .run(move |end| std::future::ready(squares(end)))
+            .run(move |end, _| std::future::ready(squares(end)))
             .await?;
     }
     let receipt = verdict(&task).await.receipt.ok_or("they agree")?;
@@ -386,7 +385,7 @@ async fn checked_job_is_continued_with_its_receipts() -> Outcome {
     drop(queue.map_job("night", [text("a"), text("b")]).await?);
     assert_eq!(paris.answer(text("good")).await, 2);
     let mut job = queue.map_job("night", [text("a"), text("b")]).await?;
-    assert_eq!(job.next().await?, Some(Ok(text("good"))));
+    assert_eq!(job.next_outcome().await?, Some(Ok(text("good"))));
     assert!(job.verdict().is_some_and(|it| it.receipt.is_some()));
     assert!(queue.map_job("night", [text("a")]).await.is_err());
     assert_eq!(queue.remove_job("night").await?, 2);
