@@ -6,6 +6,12 @@ fail() {
     exit 1
 }
 
+# Reports a check that cannot run here. In CI that is a failure. `.ci/run` lists the others at its end.
+skip() {
+    [[ -z ${CI:-} ]] || fail "CI must not skip $*"
+    echo "skipped $*" | tee -a "${SKIPPED:-/dev/null}"
+}
+
 # Repeats a command until it succeeds, for at most two minutes.
 eventually() {
     local deadline=$((SECONDS + 120))

@@ -57,16 +57,6 @@ fn mail() -> Command {
     Command::new(env!("CARGO_BIN_EXE_mail"))
 }
 
-/// Returns the first of these programs that is installed. Prints `skipped` if there is none.
-fn installed(programs: &[&'static str]) -> Option<&'static str> {
-    let starts = |program: &&str| Command::new(program).arg("-V").output().is_ok();
-    let found = programs.iter().copied().find(starts);
-    if found.is_none() {
-        println!("skipped: {} is not installed", programs[0]);
-    }
-    found
-}
-
 /// Accesses the tuples of `mail` directly.
 fn with_space<T>(
     config: &Path,
@@ -90,10 +80,8 @@ fn assert_no_mail_is_left(cluster: &RealCluster) {
 }
 
 #[test]
+#[cfg_attr(not(has_python), ignore = "needs python3")]
 fn mail_refuses_bad_requests_and_keeps_exact_messages_when_killed() {
-    if installed(&["python3"]).is_none() {
-        return;
-    }
     let directory = tempfile::tempdir().expect("a temporary directory");
     let start = |arguments: &[&str]| Server::start(mail().current_dir(&directory).args(arguments));
     let server = start(&[]);
@@ -114,10 +102,8 @@ fn mail_refuses_bad_requests_and_keeps_exact_messages_when_killed() {
 }
 
 #[test]
+#[cfg_attr(not(has_python), ignore = "needs python3")]
 fn mail_delivers_once_through_two_servers_while_one_replica_lies_and_one_is_killed() {
-    if installed(&["python3"]).is_none() {
-        return;
-    }
     let mut cluster = RealCluster::start(7, 1);
     let (first, second) = (Server::on(&cluster), Server::on(&cluster));
     let mut check = first.check("two_servers");
@@ -133,11 +119,12 @@ fn mail_delivers_once_through_two_servers_while_one_replica_lies_and_one_is_kill
 
 /// `MAIL_MESSAGES` sets the number of messages.
 #[test]
+#[cfg_attr(
+    not(all(has_python, has_postfix)),
+    ignore = "needs python3 and Postfix"
+)]
 fn mail_from_smtp_source_arrives_once_while_one_replica_lies_and_one_is_killed() {
-    let generator = installed(&["smtp-source", "/usr/sbin/smtp-source"]);
-    let (Some(generator), Some(_)) = (generator, installed(&["python3"])) else {
-        return;
-    };
+    let generator = "/usr/sbin/smtp-source";
     let messages = std::env::var("MAIL_MESSAGES").unwrap_or("40".into());
     let count: usize = messages.parse().expect("a number in MAIL_MESSAGES");
     let mut cluster = RealCluster::start(7, 1);

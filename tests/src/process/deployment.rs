@@ -73,10 +73,10 @@ impl Deployment {
         self
     }
 
-    /// Gives a replica a disk of this many MiB. If this process may not mount, says so and returns false.
+    /// Gives a replica a disk of this many MiB. If this process may not mount, returns false.
+    #[must_use]
     pub fn mount_small_disk(&mut self, replica: u16, mib: u32) -> bool {
         let Some(disk) = SmallDisk::mount(&self.data_of(ReplicaId(replica)), mib) else {
-            eprintln!("skipped: mounting a small disk takes rights that this process lacks");
             return false;
         };
         self.disks.push(disk);

@@ -6,7 +6,9 @@ use std::process::{Command, Stdio};
 
 use bts_core::ids::ReplicaId;
 use bts_core::tuple::Tuple;
-use bts_tests::process::{Cluster, Deployment, ScriptedClient, Workers, until};
+use bts_tests::process::{
+    Cluster, Deployment, ScriptedClient, Workers, has_passed_in_user_namespace, until,
+};
 use tokio::time::{Duration, sleep};
 
 use crate::NODE;
@@ -229,12 +231,14 @@ async fn durable_directory_of_another_replica_is_refused() {
 
 /// another program fills the disk of a replica.
 #[tokio::test]
+#[cfg_attr(not(has_namespaces), ignore = "needs `ip` and namespaces")]
 async fn durable_replica_without_free_space_answers_reads_and_recovers() {
-    let mut deployment = Deployment::new(4, 1, 4).durable();
-    let data = deployment.data_of(ReplicaId(2));
-    if !deployment.mount_small_disk(2, 100) {
+    if has_passed_in_user_namespace() {
         return;
     }
+    let mut deployment = Deployment::new(4, 1, 4).durable();
+    let data = deployment.data_of(ReplicaId(2));
+    assert!(deployment.mount_small_disk(2, 100));
     let mut cluster = Cluster::start(NODE, deployment, &[]).await;
     let workers = Workers::working(cluster.deployment(), usize::MAX).await;
     workers.operations(10).await;
@@ -265,12 +269,14 @@ async fn durable_replica_without_free_space_answers_reads_and_recovers() {
 
 /// the default quota follows the disk space, also if another program had most of the disk at the start.
 #[tokio::test]
+#[cfg_attr(not(has_namespaces), ignore = "needs `ip` and namespaces")]
 async fn durable_quota_grows_when_the_disk_is_cleaned() -> Result<(), Box<dyn std::error::Error>> {
-    let mut deployment = Deployment::new(1, 0, 2).durable();
-    let data = deployment.data_of(ReplicaId(0));
-    if !deployment.mount_small_disk(0, 400) {
+    if has_passed_in_user_namespace() {
         return Ok(());
     }
+    let mut deployment = Deployment::new(1, 0, 2).durable();
+    let data = deployment.data_of(ReplicaId(0));
+    assert!(deployment.mount_small_disk(0, 400));
     fs::write(data.join("hog"), vec![1; 330 << 20])?;
     let cluster = Cluster::start(NODE, deployment, &[]).await;
     let space = cluster.client(1).await.space("jobs")?;

@@ -8,7 +8,7 @@ use bts_core::key;
 use bts_core::reconfiguration::Selection;
 use bts_core::reconfiguration::{ChangeReply, ChangeRequest};
 use bts_link::Poller;
-use bts_tests::process::{Cluster, Deployment, TIMEOUT};
+use bts_tests::process::{Cluster, Deployment, TIMEOUT, has_passed_in_user_namespace};
 use std::time::Duration;
 
 use crate::NODE;
@@ -129,12 +129,14 @@ async fn changes_become_known_while_a_replica_fills_its_store() -> Outcome {
 
 /// Clients fill the store to its limit, and then replace a part of it, so that its snapshot differs from the initial state.
 #[tokio::test]
+#[cfg_attr(not(has_namespaces), ignore = "needs `ip` and namespaces")]
 async fn changes_succeed_with_the_largest_store_that_a_disk_allows() -> Outcome {
-    let deployment = Deployment::with_operators(1, 0, 1, 1).durable();
-    let mut deployment = deployment.with_limits("stored_bytes_per_client = 1000000000");
-    if !deployment.mount_small_disk(0, 240) {
+    if has_passed_in_user_namespace() {
         return Ok(());
     }
+    let deployment = Deployment::with_operators(1, 0, 1, 1).durable();
+    let mut deployment = deployment.with_limits("stored_bytes_per_client = 1000000000");
+    assert!(deployment.mount_small_disk(0, 240));
     let cluster = Cluster::start(NODE, deployment, &[]).await;
     let space = cluster.space(0, "jobs").await;
     let config = cluster.deployment().config(0);

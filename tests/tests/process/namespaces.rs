@@ -1,11 +1,12 @@
 //! Each replica and each client has its own network namespace. Links are cut in one or both directions, processes are paused and
-//! killed, and the history of the clients is checked. If namespaces cannot be created, these tests say so and pass.
+//! killed, and the history of the clients is checked.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use bts_tests::process::{
-    Cluster, Deployment, HistoryRecorder, Lab, NamespaceThread, Workers, space_name, until,
+    Cluster, Deployment, HistoryRecorder, Lab, NamespaceThread, Workers,
+    has_passed_in_user_namespace, space_name, until,
 };
 use tokio::time::{Duration, sleep};
 
@@ -20,6 +21,7 @@ const ROUNDS: usize = 24;
 const REST: Duration = Duration::from_millis(60);
 
 #[test]
+#[cfg_attr(not(has_namespaces), ignore = "needs `ip` and namespaces")]
 fn namespaces_links_cut_one_after_the_other_are_survived() {
     with_lab(async |testbed| {
         for replica in 0..REPLICAS {
@@ -35,6 +37,7 @@ fn namespaces_links_cut_one_after_the_other_are_survived() {
 }
 
 #[test]
+#[cfg_attr(not(has_namespaces), ignore = "needs `ip` and namespaces")]
 fn namespaces_one_way_cuts_are_survived() {
     with_lab(async |testbed| {
         for replica in 0..REPLICAS {
@@ -62,6 +65,7 @@ fn namespaces_one_way_cuts_are_survived() {
 }
 
 #[test]
+#[cfg_attr(not(has_namespaces), ignore = "needs `ip` and namespaces")]
 fn namespaces_split_in_halves_delays_operations() {
     with_lab(async |testbed| {
         let between = |act: fn(&Lab, usize, usize)| {
@@ -88,6 +92,7 @@ fn namespaces_split_in_halves_delays_operations() {
 }
 
 #[test]
+#[cfg_attr(not(has_namespaces), ignore = "needs `ip` and namespaces")]
 fn namespaces_stop_cut_and_kill_together_are_survived() {
     with_lab(async |testbed| {
         testbed.cluster.node(0).pause();
@@ -150,11 +155,11 @@ fn with_lab<F>(faults: F)
 where
     F: AsyncFnOnce(&mut Testbed) + Send + 'static,
 {
+    if has_passed_in_user_namespace() {
+        return;
+    }
     // The last host is the test itself.
-    let lab = match Lab::new(REPLICAS + CLIENTS + 1) {
-        Ok(lab) => lab,
-        Err(why) => return eprintln!("skipped, no namespaces can be made here: {why}"),
-    };
+    let lab = Lab::new(REPLICAS + CLIENTS + 1).expect("namespaces");
     let inner = Arc::clone(&lab);
     let test = async move || {
         let address = |replica| SocketAddr::new(inner.address(replica), PORT);

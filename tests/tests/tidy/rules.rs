@@ -23,9 +23,6 @@ fn rules_have_code_and_tests() {
 #[test]
 fn rules_named_are_defined() {
     let defined = defined_in_repository();
-    if defined.is_empty() {
-        return;
-    }
     let (code, tests) = named_in_repository();
     let unknown = code
         .union(&tests)
@@ -91,10 +88,13 @@ fn is_named(rule: &str, named: &BTreeSet<String>) -> bool {
 }
 
 fn defined_in_repository() -> BTreeSet<String> {
-    DOCUMENTS
-        .iter()
-        .flat_map(|path| defined(&tree::read(path).text))
-        .collect()
+    let mut all = BTreeSet::new();
+    for path in DOCUMENTS {
+        let rules = defined(&tree::read(path).text);
+        assert!(!rules.is_empty(), "{path} defines no rule");
+        all.extend(rules);
+    }
+    all
 }
 
 /// Returns the rules that code names, and those that tests name.
@@ -109,6 +109,7 @@ fn named_in_repository() -> (BTreeSet<String>, BTreeSet<String>) {
             tests.extend(named(&file.text));
         }
     }
+    assert!(!code.is_empty() && !tests.is_empty(), "no rule is named");
     (code, tests)
 }
 

@@ -77,7 +77,7 @@ impl Scenario for Attacked {
         if let Some(mib) = self.attack.conditions().disk_mib {
             for replica in REPLICAS {
                 // Without a small disk, the size of the store is the limit.
-                deployment.mount_small_disk(replica, mib);
+                let _ = deployment.mount_small_disk(replica, mib);
             }
             deployment = deployment.with_limits(&format!("store_bytes = {}", mib << 20));
         }

@@ -1,0 +1,34 @@
+# Runs `.ci/explore` every night.
+name: Explore
+
+on:
+  schedule:
+    - cron: "17 1 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  explore:
+    runs-on: ubuntu-latest
+    timeout-minutes: 360
+    # Tests create network namespaces and small file systems.
+    container:
+      image: rust:1-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install --yes iproute2 postfix procps
+      - run: rustup toolchain install nightly --profile minimal && cargo install --locked cargo-fuzz
+      - run: bash .ci/explore
+        env:
+          FUZZ_SECONDS: "120"
+      - if: failure()
+        uses: actions/upload-artifact@v4
+        with:
+          name: fuzz-inputs
+          path: tests/fuzz/artifacts
+          if-no-files-found: ignore
