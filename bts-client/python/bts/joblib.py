@@ -14,6 +14,7 @@ As with joblib's default backend, processes are reused, scripts need no check of
 import functools
 import os
 import threading
+import time
 from collections.abc import Iterator
 from concurrent.futures import Future
 from typing import Any
@@ -41,6 +42,8 @@ class BtsBackend(AutoBatchingMixin, joblib.ParallelBackendBase):  # type: ignore
     supports_inner_max_num_threads = True
     _workers: Executor | None = None
     _users = 0
+    _computed = 0.0
+    """The seconds for which a worker has run the batch that has ended last."""
 
     @property
     def default_n_jobs(self) -> int:
@@ -80,7 +83,13 @@ class BtsBackend(AutoBatchingMixin, joblib.ParallelBackendBase):  # type: ignore
         return future
 
     def retrieve_result_callback(self, out: Future[Any]) -> Any:
-        return out.result()
+        self._computed, results = out.result()
+        return results
+
+    def batch_completed(self, batch_size: int, duration: float) -> None:
+        # joblib enlarges batches only while they are short. With the round trips, even one trivial call may not be. But a part of
+        # the whole time counts, so that calls with large arguments do not form huge batches.
+        super().batch_completed(batch_size, max(self._computed, duration / 10))
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
         executor, self._workers = self._workers, None
@@ -98,9 +107,11 @@ class BtsBackend(AutoBatchingMixin, joblib.ParallelBackendBase):  # type: ignore
         self.reset_batch_stats()
 
 
-def _run(batch: Any) -> Any:
+def _run(batch: Any) -> tuple[float, Any]:
     # Unpickling this function imports the module, so nested calls know the backend.
-    return batch()
+    began = time.monotonic()
+    results = batch()
+    return time.monotonic() - began, results
 
 
 class _Context:

@@ -6,6 +6,7 @@ By default, only tests run that are quick and need no quiet machine. With ``SUIT
 import os
 import subprocess
 import sys
+import types
 from pathlib import Path
 
 import pytest
@@ -67,10 +68,19 @@ def test_cpython(config, tmp_path):
     import test
 
     if not any(any(Path(it).glob("test_concurrent_futures*")) for it in [*test.__path__, DEBIAN]):
-        pytest.skip("this Python lacks its tests; Debian has them in libpython3.X-testsuite")
+        (pytest.fail if os.environ.get("CI") else pytest.skip)("this Python lacks its tests; Debian has them in libpython3.X-testsuite")
     (tmp_path / "run.py").write_text(f"exec({REPLACE_EXECUTOR!r})\n{RUN_CPYTHON}")
     excluded = CPYTHON_EXCLUDED if RUNS_ALL else f"{CPYTHON_EXCLUDED}|{CPYTHON_SLOW}"
     subprocess.run([sys.executable, "run.py", REPLACE_EXECUTOR, excluded], cwd=tmp_path, check=True)
+
+
+def test_joblib_batches_short_calls_although_the_cluster_is_far_away():
+    from bts.joblib import BtsBackend
+
+    backend = BtsBackend(nesting_level=0)
+    backend.parallel = types.SimpleNamespace(verbose=0)
+    backend.batch_completed(1, 0.5)
+    assert backend.compute_batch_size() > 1
 
 
 def test_joblib(config, tmp_path):
