@@ -1,6 +1,6 @@
 //! Tells the tuples of queues from those of the user, for programs that show a space.
 
-use bts_core::template::{Pattern, Template};
+use bts_core::template::{Origin, Pattern, Template};
 
 use super::checked;
 use super::record::tuple::{self, FIELDS, PROPOSAL, RUN, TASK};
@@ -27,6 +27,20 @@ pub fn is_internal(first: &Field, fields: usize) -> bool {
         DROPS => fields == drops::FIELDS,
         OWNER => fields == OWNER_FIELDS,
         _ => false,
+    }
+}
+
+/// Returns whether queues wait with this template. Those of workers match tasks and runs, so they name no first field.
+#[doc(hidden)]
+pub fn is_internal_template(template: &Template) -> bool {
+    let patterns = template.patterns();
+    let version = Pattern::Exact(tuple::VERSION.into());
+    match patterns {
+        [Pattern::Exact(first), ..] => is_internal(first, patterns.len()),
+        _ if patterns.len() != FIELDS => false,
+        _ => {
+            patterns[tuple::Position::Version as usize] == version || template.origin != Origin::Any
+        }
     }
 }
 

@@ -74,7 +74,7 @@ pub use counts::{QueueInfo, StateCounts};
 pub use found::Ended;
 pub use handle::Handle;
 pub use info::TaskInfo;
-pub use internal::is_internal;
+pub use internal::{is_internal, is_internal_template};
 pub use map::{Map, MapProgress};
 pub use push::{Dependency, Push};
 pub use record::{Priority, TaskState};

@@ -98,6 +98,8 @@ def job_of_files_with_failures(page):
         expect(page.locator("#failed .error")).to_contain_text(["No such file"] * 4)
         expect(page.locator("#failed")).to_contain_text(ATTACK)
         expect(page.locator("#tuples td code")).to_have_text([str(tuple(range(12)))])
+        # The idle worker waits for tasks, which the console learns with its next reports.
+        page.wait_for_timeout(3000)
         expect(page.locator("#blocked td")).to_have_count(0)
         picture(page, "job.png")
         for file in missing:

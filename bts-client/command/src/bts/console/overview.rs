@@ -7,8 +7,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use bts_client::evidence::VerifiedEvidence;
-use bts_client::tasks::is_internal;
-use bts_client::template::Pattern;
+use bts_client::tasks::is_internal_template;
 use bts_client::text::{escape, show_template};
 use bts_client::{Client, Error, PublicKey, ReplicaStatus};
 use bts_core::counters;
@@ -169,8 +168,7 @@ fn blocked(size: ClusterSize, reports: &[&StatusReport]) -> BTreeMap<ReportedWai
 }
 
 fn is_of_a_queue(waiter: &ReportedWaiter) -> bool {
-    let patterns = waiter.template.as_ref().map_or(&[][..], |it| it.patterns());
-    matches!(patterns, [Pattern::Exact(first), ..] if is_internal(first, patterns.len()))
+    waiter.template.as_ref().is_some_and(is_internal_template)
 }
 
 /// Combines the counts that each replica reports. Leaves out the items whose agreed count is 0.
