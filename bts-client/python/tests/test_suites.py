@@ -33,7 +33,7 @@ test.__path__.append({DEBIAN!r})
 concurrent.futures.ProcessPoolExecutor = type("ProcessPoolExecutor", (bts.Executor,), {{}})
 """
 RUN_CPYTHON = """
-import re, sys, unittest
+import os, re, sys, unittest
 from test.support import script_helper
 
 def cases(suite):
@@ -43,7 +43,9 @@ if __name__ == "__main__":
     prefix, excluded = sys.argv[1:]
     exec(prefix)
     run = script_helper.assert_python_ok
-    script_helper.assert_python_ok = lambda option, code: run(option, prefix + code)
+    # The processes that such a script spawns do not run the prefix, but they get its `sys.path`.
+    path = f"import sys; sys.path.insert(0, {os.path.abspath('for_children')!r})\\n"
+    script_helper.assert_python_ok = lambda option, code: run(option, prefix + path + code)
     found = cases(unittest.defaultTestLoader.loadTestsFromName("test.test_concurrent_futures"))
     chosen = [it for it in found if type(it).__name__.startswith("ProcessPool") and not re.search(excluded, it.id())]
     result = unittest.TextTestRunner().run(unittest.TestSuite(chosen))
@@ -70,6 +72,9 @@ def test_cpython(config, tmp_path):
     if not any(any(Path(it).glob("test_concurrent_futures*")) for it in [*test.__path__, DEBIAN]):
         (pytest.fail if os.environ.get("CI") else pytest.skip)("this Python lacks its tests; Debian has them in libpython3.X-testsuite")
     (tmp_path / "run.py").write_text(f"exec({REPLACE_EXECUTOR!r})\n{RUN_CPYTHON}")
+    if not any(any(Path(it).glob("test_concurrent_futures*")) for it in test.__path__):
+        (tmp_path / "for_children").mkdir()
+        (tmp_path / "for_children/test").symlink_to(DEBIAN)
     excluded = CPYTHON_EXCLUDED if RUNS_ALL else f"{CPYTHON_EXCLUDED}|{CPYTHON_SLOW}"
     subprocess.run([sys.executable, "run.py", REPLACE_EXECUTOR, excluded], cwd=tmp_path, check=True)
 
