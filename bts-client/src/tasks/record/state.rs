@@ -30,7 +30,7 @@ pub enum TaskState {
     Running,
     /// Has a result.
     Done,
-    /// Has failed permanently, for a [reason](FailureReason).
+    /// Has failed permanently, for a [reason](crate::tasks::FailureReason).
     Failed,
     /// A client has cancelled it. Only a retry that names its id revives it.
     Cancelled,
