@@ -135,7 +135,8 @@ impl Space {
     /// In a sealed space, a handle that is neither `sealed` nor [`raw`](Self::raw) refuses to write tuples, tasks,
     /// keys and logs, with [`Error::Sealed`]. A client checks its own mark only before its first write, and in this call.
     pub async fn is_sealed(&self) -> Result<bool, Error> {
-        let (known, space) = (&self.entries.shared.sealed, self.entries.name.keys());
+        let known = &self.entries.shared.sealed;
+        let space = self.entries.name.keys();
         let is_sealed = self.entries.is_sealed().await?;
         if is_sealed && !self.entries.policy_seals()? {
             known.set(space.clone(), true);

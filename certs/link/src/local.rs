@@ -92,9 +92,7 @@ impl LocalIdentity {
     /// Checks an identity whose certificate and authority come from these files.
     fn issued(files: [(&Path, Source); 2], key: &Source) -> Result<Self, LoadError> {
         let [(_, certificate), (_, authority)] = &files;
-        let roots = Arc::new(authority.roots()?);
-        let mut local = Self::assemble(certificate, key, Trust::Authorities(roots.clone()))?;
-        local.check_trusted(certificate, authority, &roots)?;
+        let mut local = Self::assemble_trusted(certificate, key, authority)?;
         // The process may change its working directory.
         let lasting = |path: &Path| absolute(path).unwrap_or_else(|_| path.into());
         local.files = Some(Arc::new(
@@ -209,10 +207,7 @@ impl LocalIdentity {
             return Self::assemble(&certificate, &key, trust);
         };
         let authority = Source::given("the given authority", authority);
-        let roots = Arc::new(authority.roots()?);
-        let local = Self::assemble(&certificate, &key, Trust::Authorities(roots.clone()))?;
-        local.check_trusted(&certificate, &authority, &roots)?;
-        Ok(local)
+        Self::assemble_trusted(&certificate, &key, &authority)
     }
 
     /// Returns role, name and public key.
@@ -239,6 +234,18 @@ impl LocalIdentity {
             .to_pkcs8_der()
             .expect("an Ed25519 key always has a PKCS#8 form");
         PrivatePkcs8KeyDer::from(der.as_bytes().to_vec()).into()
+    }
+
+    /// Also checks that the authority has issued the certificate, and that it is valid now.
+    fn assemble_trusted(
+        certificate: &Source,
+        key: &Source,
+        authority: &Source,
+    ) -> Result<Self, LoadError> {
+        let roots = Arc::new(authority.roots()?);
+        let local = Self::assemble(certificate, key, Trust::Authorities(roots.clone()))?;
+        local.check_trusted(certificate, authority, &roots)?;
+        Ok(local)
     }
 
     fn assemble(certificate: &Source, key: &Source, trust: Trust) -> Result<Self, LoadError> {

@@ -11,7 +11,6 @@ use bts_core::configuration::{Allow, Policy, SpacePolicy};
 use bts_core::quorum::ClusterSize;
 use bts_core::reconfiguration::ConfigurationChange;
 use bts_link::cluster::{Cluster, ReplicaInfo};
-use bts_link::from_hex;
 use clap::Subcommand;
 
 use crate::drops::{Dropped, Target};
@@ -150,7 +149,7 @@ async fn print_drops(
 
 /// Returns the client key with this name in the policy, or with these hex digits. A key that the policy does not list needs all 64.
 fn client_named(policy: &Policy, name: &str) -> Result<PublicKey, String> {
-    let whole = from_hex(name).map(PublicKey);
+    let whole = name.parse::<PublicKey>().ok();
     match (whole, &clients_named(policy, name)[..]) {
         (Some(key), _) | (None, &[key]) => Ok(key),
         (None, _) => Err(format!(

@@ -7,8 +7,6 @@ use std::time::Duration;
 
 use bts_client::{Error, Lease, Space};
 use clap::value_parser;
-use futures_util::future::LocalBoxFuture;
-use futures_util::{FutureExt, TryFutureExt};
 use tokio::process::Command;
 
 use crate::exit::{Exit, Failure};
@@ -99,17 +97,9 @@ impl Program {
         acquire: impl AsyncFnOnce(Space) -> Result<Lease, E>,
     ) -> Result<Exit, Failure> {
         let space = space.with_lease_ttl(Duration::from_secs(self.lease_ttl));
-        let acquiring = acquire(space).map_err(Into::into);
-        self.run_when(acquiring.boxed_local()).await
-    }
-
-    async fn run_when(
-        &self,
-        acquiring: LocalBoxFuture<'_, Result<Lease, Failure>>,
-    ) -> Result<Exit, Failure> {
         let mut interrupted = pin!(interrupted());
         let lease = tokio::select! {
-            lease = acquiring => lease?,
+            lease = acquire(space) => lease.map_err(Into::into)?,
             () = &mut interrupted => return Err(Failure::new(Exit::Interrupted, "interrupted")),
         };
         let name = &self.words[0];
