@@ -37,6 +37,7 @@ pub(super) struct Ledger {
     /// The times in which a process could not renew its claims. `None` stands for all processes.
     silences: Vec<(Option<usize>, Range<Duration>)>,
     has_one_worker: bool,
+    is_trusting: bool,
     began: Instant,
     prints: bool,
 }
@@ -142,6 +143,7 @@ impl Ledger {
             later_tasks: 0,
             silences: Vec::new(),
             has_one_worker: plan.slots.len() == 1 && !plan.has_busy_worker,
+            is_trusting: plan.is_trusting,
             began: Instant::now(),
             prints,
         }
@@ -313,6 +315,20 @@ impl Ledger {
             || (input.behavior == Behavior::GivesUp && input.count(End::Failed) > 0)
             || input.cancellation != Cancellation::None
             || input.after.iter().any(|it| self.may_fail(*it))
+            || self.may_be_declined_by_all(input)
+    }
+
+    /// A trusting map does not wait for a worker that is away. An outage of the cluster is no such reason.
+    fn may_be_declined_by_all(&self, input: &Input) -> bool {
+        let Some((End::Declined, at)) = input.attempts.last().and_then(|it| it.end) else {
+            return false;
+        };
+        let was_away = |(whose, time): &(Option<usize>, Range<Duration>)| {
+            whose.is_some() && time.start <= at && at <= time.end.saturating_add(LATENCY_MAX)
+        };
+        self.is_trusting
+            && input.submission == Submission::Mapped
+            && self.silences.iter().any(was_away)
     }
 
     fn check_begin(&self, number: usize, process: &Process) -> Result<(), &'static str> {

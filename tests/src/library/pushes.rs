@@ -18,6 +18,8 @@ const DAY: Duration = Duration::from_secs(24 * 3600);
 /// The size and the number of the values with which a submitter fills quotas.
 const HEAVY_BYTES: usize = 15_000;
 const HEAVY_TASKS: u64 = 24;
+/// A worker that is not disturbed drops its first results within this time.
+const DROPPING_TIME: Duration = Duration::from_secs(2);
 
 /// Pushes the tasks of one client. Ends when it has pushed all of them, or has crashed.
 pub(super) async fn submit(lab: Arc<Lab>, name: &'static str) {
@@ -53,6 +55,24 @@ pub(super) async fn collect(lab: Arc<Lab>, name: &'static str) {
         join_all(own.into_iter().map(|it| read_and_remove(&program, it))).await;
     };
     lab.run(name, Faults::None, program).await;
+}
+
+/// Checks that the number of dropped results never falls, while a worker is dropping them.
+pub(super) async fn watch_drops(lab: Arc<Lab>) {
+    let program = async |program: Program| {
+        let mut dropped = 0;
+        while program.lab.now() < DROPPING_TIME
+            && let Ok(info) = program.queue().info().await
+        {
+            if info.dropped < dropped {
+                let fall = format!("{dropped} were reported, and then {}", info.dropped);
+                let mut ledger = program.lab.ledger();
+                ledger.violate(format!("no result is dropped in silence: {fall}"));
+            }
+            dropped = info.dropped;
+        }
+    };
+    lab.run("alice", Faults::None, program).await;
 }
 
 /// Pushes an input, and notes what the call says about its effect.

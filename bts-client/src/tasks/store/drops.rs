@@ -2,9 +2,11 @@
 //! key. The report stays for as long as these results would have stayed.
 
 use std::collections::BTreeMap;
+use std::pin::pin;
 
 use bts_core::content::{Attributes, NewTuple};
 use bts_core::template::{Origin, Pattern, Template};
+use futures_util::TryStreamExt;
 
 use super::queue::Queue;
 use crate::access::now_ms;
@@ -48,14 +50,15 @@ pub(crate) async fn report(queue: &Queue, results: u64) -> Result<(), Error> {
     entries.write(content(results)).await.map(drop)
 }
 
-/// Returns how many results of each queue were dropped.
+/// Returns how many results of each queue were dropped. The replicas cannot count this: while a report changes, they may agree on
+/// none of its numbers.
 pub(crate) async fn count(space: &Space) -> Result<BTreeMap<String, u64>, Error> {
-    let counts = space.entries.count(template(None), vec![1, 2]).await?;
+    let mut reports = pin!(space.entries.list(template(None)));
     let mut queues = BTreeMap::<_, u64>::new();
-    for (fields, reports) in counts.groups {
-        if let [Field::Text(name), number] = fields.as_slice() {
+    while let Some(report) = reports.try_next().await? {
+        if let [_, Field::Text(name), number] = report.tuple.fields() {
             let sum = queues.entry(name.clone()).or_default();
-            *sum = sum.saturating_add(number_in(number).saturating_mul(reports));
+            *sum = sum.saturating_add(number_in(number));
         }
     }
     Ok(queues)

@@ -1,5 +1,7 @@
 //! Each worker keeps a tuple in the space, so that people and other workers can see it.
 
+use std::ops::Range;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bts_core::ids::{ContentHash, PublicKey, VersionId};
@@ -12,6 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::access::WriteOptions;
 use crate::entries::Entries;
 use crate::error::Error;
+use crate::mutex::lock;
 use crate::space::Space;
 use crate::tasks::record::Group;
 use crate::tasks::record::tuple::json;
@@ -83,6 +86,30 @@ pub(crate) async fn list(space: &Space, queue: Option<&str>) -> Result<Vec<Worke
     Ok(workers)
 }
 
+/// When a worker may conclude that a worker without a tuple is gone. An outage lets all tuples expire. So a worker whose own tuple was
+/// late gives the others one TTL to return.
+#[derive(Debug, Default)]
+pub(crate) struct Contact {
+    /// `None` before the first write.
+    steady: Mutex<Option<Range<Instant>>>,
+}
+
+impl Contact {
+    pub(crate) fn is_steady(&self, now: Instant) -> bool {
+        lock(&self.steady).iter().any(|it| it.contains(&now))
+    }
+
+    fn note_write(&self, now: Instant, ttl: Duration) {
+        let mut steady = lock(&self.steady);
+        let from = match &*steady {
+            None => now,
+            Some(earlier) if now < earlier.end => earlier.start,
+            Some(_) => now + ttl,
+        };
+        *steady = Some(from..now + ttl / 2 + UPDATE_EVERY);
+    }
+}
+
 /// The latest version of a worker's tuple.
 struct Written {
     version: VersionId,
@@ -96,6 +123,7 @@ pub(crate) async fn maintain(
     entries: Entries,
     describe: impl Fn() -> Option<WorkerInfo>,
     ttl: Duration,
+    contact: Arc<Contact>,
     mut alive: watch::Receiver<()>,
 ) -> Result<(), Error> {
     let ttl = ttl.max(TTL_MIN);
@@ -113,6 +141,7 @@ pub(crate) async fn maintain(
                 written = write(&entries, written, info, ttl) => written?,
                 () = gave_up => return Ok(()),
             };
+            contact.note_write(Instant::now(), ttl);
         }
         tokio::select! {
             () = sleep(UPDATE_EVERY) => {}
@@ -156,5 +185,25 @@ async fn write(
         })),
         Ok(None) | Err(Error::Forgotten) => Ok(None),
         Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn after_an_outage_other_workers_have_one_ttl_to_return() {
+        let began = Instant::now();
+        let at = |seconds| began + Duration::from_secs(seconds);
+        let contact = Contact::default();
+        let write_at = |seconds| contact.note_write(at(seconds), Duration::from_secs(20));
+        write_at(0);
+        write_at(5);
+        assert!(contact.is_steady(at(9)));
+        assert!(!contact.is_steady(at(59)), "the tuple is late");
+        [60, 65, 70, 75].into_iter().for_each(write_at);
+        assert!(!contact.is_steady(at(79)));
+        assert!(contact.is_steady(at(80)));
     }
 }

@@ -20,7 +20,7 @@ use crate::host;
 use crate::mutex::lock;
 use crate::tasks::record::tuple::{Position, group_field};
 use crate::tasks::record::{Fingerprint, Group, Limits};
-use crate::tasks::store::presence::WorkerInfo;
+use crate::tasks::store::presence::{Contact, WorkerInfo};
 use crate::tasks::store::{Queue, Stored};
 use crate::tuple::Field;
 use crate::value::shortened;
@@ -117,6 +117,7 @@ pub(super) struct Context {
     pub(super) gate: Gate,
     pub(super) room: Room,
     pub(super) parts: PartCache,
+    pub(super) contact: Arc<Contact>,
     /// The tokens of the claims that the worker tries to get or holds, each with whether it has won the claim.
     tokens: Mutex<BTreeMap<u64, bool>>,
     /// The owners that it has seen lately.
@@ -159,6 +160,7 @@ impl Context {
             gate: Gate::new(),
             room: Room::new(settings.results_max),
             parts: PartCache::default(),
+            contact: Arc::default(),
             tokens: Mutex::default(),
             owners: Mutex::default(),
             busy: watch::Sender::new(()),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Mutex;
+use tokio::time::Instant;
 
 use super::context::Context;
 use super::job::{Job, OVERRUN_TIME};
@@ -256,6 +257,7 @@ impl Held {
         let mut serving = workers
             .iter()
             .filter(|it| it.serves(task.terms.group.as_ref()));
-        Ok(serving.all(|it| task.was_declined_by(&it.name)))
+        let is_complete = self.worker.contact.is_steady(Instant::now());
+        Ok(is_complete && serving.all(|it| task.was_declined_by(&it.name)))
     }
 }

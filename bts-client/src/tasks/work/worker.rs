@@ -123,10 +123,10 @@ impl<T, R> Worker<T, R> {
             let entries = context.queue().entries();
             let alive = context.alive.subscribe();
             let ttl = self.settings.claim_ttl;
+            let contact = Arc::clone(&context.contact);
+            let maintaining = presence::maintain(entries.clone(), describe, ttl, contact, alive);
             // Only a forked process cannot spawn, and its first claim says so.
-            let _ = entries
-                .shared
-                .spawn(presence::maintain(entries.clone(), describe, ttl, alive));
+            let _ = entries.shared.spawn(maintaining);
             context
         })
     }
