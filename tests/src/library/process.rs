@@ -105,7 +105,8 @@ impl SimulatedHost for Process {
     }
 
     fn since_1970(&self) -> Duration {
-        EPOCH + self.uptime()
+        // Real processes do not start in the same microsecond, from which they derive their sessions.
+        EPOCH + self.uptime() + Duration::from_micros(self.number as u64)
     }
 
     fn seed(&self) -> [u8; 32] {

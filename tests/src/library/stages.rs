@@ -49,6 +49,9 @@ async fn submit_and_collect(lab: &Arc<Lab>) {
     others.spawn(maps::map(new()));
     others.spawn(checked::submit(new()));
     others.spawn(locks::compete(new()));
+    if lab.plan.pressure == Pressure::UnreadResults {
+        others.spawn(pushes::watch_drops(new()));
+    }
     if lab.plan.has_hostile_client {
         others.spawn(hostile::imitate(new()));
     }
@@ -96,10 +99,14 @@ async fn standstill(lab: &Lab) {
     loop {
         sleep(idle_max / 10).await;
         let mut ledger = lab.ledger();
-        let since = ledger
+        let mut since = ledger
             .progress_at
             .max(ledger.quiet_from())
             .max(lab.plan.fault_time());
+        // The results of a dead map may fill the little room of its submitter until its lease ends.
+        if lab.plan.pressure != Pressure::None && ledger.coverage.contains("map crashed") {
+            since = since.max(lab.plan.fault_time() + maps::LEASE_TTL * 2);
+        }
         if !ledger.is_working() && ledger.now() > since + idle_max {
             let is_open =
                 |it: &Input| it.result.is_none() && it.failed_at.is_none() && !it.is_removed;

@@ -67,7 +67,8 @@ impl World {
         let (machine, now) = (&mut node.machine, node.timing.local(now_us));
         let handle = |input, out: &mut replica::Outputs| machine.handle(now, input, out);
         let input_us = node.cpu.as_mut().map_or(0, |cpu| cpu.cost_of(&input));
-        let excess = node.work_limits.watch(input, &mut out, handle);
+        let peers = own.keys().len() as u64 - 1;
+        let excess = node.work_limits.watch(input, peers, &mut out, handle);
         if let Some(cpu) = &mut node.cpu {
             cpu.charge(now_us, input_us, &out);
         }

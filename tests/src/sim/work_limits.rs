@@ -8,7 +8,8 @@ use std::panic::{self, AssertUnwindSafe};
 use bts_core::ids::Lsn;
 use bts_core::replica::{Input, Outputs};
 
-/// Messages that one input may cause. A `Synced` may cause as many again for each input that waited for it.
+/// Messages that one input may cause. A `Synced` may cause as many again for each input that waited for it, and a `Tick` for each
+/// peer, because each of its timers may repeat a request to all of them.
 const MESSAGES_MAX: u64 = 256;
 /// Allocations that one input may cause. A take request that removes some hundreds of contents of one entry needs the most.
 const ALLOCATIONS_MAX: u64 = 40_000;
@@ -25,17 +26,22 @@ impl WorkLimits {
     pub(super) fn watch(
         &mut self,
         input: Input,
+        peers: u64,
         out: &mut Outputs,
         handle: impl FnOnce(Input, &mut Outputs),
     ) -> Option<String> {
         // The messages belong to this input, and to earlier ones that waited for a sync.
         let inputs = 1 + self.released_by(&input);
+        let copies = match input {
+            Input::Tick => peers.max(1),
+            _ => inputs,
+        };
         let allocations = allocations(|| handle(input, out));
         let last = out.records.last().map(|(lsn, _)| *lsn);
         self.waiting.extend(last.or(self.waiting.back().copied()));
         let messages = out.send.len() as u64;
         let is_too_much =
-            messages > MESSAGES_MAX * inputs || allocations > ALLOCATIONS_MAX * inputs;
+            messages > MESSAGES_MAX * copies || allocations > ALLOCATIONS_MAX * inputs;
         is_too_much.then(|| {
             format!("{inputs} inputs cause {messages} messages and {allocations} allocations")
         })
