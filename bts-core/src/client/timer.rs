@@ -12,7 +12,7 @@ pub(super) struct Backoff {
 
 /// The longest interval, unless the caller of [`Backoff::fires`] passes a longer minimum. A blocked `in` depends on repetitions:
 /// replicas report a limited number of versions to it, and then wait for the next request.
-const BACKOFF_MAX: Span = Span::from_millis(5_000);
+pub(super) const BACKOFF_MAX: Span = Span::from_millis(5_000);
 
 impl Backoff {
     /// Creates a timer that is due at once, then after `base`, then after twice `base`, and so on.

@@ -117,6 +117,17 @@ fn take_is_repeated_soon_after_q_votes() {
     assert!((20..100).contains(&again), "{again} in a minute");
 }
 
+/// The time that a request has waited, for example for quota, says nothing about the speed of the replicas.
+#[test]
+fn take_that_has_waited_for_an_hour_is_repeated_soon_after_q_votes() {
+    let (mut harness, _, request) = Harness::taking();
+    harness.pass_ms(3_600_000);
+    harness.replies(0..3, request, &ReplyBody::Voted);
+    harness.takes();
+    harness.pass_ms(10_000);
+    assert!(!harness.takes().is_empty());
+}
+
 /// E6: a client that may read but not take must not wait forever.
 #[test]
 fn take_e6_ends_if_f_plus_1_replicas_forbid_it() {

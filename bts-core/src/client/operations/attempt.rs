@@ -7,7 +7,7 @@ use std::sync::Arc;
 use crate::client::contents::UnverifiedContent;
 use crate::client::replies::{Refusals, temporary_refusal};
 use crate::client::step::Step;
-use crate::client::timer::{Backoff, Wake};
+use crate::client::timer::{BACKOFF_MAX, Backoff, Wake};
 use crate::content::{Content, HeldContent, TakeRequest};
 use crate::crypto::sign::{Kind, SignedBytes};
 use crate::ids::{ContentHash, ReplicaId, ReplicaSet, RequestId, VersionId};
@@ -201,8 +201,9 @@ impl Attempt {
     /// Repeats the request early if the other votes stay away. A faulty replica may send its vote only to its peers, which then
     /// believe that the client knows the outcome.
     fn on_quorum(&mut self, step: &Step<'_>) {
-        let took = step.now.since(self.began).max(step.timeout());
-        let due_at = step.now + took.times(2).max(RETRY_AFTER_QUORUM);
+        // The request may have waited for hours, for quota or while its process slept.
+        let took = step.now.since(self.began).min(BACKOFF_MAX);
+        let due_at = step.now + took.max(step.timeout()).times(2).max(RETRY_AFTER_QUORUM);
         self.retry = Backoff::starting(due_at, RETRY_INTERVAL);
     }
 

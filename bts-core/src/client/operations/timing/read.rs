@@ -4,7 +4,7 @@ use super::thrifty::ThriftyQuorum;
 use crate::client::optimizations::rtt::straggler_wait;
 use crate::client::replies::Answers;
 use crate::client::step::Step;
-use crate::client::timer::{Backoff, Wake};
+use crate::client::timer::{BACKOFF_MAX, Backoff, Wake};
 use crate::ids::{ReplicaId, RequestId};
 use crate::message::ReadMode;
 use crate::time::{Span, Time};
@@ -122,7 +122,8 @@ impl ReadTiming {
         step.ask_also(request, &others);
         // The others get as much time as the quorum.
         if let Some(stragglers) = &mut self.stragglers {
-            stragglers.wait_until = step.now + step.now.since(self.began) + stragglers.wait;
+            let took = step.now.since(self.began).min(BACKOFF_MAX);
+            stragglers.wait_until = step.now + took + stragglers.wait;
         }
     }
 
