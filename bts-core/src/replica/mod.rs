@@ -495,6 +495,7 @@ impl Replica {
                 Timer::Sessions => self.on_sessions_timer(),
                 Timer::StaleInstances => self.close_stale_instances(),
                 Timer::Pass(peer) => self.repair.anti_entropy.on_pass_timer(ctx, peer),
+                Timer::Refetch(peer) => ctx.on_refetch_timer(peer),
                 Timer::Announce => self.repair.streams.on_announce_timer(ctx),
                 Timer::Votes => {}
             }

@@ -41,6 +41,8 @@ pub(super) enum Timer {
     StaleInstances,
     /// Continues the anti-entropy pass with a peer.
     Pass(ReplicaId),
+    /// Repeats further fetches to a peer that has connected.
+    Refetch(ReplicaId),
     /// Announces the decisions that the replica has applied, and resumes the paused streams of peers.
     Announce,
     /// Sends first votes. This timer only wakes the replica, which sends due votes after every input.
@@ -62,6 +64,7 @@ impl Timer {
             Self::Sessions => "disconnected sessions",
             Self::StaleInstances => "stale instances",
             Self::Pass(_) => "anti-entropy with a peer",
+            Self::Refetch(_) => "fetches for a new peer",
             Self::Announce => "applied decisions",
             Self::Votes => "votes to send",
         }

@@ -218,6 +218,27 @@ fn peers_e5_many_missed_decisions_are_all_fetched() {
     assert!(next > count, "all of them: {next}");
 }
 
+/// A step must stay short, however many fetches are open.
+#[test]
+fn peers_open_fetches_are_repeated_to_a_new_peer_in_several_steps() {
+    let (mut world, client) = World::with_client(&[0]);
+    let count = 200;
+    for seq in 0..count {
+        let target = world.target(client.entry(seq, task(seq)));
+        world.promises(&[2], 0, 1, &client.take(&target, seq));
+    }
+    let fetched = |world: &World| {
+        let to_new = world.wire.iter().filter(|(_, to, _)| *to == 1);
+        let fetches = to_new.filter(|it| matches!(it.2, PeerMessage::Fetch(_)));
+        fetches.count() as u64
+    };
+    world.wire.clear();
+    world.step(0, Input::PeerConnected(ReplicaId(1), 0));
+    assert!((1..count / 2).contains(&fetched(&world)));
+    world.pass_ms(1);
+    assert!(fetched(&world) >= count);
+}
+
 /// A peer sends more promises than the replica may keep while their content is missing. The replica still fetches the content.
 #[test]
 fn peers_content_is_fetched_for_more_promises_than_are_kept() {

@@ -23,6 +23,8 @@ const RESUME_AFTER: Span = Span::from_millis(10);
 /// Number of timeouts after which the replica gives up a fetch. The exception is the fetch of a decision that a replica has
 /// mentioned: this fetch continues, and its delay stops doubling.
 const FETCH_TRIES: u32 = 9;
+/// Number of fetches that one step repeats to a peer that has connected.
+const REPEATED_AT_ONCE: usize = 64;
 
 #[derive(Debug)]
 struct Fetch {
@@ -37,6 +39,8 @@ pub(in crate::replica) struct Fetches {
     open: BTreeMap<FetchTarget, Fetch>,
     /// The number of open fetches that each client key or peer has caused. It is limited.
     open_of: Usage<PublicKey>,
+    /// For each peer that has connected: the first fetch that is still to be repeated to it.
+    to_repeat: BTreeMap<ReplicaId, FetchTarget>,
     /// Peers whose streams of decisions are paused until they may cause more fetches.
     pub(in crate::replica) paused: ReplicaSet,
 }
@@ -160,11 +164,26 @@ impl Context {
         key.is_none_or(|key| self.fetches.open_of.of(&key) < FETCHES_PER_SENDER_MAX)
     }
 
-    /// Repeats all open fetches to a peer that has just connected.
+    /// Repeats all open fetches to a peer that has just connected, a few in each tick.
     pub(in crate::replica) fn repeat_fetches(&mut self, peer: ReplicaId) {
-        for target in self.fetches.open.keys() {
-            let fetch = PeerMessage::Fetch(target.clone());
-            self.kernel.send(Outgoing::Peer(peer, fetch));
+        if let Some(first) = self.fetches.open.keys().next() {
+            self.fetches.to_repeat.insert(peer, first.clone());
+            self.on_refetch_timer(peer);
+        }
+    }
+
+    pub(in crate::replica) fn on_refetch_timer(&mut self, peer: ReplicaId) {
+        let Some(first) = self.fetches.to_repeat.remove(&peer) else {
+            return;
+        };
+        let mut targets = self.fetches.open.range(first..).map(|it| it.0.clone());
+        for target in targets.by_ref().take(REPEATED_AT_ONCE) {
+            self.kernel
+                .send(Outgoing::Peer(peer, PeerMessage::Fetch(target)));
+        }
+        if let Some(next) = targets.next() {
+            self.fetches.to_repeat.insert(peer, next);
+            self.effects.arm(Timer::Refetch(peer), self.now);
         }
     }
 
