@@ -90,7 +90,7 @@ async fn restart(lab: &Lab, mut replicas: Vec<u16>, time: Duration) {
     sleep(time).await;
 }
 
-async fn renew(lab: &Lab) {
+pub(super) async fn renew(lab: &Lab) {
     lab.ledger().trace(|| "FAULT renewal".into());
     lab.ledger().mark("renewal");
     lab.order(Order::Renew);

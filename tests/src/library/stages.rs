@@ -96,6 +96,16 @@ async fn busy_worker(lab: Arc<Lab>) {
 async fn standstill(lab: &Lab) {
     lab.after_faults().await;
     let idle_max = lab.plan.scaled(IDLE_MAX / 5).max(IDLE_MAX);
+    // After a renewal, the last swaps of a crashed process may fill a small quota. Real replicas then renew by themselves.
+    let has_renewed_after_crash = ["crash", "renewal"]
+        .iter()
+        .all(|it| lab.ledger().coverage.contains(it));
+    if lab.plan.pressure != Pressure::None && has_renewed_after_crash {
+        sleep(IDLE_MAX).await;
+        faults::renew(lab).await;
+        faults::renew(lab).await;
+        lab.ledger().note_progress();
+    }
     loop {
         sleep(idle_max / 10).await;
         let mut ledger = lab.ledger();
