@@ -16,7 +16,7 @@
 //! # Ok(()) }
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::time::Duration;
 
@@ -30,7 +30,7 @@ use bts_core::reconfiguration::{
 use bts_core::verified::Verifier;
 use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::toml_file::{FileError, TomlFile};
-use bts_link::{LinkError, LocalIdentity, Poller};
+use bts_link::{LinkError, LocalIdentity, Poller, Role};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -84,6 +84,14 @@ impl From<ConfigurationChange> for Change {
     }
 }
 
+/// A change that has approvals, but is not made yet.
+#[doc(hidden)]
+#[derive(Clone, Debug)]
+pub struct Pending {
+    pub change: ConfigurationChange,
+    pub approved_by: BTreeSet<PublicKey>,
+}
+
 /// The result of an approval.
 #[allow(missing_docs)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -112,7 +120,9 @@ pub enum AdminError {
     #[error("too few replicas answer: {0}")]
     NoQuorum(Unanswered),
     /// Replicas of the new configuration do not answer. Nothing was approved.
-    #[error("start the replicas of the new configuration first: {0}")]
+    #[error(
+        "start the replicas of the new configuration first, with certificates that it accepts: {0}"
+    )]
     NotStarted(Unanswered),
     /// Other programs have filled the disks of the replicas. Nothing was approved.
     #[error("these replicas lack the disk space for a change: {0}")]
@@ -296,6 +306,56 @@ impl Operator {
         }
     }
 
+    /// Returns the changes that operators have approved last, as far as the replicas remember them. All approvals are verified.
+    #[doc(hidden)]
+    pub async fn pending(&mut self) -> Result<Vec<Pending>, AdminError> {
+        let operators = self.cluster.configuration().policy().operators.clone();
+        let me = PublicKey(self.identity.identity().key);
+        if !operators.contains(&me) {
+            return Err(AdminError::NotAnOperator(me));
+        }
+        let mut approvals = Vec::new();
+        for operator in operators {
+            approvals.extend(self.approvals_of(operator).await?);
+        }
+        let verifier = Verifier::new(self.cluster.configuration().clone());
+        let mut all = BTreeMap::new();
+        for signed in approvals {
+            let approved_by = signed.operators(&verifier).unwrap_or_default();
+            for operator in approved_by {
+                let new = || Pending {
+                    change: signed.change.clone(),
+                    approved_by: BTreeSet::new(),
+                };
+                let pending = all.entry(signed.change.hash()).or_insert_with(new);
+                pending.approved_by.insert(operator);
+            }
+        }
+        Ok(all.into_values().collect())
+    }
+
+    /// Returns what `n-f` replicas show as the last approval of an operator.
+    async fn approvals_of(&mut self, operator: PublicKey) -> Result<Vec<SignedChange>, AdminError> {
+        loop {
+            let cluster = self.cluster.clone();
+            let to = (&cluster, &self.replicas()[..]);
+            let request = ChangeRequest::Approval(cluster.configuration().id(), operator);
+            let is_approval: Expected = |reply| matches!(reply, ChangeReply::Approval(_));
+            let enough = (cluster.configuration().size().all_but_f(), is_approval);
+            let polled = self.poll_generation(to, request, self.connect_timeout, enough);
+            let replies = match polled.await? {
+                Some(Polled::Enough(replies)) => replies,
+                Some(Polled::TimedOut(unanswered)) => return Err(AdminError::NoQuorum(unanswered)),
+                Some(Polled::Ended(_)) | None => continue,
+            };
+            let approval = |reply| match reply {
+                Ok(ChangeReply::Approval(Some(signed))) => Some(*signed),
+                _ => None,
+            };
+            return Ok(replies.into_values().filter_map(approval).collect());
+        }
+    }
+
     /// Asks for a backup, and waits until a generation begins with one that has all earlier operations (R-9.12).
     pub(crate) async fn begin_backup(&mut self) -> Result<(), AdminError> {
         let me = PublicKey(self.identity.identity().key);
@@ -307,11 +367,12 @@ impl Operator {
             // While `n-f` replicas serve a generation, no later one can have begun.
             self.catch_up(self.change_timeout, is_serving).await?;
             let before = self.cluster.configuration().clone();
-            let (identity, replicas) = (self.identity.clone(), self.replicas());
+            let cluster = self.cluster.clone();
+            let replicas = self.replicas();
             let request = ChangeRequest::Backup(before.id());
             let never: (usize, Expected) = (1, |_| false);
             let polled =
-                self.poll_generation((&identity, &replicas), request, self.change_timeout, never);
+                self.poll_generation((&cluster, &replicas), request, self.change_timeout, never);
             if let Some(Polled::TimedOut(unanswered)) = polled.await? {
                 return Err(AdminError::NoBackup(unanswered));
             }
@@ -325,7 +386,7 @@ impl Operator {
 
     /// Returns a poller for each replica.
     pub(crate) fn pollers(&self) -> Result<Vec<Poller>, AdminError> {
-        let poller = |replica| Poller::new(&self.identity, self.cluster.id(), replica);
+        let poller = |replica| Poller::new(&self.identity, &self.cluster, replica);
         Ok(self
             .replicas()
             .into_iter()
@@ -356,11 +417,16 @@ impl Operator {
         let is_new =
             |replica: &&ReplicaInfo| self.cluster.replicas().all(|(_, old)| old != *replica);
         let new: Vec<_> = change.replicas.iter().filter(is_new).cloned().collect();
-        let identity = self.identity.clone().also_trusting(&next);
-        let all = next.configuration().size().all_but_f();
+        let mut all = next.configuration().size().all_but_f();
+        // Other authorities must not lock out this operator, or any replica.
+        if change.policy.authorities != self.cluster.configuration().policy().authorities {
+            let verified = self.identity.verify(&next, Role::Client);
+            verified.map_err(|error| AdminError::Invalid(error.to_string()))?;
+            all = change.replicas.len();
+        }
         for (replicas, needed) in [(&new, new.len()), (&change.replicas, all)] {
             let answers = |reply: &ChangeReply| !matches!(reply, ChangeReply::Refused(_));
-            let to = (&identity, replicas.as_slice());
+            let to = (&next, replicas.as_slice());
             match self
                 .poll(to, None, self.connect_timeout, (needed, answers))
                 .await?
@@ -402,9 +468,10 @@ impl Operator {
         timeout: Duration,
         is_expected: Expected,
     ) -> Result<Polled, AdminError> {
-        let (identity, replicas) = (self.identity.clone(), self.replicas());
+        let cluster = self.cluster.clone();
+        let replicas = self.replicas();
         let enough = (self.cluster.configuration().size().all_but_f(), is_expected);
-        self.poll((&identity, &replicas), approved, timeout, enough)
+        self.poll((&cluster, &replicas), approved, timeout, enough)
             .await
     }
 
@@ -412,7 +479,7 @@ impl Operator {
     /// has ended the configuration. Follows renewals and backups.
     async fn poll(
         &mut self,
-        to: (&LocalIdentity, &[ReplicaInfo]),
+        to: (&Cluster, &[ReplicaInfo]),
         approved: Option<&SignedChange>,
         timeout: Duration,
         enough: (usize, Expected),
@@ -432,7 +499,7 @@ impl Operator {
     /// Repeats a request in the current generation. Returns `None` if a renewal or a backup has ended it.
     async fn poll_generation(
         &mut self,
-        (identity, replicas): (&LocalIdentity, &[ReplicaInfo]),
+        (cluster, replicas): (&Cluster, &[ReplicaInfo]),
         request: ChangeRequest,
         timeout: Duration,
         (needed, is_expected): (usize, Expected),
@@ -440,7 +507,7 @@ impl Operator {
         let (sender, mut received) = mpsc::channel(1);
         let (mut tasks, mut replies) = (JoinSet::new(), Replies::new());
         for replica in replicas {
-            let poller = Poller::new(identity, self.cluster.id(), replica.clone())?;
+            let poller = Poller::new(&self.identity, cluster, replica.clone())?;
             tasks.spawn(poll_replica(
                 poller,
                 replica.name.clone(),
@@ -474,7 +541,6 @@ impl Operator {
                         && let Some(Shown { transition, next }) =
                             self.follower.on_shown(&name, shown)
                     {
-                        self.identity = self.identity.clone().also_trusting(&next);
                         self.cluster = next;
                         return Ok(transition.change().map(|it| Polled::Ended(it.hash())));
                     }

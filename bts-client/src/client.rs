@@ -12,6 +12,7 @@ use bts_core::limits::CANDIDATES_MAX;
 use bts_core::message::Pause;
 use bts_core::message::{Refused, StatusReport};
 use bts_core::time::Span;
+use bts_link::Route;
 use bts_link::cluster::Cluster;
 use tokio::runtime;
 use tokio::sync::{oneshot, watch};
@@ -96,12 +97,14 @@ pub(crate) enum Suspect {
 #[derive(Clone, Debug)]
 pub struct ReplicaStatus {
     pub replica: ReplicaId,
-    /// The name in the replica's certificate.
+    /// The name in the cluster file.
     pub name: String,
     pub address: String,
     pub key: PublicKey,
     /// The state of the connection to the replica.
     pub link: LinkState,
+    /// The way that the connection takes.
+    pub route: Option<Route>,
     /// The replica's report about itself, if it answered. A faulty replica may lie.
     pub report: Option<StatusReport>,
     /// How long the client waited for the status report.
@@ -298,6 +301,7 @@ impl Client {
                     address: info.address.clone(),
                     key: info.key,
                     link,
+                    route: self.shared.connections.route(replica),
                     report,
                     latency: latency.map(|it| Duration::from_micros(it.as_micros())),
                 }

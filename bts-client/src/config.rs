@@ -1,11 +1,13 @@
 //! The settings of a client.
 
-use std::path::Path;
+use std::env;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bts_core::ids::PublicKey;
 use bts_link::cluster::Cluster;
 use bts_link::toml_file::TomlFile;
-use bts_link::{Identity, LocalIdentity, Role};
+use bts_link::{Identity, LocalIdentity, Role, xdg};
 use serde::Deserialize;
 
 use crate::error::Error;
@@ -40,9 +42,8 @@ impl Timeout {
 ///
 /// ```toml
 /// cluster = "cluster.toml"    # paths are relative to this file
-/// certificate = "alice.crt"
+/// certificate = "alice.crt"   # followed by its intermediate certificates, if any
 /// key = "alice.key"
-/// ca = "ca.crt"               # optional; without it, the client trusts the public keys in the cluster file
 ///
 /// [timeouts]                  # optional, and so is each setting below
 /// operation_ms = 30000        # limit for an operation, not counting the wait for a match
@@ -61,28 +62,25 @@ pub struct Config {
 
 impl Config {
     /// Creates settings from the contents of the files, for example from a store of secrets. `cluster` is TOML, and the others are
-    /// PEM. Without an `authority`, the client trusts the public keys in the cluster file. The timeouts have their defaults.
+    /// PEM. The timeouts have their defaults.
     ///
     /// Such a client touches no file. So each start asks the replicas for the changes since `cluster`, and a renewed certificate
     /// needs a new client. Fails with [`Error::Config`].
-    pub fn from_bytes(
-        cluster: &[u8],
-        certificate: &[u8],
-        key: &[u8],
-        authority: Option<&[u8]>,
-    ) -> Result<Self, Error> {
+    pub fn from_bytes(cluster: &[u8], certificate: &[u8], key: &[u8]) -> Result<Self, Error> {
         let text =
             str::from_utf8(cluster).map_err(|_| unusable("the cluster file is not UTF-8"))?;
         let cluster = Cluster::parse(&TomlFile::given("the cluster file", text));
         let cluster = cluster.map_err(unusable)?;
-        let identity = LocalIdentity::from_pem_for_cluster(certificate, key, authority, &cluster);
+        let identity = LocalIdentity::from_pem(certificate, key);
         Self::new(cluster, identity.map_err(unusable)?)
     }
 
     /// Creates settings with the default timeouts.
     #[doc(hidden)]
     pub fn new(cluster: Cluster, identity: LocalIdentity) -> Result<Self, Error> {
-        if identity.identity().role != Role::Client {
+        let identity = identity.named_by(&cluster);
+        let key = PublicKey(identity.identity().key);
+        if cluster.configuration().replica_of(&key).is_some() {
             return Err(unusable(format!(
                 "the certificate is that of {}, but a client needs the certificate of a client",
                 identity.identity()
@@ -95,6 +93,16 @@ impl Config {
             timeout: Timeout::ExceptWaiting(OPERATION_TIMEOUT),
             connect_timeout: CONNECT_TIMEOUT,
         })
+    }
+
+    /// Returns the path of the settings that a program should use unless it is told otherwise: the value of `BTS_CONFIG`, or else
+    /// `client.toml` in the current directory if it exists, or else the file that `bts join` makes, usually
+    /// `~/.config/bts/client.toml`.
+    pub fn default_path() -> PathBuf {
+        let set = env::var_os("BTS_CONFIG").filter(|it| !it.is_empty());
+        let here = || Some(PathBuf::from("client.toml")).filter(|it| it.exists());
+        let joined = || xdg::settings_dir().join("client.toml");
+        set.map(PathBuf::from).or_else(here).unwrap_or_else(joined)
     }
 
     /// Reads a settings file, and the files that it names. Fails with [`Error::Config`].
@@ -114,14 +122,8 @@ impl Config {
             given: Cluster::load(&file.resolve(&settings.cluster)).map_err(unusable)?,
         };
         let cluster = transitions.newest();
-        let identity = LocalIdentity::load_for_cluster(
-            &certificate,
-            &file.resolve(&settings.key),
-            settings.ca.map(|ca| file.resolve(&ca)).as_deref(),
-            &cluster,
-        )
-        .map_err(unusable)?;
-        let mut config = Self::new(cluster, identity)?;
+        let identity = LocalIdentity::load(&certificate, &file.resolve(&settings.key));
+        let mut config = Self::new(cluster, identity.map_err(unusable)?)?;
         config.transitions = Some(transitions);
         if let Some(ms) = settings.timeouts.operation_ms {
             config.timeout = Timeout::ExceptWaiting(Duration::from_millis(ms));
@@ -167,7 +169,8 @@ impl Config {
     pub fn expiry_warning(&self) -> Option<String> {
         self.identity.expiry_warning()?;
         let mut newest = self.identity.clone();
-        let error = newest.renew().err().map(|it| format!(" ({it})"));
+        let error = newest.renew(&self.cluster, Role::Client).err();
+        let error = error.map(|it| format!(" ({it})"));
         Some(newest.expiry_warning()? + &error.unwrap_or_default())
     }
 }
@@ -182,7 +185,6 @@ struct ConfigFile {
     cluster: String,
     certificate: String,
     key: String,
-    ca: Option<String>,
     #[serde(default)]
     timeouts: Timeouts,
 }
@@ -235,25 +237,11 @@ mod tests {
         let directory = tempfile::tempdir().expect("a temporary directory");
         deployment(directory.path());
         let read = |name: &str| std::fs::read(directory.path().join(name)).expect(name);
-        let build = |key: &str, authority: Option<&[u8]>| {
-            let certificate = read("alice.crt");
-            Config::from_bytes(&read("cluster.toml"), &certificate, &read(key), authority)
-        };
-        for authority in [Some(&read("ca.crt")[..]), None] {
-            let config = build("alice.key", authority).expect("valid settings");
-            assert_eq!(config.identity().name, "alice");
-            assert_eq!(config.identity.has_authority(), authority.is_some());
-        }
-        let other = tempfile::tempdir().expect("a temporary directory");
-        deployment(other.path());
-        let foreign = std::fs::read(other.path().join("ca.crt")).expect("it is there");
-        for (wrong, message) in [
-            (build("replica-0.key", None), "is not the key"),
-            (build("alice.key", Some(&foreign)), "(authority: "),
-        ] {
-            let error = wrong.expect_err(message);
-            assert!(error.to_string().contains(message), "{error}");
-        }
+        let build = |key| Config::from_bytes(&read("cluster.toml"), &read("alice.crt"), &read(key));
+        let config = build("alice.key").expect("valid settings");
+        assert_eq!(config.identity().name, "alice");
+        let error = build("replica-0.key").expect_err("another key");
+        assert!(error.to_string().contains("is not the key"), "{error}");
     }
 
     #[test]
@@ -264,12 +252,7 @@ mod tests {
         let good = std::fs::read_to_string(path).expect("it is there");
         for (from, to, message) in [
             ("cluster.toml", "no.toml", "cannot read"),
-            ("ca = ", "cs = ", "unknown field `cs`"),
-            (
-                "ca.crt",
-                "alice.crt",
-                "alice.crt is not the certificate of an authority",
-            ),
+            ("key = ", "kex = ", "unknown field `kex`"),
             (
                 "alice.crt",
                 "replica-0.crt",
@@ -281,11 +264,11 @@ mod tests {
                 "the certificate is that of replica-0",
             ),
             (
-                "ca.crt\"",
-                "ca.crt\"
+                ".key\"",
+                ".key\"
 [timeouts]
 x = 1",
-                "test.toml:8: unknown field `x`",
+                "test.toml:7: unknown field `x`",
             ),
         ] {
             let changed = good.replace(from, to);

@@ -428,7 +428,8 @@ pub enum LinkState {
     /// The replica refuses the client, for this reason. The certificate or the cluster file of the client may be wrong. The
     /// client tries again.
     RefusesUs(String),
-    /// The server at the replica's address is not the replica in the cluster file. The client tries again.
+    /// The server at the replica's address is not the replica in the cluster file, or lacks a certificate that the cluster
+    /// requires. The client tries again.
     NotTrusted(String),
 }
 
@@ -436,12 +437,11 @@ impl LinkState {
     /// Returns the state after a failed attempt to connect.
     pub(crate) fn of(error: &LinkError) -> Self {
         match error {
-            LinkError::RefusedByPeer(_) | LinkError::ClosedByPeer(_) => {
-                Self::RefusesUs(error.to_string())
-            }
-            LinkError::RefusedPeer(_)
+            LinkError::ClosedByPeer(reason) => Self::RefusesUs(reason.clone()),
+            LinkError::Greeting => Self::RefusesUs(error.to_string()),
+            LinkError::Handshake(_)
             | LinkError::Certificate(_)
-            | LinkError::NotAReplica(_)
+            | LinkError::Chain(_)
             | LinkError::OtherKey(_) => Self::NotTrusted(error.to_string()),
             other => Self::Unreachable(other.to_string()),
         }
@@ -460,7 +460,7 @@ impl fmt::Display for LinkState {
             Self::Paused(pause) => write!(f, "has been pausing {pause}"),
             Self::Unreachable(reason) => write!(f, "unreachable: {reason}"),
             Self::RefusesUs(reason) => write!(f, "refuses this client: {reason}"),
-            Self::NotTrusted(reason) => write!(f, "not the replica in the cluster file: {reason}"),
+            Self::NotTrusted(reason) => write!(f, "not trusted: {reason}"),
         }
     }
 }

@@ -95,6 +95,7 @@ mod watch;
 
 pub use access::Access;
 pub use bts_core::ids::{BadPublicKey, PublicKey, ReplicaId};
+pub use bts_link::Route;
 pub use calls::as_one_call;
 pub use client::{Client, ReplicaStatus};
 pub use config::Config;

@@ -75,6 +75,9 @@ pub struct Policy {
     pub approvals: Option<NonZeroU16>,
     /// The names by which operators know the clients. They give no rights.
     pub names: BTreeMap<String, PublicKey>,
+    /// The certificates of authorities, in DER. If there are any, each replica and client needs a certificate from one of them.
+    /// The drivers check this when a connection begins.
+    pub authorities: BTreeSet<serde_bytes::ByteBuf>,
 }
 
 impl Policy {
@@ -82,6 +85,12 @@ impl Policy {
     pub fn approvals_needed(&self) -> usize {
         let majority = self.operators.len() / 2 + 1;
         self.approvals.map_or(majority, |set| set.get().into())
+    }
+
+    /// Returns the name of a client key.
+    pub fn name_of(&self, key: &PublicKey) -> Option<&str> {
+        let named = self.names.iter().find(|(_, named)| *named == key);
+        named.map(|(name, _)| name.as_str())
     }
 
     /// Removes a client key from all lists.
@@ -161,7 +170,7 @@ pub enum ConfigurationError {
 /// A replica: its name, address and public key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ReplicaInfo {
-    /// The name in its certificate. Peers check it when they connect.
+    /// The name by which operators know it.
     pub name: String,
     /// Its address, `host:port`. The host is an IP address or a DNS name.
     pub address: String,

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use bts_link::toml_file::TomlFile;
+use bts_link::{Role, xdg};
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::layer::SubscriberExt;
@@ -20,23 +21,18 @@ use crate::{Settings, replica, serve};
 
 /// Runs one replica of a BTS cluster.
 ///
-/// `bts-certs cluster` creates the settings file, and all files that it names.
+/// `bts join --replica` and `bts-certs cluster` create the settings file, and all files that it names.
 #[derive(Parser)]
-#[command(
-    name = "bts-replica",
-    version,
-    subcommand_negates_reqs = true,
-    args_conflicts_with_subcommands = true
-)]
+#[command(name = "bts-replica", version, args_conflicts_with_subcommands = true)]
 struct Cli {
-    /// Settings file of the replica.
-    #[arg(long, value_name = "FILE", required = true)]
+    /// Settings file of the replica [default: ~/.config/bts/replica.toml].
+    #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// Data directory. Overrides `data_dir` in the settings.
-    #[arg(long, value_name = "DIR", requires = "config")]
+    #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
     /// Exit when standard input closes, so that the replica ends with the process that started it.
-    #[arg(long, requires = "config")]
+    #[arg(long)]
     end_with_stdin: bool,
     #[command(subcommand)]
     command: Option<Command>,
@@ -92,6 +88,12 @@ fn check(dir: Option<&Path>, config: Option<&Path>) -> Result<ExitCode, Failed> 
     let settings = config.map(|path| settings_of(path, dir)).transpose()?;
     if let Some(settings) = &settings {
         println!("{}", describe(settings));
+        // The data directory may know later authorities.
+        if let Err(error) = settings.identity.verify(&settings.cluster, Role::Replica) {
+            println!(
+                "warning, unless the authorities have changed since the cluster file: {error}"
+            );
+        }
     }
     if let Some(dir) = dir {
         let checked = crate::check::check(dir, settings.as_ref()).map_err(|e| (1, e.into()))?;
@@ -110,9 +112,15 @@ fn health(config: &Path) -> Result<ExitCode, Failed> {
 }
 
 fn start(cli: Cli) -> Result<ExitCode, Failed> {
-    let Some(path) = cli.config else {
-        return Ok(ExitCode::from(2));
-    };
+    let joined = xdg::settings_dir().join("replica.toml");
+    if cli.config.is_none() && !joined.exists() {
+        let advice = "make it with `bts join --replica`, or name other settings with --config";
+        return Err((
+            2,
+            format!("{} does not exist: {advice}", joined.display()).into(),
+        ));
+    }
+    let path = cli.config.unwrap_or(joined);
     let settings = settings_of(&path, cli.data_dir.as_deref())?;
     log_to_stderr();
     if cli.end_with_stdin {

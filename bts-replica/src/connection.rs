@@ -69,9 +69,7 @@ async fn serve_client(
     link: Link,
     handshake: Waiting,
 ) {
-    if shared.settings.identity.has_authority() {
-        shared.registry.note_certificate(identity);
-    }
+    shared.registry.note_certificate(identity);
     let _guard = match shared.registry.begin_session(client) {
         Ok(guard) => guard,
         Err(too_many) => {

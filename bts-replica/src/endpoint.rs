@@ -90,7 +90,7 @@ pub(crate) fn listen(settings: &Settings) -> Result<Listener, RunError> {
         queue_bytes_max: settings.connections.send_queue_bytes_per_connection,
     };
     let address = settings.listen;
-    Listener::bind(address, &settings.identity, limits)
+    Listener::bind(address, &settings.identity, &settings.members, limits)
         .map_err(|source| RunError::Listen { address, source })
 }
 
@@ -104,11 +104,11 @@ impl Endpoint {
                     if changed.is_err() {
                         break;
                     }
-                    self.set_identity(&listener);
+                    self.update(&listener);
                 }
                 Ok(renewed) = async { self.host.wait_for(|it| it.renewals > renewals).await.map(|it| it.renewals) } => {
                     renewals = renewed;
-                    self.set_identity(&listener);
+                    self.update(&listener);
                 }
                 Some(_) = connections.join_next() => {}
                 peer = listener.accept() => match peer {
@@ -120,15 +120,11 @@ impl Endpoint {
         listener.shutdown("this replica is shutting down").await;
     }
 
-    /// Gives the listener the newest certificate or, without an authority, the public keys that the configuration lists.
-    fn set_identity(&self, listener: &Listener) {
-        let (host, state) = (self.host.borrow(), self.state.borrow());
-        let identity = match host.identity.has_authority() {
-            true => &host.identity,
-            false => &state.history.settings.identity,
-        };
-        if let Err(error) = listener.set_identity(identity) {
-            tracing::error!("cannot use the new certificate or public keys: {error}");
+    /// Gives the listener the newest certificate and members.
+    fn update(&self, listener: &Listener) {
+        let members = &self.state.borrow().history.settings.members;
+        if let Err(error) = listener.update(&self.host.borrow().identity, members) {
+            tracing::error!("cannot use the new certificate: {error}");
         }
     }
 
@@ -266,6 +262,7 @@ impl Endpoint {
             ChangeRequest::Status(of)
             | ChangeRequest::Approve(of, _)
             | ChangeRequest::Wish(of, _)
+            | ChangeRequest::Approval(of, _)
             | ChangeRequest::Backup(of)
             | ChangeRequest::Snapshot(of) => Some(of),
             ChangeRequest::Fetch { .. } => None,

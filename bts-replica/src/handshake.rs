@@ -8,8 +8,8 @@ use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::{ClientId, ClusterId, Incarnation, Lsn, PublicKey, ReplicaId};
 use bts_core::message::{Hello, HelloReply, HelloRole};
 use bts_core::peer_wals::{ReportedWal, WalLoss};
+use bts_link::Identity;
 use bts_link::cluster::Cluster;
-use bts_link::{Identity, Role};
 
 pub(crate) const CHANGING: &str = "this replica waits for a change of the configuration";
 
@@ -34,16 +34,12 @@ pub(crate) enum HelloError {
          the replicas. `bts admin show` prints the current file"
     )]
     Configuration,
-    #[error("you connect as a client, but your certificate is that of a {0}")]
-    NotAClient(Role),
     #[error("you connect as a client, but your public key is that of replica {0}")]
     KeyOfReplica(ReplicaId),
     #[error(
         "the policy of this cluster does not admit your public key: its operators can add it with `bts admin change --add`"
     )]
     NotAdmitted,
-    #[error("you connect as replica {claimed}, but your certificate is that of a {role}")]
-    NotAReplica { claimed: ReplicaId, role: Role },
     #[error("you connect as replica {0}, but your public key is not the one in the cluster file")]
     WrongKey(ReplicaId),
     #[error("you connect as replica {0}, but this replica has the same index")]
@@ -201,10 +197,6 @@ impl Handshake {
 
     /// Checks that `identity` is that of the replica `claimed`, and not of this one.
     fn check_replica(&self, claimed: ReplicaId, identity: &Identity) -> Result<(), HelloError> {
-        if identity.role != Role::Replica {
-            let role = identity.role;
-            return Err(HelloError::NotAReplica { claimed, role });
-        }
         if self.cluster.configuration().key_of(claimed) != Some(PublicKey(identity.key)) {
             return Err(HelloError::WrongKey(claimed));
         }
@@ -218,9 +210,6 @@ impl Handshake {
         let key = PublicKey(identity.key);
         if let Some(replica) = self.cluster.configuration().replica_of(&key) {
             return Err(HelloError::KeyOfReplica(replica));
-        }
-        if identity.role != Role::Client {
-            return Err(HelloError::NotAClient(identity.role));
         }
         if !self.cluster.configuration().policy().admits(&key) {
             return Err(HelloError::NotAdmitted);

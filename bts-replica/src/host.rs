@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, thread};
 
-use bts_link::LocalIdentity;
+use bts_link::{LocalIdentity, Role};
 use tokio::sync::watch;
 
 use crate::reconfiguration::History;
@@ -26,7 +26,7 @@ pub(crate) struct Host {
     /// The identity with the newest valid certificate, and how often it was renewed.
     pub(crate) identity: LocalIdentity,
     pub(crate) renewals: u64,
-    /// Why the files of the certificate and the authority cannot be used.
+    /// Why the file of the certificate cannot be used.
     pub(crate) renewal_error: Option<String>,
     /// `None` while there is no store on disk.
     pub(crate) capacity: Option<Capacity>,
@@ -79,7 +79,7 @@ impl Host {
 
     fn measure(&mut self, history: &History) {
         let settings = &history.settings;
-        let renewed = self.identity.renew();
+        let renewed = self.identity.renew(&settings.cluster, Role::Replica);
         if let Ok(true) = renewed {
             self.renewals += 1;
             tracing::info!("using the renewed certificate");

@@ -142,7 +142,8 @@ impl PeerLink {
             None => ReplicaDialer::bind(&self.shared.settings.identity, self.limits())?,
         };
         let dialer = self.dialer.insert(dialer);
-        let Authenticated { mut link, .. } = dialer.connect(&self.info).await?;
+        let Authenticated { mut link, .. } =
+            dialer.connect(&self.info, &self.handshake.cluster).await?;
         let Some(positions) = wal_positions(&self.lane, self.peer).await else {
             return Err(DialError::Stopping);
         };
@@ -220,7 +221,8 @@ impl PeerLink {
                 HelloError::RefusedUs(_) | HelloError::RejectedOurWal(_) | HelloError::Ended(_),
             ) => (EventKind::RefusedUs, "it said: "),
             DialError::Hello(_) => (EventKind::ConnectionRefused, "it was told: "),
-            DialError::Answer(_) | DialError::Link(LinkError::OtherKey(_)) => {
+            DialError::Answer(_)
+            | DialError::Link(LinkError::OtherKey(_) | LinkError::Chain(_)) => {
                 (EventKind::ConnectionRefused, "")
             }
             DialError::Link(_) | DialError::Stopping => (EventKind::Unreachable, ""),

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use bts_core::ids::Incarnation;
 use bts_core::peer_wals::Peers;
 use bts_core::replica::{RemainingTtls, Replica, Unreplayable};
+use bts_link::Role;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -65,6 +66,13 @@ pub async fn run<M: StateMachine>(
             (Some(reconfiguration), history)
         }
     };
+    let current = &history.settings;
+    if let Err(error) = current.identity.verify(&current.cluster, Role::Replica) {
+        if let Some(reconfiguration) = reconfiguration {
+            reconfiguration.close().await;
+        }
+        return Err(error.into());
+    }
     let state = watch::Sender::new(ServerState {
         history: Arc::new(history),
         running: None,
@@ -299,6 +307,8 @@ pub fn serve<M: StateMachine>(
     settings: Settings,
     make: impl FnMut(Start<'_>) -> Result<M, Unreplayable>,
 ) -> Result<(), RunError> {
+    #[cfg(unix)]
+    allow_all_files();
     tokio::runtime::Builder::new_current_thread()
         .enable_all()
         .build()
@@ -307,6 +317,16 @@ pub fn serve<M: StateMachine>(
             let signal = signal().map_err(RunError::Process)?;
             run(settings, make, signal).await
         })
+}
+
+/// Raises the limit on open files as far as the process may, because each connection through TCP needs one.
+#[cfg(unix)]
+fn allow_all_files() {
+    use rustix::process::{Resource, getrlimit, setrlimit};
+    let mut limit = getrlimit(Resource::Nofile);
+    limit.current = limit.maximum;
+    // The listener keeps within the limit that it finds.
+    let _ = setrlimit(Resource::Nofile, limit);
 }
 
 /// Opens the store of the current configuration. Sets the clients' quota, whose default depends on the store's disk space.

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 
-use bts_link::LinkError;
+use bts_link::{LinkError, LoadError};
 
 use crate::store::StoreError;
 
@@ -24,6 +24,9 @@ pub enum RunError {
         address: SocketAddr,
         source: io::Error,
     },
+    /// The authorities of the cluster do not accept the certificate.
+    #[error(transparent)]
+    Certificate(#[from] LoadError),
     /// The store cannot be used, or failed.
     #[error(transparent)]
     Store(#[from] StoreError),

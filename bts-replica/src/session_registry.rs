@@ -132,7 +132,7 @@ impl SessionRegistry {
         })
     }
 
-    /// Notes the certificate of an authority with which a client has connected.
+    /// Notes the certificate with which a client has connected.
     pub(crate) fn note_certificate(&self, identity: &Identity) {
         let (key, ending) = (PublicKey(identity.key), &mut self.counts().ending);
         match identity.ending() {

@@ -17,7 +17,7 @@ use bts_core::replica::Limits;
 use bts_core::time::Span;
 use bts_link::cluster::Cluster;
 use bts_link::toml_file::{FileError, TomlFile};
-use bts_link::{Identity, LocalIdentity, Role};
+use bts_link::{Identity, LocalIdentity, Members};
 use serde::Deserialize;
 use toml::Spanned;
 
@@ -34,10 +34,9 @@ pub(crate) const CLIENT_BYTES_MIN: u64 = 1 << 20;
 /// ```toml
 /// cluster = "cluster.toml"                  # paths are relative to this file
 /// index = 0                                 # optional: checks this replica's index in the first configuration
-/// certificate = "replica-0.crt"
+/// certificate = "replica-0.crt"             # followed by its intermediate certificates, if any
 /// key = "replica-0.key"
-/// ca = "ca.crt"                             # optional: without it, the replica trusts the keys in the cluster file
-/// listen = "[::]:7400"                      # all addresses of IPv4 and IPv6
+/// listen = "[::]:7400"                      # UDP and TCP, on all addresses of IPv4 and IPv6
 /// http = "127.0.0.1:7401"                   # optional: serves /metrics, /livez and /readyz
 /// data_dir = "replica-0.data"               # data directory; created if it is missing
 /// durability = "sync"                       # "memory" stores nothing; only for tests
@@ -58,6 +57,8 @@ pub(crate) const CLIENT_BYTES_MIN: u64 = 1 << 20;
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub cluster: Cluster,
+    /// Who may connect.
+    pub members: Members,
     pub identity: LocalIdentity,
     pub listen: SocketAddr,
     /// Where the replica serves `/metrics`, `/livez` and `/readyz`.
@@ -141,15 +142,15 @@ impl Settings {
         let durability = content.durability(file, data_dir)?;
         let listen = address(file, &content.listen)?;
         let cluster = Cluster::load(&file.resolve(&content.cluster))?;
-        let identity = LocalIdentity::load_for_cluster(
+        let identity = LocalIdentity::load(
             &file.resolve(content.certificate.get_ref()),
             &file.resolve(&content.key),
-            content.ca.as_ref().map(|ca| file.resolve(ca)).as_deref(),
-            &cluster,
         )
-        .map_err(|error| file.wrong(content.certificate.span(), error.to_string()))?;
+        .map_err(|error| file.wrong(content.certificate.span(), error.to_string()))?
+        .named_by(&cluster);
         content.check_identity(file, &cluster, identity.identity(), &durability)?;
         let mut settings = Self {
+            members: Members::of(&cluster),
             cluster,
             identity,
             listen,
@@ -188,7 +189,8 @@ impl Settings {
         if transition.generation > self.cluster.configuration().generation().number
             && let Ok(next) = self.cluster.after_verified(transition)
         {
-            self.identity = self.identity.clone().also_trusting(&next);
+            self.members = self.members.followed_by(&next);
+            self.identity = self.identity.clone().named_by(&next);
             self.cluster = next;
         }
     }
@@ -213,7 +215,6 @@ struct SettingsFile {
     index: Option<Spanned<u16>>,
     certificate: Spanned<String>,
     key: String,
-    ca: Option<String>,
     listen: Spanned<String>,
     http: Option<Spanned<String>>,
     data_dir: Option<String>,
@@ -283,15 +284,16 @@ impl SettingsFile {
         durability: &Durability,
     ) -> Result<(), FileError> {
         let wrong = |reason: String| Err(file.wrong(self.certificate.span(), reason));
-        if identity.role != Role::Replica {
+        let key = PublicKey(identity.key);
+        if cluster.configuration().policy().admits(&key) {
             return wrong(format!(
-                "the certificate is that of {identity}; a replica needs one from `bts-certs replica`"
+                "the certificate is that of client {identity}; `bts join --replica` makes the key of a replica"
             ));
         }
         // Changes of the cluster may move a replica to another index.
         let configuration = cluster.configuration();
         let index = self.index.as_ref().filter(|_| configuration.number() == 0);
-        let Some((id, info)) = cluster.replicas().find(|(_, it)| it.key.0 == identity.key) else {
+        let Some(id) = configuration.replica_of(&key) else {
             let reason = format!(
                 "the public key {} of the certificate is not that of a replica in the cluster file",
                 identity.key_hex()
@@ -302,12 +304,6 @@ impl SettingsFile {
                 (Durability::Sync(_), None) => Ok(()),
             };
         };
-        if info.name != identity.name {
-            return wrong(format!(
-                "the certificate is for {}, but the cluster file names this replica {}: peers could not connect",
-                identity.name, info.name
-            ));
-        }
         let Some(index) = index.filter(|it| ReplicaId(*it.get_ref()) != id) else {
             return Ok(());
         };

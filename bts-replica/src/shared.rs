@@ -61,7 +61,7 @@ pub(crate) struct Connection {
     pub(crate) id: ConnectionId,
     /// The generation that both sides named in their handshake.
     pub(crate) generation: u64,
-    /// The name in the certificate of the other side.
+    /// The name of the other side in the cluster file.
     pub(crate) name: String,
     pub(crate) writer: FrameWriter,
     pub(crate) closer: Closer,

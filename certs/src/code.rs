@@ -7,11 +7,9 @@ use std::str::FromStr;
 use bts_core::configuration::{Policy, ReplicaInfo};
 use bts_core::ids::PublicKey;
 use bts_link::cluster::check_address;
-use bts_link::replica_name;
+use bts_link::{Role, is_usable_name};
 use data_encoding::BASE32_DNSSEC;
 use sha2::{Digest, Sha256};
-
-use crate::subject::{Subject, SubjectError};
 
 /// The checksum detects errors in copying. It cannot detect a code that somebody has replaced on purpose.
 const CHECKSUM_BYTES: usize = 3;
@@ -39,26 +37,37 @@ pub enum JoinRole {
 pub enum JoinCodeError {
     #[error("the join code is incomplete or was altered: ask its owner to send it again")]
     Damaged,
-    #[error(transparent)]
-    Subject(#[from] SubjectError),
+    #[error(
+        "`{0}` is not a usable name: use 1 to 64 of the characters a-z A-Z 0-9 . _ - and start with a letter or digit"
+    )]
+    Name(String),
     #[error("{0}")]
     Address(String),
 }
 
 impl JoinRole {
-    /// Returns the subject of the certificate. Fails if the name or the address is invalid.
-    pub(crate) fn subject(&self, name: &str) -> Result<Subject, JoinCodeError> {
-        Ok(match self {
-            Self::Replica(address) => {
-                check_address(address).map_err(JoinCodeError::Address)?;
-                Subject::named_replica(name)?
-            }
-            Self::Client | Self::Operator => Subject::client(name)?,
-        })
+    /// Returns whether this is a replica or a client.
+    pub fn kind(&self) -> Role {
+        match self {
+            Self::Replica(_) => Role::Replica,
+            Self::Client | Self::Operator => Role::Client,
+        }
     }
 }
 
 impl JoinCode {
+    /// Fails if the name or the address is invalid.
+    pub fn new(role: JoinRole, name: &str, key: PublicKey) -> Result<Self, JoinCodeError> {
+        if !is_usable_name(name) {
+            return Err(JoinCodeError::Name(name.into()));
+        }
+        if let JoinRole::Replica(address) = &role {
+            check_address(address).map_err(JoinCodeError::Address)?;
+        }
+        let name = name.into();
+        Ok(Self { role, name, key })
+    }
+
     /// Returns everything before the key.
     fn prefix(&self) -> String {
         match &self.role {
@@ -90,22 +99,22 @@ impl FromStr for JoinCode {
         };
         let bytes = BASE32_DNSSEC.decode(encoded.as_bytes()).unwrap_or_default();
         let key = PublicKey(*bytes.first_chunk().ok_or(JoinCodeError::Damaged)?);
-        let name = name.to_owned();
-        let code = Self { role, name, key };
+        let code = Self::new(role, name, key)?;
         // Formatting computes the checksum again, so this comparison verifies it.
-        if code.to_string() != text {
-            return Err(JoinCodeError::Damaged);
+        match code.to_string() == text {
+            true => Ok(code),
+            false => Err(JoinCodeError::Damaged),
         }
-        // Codes from an authority contain names such as `replica-4`, which `JoinRole::subject` would refuse as reserved.
-        let index = code.name.rsplit('-').next().and_then(|it| it.parse().ok());
-        match (&code.role, index.map(replica_name)) {
-            (JoinRole::Replica(address), Some(name)) if name == code.name => {
-                check_address(address).map_err(JoinCodeError::Address)?;
-            }
-            (role, _) => drop(role.subject(&code.name)?),
-        }
-        Ok(code)
     }
+}
+
+/// Returns the first join code that has the name or the key of an earlier one.
+pub(crate) fn repeated(codes: &[JoinCode]) -> Option<&JoinCode> {
+    let mut names = BTreeSet::new();
+    let mut keys = BTreeSet::new();
+    let is_repeated =
+        |code: &&JoinCode| !names.insert(code.name.to_ascii_lowercase()) || !keys.insert(code.key);
+    codes.iter().find(is_repeated)
 }
 
 pub(crate) fn replicas_of(codes: &[JoinCode]) -> Vec<ReplicaInfo> {
@@ -139,6 +148,25 @@ pub(crate) fn policy_of(codes: &[JoinCode]) -> Policy {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn code_name_that_would_leave_the_directory_is_refused() {
+        let code = |name: &str| JoinCode::new(JoinRole::Client, name, PublicKey([7; 32]));
+        for name in [
+            "",
+            "../x",
+            "a/b",
+            ".hidden",
+            "-x",
+            "a b",
+            "ä",
+            "a\nb",
+            &"x".repeat(65),
+        ] {
+            assert_eq!(code(name), Err(JoinCodeError::Name(name.into())));
+        }
+        assert!(code(&"x".repeat(64)).is_ok());
+    }
 
     #[test]
     fn code_with_any_character_changed_or_missing_is_refused() {

@@ -1,8 +1,8 @@
-//! Creates a whole deployment in one directory: authority, private keys, certificates and settings.
+//! Creates a whole deployment in one directory: private keys, certificates and settings.
 //!
 //! In addition to the files of [`crate::directory`], the directory contains `cluster.toml`, `replica-<index>.toml` for each
 //! replica and `<client>.toml` for each client. Their paths are relative, so the directory can be moved. A host needs only
-//! `ca.crt`, `cluster.toml` and the `.crt`, `.key` and `.toml` files of its replica or client.
+//! `cluster.toml` and the `.crt`, `.key` and `.toml` files of its replica or client.
 
 use std::collections::VecDeque;
 use std::io;
@@ -11,25 +11,22 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
-use bts_core::ids::{ClusterId, PublicKey};
+use bts_core::ids::{ClusterId, ReplicaId};
 use bts_core::quorum::ClusterSize;
-use bts_link::Identity;
 use bts_link::cluster::Cluster;
+use bts_link::replica_name;
 
-use crate::authority::{Authority, Issued, Validity};
-use crate::code::{JoinCode, JoinRole, policy_of, replicas_of};
+use crate::code::{JoinCode, JoinRole, policy_of, repeated, replicas_of};
 use crate::directory::{
-    AUTHORITY, DirectoryError, Existing, Visibility, identity_files, write_files,
+    DirectoryError, Existing, NewFile, Visibility, identity_files, write_files,
 };
+use crate::key::PrivateKey;
 use crate::settings;
-use crate::subject::Subject;
 
 #[derive(Clone, Debug)]
 pub struct DeploymentPlan {
     pub replicas: u32,
     pub clients: Vec<String>,
-    /// How long all certificates are valid.
-    pub validity: Validity,
     /// How many replicas may be Byzantine.
     pub faults: usize,
     /// Addresses of the replicas in order, `host:port`.
@@ -40,12 +37,16 @@ pub struct DeploymentPlan {
     pub in_memory: bool,
 }
 
+/// The name of the cluster file, without its ending.
+pub(crate) const CLUSTER: &str = "cluster";
 /// The name of the operator, unless a plan names others.
 pub(crate) const OPERATOR: &str = "operator";
 
 /// Ports for temporary clusters. Systems choose the ports of clients from a higher range, so no client takes the port of a replica
 /// before the replica has started.
-const TEMPORARY_PORTS: RangeInclusive<u16> = 12_000..=31_000;
+const TEMPORARY_PORTS: RangeInclusive<u16> = 12_000..=21_999;
+/// The TCP port that locks a temporary port is higher by this.
+const LOCK_OFFSET: u16 = 10_000;
 /// A process keeps this many of the ports that it chose last. Each needs a file descriptor.
 const LOCKED_PORTS_MAX: usize = 128;
 
@@ -56,7 +57,6 @@ impl DeploymentPlan {
         Ok(Self {
             replicas,
             clients,
-            validity: Validity::days(2),
             faults: ClusterSize::faults_max(replicas as usize),
             addresses: free_addresses(replicas as usize)?,
             operators: vec![OPERATOR.into()],
@@ -64,11 +64,10 @@ impl DeploymentPlan {
         })
     }
 
-    /// Like [`temporary`](Self::temporary), but the replicas keep their data, and the certificates are valid for ten years.
+    /// Like [`temporary`](Self::temporary), but the replicas keep their data.
     pub fn durable(replicas: u32, clients: Vec<String>) -> io::Result<Self> {
         let mut plan = Self::temporary(replicas, clients)?;
         plan.in_memory = false;
-        plan.validity = Validity::days(3650);
         Ok(plan)
     }
 
@@ -81,18 +80,19 @@ impl DeploymentPlan {
     }
 }
 
-/// Returns `count` loopback addresses with free UDP ports.
+/// Returns `count` loopback addresses with free ports.
 ///
-/// A port is unbound until its replica starts, and while the replica is stopped. So this process holds the TCP port with the same
-/// number, as a lock that keeps all processes from choosing the port for another cluster.
+/// A port is unbound until its replica starts, and while the replica is stopped. So this process holds another TCP port, as a lock
+/// that keeps all processes from choosing the port for another cluster.
 fn free_addresses(count: usize) -> io::Result<Vec<String>> {
     static LOCKS: Mutex<VecDeque<TcpListener>> = Mutex::new(VecDeque::new());
     let mut locks = LOCKS.lock().unwrap_or_else(PoisonError::into_inner);
     let mut addresses = Vec::with_capacity(count);
     for _ in 0..100 * count {
-        let address = format!("127.0.0.1:{}", rand::random_range(TEMPORARY_PORTS));
+        let port = rand::random_range(TEMPORARY_PORTS);
+        let address = format!("127.0.0.1:{port}");
         if addresses.len() < count
-            && let Ok(lock) = TcpListener::bind(&address)
+            && let Ok(lock) = TcpListener::bind(("127.0.0.1", port + LOCK_OFFSET))
             && UdpSocket::bind(&address).is_ok()
         {
             locks.push_front(lock);
@@ -106,53 +106,54 @@ fn free_addresses(count: usize) -> io::Result<Vec<String>> {
     }
 }
 
-/// Creates a deployment. Checks the subjects, the addresses and `faults` before it writes anything. Returns the replicas in order,
+/// Creates a deployment. Checks the names, the addresses and `faults` before it writes anything. Returns the replicas in order,
 /// then the clients.
 pub fn create_deployment(
     dir: &Path,
     plan: &DeploymentPlan,
     existing: Existing,
-) -> Result<Vec<Identity>, DirectoryError> {
-    let authority = Authority::create(plan.validity)?;
-    let own = Issued {
-        certificate_pem: authority.certificate_pem().into(),
-        key_pem: authority.key_pem(),
-    };
-    let mut files = Vec::from(identity_files(dir, AUTHORITY, own));
-    let (mut identities, mut codes) = (Vec::new(), Vec::new());
-    for (subject, role) in subjects(plan)? {
-        let issued = authority.issue(&subject, plan.validity)?;
-        let identity = issued.local(&authority)?.identity().clone();
-        files.extend(identity_files(dir, &subject.name, issued));
-        let (name, key) = (subject.name, PublicKey(identity.key));
-        codes.push(JoinCode { role, name, key });
-        identities.push(identity);
+) -> Result<Vec<JoinCode>, DirectoryError> {
+    let mut files = Vec::new();
+    let mut codes = Vec::new();
+    for (index, (name, role)) in (0..).zip(members(plan)?) {
+        let key = PrivateKey::generate();
+        let code = JoinCode::new(role, &name, key.public())?;
+        files.extend(files_of(
+            dir,
+            &code,
+            &key,
+            Some(ReplicaId(index)),
+            plan.in_memory,
+        ));
+        codes.push(code);
     }
-    let policy = policy_of(&codes);
+    let reserved = codes
+        .iter()
+        .find(|it| it.name.eq_ignore_ascii_case(CLUSTER));
+    if let Some(code) = repeated(&codes).or(reserved) {
+        return Err(DirectoryError::Twice(code.name.clone()));
+    }
     let id = ClusterId(rand::random());
-    let cluster = Cluster::new(id, plan.faults, &replicas_of(&codes), &policy)?;
-    let mut add =
-        |name: &str, text| files.push((settings_path(dir, name), text, Visibility::Public));
-    add("cluster", cluster.to_toml());
-    for (index, it) in cluster.replicas() {
-        let text = settings::replica(&it.name, &it.address, Some(index), true, plan.in_memory);
-        add(&it.name, text);
-    }
-    for name in plan.all_clients() {
-        add(name, settings::client(name, true));
-    }
+    let cluster = Cluster::new(id, plan.faults, &replicas_of(&codes), &policy_of(&codes))?;
+    files.push((
+        settings_path(dir, CLUSTER),
+        cluster.to_toml(),
+        Visibility::Public,
+    ));
     write_files(dir, &files, existing)?;
-    Ok(identities)
+    Ok(codes)
 }
 
-/// Writes the settings of a replica or client that is added later. Keeps existing settings.
-pub fn add_settings(dir: &Path, code: &JoinCode) -> Result<(), DirectoryError> {
-    let path = settings_path(dir, &code.name);
-    if path.exists() {
-        return Ok(());
-    }
-    let file = (path, settings::of(code, true), Visibility::Public);
-    write_files(dir, &[file], Existing::Keep)
+/// Writes the files of a further replica or client into a deployment, for tests. Operators can add the returned code.
+pub fn add_member(dir: &Path, name: &str, role: JoinRole) -> Result<JoinCode, DirectoryError> {
+    let key = PrivateKey::generate();
+    let code = JoinCode::new(role, name, key.public())?;
+    write_files(
+        dir,
+        &files_of(dir, &code, &key, None, false),
+        Existing::Keep,
+    )?;
+    Ok(code)
 }
 
 /// Returns the path of the settings of a replica or client, or of the cluster file if `name` is `cluster`.
@@ -160,9 +161,32 @@ pub fn settings_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}.toml"))
 }
 
-/// Returns the replicas in order, then the clients.
-fn subjects(plan: &DeploymentPlan) -> Result<Vec<(Subject, JoinRole)>, DirectoryError> {
-    let (replicas, addresses) = (plan.replicas as usize, plan.addresses.len());
+fn files_of(
+    dir: &Path,
+    code: &JoinCode,
+    key: &PrivateKey,
+    index: Option<ReplicaId>,
+    in_memory: bool,
+) -> [NewFile; 3] {
+    let name = &code.name;
+    let settings = match &code.role {
+        JoinRole::Replica(address) => {
+            settings::replica(name, address, index, &format!("{name}.data"), in_memory)
+        }
+        JoinRole::Client | JoinRole::Operator => settings::client(name),
+    };
+    let [key, certificate] = identity_files(dir, name, name, key);
+    [
+        key,
+        certificate,
+        (settings_path(dir, name), settings, Visibility::Public),
+    ]
+}
+
+/// Returns the names and roles of the replicas in order, then of the clients.
+fn members(plan: &DeploymentPlan) -> Result<Vec<(String, JoinRole)>, DirectoryError> {
+    let replicas = plan.replicas as usize;
+    let addresses = plan.addresses.len();
     if replicas != addresses {
         return Err(DirectoryError::Addresses {
             replicas,
@@ -170,17 +194,10 @@ fn subjects(plan: &DeploymentPlan) -> Result<Vec<(Subject, JoinRole)>, Directory
         });
     }
     let roles = plan.addresses.iter().cloned().map(JoinRole::Replica);
-    let mut all: Vec<_> = (0..).map(Subject::replica).zip(roles).collect();
-    for name in plan.all_clients() {
-        let subject = Subject::client(name)?;
-        if all.iter().any(|it| it.0.name.eq_ignore_ascii_case(name)) {
-            return Err(DirectoryError::Twice(name.clone()));
-        }
-        let role = match plan.operators.contains(name) {
-            true => JoinRole::Operator,
-            false => JoinRole::Client,
-        };
-        all.push((subject, role));
-    }
-    Ok(all)
+    let client = |name: &String| match plan.operators.contains(name) {
+        true => (name.clone(), JoinRole::Operator),
+        false => (name.clone(), JoinRole::Client),
+    };
+    let replicas = (0..).map(replica_name).zip(roles);
+    Ok(replicas.chain(plan.all_clients().map(client)).collect())
 }

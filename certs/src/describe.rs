@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use bts_link::{CertificateError, Identity, ed25519_key, hex};
+use bts_link::{CertificateError, Identity};
 use time::{Duration, OffsetDateTime};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -12,17 +12,12 @@ const WARN_BEFORE: Duration = Duration::days(30);
 /// The content of a certificate, as text for users.
 #[derive(Clone, Debug)]
 pub struct Description {
-    holder: Holder,
-    key: [u8; 32],
+    subject: String,
+    /// The public key in hexadecimal, or why BTS cannot use it.
+    key: String,
     issuer: String,
     not_before: OffsetDateTime,
     not_after: OffsetDateTime,
-}
-
-#[derive(Clone, Debug)]
-enum Holder {
-    Authority(String),
-    ReplicaOrClient(Identity),
 }
 
 impl Description {
@@ -30,18 +25,14 @@ impl Description {
     pub fn from_der(der: &[u8]) -> Result<Self, CertificateError> {
         let (_, certificate) =
             X509Certificate::from_der(der).map_err(|_| CertificateError::Malformed)?;
-        let holder = if certificate.is_ca() {
-            Holder::Authority(certificate.subject().to_string())
-        } else {
-            Holder::ReplicaOrClient(Identity::from_der(der)?)
-        };
+        let key = Identity::from_der(der).map(|it| it.key_hex());
         let time = |t: x509_parser::time::ASN1Time| {
             OffsetDateTime::from_unix_timestamp(t.timestamp())
                 .map_err(|_| CertificateError::Malformed)
         };
         Ok(Self {
-            holder,
-            key: ed25519_key(certificate.public_key().raw)?,
+            subject: certificate.subject().to_string(),
+            key: key.unwrap_or_else(|why| format!("none for a replica or client: {why}")),
             issuer: certificate.issuer().to_string(),
             not_before: time(certificate.validity().not_before)?,
             not_after: time(certificate.validity().not_after)?,
@@ -69,15 +60,8 @@ impl Description {
 
 impl fmt::Display for Description {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.holder {
-            Holder::Authority(subject) => {
-                writeln!(f, "role:   authority\nname:   {}", clean(subject))?
-            }
-            Holder::ReplicaOrClient(identity) => {
-                writeln!(f, "role:   {}\nname:   {}", identity.role, identity.name)?
-            }
-        }
-        writeln!(f, "key:    {}", hex(&self.key))?;
+        writeln!(f, "name:   {}", clean(&self.subject))?;
+        writeln!(f, "key:    {}", self.key)?;
         writeln!(f, "valid:  {} to {}", self.not_before, self.not_after)?;
         write!(f, "issuer: {}", clean(&self.issuer))
     }

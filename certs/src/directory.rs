@@ -1,4 +1,4 @@
-//! The files of a deployment: `ca.crt`, `ca.key`, and `<name>.crt`, `<name>.key` of each replica and client.
+//! The files of a deployment: `<name>.crt` and `<name>.key` of each replica and client.
 //!
 //! Private keys are created with mode 0600, and new directories with 0700. Existing private keys and certificates are replaced
 //! only with [`Existing::Replace`], each of them atomically.
@@ -8,12 +8,10 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use bts_link::toml_file::FileError;
-use bts_link::{Identity, LoadError, LocalIdentity};
+use bts_link::{LoadError, LocalIdentity};
 
-use crate::authority::{Authority, IssueError, Issued, Validity};
-use crate::subject::{Subject, SubjectError};
-
-pub(crate) const AUTHORITY: &str = "ca";
+use crate::code::JoinCodeError;
+use crate::key::PrivateKey;
 
 /// The treatment of files that already exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,56 +31,28 @@ pub enum DirectoryError {
     Read { file: PathBuf, source: io::Error },
     #[error("cannot write {}: {source}", file.display())]
     Write { file: PathBuf, source: io::Error },
-    #[error("the name {0} is given twice")]
+    #[error("the name {0} is given twice, or is that of another file")]
     Twice(String),
     #[error(transparent)]
-    Subject(#[from] SubjectError),
+    Code(#[from] JoinCodeError),
     #[error("{addresses} addresses for {replicas} replicas: give one for each")]
     Addresses { replicas: usize, addresses: usize },
     #[error(transparent)]
     Cluster(#[from] FileError),
-    #[error(transparent)]
-    Issue(#[from] IssueError),
-    #[error(transparent)]
-    Load(#[from] LoadError),
-}
-
-/// Loads the authority in a directory.
-pub fn open_authority(dir: &Path) -> Result<Authority, DirectoryError> {
-    let certificate = read(certificate_path(dir, AUTHORITY))?;
-    let key = read(key_path(dir, AUTHORITY))?;
-    Ok(Authority::from_pem(&certificate, &key)?)
-}
-
-/// Issues the identity of a replica or client: `<name>.crt` and `<name>.key`.
-pub fn add_identity(
-    dir: &Path,
-    authority: &Authority,
-    subject: &Subject,
-    validity: Validity,
-    existing: Existing,
-) -> Result<Identity, DirectoryError> {
-    let issued = authority.issue(subject, validity)?;
-    let identity = issued.local(authority)?.identity().clone();
-    write_files(dir, &identity_files(dir, &subject.name, issued), existing)?;
-    Ok(identity)
 }
 
 /// Loads the identity of a replica or client, with its private key.
 pub fn load_identity(dir: &Path, name: &str) -> Result<LocalIdentity, LoadError> {
-    LocalIdentity::load(
-        &certificate_path(dir, name),
-        &key_path(dir, name),
-        &certificate_path(dir, AUTHORITY),
-    )
+    let loaded = LocalIdentity::load(&certificate_path(dir, name), &key_path(dir, name));
+    Ok(loaded?.named(name))
 }
 
-/// Returns the path of the certificate of a replica or client, or of the authority if `name` is `ca`.
+/// Returns the path of the certificate of a replica or client.
 pub fn certificate_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}.crt"))
 }
 
-/// Returns the path of the private key of a replica or client, or of the authority if `name` is `ca`.
+/// Returns the path of the private key of a replica or client.
 pub fn key_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}.key"))
 }
@@ -94,16 +64,16 @@ pub(crate) enum Visibility {
     Public,
 }
 
-pub(crate) fn identity_files(
-    dir: &Path,
-    name: &str,
-    issued: Issued,
-) -> [(PathBuf, String, Visibility); 2] {
+/// The path, the text and the visibility of a file to write.
+pub(crate) type NewFile = (PathBuf, String, Visibility);
+
+/// Returns the files of a private key and of its self-signed certificate.
+pub(crate) fn identity_files(dir: &Path, stem: &str, name: &str, key: &PrivateKey) -> [NewFile; 2] {
     [
-        (key_path(dir, name), issued.key_pem, Visibility::Secret),
+        (key_path(dir, stem), key.to_pem(), Visibility::Secret),
         (
-            certificate_path(dir, name),
-            issued.certificate_pem,
+            certificate_path(dir, stem),
+            key.self_signed(name),
             Visibility::Public,
         ),
     ]
@@ -115,7 +85,7 @@ pub(crate) fn read(file: PathBuf) -> Result<String, DirectoryError> {
 
 pub(crate) fn write_files(
     dir: &Path,
-    files: &[(PathBuf, String, Visibility)],
+    files: &[NewFile],
     existing: Existing,
 ) -> Result<(), DirectoryError> {
     // Fails before it writes anything. `write` checks this again for each file.
@@ -180,7 +150,7 @@ mod tests {
     #[test]
     fn directory_file_that_appears_after_the_check_is_not_overwritten() {
         let dir = tempfile::tempdir().expect("a temporary directory");
-        let path = dir.path().join("ca.key");
+        let path = dir.path().join("alice.key");
         fs::write(&path, "precious").expect("written");
         let error = write(dir.path(), &path, "new", Visibility::Secret, Existing::Keep)
             .expect_err("it exists");

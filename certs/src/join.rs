@@ -1,34 +1,33 @@
-//! Creates a cluster without an authority, so that no owner holds a private key of another one.
+//! The files of a host that joins or founds a cluster. Its private key never leaves its directory.
 //!
-//! Each owner calls [`join`], and publishes its join codes. Anybody calls [`combine`]. Each owner then calls [`check`], and
-//! compares the hash with those of the others. Nobody has to trust the caller of `combine`:
-//!
-//! - If it alters or omits a code, the check of that code's owner fails.
-//! - If it adds a replica or client, every check lists the addition.
-//! - It cannot choose the id of the cluster, and so cannot make the signatures of another cluster valid.
-//! - If it gives the owners different files, their hashes differ.
+//! A directory can hold one replica and one client of one cluster: `cluster.toml`, and the files `replica.*` and `client.*`, which
+//! end with `key`, `crt`, `csr` (the signing request), `code` and `toml`.
 
-use std::collections::BTreeSet;
-use std::fs;
 use std::path::{Path, PathBuf};
 
-use bts_core::configuration::SpacePolicy;
+use bts_core::configuration::Policy;
 use bts_core::quorum::ClusterSize;
 use bts_link::cluster::Cluster;
-use bts_link::hex;
-use bts_link::toml_file::{FileError, TomlFile};
-use sha2::{Digest, Sha256};
+use bts_link::toml_file::FileError;
+use bts_link::{LoadError, LocalIdentity, Role, xdg};
 
-use crate::authority::Issued;
-use crate::code::{JoinCode, JoinCodeError, JoinRole, policy_of, replicas_of};
-use crate::deployment::settings_path;
-use crate::directory::{DirectoryError, Existing, Visibility, identity_files, read, write_files};
+use crate::code::{JoinCode, JoinCodeError, JoinRole, policy_of, repeated, replicas_of};
+use crate::deployment::{CLUSTER, settings_path};
+use crate::directory::{
+    DirectoryError, Existing, Visibility, certificate_path, identity_files, key_path,
+    load_identity, read, write_files,
+};
+use crate::key::PrivateKey;
 use crate::settings;
 
-/// Begins the comments that list the codes in a cluster file.
-const CODE_COMMENT: &str = "# code: ";
+/// The replica or the client of a directory.
+#[derive(Clone, Debug)]
+pub struct Member {
+    dir: PathBuf,
+    pub code: JoinCode,
+}
 
-/// Why [`join`], [`combine`] or [`check`] failed.
+/// Why a host cannot join or found a cluster.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum JoinError {
@@ -38,155 +37,187 @@ pub enum JoinError {
     Directory(#[from] DirectoryError),
     #[error(transparent)]
     Cluster(#[from] FileError),
-    #[error("{} has no join code: use the directory of `bts-certs join`", .0.display())]
-    NotJoined(PathBuf),
+    #[error(transparent)]
+    Load(#[from] LoadError),
+    #[error("{} belongs to {other}: choose another directory with --dir, or remove this one", file.display())]
+    Occupied { file: PathBuf, other: String },
+    #[error(
+        "the cluster has another replica or client named {0}: choose another name, or have the operators remove it"
+    )]
+    NameTaken(String),
     #[error("the codes do not make a cluster: {0}")]
     Unusable(String),
-    #[error("do not start this cluster: {0}. Ask for a new cluster.toml")]
-    Altered(String),
-    #[error(
-        "cluster.toml continues an existing cluster, and this command checks only new ones: compare the file with those of the other owners"
-    )]
-    NotNew,
-    #[error(
-        "do not start this cluster: it tolerates {found} faulty replicas instead of {expected}. If all owners want this, pass \
-         --faults {found}"
-    )]
-    Faults { found: usize, expected: usize },
+    /// The authorities of the cluster do not accept the member's certificate.
+    #[error("{why}\nthe signing request is {}; run this command again with --certificate FILE", request.display())]
+    NeedsCertificate { why: String, request: PathBuf },
 }
 
-/// A cluster file that has passed the check.
-#[derive(Debug)]
-pub struct ClusterSummary {
-    /// The join codes of all replicas and clients.
-    pub codes: Vec<JoinCode>,
-    pub faults: usize,
-    /// Whether the policy restricts the rights of clients in some spaces.
-    pub has_restrictions: bool,
-    /// The SHA-256 of the file, in hexadecimal.
-    pub hash: String,
-}
-
-/// Makes the private key, a self-signed certificate, the settings and the join code of a replica or client. Replaces no file.
-pub fn join(dir: &Path, name: &str, role: JoinRole) -> Result<JoinCode, JoinError> {
-    let subject = role.subject(name)?;
-    let (issued, key) = Issued::self_signed(&subject).map_err(DirectoryError::from)?;
-    let name = name.to_owned();
-    let code = JoinCode { role, name, key };
-    let settings = settings::of(&code, false);
-    let mut files = Vec::from(identity_files(dir, &subject.name, issued));
-    files.push((settings_path(dir, &code.name), settings, Visibility::Public));
-    let path = dir.join(format!("{}.code", code.name));
-    files.push((path, format!("{code}\n"), Visibility::Public));
-    write_files(dir, &files, Existing::Keep)?;
-    Ok(code)
-}
-
-/// Writes `cluster.toml` from these join codes. Unless `faults` is given, as many replicas as possible may be faulty.
-pub fn combine(
-    dir: &Path,
-    codes: &[JoinCode],
-    faults: Option<usize>,
-) -> Result<PathBuf, JoinError> {
-    if let Some(name) = repeated(codes) {
-        return Err(JoinError::Unusable(name));
+impl Member {
+    /// Makes a private key in a directory, with a self-signed certificate, a signing request and the join code. Keeps an earlier key.
+    /// Once the member has [entered](Self::enter) a cluster, its name and role cannot change.
+    pub fn create(dir: &Path, name: &str, role: JoinRole) -> Result<Self, JoinError> {
+        let stem = role.kind().name();
+        let file = key_path(dir, stem);
+        let key = match file.exists() {
+            false => PrivateKey::generate(),
+            true => PrivateKey::from_pem(&read(file.clone())?).ok_or(LoadError::NoKey {
+                file: file.display().to_string(),
+            })?,
+        };
+        let member = Self {
+            dir: dir.into(),
+            code: JoinCode::new(role, name, key.public())?,
+        };
+        let earlier = Self::open(dir, member.code.role.kind())?.map(|it| it.code);
+        if member.settings().exists() && earlier.as_ref() != Some(&member.code) {
+            return Err(JoinError::Occupied {
+                file: member.settings(),
+                other: earlier.map_or("another member".into(), |it| it.to_string()),
+            });
+        }
+        let mut missing = Vec::from(identity_files(dir, stem, name, &key));
+        missing.retain(|(path, ..)| !path.exists());
+        write_files(dir, &missing, Existing::Keep)?;
+        member.write("csr", key.signing_request(&member.code))?;
+        member.write("code", format!("{}\n", member.code))?;
+        Ok(member)
     }
-    let (replicas, policy) = (replicas_of(codes), policy_of(codes));
-    let faults = faults.unwrap_or(ClusterSize::faults_max(replicas.len()));
+
+    /// Returns the member with this role that [`create`](Self::create) has made in a directory, if any.
+    pub fn open(dir: &Path, role: Role) -> Result<Option<Self>, JoinError> {
+        let file = dir.join(role.name()).with_extension("code");
+        if !file.exists() {
+            return Ok(None);
+        }
+        Ok(Some(Self {
+            dir: dir.into(),
+            code: read(file)?.trim().parse()?,
+        }))
+    }
+
+    pub fn identity(&self) -> Result<LocalIdentity, JoinError> {
+        Ok(load_identity(&self.dir, self.stem())?)
+    }
+
+    /// Returns the path of the settings, which exist once the member has entered a cluster.
+    pub fn settings(&self) -> PathBuf {
+        settings_path(&self.dir, self.stem())
+    }
+
+    /// Returns the path of the request for a certificate of an authority.
+    pub fn signing_request(&self) -> PathBuf {
+        self.file("csr")
+    }
+
+    /// Stores the cluster file, and the settings unless they exist. `certificate` is a chain in PEM that replaces the member's own.
+    /// Changes nothing unless the authorities of the cluster accept the certificate.
+    pub fn enter(&self, cluster: &Cluster, certificate: Option<&str>) -> Result<(), JoinError> {
+        let replicas = cluster.replicas().map(|(_, it)| (&it.name, &it.key));
+        let mut named = replicas.chain(&cluster.configuration().policy().names);
+        let is_client = self.code.role.kind() == Role::Client;
+        // A new replica may take over the name of the one that it replaces.
+        if is_client && named.any(|(name, key)| *name == self.code.name && *key != self.code.key) {
+            return Err(JoinError::NameTaken(self.code.name.clone()));
+        }
+        let file = settings_path(&self.dir, CLUSTER);
+        let known = file.exists().then(|| Cluster::load(&file)).transpose()?;
+        if known.as_ref().is_some_and(|it| it.id() != cluster.id()) {
+            let other = "another cluster".into();
+            return Err(JoinError::Occupied { file, other });
+        }
+        self.check_certificate(cluster, certificate)?;
+        if let Some(chain) = certificate {
+            self.write("crt", chain.into())?;
+        }
+        let generation = |it: &Cluster| it.configuration().generation().number;
+        if known.is_none_or(|it| generation(&it) < generation(cluster)) {
+            let new = (file, cluster.to_toml(), Visibility::Public);
+            write_files(&self.dir, &[new], Existing::Replace)?;
+        }
+        match self.settings().exists() {
+            true => Ok(()),
+            false => self.write("toml", self.new_settings()),
+        }
+    }
+
+    fn check_certificate(&self, cluster: &Cluster, given: Option<&str>) -> Result<(), JoinError> {
+        let chain = match given {
+            Some(chain) => chain.into(),
+            None => read(certificate_path(&self.dir, self.stem()))?,
+        };
+        let key = read(key_path(&self.dir, self.stem()))?;
+        let identity = LocalIdentity::from_pem(chain.as_bytes(), key.as_bytes());
+        let identity = identity.map(|it| it.named(&self.code.name));
+        let verified = identity.and_then(|it| it.verify(cluster, self.code.role.kind()));
+        verified.map_err(|error| JoinError::NeedsCertificate {
+            why: match error {
+                LoadError::Untrusted { source, .. } => source.to_string(),
+                LoadError::Mismatch { .. } => format!(
+                    "the first certificate in the file is not for the key of {}",
+                    self.code.name
+                ),
+                other => other.to_string(),
+            },
+            request: self.signing_request(),
+        })
+    }
+
+    fn new_settings(&self) -> String {
+        let JoinRole::Replica(address) = &self.code.role else {
+            return settings::client(self.stem());
+        };
+        let data_dir = match self.dir == xdg::settings_dir() {
+            true => xdg::data_dir().join("replica"),
+            false => "replica.data".into(),
+        };
+        settings::replica(
+            self.stem(),
+            address,
+            None,
+            &data_dir.to_string_lossy(),
+            false,
+        )
+    }
+
+    fn write(&self, ending: &str, text: String) -> Result<(), JoinError> {
+        let file = (self.file(ending), text, Visibility::Public);
+        Ok(write_files(&self.dir, &[file], Existing::Replace)?)
+    }
+
+    fn file(&self, ending: &str) -> PathBuf {
+        self.dir.join(self.stem()).with_extension(ending)
+    }
+
+    fn stem(&self) -> &'static str {
+        self.code.role.kind().name()
+    }
+}
+
+/// Returns the first configuration of the cluster with these members and authorities (in DER). It does not depend on their order, so
+/// each founder can compute it, and nobody has to be trusted with it. Unless `faults` is given, as many replicas as possible may be
+/// faulty.
+pub fn found(
+    codes: &[JoinCode],
+    authorities: impl IntoIterator<Item = Vec<u8>>,
+    faults: Option<usize>,
+) -> Result<Cluster, JoinError> {
+    if let Some(JoinCode { name, .. }) = repeated(codes) {
+        let why = format!("{name} has the name or the key of another replica or client");
+        return Err(JoinError::Unusable(why));
+    }
+    let mut replicas = replicas_of(codes);
+    replicas.sort_by(|one, other| one.name.cmp(&other.name));
+    let policy = Policy {
+        authorities: authorities.into_iter().map(Into::into).collect(),
+        ..policy_of(codes)
+    };
     if replicas.is_empty() || policy.operators.is_empty() {
-        let why = "it needs at least one replica and one operator. `bts-certs join --operator` makes the code of an operator";
+        let why = "it needs at least one replica and one operator. `bts join --new --operator` makes the code of an operator";
         return Err(JoinError::Unusable(why.into()));
     }
-    let text = Cluster::toml_without_id(faults, &replicas, &policy);
-    Cluster::parse(&TomlFile::given("cluster.toml", &text)).map_err(|error| match error {
+    let faults = faults.unwrap_or(ClusterSize::faults_max(replicas.len()));
+    Cluster::with_derived_id(faults, &replicas, &policy).map_err(|error| match error {
         FileError::Line { reason, .. } => JoinError::Unusable(reason),
         other => other.into(),
-    })?;
-    let comments = codes.iter().map(|code| format!("{CODE_COMMENT}{code}\n"));
-    let text = text + "\n" + &comments.collect::<String>();
-    let path = settings_path(dir, "cluster");
-    write_files(
-        dir,
-        &[(path.clone(), text, Visibility::Public)],
-        Existing::Keep,
-    )?;
-    Ok(path)
-}
-
-/// Checks that `cluster.toml` has the replicas and clients that its join codes name, and that no code of this directory is missing.
-/// The file must tolerate `faults` faulty replicas or, by default, as many as possible.
-pub fn check(dir: &Path, faults: Option<usize>) -> Result<ClusterSummary, JoinError> {
-    let (own, path) = (own_codes(dir)?, settings_path(dir, "cluster"));
-    let text = read(path.clone())?;
-    let cluster = Cluster::parse(&TomlFile::given(path, text.clone()))?;
-    if cluster.configuration().generation().number > 0 {
-        return Err(JoinError::NotNew);
-    }
-    if !cluster.has_derived_id() {
-        let why = "the file sets an id, so entries of another cluster could be valid in this one";
-        return Err(JoinError::Altered(why.into()));
-    }
-    let comments = text.lines().filter_map(|it| it.strip_prefix(CODE_COMMENT));
-    let codes: Result<Vec<JoinCode>, _> = comments.map(str::parse).collect();
-    let codes = codes.map_err(|_| JoinError::Altered("the file has a damaged code".into()))?;
-    if let Some(missing) = own.iter().find(|code| !codes.contains(code)) {
-        let why = format!(
-            "the join code of {} is missing or was altered",
-            missing.name
-        );
-        return Err(JoinError::Altered(why));
-    }
-    if let Some(why) = repeated(&codes) {
-        return Err(JoinError::Altered(why));
-    }
-    let (policy, expected) = (cluster.configuration().policy(), policy_of(&codes));
-    let replicas = cluster.replicas().map(|(_, replica)| replica);
-    if !replicas.eq(&replicas_of(&codes))
-        || policy.names != expected.names
-        || (&policy.clients, &policy.operators) != (&expected.clients, &expected.operators)
-    {
-        let why = "the replicas and clients in the file do not match its join codes";
-        return Err(JoinError::Altered(why.into()));
-    }
-    if policy.approvals_needed() < expected.approvals_needed() {
-        let why = "the file lets a minority of the operators change the cluster";
-        return Err(JoinError::Altered(why.into()));
-    }
-    let size = cluster.configuration().size();
-    let faults = faults.unwrap_or(ClusterSize::faults_max(size.replicas()));
-    if size.faults() != faults {
-        let (found, expected) = (size.faults(), faults);
-        return Err(JoinError::Faults { found, expected });
-    }
-    Ok(ClusterSummary {
-        codes,
-        faults,
-        has_restrictions: !policy.spaces.is_empty() || policy.others != SpacePolicy::default(),
-        hash: hex(&Sha256::digest(text)),
     })
-}
-
-/// Returns the join codes that [`join`] has stored in this directory.
-fn own_codes(dir: &Path) -> Result<Vec<JoinCode>, JoinError> {
-    let files = fs::read_dir(dir).into_iter().flatten().flatten();
-    let files = files.map(|file| file.path());
-    let mut codes = Vec::new();
-    for file in files.filter(|file| file.extension().is_some_and(|it| it == "code")) {
-        codes.push(read(file)?.trim().parse()?);
-    }
-    match codes.is_empty() {
-        true => Err(JoinError::NotJoined(dir.into())),
-        false => Ok(codes),
-    }
-}
-
-/// Describes the first name or key that two join codes share.
-fn repeated(codes: &[JoinCode]) -> Option<String> {
-    let (mut names, mut keys) = (BTreeSet::new(), BTreeSet::new());
-    let is_repeated =
-        |code: &&JoinCode| !names.insert(code.name.to_ascii_lowercase()) || !keys.insert(code.key);
-    let name = &codes.iter().find(is_repeated)?.name;
-    Some(format!(
-        "{name} has the name or the key of another replica or client"
-    ))
 }

@@ -1,24 +1,20 @@
-//! The certificates of a BTS deployment.
+//! The private keys, certificates and settings of a BTS deployment.
 //!
-//! A deployment can have a certificate authority. It issues an Ed25519 certificate to every replica and every client
-//! ([`Authority`]). [`directory`] stores private keys and certificates in files, and [`deployment`] adds the settings of all
-//! replicas and clients. [`join`] creates a deployment without an authority. The command `bts-certs` does the same for users.
+//! Each replica and each client has a [`PrivateKey`]. Usually its owner makes it on its own host, and [joins](join) a cluster by a
+//! [`JoinCode`]. [`deployment`] instead makes the files of a whole cluster at once, for one administrator and for tests. So does the
+//! command `bts-certs`.
 //!
 //! Replicas and clients do not need this package. They load their certificates with `bts-link`.
 
-mod authority;
 mod code;
 pub mod command;
 pub mod deployment;
 mod describe;
 pub mod directory;
 pub mod join;
-mod renew;
+mod key;
 mod settings;
-mod subject;
 
-pub use authority::{Authority, IssueError, Issued, Validity};
 pub use code::{JoinCode, JoinCodeError, JoinRole};
 pub use describe::Description;
-pub use renew::renew;
-pub use subject::{Subject, SubjectError};
+pub use key::PrivateKey;

@@ -5,26 +5,17 @@ use std::net::SocketAddr;
 use bts_core::ids::ReplicaId;
 use bts_link::toml_file::quoted;
 
-use crate::code::{JoinCode, JoinRole};
-
-/// Returns the settings of the replica or client with this join code.
-pub(crate) fn of(code: &JoinCode, has_authority: bool) -> String {
-    match &code.role {
-        JoinRole::Replica(address) => replica(&code.name, address, None, has_authority, false),
-        JoinRole::Client | JoinRole::Operator => client(&code.name, has_authority),
-    }
-}
-
-/// Returns the settings of a replica. The `index` is known only if the cluster file is made together with the replica.
+/// Returns the settings of a replica whose files begin with `stem`. The `index` is known only if the cluster file is made together
+/// with the replica.
 pub(crate) fn replica(
-    name: &str,
+    stem: &str,
     address: &str,
     index: Option<ReplicaId>,
-    has_authority: bool,
+    data_dir: &str,
     in_memory: bool,
 ) -> String {
     format!(
-        "# Settings of one replica: bts-replica --config {name}.toml\n\
+        "# Settings of one replica: bts-replica --config {stem}.toml\n\
          # Paths are relative to this file.\n\n\
          {index}{files}\
          listen = {listen}\n\n\
@@ -33,30 +24,25 @@ pub(crate) fn replica(
          data_dir = {data}\n\
          durability = {durability}\n",
         index = index.map_or(String::new(), |index| format!("index = {}\n", index.0)),
-        files = file_settings(name, has_authority),
+        files = file_settings(stem),
         listen = quoted(&listen_address(address)),
-        data = quoted(&format!("{name}.data")),
+        data = quoted(data_dir),
         durability = quoted(if in_memory { "memory" } else { "sync" }),
     )
 }
 
-pub(crate) fn client(name: &str, has_authority: bool) -> String {
+pub(crate) fn client(stem: &str) -> String {
     format!(
         "# Settings of one client. Paths are relative to this file.\n\n{}",
-        file_settings(name, has_authority)
+        file_settings(stem)
     )
 }
 
-fn file_settings(name: &str, has_authority: bool) -> String {
+fn file_settings(stem: &str) -> String {
     format!(
-        "cluster = \"cluster.toml\"\ncertificate = {}\nkey = {}\n{}",
-        quoted(&format!("{name}.crt")),
-        quoted(&format!("{name}.key")),
-        if has_authority {
-            "ca = \"ca.crt\"\n"
-        } else {
-            ""
-        },
+        "cluster = \"cluster.toml\"\ncertificate = {}\nkey = {}\n",
+        quoted(&format!("{stem}.crt")),
+        quoted(&format!("{stem}.key")),
     )
 }
 

@@ -25,7 +25,8 @@ _CHUNK, _CHUNK_TIME = 1024, 0.01
 
 
 def connect(config: str | os.PathLike[str] | None = None) -> Client:
-    """Connect to a quorum of the replicas. `config` is the path of the client's settings, by default ``$BTS_CONFIG``.
+    """Connect to a quorum of the replicas. `config` is the path of the client's settings, by default ``$BTS_CONFIG``,
+    or else those that ``bts join`` has made.
 
     Use the client in ``with``, or close it. Threads and tasks can share it, but each process needs its own.
     """
@@ -36,7 +37,7 @@ class Client:
     """A connection to all replicas of a cluster. Create it with `connect`."""
 
     def __init__(self, config: str | os.PathLike[str] | None = None, *, _waits: bool = True) -> None:
-        self._config = config or os.environ.get("BTS_CONFIG", "client.toml")
+        self._config = config or _native.default_settings()
         self._waits = _waits
         self._native: _native.Client | None = None
 

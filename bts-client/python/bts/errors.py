@@ -23,7 +23,7 @@ class Error(Exception):
 class ConfigError(Error):
     """The settings of the client, or a file that they name, cannot be used."""
 
-    _advice = "Pass the path of a client's settings, or set BTS_CONFIG. `python -m bts up` creates a cluster and prints this path."
+    _advice = "Pass the path of a client's settings, set BTS_CONFIG, or run `python -m bts join`. `python -m bts up` creates a cluster and prints this path."
 
 
 class NoQuorumError(Error, ConnectionError):

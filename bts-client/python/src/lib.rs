@@ -23,7 +23,7 @@ mod _native {
     use super::{
         call::{Call, Runtime, Stream, Wakeups},
         child::{Guard, pack_next_input, pack_outcomes, pack_report, unpack_request},
-        command,
+        command, default_settings,
         keys::{Keys, Lease, Log},
         log_to_stderr,
         map::Map,
@@ -50,6 +50,12 @@ fn command(py: Python<'_>, python: OsString, arguments: Vec<OsString>) -> u8 {
 #[pyfunction]
 fn log_to_stderr() {
     bts_command::log_to_stderr("warn");
+}
+
+/// Returns the path of the settings that a client uses unless it is given another.
+#[pyfunction]
+fn default_settings() -> OsString {
+    bts_client::Config::default_path().into()
 }
 
 /// Returns the number of processors that this process may use.

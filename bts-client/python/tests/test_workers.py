@@ -208,10 +208,12 @@ def test_worker_knows_a_name_that_its_cluster_file_lacks(bts_command, tmp_path):
     with subprocess.Popen([*bts_command, "--json", "up"], stdout=subprocess.PIPE, cwd=tmp_path) as cluster:
         try:
             operator = Path(json.loads(cluster.stdout.readline())["config"])
-            code = run("certs", "client", operator.parent, "--name", "carol").stderr.split()[-1]
+            invitation = run("--config", operator, "invite").stdout.strip()
+            join = [*bts_command, "--timeout", "0.1", "join", invitation, "--name", "carol", "--dir", tmp_path / "carol"]
+            code = subprocess.run(join, capture_output=True, text=True).stdout.strip()
             run("--config", operator, "admin", "change", "--add", code)
             # This client has never connected, so it remembers no change.
-            config = operator.with_name("carol.toml")
+            config = tmp_path / "carol" / "client.toml"
             assert bts.Tasks("q", trust=["carol"]).work(config, 0, until_empty=True).finished == 0
         finally:
             cluster.send_signal(signal.SIGINT)

@@ -34,7 +34,7 @@ const BATCH_BYTES: usize = 64 << 10;
 /// Each reply counts as at least this many bytes of a batch, because small replies grow when they are decoded.
 const REPLY_BYTES_MIN: usize = 1 << 10;
 /// Maximum number of characters that `printable` keeps of a replica's text, before it escapes them.
-const REASON_CHARS_MAX: usize = 300;
+const REASON_CHARS_MAX: usize = 500;
 
 /// An event for the driver.
 #[derive(Debug)]
@@ -246,8 +246,10 @@ impl Connection {
         let of = |error: LinkError| LinkState::of(&error);
         let handshakes = Process::current().handshakes_with(&self.info.address);
         let _permit = handshakes.acquire().await;
-        let peer = self.dialer.connect(&self.info).await.map_err(of)?;
-        let (mut reader, writer, _) = peer.link.split();
+        let cluster = self.table.cluster();
+        let peer = self.dialer.connect(&self.info, &cluster).await;
+        let (mut reader, writer, closer) = peer.map_err(of)?.link.split();
+        self.table.set_route(self.replica, closer.route());
         writer
             .try_send(codec::encode(&self.hello))
             .map_err(|error| LinkState::Unreachable(error.to_string()))?;

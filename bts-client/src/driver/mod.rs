@@ -5,6 +5,7 @@
 pub(crate) mod call;
 pub(crate) mod connection;
 mod network;
+mod pacer;
 pub(crate) mod process;
 pub(crate) mod replicas;
 mod spans;
@@ -35,6 +36,7 @@ use crate::error::Error;
 use crate::transitions::Follower;
 use call::{Command, Ended, Invocation, WatchEvents};
 use connection::{Connections, Event, Writer};
+use pacer::Pacer;
 use replicas::ConnectionTable;
 use spans::Spans;
 
@@ -99,6 +101,7 @@ pub(crate) struct Driver {
     table: Arc<ConnectionTable>,
     machine: Client,
     outputs: Outputs,
+    pacer: Pacer,
     clock: Clock,
     writers: BTreeMap<ReplicaId, Writer>,
     /// When the connections to a quorum were lost. `None` while they exist.
@@ -140,6 +143,7 @@ impl Driver {
             machine,
             follower,
             outputs: Outputs::default(),
+            pacer: Pacer::default(),
             clock: Clock::start(),
             writers: BTreeMap::new(),
             no_quorum_since: Some(Time::ZERO),
@@ -249,7 +253,15 @@ impl Driver {
             Event::Replies(replica, replies) => {
                 for reply in replies {
                     self.warn_if_held_up(replica, &reply);
+                    let is_refusal = matches!(reply.body, ReplyBody::Refused(_));
+                    let refused = self.machine.handle_of(reply.request).filter(|_| is_refusal);
                     self.input(Input::Reply(replica, reply));
+                    // An operation that waits for room at the replicas must not hold up others.
+                    if let Some(handle) = refused
+                        && self.machine.answered(handle).len() >= self.size.quorum()
+                    {
+                        self.pacer.forget(handle);
+                    }
                 }
             }
             Event::Paused => self.on_paused(),
@@ -271,10 +283,9 @@ impl Driver {
 
     /// Connects to the replicas of the next configuration.
     fn reconfigure(&mut self, next: Cluster) {
-        let identity = self.identity.clone().also_trusting(&next);
         let configuration = Arc::clone(next.configuration());
         let connections = &mut self.connections;
-        if let Err(error) = connections.reopen(&identity, &self.table, self.session, next) {
+        if let Err(error) = connections.reopen(&self.identity, &self.table, self.session, next) {
             // A replica sends the transition again at the next attempt to connect.
             return tracing::warn!("cannot connect to the new configuration: {error}");
         }
@@ -282,7 +293,6 @@ impl Driver {
             number = configuration.number(),
             "the cluster has a new configuration"
         );
-        self.identity = identity;
         self.size = configuration.size();
         self.writers.clear();
         self.track_quorum();
@@ -333,11 +343,28 @@ impl Driver {
             spans.begin(handle, &op);
         }
         self.calls.insert(handle, waiting);
-        self.input(Input::Invoke(handle, op));
+        if let Some(op) = self.pacer.hold(handle, op) {
+            self.input(Input::Invoke(handle, op));
+        }
+        self.begin_paced();
+    }
+
+    /// Begins the operations for which the links have room.
+    fn begin_paced(&mut self) {
+        let now = self.now();
+        while let Some((handle, op)) = self.pacer.next(now) {
+            if let Some(waiting) = self.calls.get_mut(&handle) {
+                waiting.began = now;
+            }
+            self.input(Input::Invoke(handle, op));
+        }
     }
 
     /// Cancels an operation, and returns how it ended. `Closed` means that the cancellation ended it.
     fn cancel(&mut self, handle: Handle) -> Option<Ended> {
+        if self.pacer.holds(handle) {
+            return Some(Ended::Closed(Effect::None));
+        }
         self.input(Input::Cancel(handle));
         let done = &mut self.outputs.done;
         let position = done.iter().position(|(other, _)| *other == handle)?;
@@ -412,7 +439,9 @@ impl Driver {
     fn deliver(&mut self) {
         // Putting back the tuple of a dropped take can add outcomes.
         while !self.outputs.done.is_empty() {
+            let now = self.now();
             for (handle, outcome) in std::mem::take(&mut self.outputs.done) {
+                self.pacer.on_done(handle, now);
                 self.answer(handle, Ended::Outcome(outcome));
             }
         }
@@ -421,6 +450,7 @@ impl Driver {
     /// Delivers outcomes and sends requests. If the state machine is batching, the requests wait for later ones.
     fn flush(&mut self) {
         self.deliver();
+        self.begin_paced();
         let now = self.now();
         if self.machine.batch_until().is_none_or(|until| until <= now) {
             self.send();
@@ -433,6 +463,7 @@ impl Driver {
         while !self.outputs.done.is_empty() {
             // Delivery may put back the tuples of dropped takes, and these writes need a signature too.
             self.deliver();
+            self.begin_paced();
             self.machine.sign(self.now(), &mut self.outputs);
         }
         let mut encoded = Encoded::default();
@@ -487,6 +518,7 @@ impl Driver {
             spans.end(handle, ended);
         }
         self.inspections.remove(&handle);
+        self.pacer.forget(handle);
         if let Some(at) = waiting.deadline {
             self.deadlines.remove(&(at, handle));
         }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bts_core::ids::ReplicaId;
 use bts_core::message::Pause;
+use bts_link::Route;
 use bts_link::cluster::Cluster;
 use tokio::sync::Notify;
 
@@ -36,6 +37,8 @@ pub(crate) struct ConnectionTable {
 #[derive(Clone, Debug)]
 struct Link {
     state: LinkState,
+    /// The way that the last connection took.
+    route: Option<Route>,
     /// Refused attempts in a row.
     refusals: u32,
 }
@@ -102,6 +105,19 @@ impl ConnectionTable {
             self.reconnected.notify_waiters();
         }
         has_changed
+    }
+
+    pub(crate) fn set_route(&self, replica: ReplicaId, route: Route) {
+        if let Some(link) = lock(&self.links).get_mut(usize::from(replica.0)) {
+            link.route = Some(route);
+        }
+    }
+
+    /// Returns the way that the connection to a replica takes, if there is one.
+    pub(crate) fn route(&self, replica: ReplicaId) -> Option<Route> {
+        let links = lock(&self.links);
+        let link = links.get(usize::from(replica.0))?;
+        link.route.filter(|_| link.state == LinkState::Connected)
     }
 
     /// Waits until a replica accepts the client. Other replicas may then be reachable again as well, for example after a power
@@ -184,6 +200,7 @@ impl ConnectionTable {
 fn new_links(cluster: &Cluster) -> Vec<Link> {
     let link = Link {
         state: LinkState::Connecting,
+        route: None,
         refusals: 0,
     };
     vec![link; cluster.configuration().size().replicas()]
@@ -193,25 +210,18 @@ fn new_links(cluster: &Cluster) -> Vec<Link> {
 mod tests {
     use std::pin::pin;
 
-    use bts_certs::{Authority, Subject, Validity};
     use bts_core::configuration::ReplicaInfo;
-    use bts_core::ids::{ClusterId, PublicKey};
+    use bts_core::ids::ClusterId;
     use bts_test_signing::{key, policy_of, public};
     use tokio::time::timeout;
 
     use super::*;
 
     fn table_of_two() -> ConnectionTable {
-        let authority = Authority::create(Validity::days(1)).expect("an authority");
-        let replica = |index| {
-            let subject = Subject::replica(index);
-            let local = authority.issue_identity(&subject, Validity::days(1));
-            let identity = local.expect("a certificate").identity().clone();
-            ReplicaInfo {
-                name: identity.name,
-                address: format!("127.0.0.1:{}", 7400 + index),
-                key: PublicKey(identity.key),
-            }
+        let replica = |index: u8| ReplicaInfo {
+            name: format!("replica-{index}"),
+            address: format!("127.0.0.1:740{index}"),
+            key: public(&key(index)),
         };
         let cluster = Cluster::new(
             ClusterId([7; 32]),

@@ -120,6 +120,7 @@ impl Driver {
         answered.retain(|replica, _| self.writers.contains_key(replica));
         // Silence says nothing about the replicas if earlier steps have left them little time.
         let waiting = step.and_then(|it| self.calls.get(&it));
+        let waiting = waiting.filter(|_| step.is_some_and(|it| !self.pacer.holds(it)));
         let had_time = waiting.is_some_and(|it| self.now().since(it.began) >= span(after / 2));
         let is_unanswered = had_time && answered.len() < self.size.quorum();
         Overdue {

@@ -3,14 +3,14 @@
 use std::net::SocketAddr;
 use std::time::{Duration, Instant};
 
-use bts_certs::{Authority, Subject, Validity};
+use bts_certs::PrivateKey;
 use bts_client::{Client, Config, Error, LinkState, ReplicaAnswers, template};
 use bts_core::codec;
 use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::{ClusterId, Incarnation, Lsn, PublicKey, ReplicaId};
 use bts_core::message::{Hello, HelloReply, HelloRole};
 use bts_link::cluster::{Cluster, ReplicaInfo};
-use bts_link::{LinkLimits, Listener, replica_name};
+use bts_link::{LinkLimits, Listener, Members, replica_name};
 use bts_test_signing::policy_of;
 
 /// How a listener behaves.
@@ -22,9 +22,7 @@ enum Behavior {
     Refuses,
     /// Says that it is another replica.
     ClaimsOtherId,
-    /// Has a certificate of another authority, and trusts that one.
-    OtherAuthority,
-    /// Has a certificate of the authority and the name of the replica, but another key.
+    /// Has the name of the replica, but another key.
     OtherKey,
     /// Does not listen.
     Absent,
@@ -85,7 +83,7 @@ async fn connect_without_quorum_gives_a_reason_for_each_replica() {
 #[tokio::test]
 async fn connect_refused_by_too_many_fails_at_once_with_their_reasons() {
     let behaviors = [
-        Behavior::OtherAuthority,
+        Behavior::OtherKey,
         Behavior::Refuses,
         Behavior::ClaimsOtherId,
         Behavior::Accepts,
@@ -100,9 +98,9 @@ async fn connect_refused_by_too_many_fails_at_once_with_their_reasons() {
     );
     let states = [0, 1, 2].map(|index| link(&answers, index).to_string());
     let message = [
-        "not the replica in the cluster file: this side rejected the peer: ",
+        "not trusted: the public key ",
         "refuses this client: you are unwelcome",
-        "not the replica in the cluster file: it claims to be s0",
+        "not trusted: it claims to be s0",
     ];
     let known = message
         .iter()
@@ -125,22 +123,6 @@ async fn connect_refuses_a_replica_with_another_key() {
     let message = link(&answers, 1).to_string();
     assert!(
         message.contains("differs from the cluster file"),
-        "{message}"
-    );
-}
-
-#[tokio::test]
-async fn connect_with_a_certificate_of_another_authority_says_so() {
-    let foreign = Authority::create(Validity::days(1)).expect("an authority");
-    let config = cluster_for([Behavior::Accepts; 4], Some(&foreign));
-    let Err(Error::NotAdmitted(answers)) = Client::connect(config).await else {
-        panic!("our certificate is of another authority");
-    };
-    let message = link(&answers, 0).to_string();
-    assert!(
-        ["unknown authority", "rejected the peer", "was refused"]
-            .iter()
-            .any(|why| message.contains(why)),
         "{message}"
     );
 }
@@ -182,66 +164,42 @@ fn link(answers: &ReplicaAnswers, index: u16) -> &LinkState {
         .link
 }
 
+/// Starts the listeners.
 fn cluster(behaviors: [Behavior; 4]) -> Config {
-    cluster_for(behaviors, None)
-}
-
-/// Starts the listeners. The client's certificate comes from the authority of the replicas, or from `foreign`.
-fn cluster_for(behaviors: [Behavior; 4], foreign: Option<&Authority>) -> Config {
-    let authority = Authority::create(Validity::days(1)).expect("an authority");
-    let replicas: Vec<ReplicaInfo> = (0..)
-        .zip(behaviors)
-        .map(|(i, behavior)| listen(i, behavior, &authority))
-        .collect();
-    let subject = Subject::client("alice").expect("a good name");
-    let issuer = foreign.unwrap_or(&authority);
-    let issued = issuer
-        .issue(&subject, Validity::days(1))
-        .expect("a certificate");
-    let alice = bts_link::LocalIdentity::from_pem(
-        issued.certificate_pem.as_bytes(),
-        issued.key_pem.as_bytes(),
-        authority.certificate_pem().as_bytes(),
-    );
-    let alice = alice.expect("an identity");
-    let policy = policy_of(PublicKey(alice.identity().key));
-    let cluster = Cluster::new(ClusterId([7; 32]), 1, &replicas, &policy);
-    Config::new(cluster.expect("a cluster"), alice)
+    let alice = PrivateKey::generate();
+    let start = |(index, behavior)| listen(index, behavior, alice.public());
+    let replicas = Vec::from_iter((0..).zip(behaviors).map(start));
+    let cluster = Cluster::new(ClusterId([7; 32]), 1, &replicas, &policy_of(alice.public()));
+    Config::new(cluster.expect("a cluster"), alice.identity("alice"))
         .expect("a client")
         .with_connect_timeout(TIMEOUT)
 }
 
-fn listen(index: u16, behavior: Behavior, authority: &Authority) -> ReplicaInfo {
-    let subject = Subject::replica(index.into());
-    let issue = |by: &Authority| {
-        by.issue_identity(&subject, Validity::days(1))
-            .expect("a certificate")
+fn listen(index: u16, behavior: Behavior, client: PublicKey) -> ReplicaInfo {
+    let key = PrivateKey::generate();
+    let mut info = ReplicaInfo {
+        name: replica_name(index.into()),
+        address: "unknown:1".into(),
+        key: key.public(),
     };
-    let own = issue(authority);
+    let alone = Cluster::new(ClusterId([7; 32]), 0, &[info.clone()], &policy_of(client));
+    let members = Members::of(&alone.expect("a cluster"));
     let local = match behavior {
-        Behavior::OtherAuthority => {
-            &issue(&Authority::create(Validity::days(1)).expect("an authority"))
-        }
-        Behavior::OtherKey => &issue(authority),
-        _ => &own,
+        Behavior::OtherKey => PrivateKey::generate().identity(&info.name),
+        _ => key.identity(&info.name),
     };
     let anywhere: SocketAddr = "127.0.0.1:0".parse().expect("an address");
-    let mut listener = Listener::bind(anywhere, local, LinkLimits::default()).expect("a port");
-    let address = listener.local_addr().expect("it is bound").to_string();
-    if behavior == Behavior::Absent {
-        drop(listener);
-    } else {
+    let listener = Listener::bind(anywhere, &local, &members, LinkLimits::default());
+    let mut listener = listener.expect("a port");
+    info.address = listener.local_addr().expect("it is bound").to_string();
+    if behavior != Behavior::Absent {
         tokio::spawn(async move {
             while let Some(peer) = listener.accept().await {
                 tokio::spawn(answer(ReplicaId(index), behavior, peer.link));
             }
         });
     }
-    ReplicaInfo {
-        name: replica_name(index.into()),
-        address,
-        key: PublicKey(own.identity().key),
-    }
+    info
 }
 
 /// Answers the Hello, and returns when the client closes the connection.

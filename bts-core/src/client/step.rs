@@ -3,6 +3,7 @@
 //! An operation sends a request with [`Step::ask`]. The request is then *open*: the client repeats it to the replicas that have not
 //! answered, and passes all replies to the operation, until [`Step::close`] or the end of the operation.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
 
@@ -26,6 +27,9 @@ use crate::message::{ClientBody, ClientRequest};
 use crate::quorum::ClusterSize;
 use crate::time::{Span, Time};
 use crate::verified::Verifier;
+
+/// A request is not repeated while a link of this speed, about 250 kbit/s, would still be sending it.
+const SLOWEST_LINK_BYTES_PER_MS: u64 = 32;
 
 /// The state that all operations of a client share.
 #[derive(Debug)]
@@ -194,8 +198,11 @@ impl Step<'_> {
         request: RequestId,
         bodies: impl IntoIterator<Item = (ReplicaId, Arc<ClientBody>)>,
     ) {
-        let interval = self.shared.options.resend.max(self.timeout());
-        let (requests, bodies) = (&mut self.shared.requests, bodies.into_iter().collect());
+        let bodies: BTreeMap<_, _> = bodies.into_iter().collect();
+        let bytes = bodies.values().next().map_or(0, codec::encoded_len) * bodies.len();
+        let upload = Span::from_millis(bytes as u64 / SLOWEST_LINK_BYTES_PER_MS);
+        let interval = self.shared.options.resend.max(self.timeout()).max(upload);
+        let requests = &mut self.shared.requests;
         let messages = requests.open(self.op_id, request, bodies, interval, self.now);
         self.shared.batcher.add_new_request(request);
         self.post(messages);

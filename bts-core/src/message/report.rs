@@ -35,6 +35,8 @@ pub struct StatusReport {
     pub sessions: u64,
     /// Connected peers.
     pub peers: Vec<ReplicaId>,
+    /// Those of the peers that the replica reaches only through TCP. The driver adds it.
+    pub tcp_peers: Vec<ReplicaId>,
     /// Refused requests.
     pub refused: u64,
     /// Messages that did not verify, by the public key of the sender. Only operators see the public keys of other clients.

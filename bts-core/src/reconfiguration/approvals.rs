@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::change::{InvalidChange, SignedChange};
-use crate::crypto::sign::SignedBytes;
 use crate::hash::Digest;
 use crate::ids::PublicKey;
 use crate::verified::Verifier;
@@ -11,8 +10,8 @@ use crate::verified::Verifier;
 /// The approvals for one configuration. They outlast renewals, and stops that are given up.
 #[derive(Debug, Default)]
 pub(super) struct Approvals {
-    /// The last approval of each operator, with the hash of its change.
-    of_operators: BTreeMap<PublicKey, (Digest, SignedBytes)>,
+    /// The last change that each operator has approved, with only its own approval.
+    of_operators: BTreeMap<PublicKey, SignedChange>,
     /// The hashes of all changes that have had enough approvals.
     known: BTreeSet<Digest>,
     /// The one of them that this replica proposes.
@@ -28,6 +27,10 @@ pub(super) enum Count {
 }
 
 impl Approvals {
+    pub(super) fn of(&self, operator: &PublicKey) -> Option<&SignedChange> {
+        self.of_operators.get(operator)
+    }
+
     /// Adds what an operator or a replica has sent.
     pub(super) fn count(
         &mut self,
@@ -59,14 +62,18 @@ impl Approvals {
         received: SignedChange,
     ) -> Result<SignedChange, InvalidChange> {
         received.operators(current)?;
-        let (hash, held) = (received.change.hash(), &mut self.of_operators);
         // Stores only the sender's own approval. Otherwise a replayed approval could displace a newer one.
         if let Some(own) = received.approvals.iter().find(|it| it.signer == from) {
-            held.insert(from, (hash, own.clone()));
+            let own = SignedChange {
+                change: received.change.clone(),
+                approvals: vec![own.clone()],
+            };
+            self.of_operators.insert(from, own);
         }
-        let equal = held.values().filter(|(other, _)| *other == hash);
+        let held = self.of_operators.values();
+        let equal = held.filter(|it| it.change == received.change);
         let all = equal
-            .map(|(_, approval)| approval)
+            .flat_map(|it| &it.approvals)
             .chain(&received.approvals);
         let all: BTreeMap<_, _> = all.map(|it| (it.signer, it.clone())).collect();
         Ok(SignedChange {

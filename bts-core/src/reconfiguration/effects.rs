@@ -39,6 +39,9 @@ pub enum ChangeRequest {
     /// An operator asks for the snapshot of the backup with which this generation began. The replica replies `Snapshot`, or as it
     /// does to `Status`.
     Snapshot(ConfigurationId),
+    /// An operator asks for the last approval of the operator with this public key. The replica replies `Approval`, or as it does
+    /// to `Status`.
+    Approval(ConfigurationId, PublicKey),
 }
 
 /// What a replica wishes for. This is the payload of a wish.
@@ -120,6 +123,8 @@ pub enum ChangeReply {
     Resumed(Resumption),
     /// The signed header of the replica's snapshot for a backup.
     Snapshot(SignedBytes),
+    /// The last change that an operator has approved at this replica, if any.
+    Approval(Option<Box<SignedChange>>),
 }
 
 /// Everything that a replica tells its peers in the agreement. The replica stores it before it sends it.

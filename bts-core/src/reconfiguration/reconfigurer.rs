@@ -238,15 +238,19 @@ impl Reconfigurer {
             _ if self.is_serving() && self.condition.has_lost_records => ChangeReply::Refused(
                 "it has lost records, so it cannot take part in a change".into(),
             ),
-            ChangeRequest::Approve(..) if !is_operator => {
+            ChangeRequest::Approve(..) | ChangeRequest::Approval(..) if !is_operator => {
                 ChangeReply::Refused(InvalidChange::NotAnOperator(from).to_string())
             }
             ChangeRequest::Approve(of, change) if of == current => self.on_approve(from, *change),
+            ChangeRequest::Approval(of, operator) if of == current => {
+                ChangeReply::Approval(self.approvals.of(&operator).cloned().map(Box::new))
+            }
             ChangeRequest::Wish(of, wishes) if of == current && is_peer => {
                 self.on_wishes(now, (from, *wishes), files, out)
             }
             ChangeRequest::Status(of)
             | ChangeRequest::Approve(of, _)
+            | ChangeRequest::Approval(of, _)
             | ChangeRequest::Wish(of, _) => self.status(of, is_peer),
             ChangeRequest::Fetch {
                 file,
@@ -530,6 +534,7 @@ impl Reconfigurer {
             | ChangeReply::Waiting
             | ChangeReply::Approved(_)
             | ChangeReply::Snapshot(_)
+            | ChangeReply::Approval(_)
             | ChangeReply::Refused(_) => {}
         }
         let Some(source) = self.sources.get_mut(&from) else {

@@ -46,6 +46,7 @@ pub(super) fn summary(ctx: &Context, readers: &Readers, repair: &Repair) -> Stat
         blocked: Vec::new(),
         sessions: ctx.sessions.connected().len() as u64,
         peers: ctx.connected.iter().collect(),
+        tcp_peers: Vec::new(),
         refused: ctx.rejections.refused,
         forged: of_replicas(&ctx.rejections.forged),
         equivocations: of_replicas(&ctx.rejections.equivocations),

@@ -6,7 +6,7 @@ use bts_core::limits::FIELDS_MAX;
 use bts_core::message::{ClientBody, Refused, ReplyBody};
 use bts_core::template::{Pattern, Template};
 use bts_core::time::Span;
-use bts_core::tuple::Tuple;
+use bts_core::tuple::{Field, Tuple};
 
 use crate::harness::{Harness, receivers, tuple};
 use crate::reports::{forbidden, quota_full};
@@ -71,6 +71,18 @@ fn requests_without_answer_are_repeated_with_back_off() {
     harness.input(Input::Connected(ReplicaId(0)));
     harness.input(Input::Connected(ReplicaId(2)));
     assert_eq!(to(&mut harness), [2], "only the open request, at once");
+}
+
+/// Four copies of this tuple need two seconds at 1 Mbit/s.
+#[test]
+fn large_request_is_not_repeated_while_a_slow_link_may_carry_it() {
+    let mut harness = Harness::of_four();
+    harness.out(Tuple(vec![Field::Bytes(vec![0; 60_000])]));
+    assert_eq!(harness.sent().len(), 4);
+    harness.pass_ms(5_000);
+    assert!(harness.sent().is_empty());
+    harness.pass_ms(5_000);
+    assert_eq!(harness.sent().len(), 4);
 }
 
 #[test]

@@ -385,6 +385,7 @@ impl Samples {
                 template: Some(Default::default()),
             }],
             peers: vec![ReplicaId(1), ReplicaId(2)],
+            tcp_peers: vec![ReplicaId(2)],
             forged: vec![(self.cluster.key(3), 9)],
             counters: vec![("syncs".to_owned(), 12)],
             anti_entropy: vec![self.anti_entropy_progress()],

@@ -36,6 +36,10 @@ impl Samples {
             ),
             ("change.backup", ChangeRequest::Backup(current)),
             ("change.ask_snapshot", ChangeRequest::Snapshot(current)),
+            (
+                "change.ask_approval",
+                ChangeRequest::Approval(current, self.cluster.key(3)),
+            ),
         ]
     }
 
@@ -106,6 +110,10 @@ impl Samples {
                 }),
             ),
             ("change.snapshot", ChangeReply::Snapshot(snapshot)),
+            (
+                "change.approval",
+                ChangeReply::Approval(Some(Box::new(self.approved()))),
+            ),
             ("change.refused", ChangeReply::Refused("no".into())),
         ]
     }

@@ -3,5 +3,5 @@ FROM scratch
 ADD rootfs.tar /
 USER 65532:65532
 WORKDIR /var/lib/bts
-EXPOSE 7400/udp
+EXPOSE 7400/udp 7400/tcp
 CMD ["bts-replica", "--config", "replica.toml"]

@@ -3,7 +3,7 @@
 #   docker compose up --detach
 #   docker compose run --rm client status
 #
-# The volume `authority` has all private keys. Each other volume has only that of its replica or client.
+# The volume `keys` has all private keys. Each other volume has only that of its replica or client.
 # `docker compose down --volumes` deletes the cluster.
 name: bts
 
@@ -32,7 +32,7 @@ services:
     command: [bts-compose-init]
     network_mode: none
     volumes:
-      - authority:/srv/authority
+      - keys:/srv/keys
       - client:/srv/client
       - replica-0:/srv/replica-0
       - replica-1:/srv/replica-1
@@ -50,7 +50,7 @@ services:
     volumes: ["client:/var/lib/bts:ro"]
 
 volumes:
-  authority:
+  keys:
   client:
   replica-0:
   replica-1:

@@ -7,6 +7,7 @@ use bts_core::counters;
 use bts_core::ids::{ClientId, PublicKey, ReplicaId};
 use bts_core::message::{ClientBody, ClientRequest, PeerMessage, StatusReport};
 use bts_core::replica::{DiskState, Input, Unreplayable};
+use bts_link::Route;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -162,6 +163,12 @@ where
         let may_know = |key: &_| cluster.configuration().may_know(&client.key, key);
         let sample = self.sample(report.clone(), may_know);
         report.problems = self.observed.monitor.problems(cluster, sample);
+        let is_tunneled = |peer: &_| {
+            self.peers
+                .get(peer)
+                .is_some_and(|it| it.closer.route() != Route::Udp)
+        };
+        report.tcp_peers = report.peers.iter().copied().filter(is_tunneled).collect();
         report.clock_ms = now_ms();
         report.last_pause = self.observed.monitor.pauses.borrow().last;
         self.shared.event_log.add_to(report, may_know);

@@ -171,6 +171,7 @@ fn describe_client(warning: &ClientWarning, policy: &Policy) -> (Warning, String
 }
 
 fn name_of(key: PublicKey, policy: &Policy) -> String {
-    let name = policy.names.iter().find(|(_, named)| **named == key);
-    name.map_or_else(|| key.to_string(), |(name, _)| name.clone())
+    policy
+        .name_of(&key)
+        .map_or_else(|| key.to_string(), String::from)
 }

@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use bts_core::ids::{ClusterId, PublicKey};
+use bts_core::ids::PublicKey;
 use bts_core::reconfiguration::ChangeRequest;
-use bts_link::cluster::ReplicaInfo;
+use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::{LocalIdentity, Poller};
 use tokio::runtime;
 use tokio::sync::watch;
@@ -34,7 +34,7 @@ impl Pollers {
 
     pub(super) fn send(
         &mut self,
-        from: (&LocalIdentity, ClusterId),
+        from: (&LocalIdentity, &Cluster),
         to: &ReplicaInfo,
         request: ChangeRequest,
     ) {

@@ -212,7 +212,7 @@ impl ReconfigurerThread {
             Action::Send(to, request) => {
                 if let Some(to) = self.history.replicas.get(&to) {
                     self.pollers
-                        .send((&settings.identity, settings.cluster.id()), to, request);
+                        .send((&settings.identity, &settings.cluster), to, request);
                 }
             }
             Action::Stop => {

@@ -1,5 +1,5 @@
-//! Answers requests about changes of the configuration, at a limited rate. Anybody whose certificate TLS accepts may ask, because
-//! excluded clients and future replicas must learn of changes too.
+//! Answers requests about changes of the configuration, at a limited rate. Each member that the listener accepts may ask, because
+//! excluded clients and removed replicas must learn of changes too.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

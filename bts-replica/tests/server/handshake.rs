@@ -1,13 +1,14 @@
 //! Tests which connections a replica admits, and what it tells the others.
 
+use std::time::Duration;
+
 use crate::common::{Fixture, Running, TIMEOUT, ask, end_of, ping};
-use bts_certs::directory::{self, Existing};
-use bts_certs::{Subject, Validity};
+use bts_certs::PrivateKey;
 use bts_core::configuration::ConfigurationId;
 use bts_core::hash::Digest;
 use bts_core::ids::{ClusterId, ReplicaId};
 use bts_core::message::{ClientBody, Hello, HelloReply, ReplyBody};
-use bts_link::{LinkLimits, Listener};
+use bts_link::{LinkLimits, Listener, Members};
 use tokio::time::timeout;
 
 #[tokio::test]
@@ -45,16 +46,10 @@ async fn handshake_refused_client_is_told_why() {
         ..hello.clone()
     };
     refused(&fixture, "w1", &configuration, "your cluster file").await;
-    let why = "your certificate is that of a client";
+    let why = "your public key is not the one in the cluster file";
     refused(&fixture, "w1", &fixture.replica_hello(3, 1), why).await;
     let why = "your public key is that of replica s3";
     refused(&fixture, "replica-3", &hello, why).await;
-    let authority = directory::open_authority(fixture.path()).expect("the authority");
-    let stray = Subject::replica(9);
-    let (days, keep) = (Validity::days(1), Existing::Keep);
-    directory::add_identity(fixture.path(), &authority, &stray, days, keep).expect("a certificate");
-    let why = "your certificate is that of a replica";
-    refused(&fixture, "replica-9", &hello, why).await;
 }
 
 #[tokio::test]
@@ -120,20 +115,23 @@ async fn handshake_a8_second_incarnation_is_refused_in_both_directions() {
 #[tokio::test]
 async fn handshake_impostor_at_a_peers_address_gets_no_hello() {
     let fixture = Fixture::new(4);
-    let authority = directory::open_authority(fixture.path()).expect("the authority");
-    let subject = Subject::replica(1);
-    let impostor = authority.issue_identity(&subject, Validity::days(1));
-    let impostor = impostor.expect("another key under the same name");
-    let mut listener = Listener::bind(fixture.address(1), &impostor, LinkLimits::default())
-        .expect("the address is free");
-    let running = fixture.start(0);
-    let dialed = timeout(TIMEOUT, listener.accept()).await;
-    let mut link = dialed.expect("it dials").expect("a link").link;
-    let end = crate::common::next(&mut link).await.expect_err("no Hello");
-    assert!(
-        end.to_string().contains("not the one in the cluster file"),
-        "{end}"
+    let impostor = PrivateKey::generate().identity("replica-1");
+    let members = Members::of(&fixture.cluster);
+    let listener = Listener::bind(
+        fixture.address(1),
+        &impostor,
+        &members,
+        LinkLimits::default(),
     );
+    let mut listener = listener.expect("the address is free");
+    let running = fixture.start(0);
+    let refused = async {
+        while listener.refused_total() == 0 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    timeout(TIMEOUT, refused).await.expect("it dials");
+    assert!(timeout(Duration::ZERO, listener.accept()).await.is_err());
     assert_eq!(running.seen.count("+peer s1 100"), 0);
 }
 
@@ -193,13 +191,8 @@ async fn handshake_only_clients_of_the_policy_are_accepted() {
     fixture.cluster = bts_link::cluster::Cluster::load(&path).expect("a cluster file");
     let _running = fixture.start(0);
     let _admitted = fixture.client("w1", 0, 1).await;
-    refused(
-        &fixture,
-        "w2",
-        &fixture.client_hello(1),
-        "does not admit your public key",
-    )
-    .await;
+    let error = fixture.dial("w2", 0).await.expect_err("it is not listed");
+    assert!(error.to_string().contains("does not list"), "{error}");
 }
 
 #[tokio::test]

@@ -28,19 +28,19 @@ fn settings_errors_name_line_and_reason() {
         (
             "listen = \"127.0.0.1",
             "listen = \"localhost",
-            9,
+            8,
             "not an IP address",
         ),
         (
             "durability = \"memory\"",
             "durability = \"disk\"",
-            14,
+            13,
             "unknown durability `disk`",
         ),
         (
             "data_dir = \"replica-0.data\"\ndurability = \"memory\"",
             "durability = \"sync\"",
-            13,
+            12,
             "`data_dir` is missing",
         ),
         (
@@ -62,28 +62,28 @@ fn settings_out_of_bounds_are_refused() {
     let fixture = Fixture::new(4);
     let good = text(&fixture);
     for (added, line, reason) in [
-        ("[limits]\nsessions_per_client = 1025", 16, "use 1 to 1024"),
+        ("[limits]\nsessions_per_client = 1025", 15, "use 1 to 1024"),
         (
             "[limits]\nwaiting_bytes_per_client = 0",
-            16,
+            15,
             "0 is out of range",
         ),
         (
             "[limits]\nstored_bytes_per_client = 1000",
-            16,
+            15,
             "1000 is out of range",
         ),
-        ("[limits]\nstore_bytes = 1000000", 16, "50331648 to"),
+        ("[limits]\nstore_bytes = 1000000", 15, "50331648 to"),
         (
             "[limits]\nlive_contents_per_writer = 1",
-            16,
+            15,
             "unknown field",
         ),
-        ("[limits]\nsession = 1", 16, "unknown field `session`"),
-        ("[timing]\nballot_timeout_ms = 0", 16, "use 1 to 60000"),
+        ("[limits]\nsession = 1", 15, "unknown field `session`"),
+        ("[timing]\nballot_timeout_ms = 0", 15, "use 1 to 60000"),
         (
             "[timing]\nballot_timeout = 1",
-            16,
+            15,
             "unknown field `ballot_timeout`",
         ),
     ] {
@@ -157,7 +157,7 @@ fn command_exit_code_tells_the_kind_of_error() {
         run(&[&"check"], 2, "<DIR>"),
         run(&[&"--config", &missing], 2, "missing.toml"),
         run(&[&"--config"], 2, "--config"),
-        run(&[], 2, "--config"),
+        run(&[], 2, "bts join"),
     ] {
         assert!(!printed.contains("panicked"), "{printed}");
     }

@@ -17,11 +17,11 @@ use bts_core::hash::{Digest, Domain, FileId, Hasher};
 use bts_core::ids::{ClusterId, PublicKey, ReplicaId};
 use bts_core::quorum::ClusterSize;
 use bts_core::reconfiguration::{ConfigurationChange, InvalidChange, Transition};
-use rustls::pki_types::{DnsName, ServerName};
+use rustls::pki_types::DnsName;
 use serde::Deserialize;
 use toml::Spanned;
 
-use crate::identity::hex;
+use crate::identity::{hex, is_usable_name};
 use crate::policy_file::{PolicyFile, render_policy};
 use crate::toml_file::{FileError, TomlFile, bytes_of_hex, key_of, quoted};
 
@@ -41,22 +41,19 @@ impl Cluster {
         replicas: &[ReplicaInfo],
         policy: &Policy,
     ) -> Result<Self, FileError> {
-        let text = render(Some(&id), None, faults, replicas, policy);
+        let text = render(&id, None, faults, replicas, policy);
         Self::parse(&TomlFile::given("cluster.toml", text))
     }
 
-    /// Returns the text of a cluster file without an id. The id of such a cluster is [derived](Cluster::has_derived_id).
-    pub fn toml_without_id(faults: usize, replicas: &[ReplicaInfo], policy: &Policy) -> String {
-        render(None, None, faults, replicas, policy)
-    }
-
-    /// Returns whether the id is the hash of the replicas' public keys, `f` and the policy. Clients' signatures are valid in every
-    /// cluster with the same id, so anybody who chooses the id can replay the entries of another cluster. A derived id cannot be
-    /// chosen.
-    pub fn has_derived_id(&self) -> bool {
-        let keys: Vec<_> = self.replicas.iter().map(|replica| replica.key).collect();
-        let configuration = &self.configuration;
-        self.id() == derive_id(&keys, configuration.size().faults(), configuration.policy())
+    /// Works like [`new`](Self::new), but the id is the hash of the replicas' public keys, `f` and the policy. Clients' signatures are
+    /// valid in every cluster with the same id, so anybody who could choose the id could replay the entries of another cluster.
+    pub fn with_derived_id(
+        faults: usize,
+        replicas: &[ReplicaInfo],
+        policy: &Policy,
+    ) -> Result<Self, FileError> {
+        let keys = Vec::from_iter(replicas.iter().map(|replica| replica.key));
+        Self::new(derive_id(&keys, faults, policy), faults, replicas, policy)
     }
 
     /// Returns a change whose next configuration equals this one, as the starting point for an operator's edits.
@@ -105,7 +102,7 @@ impl Cluster {
         };
         let faults = own.size().faults();
         let text = render(
-            Some(&saved.id()),
+            &saved.id(),
             Some(history),
             faults,
             &self.replicas,
@@ -136,10 +133,7 @@ impl Cluster {
         ClusterSize::new(replicas.len(), faults).map_err(|error| wrong_size(error.to_string()))?;
         let keys: Vec<PublicKey> = replicas.iter().map(|replica| replica.key).collect();
         let policy = content.policy.unwrap_or_default().policy(file, &keys)?;
-        let id = match &content.id {
-            Some(id) => ClusterId(bytes_of_hex(file, id)?),
-            None => derive_id(&keys, faults, &policy),
-        };
+        let id = ClusterId(bytes_of_hex(file, &content.id)?);
         let history = content.history.map(|table| table.parse(file)).transpose()?;
         let history = history.unwrap_or_default();
         let configuration = Configuration::new(id, history.number, keys, faults, policy)
@@ -161,7 +155,7 @@ impl Cluster {
         };
         let history = (history.generation > 0).then_some(history);
         let policy = self.configuration.policy();
-        render(Some(&self.id()), history, faults, &self.replicas, policy)
+        render(&self.id(), history, faults, &self.replicas, policy)
     }
 
     pub fn id(&self) -> ClusterId {
@@ -176,6 +170,13 @@ impl Cluster {
     /// Returns all replicas in order.
     pub fn replicas(&self) -> impl Iterator<Item = (ReplicaId, &ReplicaInfo)> {
         self.configuration.replicas().zip(&self.replicas)
+    }
+
+    /// Returns the name of the replica or client with this public key.
+    pub fn name_of(&self, key: &PublicKey) -> Option<&str> {
+        let replica = self.replicas.iter().find(|it| it.key == *key);
+        let replica = replica.map(|it| it.name.as_str());
+        replica.or_else(|| self.configuration.policy().name_of(key))
     }
 
     pub fn replica(&self, replica: ReplicaId) -> Option<&ReplicaInfo> {
@@ -195,7 +196,7 @@ fn derive_id(replicas: &[PublicKey], faults: usize, policy: &Policy) -> ClusterI
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ClusterFile {
-    id: Option<Spanned<String>>,
+    id: Spanned<String>,
     history: Option<HistoryTable>,
     faults: Spanned<usize>,
     #[serde(rename = "replica")]
@@ -271,8 +272,8 @@ fn replicas_of(file: &TomlFile, entries: &[ReplicaEntry]) -> Result<Vec<ReplicaI
     let mut replicas = Vec::new();
     for entry in entries {
         let name = entry.name.get_ref();
-        if ServerName::try_from(name.as_str()).is_err() {
-            let reason = format!("`{name}` cannot be used as the name in a certificate");
+        if !is_usable_name(name) {
+            let reason = format!("`{name}` cannot be the name of a replica");
             return Err(file.wrong(entry.name.span(), reason));
         }
         let address = entry.address.get_ref();
@@ -340,18 +341,18 @@ pub fn check_address(address: &str) -> Result<(), String> {
 }
 
 fn render(
-    id: Option<&ClusterId>,
+    id: &ClusterId,
     history: Option<History>,
     faults: usize,
     replicas: &[ReplicaInfo],
     policy: &Policy,
 ) -> String {
-    let id = id.map(|id| format!("# An id, which never changes.\nid = \"{}\"\n\n", hex(&id.0)));
     let mut text = format!(
-        "# A BTS cluster. This file is the same on every host; it contains no secrets.\n\n{}\
+        "# A BTS cluster. This file is the same on every host; it contains no secrets.\n\n\
+         # An id, which never changes.\nid = \"{}\"\n\n\
          # Number of replicas that may be faulty. A cluster of {} replicas tolerates at most {}.\n\
          faults = {faults}\n",
-        id.unwrap_or_default(),
+        hex(&id.0),
         replicas.len(),
         ClusterSize::faults_max(replicas.len()),
     );
@@ -450,7 +451,7 @@ mod tests {
             ("127.0.0.1:7402", "host", 21, "`host:port`"),
             ("127.0.0.1:7402", "a b:7402", 21, "neither an IP address"),
             ("replica-1", "Replica-0", 15, "s0 and s1"),
-            ("replica-1", "re plica", 15, "name in a certificate"),
+            ("replica-1", "re plica", 15, "name of a replica"),
             ("= [", "= \"nobody\" #", 31, "or a list"),
             ("= [", "= [\"zz\", ", 31, "not 64 hexadecimal digits"),
             ("= [", &format!("= [\"{key_3}\", "), 31, "that of s3"),
@@ -503,7 +504,7 @@ mod tests {
     }
 
     fn text() -> String {
-        render(Some(&ClusterId([7; 32])), None, 1, &replicas(4), &policy())
+        render(&ClusterId([7; 32]), None, 1, &replicas(4), &policy())
     }
 
     fn policy() -> Policy {

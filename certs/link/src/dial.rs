@@ -1,43 +1,50 @@
 //! Connects to the replicas of a cluster, by the addresses and keys in the cluster file.
 //!
-//! After the TLS handshake, the dialer sends a greeting of four bytes, and the listener sends the same bytes back. In TLS 1.3,
-//! the dialer does not know after the handshake whether the listener accepts its certificate. So it waits for the greeting,
-//! and returns a refusal as its error.
+//! The dialer tries UDP, TCP and a proxy in this order, and the addresses of a host name. The attempts overlap, as in Happy Eyeballs
+//! (RFC 8305), and the first that completes its handshake wins.
+//!
+//! After the TLS handshake, the dialer sends a greeting of four bytes. If the listener accepts the dialer, it sends the same bytes
+//! back. Otherwise it closes the connection with the reason.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bts_core::ids::PublicKey;
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
 use quinn::{Connection, Endpoint, EndpointConfig, RecvStream, SendStream, TokioRuntime};
 use rustls::pki_types::CertificateDer;
-use socket2::{Domain, Socket, Type};
-use tokio::net::lookup_host;
-use tokio::time::sleep;
+use tokio::net::{TcpStream, lookup_host};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::cluster::ReplicaInfo;
+use crate::authority;
+use crate::cluster::{Cluster, ReplicaInfo};
 use crate::identity::{Identity, Role};
 use crate::link::{Closer, Link, LinkLimits};
-use crate::link_error::{CLOSE_CODE, LinkError};
+use crate::link_error::LinkError;
 use crate::local::LocalIdentity;
-use crate::tls::{TlsError, client_config};
+use crate::route::{Route, connect_through, forward_to, proxy_for};
+use crate::sockets::{Sockets, bind_udp};
+use crate::tls::client_config;
+use crate::tunnel::Tunnel;
 
 /// How long a link may take from the first packet to the end of the greeting.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long one address may be silent before the dialer also tries the next one (RFC 8305, section 5).
+/// How long one attempt may be silent before the dialer also begins the next one (RFC 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
-/// How long the shutdown of an endpoint waits until its peers know.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(3);
+/// The head start of UDP once TCP has shown that the replica is up. It may have started after the first packets.
+const SECOND_CHANCE: Duration = Duration::from_millis(100);
+/// The server name for TLS, which replicas ignore.
+const SERVER_NAME: &str = "bts";
 /// The greeting: name and version of the link protocol.
 pub(crate) const GREETING: [u8; 4] = *b"BTS\x01";
 
 /// An authenticated link.
 #[derive(Debug)]
 pub struct Authenticated {
-    /// The identity that the peer has proved by TLS. It gives the peer no rights: compare role and key with the configuration.
+    /// The identity that the peer has proved by TLS. It gives the peer no rights: compare the key with the configuration.
     pub identity: Identity,
     pub link: Link,
 }
@@ -45,129 +52,261 @@ pub struct Authenticated {
 /// Connects to replicas over IPv4 and IPv6, as far as this host has both.
 #[derive(Debug)]
 pub struct ReplicaDialer {
-    endpoint: Endpoint,
+    sockets: Sockets,
     local: Mutex<(LocalIdentity, quinn::ClientConfig)>,
     limits: LinkLimits,
+}
+
+/// A connection whose peer has proved that it has the key of its certificate, and nothing else.
+pub(crate) struct Handshaken {
+    pub(crate) closer: Closer,
+    pub(crate) holder: Identity,
+    pub(crate) chain: Vec<CertificateDer<'static>>,
+}
+
+/// The attempts to reach one replica.
+struct Dial<'a> {
+    sockets: &'a Sockets,
+    config: quinn::ClientConfig,
+    address: &'a str,
+    /// The key that the replica must have, if it is known.
+    key: Option<PublicKey>,
+    deadline: Instant,
 }
 
 impl ReplicaDialer {
     /// Binds a UDP socket to any port. Must be called within a tokio runtime.
     pub fn bind(local: &LocalIdentity, limits: LinkLimits) -> Result<Self, LinkError> {
-        let socket = bind_socket((Ipv6Addr::UNSPECIFIED, 0).into())
+        let socket = bind_udp((Ipv6Addr::UNSPECIFIED, 0).into())
             .or_else(|_| UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)))?;
         let runtime = Arc::new(TokioRuntime);
+        let endpoint = Endpoint::new(EndpointConfig::default(), None, socket, runtime)?;
         Ok(Self {
-            endpoint: Endpoint::new(EndpointConfig::default(), None, socket, runtime)?,
+            sockets: Sockets::new(endpoint),
             local: Mutex::new((local.clone(), client_config(local)?)),
             limits,
         })
     }
 
-    /// Connects to a replica at the address in the cluster file, and checks its key.
-    pub async fn connect(&self, replica: &ReplicaInfo) -> Result<Authenticated, LinkError> {
-        let found = lookup_host(&replica.address).await;
-        let found = found.map_err(|error| LinkError::Lookup(replica.address.clone(), error))?;
-        self.connect_to_any(found, replica).await
-    }
-
-    /// Connects to a replica at the first of these addresses that answers with the replica's public key. A host name may have
-    /// several addresses, and the replica may be reachable at only one of them. So the attempts overlap, as in Happy Eyeballs (RFC
-    /// 8305).
-    pub async fn connect_to_any(
+    /// Connects to a replica. Checks that it has its key, and a certificate that satisfies the authorities of `cluster`. Fails after
+    /// five seconds.
+    pub async fn connect(
         &self,
-        addresses: impl IntoIterator<Item = SocketAddr>,
         replica: &ReplicaInfo,
+        cluster: &Cluster,
     ) -> Result<Authenticated, LinkError> {
-        let has_ipv6 = self.endpoint.local_addr()?.is_ipv6();
-        let usable = addresses.into_iter().filter(|it| has_ipv6 || it.is_ipv4());
-        let mut untried = alternating(usable).into_iter();
-        let mut attempts = FuturesUnordered::new();
-        let mut failed = LinkError::NoAddress(replica.address.clone());
-        loop {
-            attempts.extend(untried.next().map(|at| self.connect_with_key(at, replica)));
-            let ended = tokio::select! {
-                ended = attempts.next() => ended,
-                () = sleep(ATTEMPT_DELAY), if untried.len() > 0 => continue,
-            };
-            match ended {
-                Some(Ok(peer)) => return Ok(peer),
-                // An answer from one address explains more than the silence of another.
-                Some(Err(LinkError::TimedOut)) if !matches!(failed, LinkError::NoAddress(_)) => {}
-                Some(Err(error)) => failed = error,
-                None => return Err(failed),
-            }
-        }
-    }
-
-    /// Connects to the replica at `address`, whatever its public key is. With an authority, the replica's certificate must contain
-    /// `server_name` (see [`crate::replica_name`]). Without one, the name is not checked. Fails after five seconds.
-    pub async fn connect_at(
-        &self,
-        address: SocketAddr,
-        server_name: &str,
-    ) -> Result<Authenticated, LinkError> {
-        tokio::time::timeout(CONNECT_TIMEOUT, self.try_connect(address, server_name))
-            .await
-            .unwrap_or(Err(LinkError::TimedOut))
+        let deadline = Instant::now() + CONNECT_TIMEOUT;
+        self.renew(cluster)?;
+        let peer = self.reach(&replica.address, Some(replica.key), deadline);
+        let peer = Box::pin(peer).await?;
+        let identity = peer.holder.named(Some(&replica.name));
+        let policy = cluster.configuration().policy();
+        authority::verify(policy, &peer.chain, &identity, Role::Replica)
+            .inspect_err(|error| peer.closer.close(&error.to_string()))?;
+        let stream = timeout_at(deadline, greet(&peer.closer)).await;
+        let stream = stream.map_err(|_| LinkError::TimedOut)??;
+        let link = Link::new(peer.closer, stream, self.limits);
+        Ok(Authenticated { identity, link })
     }
 
     /// Closes all links with this reason, and does not wait for the peers.
     pub fn close(&self, reason: &str) {
-        self.endpoint.close(CLOSE_CODE, reason.as_bytes());
+        self.sockets.close(reason);
     }
 
     /// Closes all links with this reason, and waits until the peers know, at most three seconds.
     pub async fn shutdown(&self, reason: &str) {
-        shutdown(&self.endpoint, reason).await;
+        self.sockets.shutdown(reason).await;
     }
 
-    /// Returns the TLS settings for a new link, with the certificate that its file contains now.
-    fn config(&self) -> Result<quinn::ClientConfig, TlsError> {
-        let mut guard = self.local.lock().unwrap_or_else(PoisonError::into_inner);
-        let (local, config) = &mut *guard;
-        // The old certificate may still work.
-        if local.renew().unwrap_or(false) {
+    /// Completes a handshake with the server at `host:port`, by any route. It must have `key`, if this is given.
+    pub(crate) async fn reach(
+        &self,
+        address: &str,
+        key: Option<PublicKey>,
+        deadline: Instant,
+    ) -> Result<Handshaken, LinkError> {
+        let config = self.local().1.clone();
+        let dial = Dial {
+            sockets: &self.sockets,
+            config,
+            address,
+            key,
+            deadline,
+        };
+        dial.by_any_route().await
+    }
+
+    /// Uses the certificate that its file contains now. If that is unusable, the old one may still work.
+    fn renew(&self, cluster: &Cluster) -> Result<(), LinkError> {
+        let (local, config) = &mut *self.local();
+        let key = PublicKey(local.identity().key);
+        let role = match cluster.configuration().replica_of(&key) {
+            Some(_) => Role::Replica,
+            None => Role::Client,
+        };
+        if local.renew(cluster, role).unwrap_or(false) {
             *config = client_config(local)?;
         }
-        Ok(config.clone())
+        Ok(())
     }
 
-    async fn connect_with_key(
-        &self,
-        address: SocketAddr,
-        replica: &ReplicaInfo,
-    ) -> Result<Authenticated, LinkError> {
-        let peer = self.connect_at(address, &replica.name).await?;
-        if PublicKey(peer.identity.key) == replica.key {
-            return Ok(peer);
+    fn local(&self) -> MutexGuard<'_, (LocalIdentity, quinn::ClientConfig)> {
+        self.local.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Dial<'_> {
+    async fn by_any_route(&self) -> Result<Handshaken, LinkError> {
+        let mut routes = Vec::new();
+        if let Some(local) = forward_to(self.address)? {
+            let forwarded = async move {
+                let stream = TcpStream::connect(local).await?;
+                self.through(stream, Route::Forward).await
+            };
+            routes.push((Route::Forward, forwarded.boxed()));
+        } else {
+            routes.push((Route::Udp, self.by_udp().boxed()));
+            routes.push((Route::Tcp, self.by_tcp().boxed()));
+            let proxied = proxy_for(self.address).map(|proxy| async move {
+                let stream = connect_through(&proxy, self.address).await?;
+                self.through(stream, Route::Proxy).await
+            });
+            routes.extend(proxied.map(|it| (Route::Proxy, it.boxed())));
         }
-        let closer = peer.link.closer;
-        closer.close("your public key is not the one in the cluster file");
-        Err(LinkError::OtherKey(peer.identity.into()))
-    }
-
-    async fn try_connect(
-        &self,
-        address: SocketAddr,
-        server_name: &str,
-    ) -> Result<Authenticated, LinkError> {
-        let connecting = self
-            .endpoint
-            .connect_with(self.config()?, address, server_name)?;
-        let connection = connecting
+        let attempts = routes.into_iter().map(|(route, attempt)| async move {
+            let ended = timeout_at(self.deadline, attempt).await;
+            let ended = ended.unwrap_or(Err(LinkError::TimedOut));
+            ended.map_err(|error| (route, error))
+        });
+        first_of(attempts.collect(), ATTEMPT_DELAY)
             .await
-            .map_err(|error| LinkError::of(error, None))?;
-        let identity = peer_identity(&connection)?;
-        if identity.role != Role::Replica {
-            connection.close(CLOSE_CODE, b"you are not a replica");
-            return Err(LinkError::NotAReplica(identity.into()));
+            .map_err(summary)
+    }
+
+    async fn by_udp(&self) -> Result<Handshaken, LinkError> {
+        let attempt = |address| self.over_udp(address);
+        let attempts = self.addresses().await?.into_iter().map(attempt);
+        first_of(attempts.collect(), ATTEMPT_DELAY)
+            .await
+            .map_err(first_answer)
+    }
+
+    async fn by_tcp(&self) -> Result<Handshaken, LinkError> {
+        let attempt = |address| async move {
+            let stream = TcpStream::connect(address).await?;
+            let attempts = vec![
+                self.over_udp(address).left_future(),
+                self.through(stream, Route::Tcp).right_future(),
+            ];
+            first_of(attempts, SECOND_CHANCE)
+                .await
+                .map_err(first_answer)
+        };
+        let attempts = self.addresses().await?.into_iter().map(attempt);
+        first_of(attempts.collect(), ATTEMPT_DELAY)
+            .await
+            .map_err(first_answer)
+    }
+
+    async fn addresses(&self) -> io::Result<Vec<SocketAddr>> {
+        let has_ipv6 = self.sockets.udp.local_addr()?.is_ipv6();
+        let found = lookup_host(self.address).await?;
+        Ok(alternating(found.filter(|it| has_ipv6 || it.is_ipv4())))
+    }
+
+    async fn over_udp(&self, address: SocketAddr) -> Result<Handshaken, LinkError> {
+        let endpoint = &self.sockets.udp;
+        let connecting = endpoint.connect_with(self.config.clone(), address, SERVER_NAME)?;
+        self.finish(connecting, Route::Udp).await
+    }
+
+    async fn through(&self, stream: TcpStream, route: Route) -> Result<Handshaken, LinkError> {
+        let tunnel = Tunnel::new(stream, None)?;
+        let endpoint = &tunnel.endpoint;
+        let connecting = endpoint.connect_with(self.config.clone(), tunnel.peer, SERVER_NAME)?;
+        self.sockets.keep(tunnel, ());
+        self.finish(connecting, route).await
+    }
+
+    async fn finish(
+        &self,
+        connecting: quinn::Connecting,
+        route: Route,
+    ) -> Result<Handshaken, LinkError> {
+        let connection = connecting.await.map_err(|error| route.error(error))?;
+        let peer = Handshaken::of(connection, route)?;
+        let shown = PublicKey(peer.holder.key);
+        if self.key.is_some_and(|key| key != shown) {
+            let reason = "your public key is not the one in the cluster file";
+            peer.closer.close(reason);
+            return Err(LinkError::OtherKey(shown));
         }
-        let stream = greet(&connection).await?;
-        Ok(Authenticated {
-            identity,
-            link: Link::new(connection, stream, self.limits),
+        Ok(peer)
+    }
+}
+
+impl Handshaken {
+    pub(crate) fn of(connection: Connection, route: Route) -> Result<Self, LinkError> {
+        let chain = connection.peer_identity();
+        let chain = chain.and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());
+        let chain = *chain.unwrap_or_default();
+        Ok(Self {
+            closer: Closer::new(connection, route),
+            holder: Identity::from_der(chain.first().map_or(&[], |leaf| leaf.as_ref()))?,
+            chain,
         })
     }
+}
+
+/// Returns the first success of these attempts, or all errors. Each attempt begins when an earlier one has failed, or `delay` after
+/// the previous one.
+async fn first_of<T, E>(
+    attempts: Vec<impl Future<Output = Result<T, E>>>,
+    delay: Duration,
+) -> Result<T, Vec<E>> {
+    let mut untried = attempts.into_iter();
+    let mut running = FuturesUnordered::new();
+    let mut errors = Vec::new();
+    loop {
+        running.extend(untried.next());
+        tokio::select! {
+            biased;
+            ended = running.next() => match ended {
+                Some(Ok(output)) => return Ok(output),
+                Some(Err(error)) => errors.push(error),
+                None => return Err(errors),
+            },
+            () = sleep(delay), if untried.len() > 0 => {}
+        }
+    }
+}
+
+/// Returns whether an error shows that a QUIC server has answered. That explains more than the silence of another attempt.
+fn is_answer(error: &LinkError) -> bool {
+    use LinkError::{Dial, Socket, TimedOut, Transport, Unreachable};
+    !matches!(
+        error,
+        Dial(_) | Socket(_) | TimedOut | Transport(_) | Unreachable(_)
+    )
+}
+
+fn first_answer(errors: Vec<LinkError>) -> LinkError {
+    let best = errors.into_iter().min_by_key(|it| !is_answer(it));
+    best.unwrap_or_else(|| LinkError::Unreachable("the host has no usable IP address".into()))
+}
+
+/// Returns the first answer, or else the errors of all routes.
+fn summary(mut errors: Vec<(Route, LinkError)>) -> LinkError {
+    if let Some(index) = errors.iter().position(|(_, error)| is_answer(error)) {
+        return errors.swap_remove(index).1;
+    }
+    errors.sort_by_key(|(route, _)| *route as u8);
+    let reasons = errors.iter().map(|(route, error)| match error {
+        LinkError::Socket(error) => format!("by {route}: {error}"),
+        other => format!("by {route}: {other}"),
+    });
+    LinkError::Unreachable(Vec::from_iter(reasons).join(", "))
 }
 
 /// Orders addresses so that the families alternate, beginning with that of the first address (RFC 8305, section 4).
@@ -183,75 +322,64 @@ fn alternating(addresses: impl IntoIterator<Item = SocketAddr>) -> Vec<SocketAdd
     numbered.into_iter().map(|(_, address)| address).collect()
 }
 
-/// Binds a UDP socket. The address `[::]` means all addresses of IPv4 and IPv6, as far as this host has both.
-pub(crate) fn bind_socket(address: SocketAddr) -> io::Result<UdpSocket> {
-    if address.ip() != Ipv6Addr::UNSPECIFIED {
-        return UdpSocket::bind(address);
-    }
-    let Ok(socket) = Socket::new(Domain::IPV6, Type::DGRAM, None) else {
-        return UdpSocket::bind((Ipv4Addr::UNSPECIFIED, address.port()));
-    };
-    // The default differs between systems.
-    socket.set_only_v6(false)?;
-    socket.bind(&address.into())?;
-    Ok(socket.into())
-}
-
-/// Returns the identity of the peer. Closes the connection if the certificate is not that of a replica or client.
-pub(crate) fn peer_identity(connection: &Connection) -> Result<Identity, LinkError> {
-    let chain = connection
-        .peer_identity()
-        .and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok())
-        .unwrap_or_default();
-    let der = chain.first().map_or(&[][..], |leaf| leaf.as_ref());
-    Identity::from_der(der).map_err(|error| {
-        let reason = format!("your certificate was refused: {error}");
-        connection.close(CLOSE_CODE, reason.as_bytes());
-        error.into()
+/// Returns the error of a connection on which the greeting failed. If the connection is still open, closes it.
+pub(crate) fn failed_greeting(closer: &Closer) -> LinkError {
+    closer.ended().unwrap_or_else(|| {
+        closer.close("you use another version of the connection protocol");
+        LinkError::Greeting
     })
 }
 
-/// Reads the peer's greeting. Closes the connection if it is wrong.
-pub(crate) async fn read_greeting(
-    connection: &Connection,
-    recv: &mut RecvStream,
-) -> Result<(), LinkError> {
-    let mut greeting = [0; GREETING.len()];
-    let read = recv.read_exact(&mut greeting).await;
-    if read.is_ok() && greeting == GREETING {
-        return Ok(());
-    }
-    Err(end_of(
-        connection,
-        "you use another version of the connection protocol",
-    ))
-}
-
-/// Returns the error of a connection on which the greeting failed. If the connection is still open, closes it with `reason`.
-pub(crate) fn end_of(connection: &Connection, reason: &str) -> LinkError {
-    match connection.close_reason() {
-        Some(error) => Closer::new(connection.clone()).why(error),
-        None => {
-            connection.close(CLOSE_CODE, reason.as_bytes());
-            LinkError::Greeting
-        }
-    }
-}
-
-/// Closes an endpoint, and waits at most [`SHUTDOWN_TIMEOUT`] until the peers know. A peer that misses the close notices it after
-/// the idle timeout.
-pub(crate) async fn shutdown(endpoint: &Endpoint, reason: &str) {
-    endpoint.close(CLOSE_CODE, reason.as_bytes());
-    let _ = tokio::time::timeout(SHUTDOWN_TIMEOUT, endpoint.wait_idle()).await;
-}
-
-async fn greet(connection: &Connection) -> Result<(SendStream, RecvStream), LinkError> {
-    let failed = |_| end_of(connection, "the connection could not be set up");
-    let (mut send, mut recv) = connection
-        .open_bi()
-        .await
-        .map_err(|error| LinkError::of(error, None))?;
-    send.write_all(&GREETING).await.map_err(failed)?;
-    read_greeting(connection, &mut recv).await?;
+/// Opens the stream of a connection, and sends its first bytes.
+pub(crate) async fn open_stream(
+    closer: &Closer,
+    first: &[u8],
+) -> Result<(SendStream, RecvStream), LinkError> {
+    let opened = closer.connection.open_bi().await;
+    let (mut send, recv) = opened.map_err(|error| closer.why(error))?;
+    let written = send.write_all(first).await;
+    written.map_err(|_| failed_greeting(closer))?;
     Ok((send, recv))
+}
+
+async fn greet(closer: &Closer) -> Result<(SendStream, RecvStream), LinkError> {
+    let (send, mut recv) = open_stream(closer, &GREETING).await?;
+    let mut answer = [0; GREETING.len()];
+    match recv.read_exact(&mut answer).await {
+        Ok(()) if answer == GREETING => Ok((send, recv)),
+        _ => Err(failed_greeting(closer)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A host name may have several addresses, and the replica may be reachable at only one of them.
+    #[tokio::test]
+    async fn attempts_overlap_and_outlast_failures() {
+        let attempt = |number| async move {
+            match number {
+                0 => std::future::pending().await,
+                2 => Ok(number),
+                _ => Err(number),
+            }
+        };
+        let delay = Duration::from_millis(1);
+        assert_eq!(
+            first_of([0, 1, 0, 2].map(attempt).into(), delay).await,
+            Ok(2)
+        );
+        let never = Duration::from_secs(3600);
+        assert_eq!(
+            first_of([1, 3].map(attempt).into(), never).await,
+            Err(vec![1, 3])
+        );
+    }
+
+    #[test]
+    fn families_of_addresses_alternate() {
+        let [a, b, c] = ["[::1]:1", "[::2]:1", "10.0.0.1:1"].map(|it| it.parse().expect(it));
+        assert_eq!(alternating([a, b, c]), [a, c, b]);
+    }
 }

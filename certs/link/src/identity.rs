@@ -1,7 +1,6 @@
-//! The holder of a certificate: role, name and public key.
+//! The holder of a certificate: its public key, and its name in the cluster file.
 //!
-//! [`Identity::from_der`] checks the content of a certificate, but not the signature of the authority. For certificates of peers,
-//! TLS has already checked this signature or, without an authority, that the cluster file lists the key. `from_der` refuses weak
+//! [`Identity::from_der`] reads the key and the validity of a certificate, and ignores what it says about its subject. It refuses weak
 //! Ed25519 keys, because anybody can forge their signatures.
 
 use std::fmt;
@@ -10,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use data_encoding::HEXLOWER_PERMISSIVE;
 use ed25519_dalek::VerifyingKey;
 use ed25519_dalek::pkcs8::DecodePublicKey;
-use x509_parser::prelude::{FromDer, X509Certificate, X509Name};
+use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// Maximum length of a name in bytes, as for common names in X.509.
 const NAME_BYTES_MAX: usize = 64;
@@ -18,7 +17,7 @@ const DAY: Duration = Duration::from_secs(86_400);
 /// A certificate is near its end for this many days, but at most for the last third of its validity.
 const WARNING_DAYS: u32 = 30;
 
-/// The role that a certificate states.
+/// The role of a public key in the cluster file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Role {
     /// A server that holds the tuples and votes.
@@ -28,36 +27,19 @@ pub enum Role {
 }
 
 impl Role {
-    /// Returns the organizational unit that stands for the role in a certificate.
-    pub fn organizational_unit(self) -> &'static str {
+    /// Returns `replica` or `client`.
+    pub fn name(self) -> &'static str {
         match self {
-            Self::Replica => "bts-replica",
-            Self::Client => "bts-client",
-        }
-    }
-
-    fn from_organizational_unit(text: &str) -> Option<Self> {
-        [Self::Replica, Self::Client]
-            .into_iter()
-            .find(|r| r.organizational_unit() == text)
-    }
-}
-
-impl fmt::Display for Role {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(match self {
             Self::Replica => "replica",
             Self::Client => "client",
-        })
+        }
     }
 }
 
 /// The holder of a certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    pub role: Role,
-    /// The name of the holder. An authority names replicas `replica-<index>`. A name has at most 64 characters, only `a-z A-Z 0-9
-    /// . _ -`, so it is safe to print.
+    /// The name in the cluster file, or else the first digits of the key.
     pub name: String,
     /// The Ed25519 public key, which identifies the holder in the protocol.
     pub key: [u8; 32],
@@ -72,21 +54,11 @@ pub struct Identity {
 pub enum CertificateError {
     #[error("it is not a well-formed X.509 certificate")]
     Malformed,
-    #[error("it is the certificate of an authority, not of a replica or client")]
-    Authority,
     #[error("its key is not an Ed25519 key")]
     NotEd25519,
     /// The key has a small order, so its signatures prove nothing.
     #[error("its key is weak")]
     WeakKey,
-    /// The subject's common name is missing, repeated or invalid.
-    #[error("its subject has no usable common name")]
-    Name,
-    /// The subject's role is missing, repeated or unknown.
-    #[error("its subject has no role: the organizational unit must be bts-replica or bts-client")]
-    Role,
-    #[error("its extended key usage does not fit the role {0}")]
-    Usage(Role),
 }
 
 impl Identity {
@@ -97,20 +69,23 @@ impl Identity {
         if !rest.is_empty() {
             return Err(CertificateError::Malformed);
         }
-        if certificate.is_ca() {
-            return Err(CertificateError::Authority);
-        }
-        let role = role_of(certificate.subject())?;
-        if !usages_fit(&certificate, role) {
-            return Err(CertificateError::Usage(role));
-        }
+        let key = VerifyingKey::from_public_key_der(certificate.public_key().raw);
+        let key = strong(&key.map_err(|_| CertificateError::NotEd25519)?)?;
         Ok(Self {
-            role,
-            name: name_of(certificate.subject())?,
-            key: ed25519_key(certificate.public_key().raw)?,
+            name: hex(&key[..4]),
+            key,
             not_before: certificate.validity().not_before.to_datetime().into(),
             not_after: certificate.validity().not_after.to_datetime().into(),
         })
+    }
+
+    /// Returns this identity with the name that the cluster file gives to it, if any.
+    #[must_use]
+    pub(crate) fn named(mut self, name: Option<&str>) -> Self {
+        if let Some(name) = name {
+            self.name = name.into();
+        }
+        self
     }
 
     /// Returns words such as "expires within 3 days" if the certificate is near its end, or has expired.
@@ -125,28 +100,15 @@ impl Identity {
 }
 
 impl fmt::Display for Identity {
-    /// Formats the name and the first four bytes of the key: `client w1 (3f2a9c01)`, `replica-0 (4b2ae1bb)`.
+    /// Formats the name and the first four bytes of the key: `w1 (3f2a9c01)`.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let [a, b, c, d, ..] = self.key;
-        let role = match self.role {
-            Role::Replica => "",
-            Role::Client => "client ",
-        };
-        write!(f, "{role}{} ({})", self.name, hex(&[a, b, c, d]))
+        write!(f, "{} ({})", self.name, hex(&self.key[..4]))
     }
 }
 
-/// Returns the name that an authority gives to a replica, `replica-<index>`. It is the common name and a DNS name in the
-/// certificate, so dialers use it as the server name.
+/// Returns the name that `bts-certs cluster` gives to a replica, `replica-<index>`.
 pub fn replica_name(index: u32) -> String {
     format!("replica-{index}")
-}
-
-/// Returns the Ed25519 key in a SubjectPublicKeyInfo. Fails if it is weak or of another kind.
-pub fn ed25519_key(spki_der: &[u8]) -> Result<[u8; 32], CertificateError> {
-    let key =
-        VerifyingKey::from_public_key_der(spki_der).map_err(|_| CertificateError::NotEd25519)?;
-    strong(&key)
 }
 
 /// Returns the bytes of a key. Fails if the key is weak, because its signatures prove nothing.
@@ -176,37 +138,6 @@ pub fn is_usable_name(name: &str) -> bool {
         && name
             .chars()
             .all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'))
-}
-
-fn role_of(subject: &X509Name<'_>) -> Result<Role, CertificateError> {
-    let mut units = subject.iter_organizational_unit();
-    let (Some(unit), None) = (units.next(), units.next()) else {
-        return Err(CertificateError::Role);
-    };
-    unit.as_str()
-        .ok()
-        .and_then(Role::from_organizational_unit)
-        .ok_or(CertificateError::Role)
-}
-
-fn name_of(subject: &X509Name<'_>) -> Result<String, CertificateError> {
-    let mut names = subject.iter_common_name();
-    let (Some(name), None) = (names.next(), names.next()) else {
-        return Err(CertificateError::Name);
-    };
-    match name.as_str() {
-        Ok(name) if is_usable_name(name) => Ok(name.into()),
-        _ => Err(CertificateError::Name),
-    }
-}
-
-/// Returns whether the extended key usages fit the role. Replicas are TLS servers and clients, and clients are only TLS clients.
-fn usages_fit(certificate: &X509Certificate<'_>, role: Role) -> bool {
-    let Ok(Some(usages)) = certificate.extended_key_usage() else {
-        return false;
-    };
-    let usages = usages.value;
-    !usages.any && usages.client_auth && usages.server_auth == (role == Role::Replica)
 }
 
 /// Implements [`Identity::ending`] for any certificate.

@@ -13,6 +13,7 @@ use quinn::{Chunk, Connection, ReadError, RecvStream, SendStream, WriteError};
 use crate::frame::{FrameDecoder, FrameError};
 use crate::link_error::{CLOSE_CODE, LinkError};
 use crate::outbox::{FrameWriter, Receiver, outbox};
+use crate::route::Route;
 
 /// Maximum number of bytes to read from QUIC at once.
 const CHUNK_BYTES_MAX: usize = 64 << 10;
@@ -49,7 +50,8 @@ pub struct FrameReader {
 /// A handle to close a link, and to learn when and why it ended.
 #[derive(Clone)]
 pub struct Closer {
-    connection: Connection,
+    pub(crate) connection: Connection,
+    route: Route,
     reason: Arc<OnceLock<String>>,
 }
 
@@ -66,11 +68,10 @@ impl Default for LinkLimits {
 impl Link {
     /// Creates a link on a stream after the greeting. Starts the task that writes.
     pub(crate) fn new(
-        connection: Connection,
+        closer: Closer,
         (send, recv): (SendStream, RecvStream),
         limits: LinkLimits,
     ) -> Self {
-        let closer = Closer::new(connection);
         let frame_bytes_max = limits.frame_bytes_max.min(u32::MAX as usize >> 1);
         let (writer, receiver) = outbox(frame_bytes_max, limits.queue_bytes_max);
         tokio::spawn(write_until_end(send, receiver, closer.clone()));
@@ -171,11 +172,17 @@ impl FrameReader {
 }
 
 impl Closer {
-    pub(crate) fn new(connection: Connection) -> Self {
+    pub(crate) fn new(connection: Connection, route: Route) -> Self {
         Self {
             connection,
+            route,
             reason: Arc::new(OnceLock::new()),
         }
+    }
+
+    /// Returns the way that the link takes. A listener cannot tell a proxy or a forwarded port from plain TCP.
+    pub fn route(&self) -> Route {
+        self.route
     }
 
     /// Closes the link at once, and drops the frames in the queue. The peer receives the reason, a short sentence addressed to
@@ -188,7 +195,7 @@ impl Closer {
     }
 
     /// Increases the flow-control windows of the connection, in both directions. Accepted links begin with small windows, because
-    /// anybody with a certificate can open many links.
+    /// each member can open many links.
     pub fn widen(&self) {
         let receive = quinn::VarInt::from_u32(crate::tls::RECEIVE_WINDOW_BYTES);
         self.connection.set_receive_window(receive);
@@ -208,7 +215,10 @@ impl Closer {
     }
 
     pub(crate) fn why(&self, error: quinn::ConnectionError) -> LinkError {
-        LinkError::of(error, self.reason.get().map(String::as_str))
+        match self.reason.get() {
+            Some(reason) => LinkError::of(error, Some(reason)),
+            None => self.route.error(error),
+        }
     }
 }
 

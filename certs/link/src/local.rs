@@ -1,4 +1,4 @@
-//! The identity of this process: its certificate and private key, and whom it trusts.
+//! The identity of this process: its private key, and its certificate with the intermediate ones.
 //!
 //! Invariant: the private key belongs to the certificate. So peers can verify signatures of [`LocalIdentity::signing_key`] with
 //! the key that TLS has authenticated.
@@ -9,40 +9,29 @@ use std::io;
 use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
 
+use bts_core::ids::PublicKey;
 use ed25519_dalek::SigningKey;
 use ed25519_dalek::pkcs8::{DecodePrivateKey, EncodePrivateKey};
-use rustls::RootCertStore;
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer, UnixTime};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
+use crate::authority::{self, ChainError};
 use crate::cluster::Cluster;
-use crate::identity::{CertificateError, Identity, ending};
-use crate::pinned::PinnedKeys;
+use crate::identity::{CertificateError, Identity, Role, ending};
 
 /// Maximum size of a PEM file, in bytes.
 const PEM_BYTES_MAX: u64 = 1 << 20;
+/// What errors call a certificate without a file.
+const GIVEN: &str = "the given certificate";
 
-/// The identity of this process, and whom it trusts.
+/// The identity of this process.
 #[derive(Clone)]
 pub struct LocalIdentity {
     identity: Identity,
     chain: Vec<CertificateDer<'static>>,
     signing_key: SigningKey,
-    trust: Trust,
-    /// The files of the certificate and of the authority, each with the text that this identity comes from. `None` if the identity
-    /// has no files, or no authority. Without an authority, certificates never expire.
-    files: Option<Arc<[ReadFile; 2]>>,
-}
-
-type ReadFile = (PathBuf, Vec<u8>);
-
-/// The peers that a process accepts.
-#[derive(Clone)]
-pub(crate) enum Trust {
-    /// Peers with a certificate of one of these authorities.
-    Authorities(Arc<RootCertStore>),
-    /// Peers whose key is in the cluster file.
-    Pinned(Arc<PinnedKeys>),
+    /// The file of the certificate, if it has one.
+    file: Option<Arc<PathBuf>>,
 }
 
 /// Why an identity could not be loaded. Each error names the file or the part at fault.
@@ -62,71 +51,77 @@ pub enum LoadError {
         file: String,
         source: CertificateError,
     },
-    #[error("{file} is not the certificate of an authority")]
-    NotAnAuthority { file: String },
     #[error("the key in {key} is not the key of the certificate in {certificate}")]
     Mismatch { certificate: String, key: String },
-    #[error("{file} now holds the certificate of {holder}")]
-    OtherHolder { file: String, holder: String },
-    #[error("the certificate in {certificate} {reason} (authority: {authority})")]
-    Untrusted {
-        certificate: String,
-        authority: String,
-        reason: String,
-    },
+    #[error("{file} now holds the certificate of another key")]
+    OtherHolder { file: String },
+    #[error("{file}: {source}")]
+    Untrusted { file: String, source: ChainError },
 }
 
 impl LocalIdentity {
-    /// Loads certificate, private key and trusted authorities from PEM files. Checks that they belong together, and that the
-    /// certificate is valid now.
-    pub fn load(certificate: &Path, key: &Path, authority: &Path) -> Result<Self, LoadError> {
+    /// Loads a certificate, with its intermediate ones, and a private key from PEM files. Checks only that they belong together.
+    pub fn load(certificate: &Path, key: &Path) -> Result<Self, LoadError> {
         warn_if_readable_by_others(key);
-        let (certificate_text, key) = (Source::read(certificate)?, Source::read(key)?);
-        let files = [
-            (certificate, certificate_text),
-            (authority, Source::read(authority)?),
-        ];
-        Self::issued(files, &key)
-    }
-
-    /// Checks an identity whose certificate and authority come from these files.
-    fn issued(files: [(&Path, Source); 2], key: &Source) -> Result<Self, LoadError> {
-        let [(_, certificate), (_, authority)] = &files;
-        let mut local = Self::assemble_trusted(certificate, key, authority)?;
+        let mut local = Self::assemble(&Source::read(certificate)?, &Source::read(key)?)?;
         // The process may change its working directory.
-        let lasting = |path: &Path| absolute(path).unwrap_or_else(|_| path.into());
-        local.files = Some(Arc::new(
-            files.map(|(path, source)| (lasting(path), source.text)),
-        ));
+        let lasting = absolute(certificate).unwrap_or_else(|_| certificate.into());
+        local.file = Some(Arc::new(lasting));
         Ok(local)
     }
 
-    /// Reads the files of the certificate and of the authority again. Returns whether the identity has changed. Fails, and leaves it
-    /// unchanged, unless new files contain a valid certificate with the same key, name and role.
-    pub fn renew(&mut self) -> Result<bool, LoadError> {
-        let Some([(certificate, old_certificate), (authority, old_authority)]) =
-            self.files.as_deref()
-        else {
+    /// Works like [`load`](Self::load), with PEM texts instead of files.
+    pub fn from_pem(certificate: &[u8], key: &[u8]) -> Result<Self, LoadError> {
+        let certificate = Source::given(GIVEN, certificate);
+        Self::assemble(&certificate, &Source::given("the given key", key))
+    }
+
+    /// Returns this identity with a name for messages.
+    #[must_use]
+    pub fn named(mut self, name: &str) -> Self {
+        self.identity.name = name.into();
+        self
+    }
+
+    /// Returns this identity with the name that a cluster gives to its key, if any.
+    #[must_use]
+    pub fn named_by(self, cluster: &Cluster) -> Self {
+        match cluster.name_of(&PublicKey(self.identity.key)) {
+            Some(name) => self.named(name),
+            None => self,
+        }
+    }
+
+    /// Checks that the certificate satisfies the authorities of a cluster now.
+    pub fn verify(&self, cluster: &Cluster, role: Role) -> Result<(), LoadError> {
+        let policy = cluster.configuration().policy();
+        let verified = authority::verify(policy, &self.chain, &self.identity, role);
+        let file = self.file.as_ref().map(|it| it.display().to_string());
+        let file = file.unwrap_or(GIVEN.into());
+        verified.map_err(|source| LoadError::Untrusted { file, source })
+    }
+
+    /// Reads the file of the certificate again. Returns whether the identity has changed. Fails, and leaves it unchanged, unless a
+    /// new certificate has the same key, and satisfies the authorities of the cluster.
+    pub fn renew(&mut self, cluster: &Cluster, role: Role) -> Result<bool, LoadError> {
+        let Some(file) = &self.file else {
             return Ok(false);
         };
-        let files = [
-            (&**certificate, Source::read(certificate)?),
-            (&**authority, Source::read(authority)?),
-        ];
-        if (&files[0].1.text, &files[1].1.text) == (old_certificate, old_authority) {
+        let source = Source::read(file)?;
+        let (chain, holder) = source.holder()?;
+        if chain == self.chain {
             return Ok(false);
         }
-        let (old, (_, new)) = (&self.identity, files[0].1.holder()?);
-        if (old.key, &old.name, old.role) != (new.key, &new.name, new.role) {
-            let file = files[0].1.name.clone();
-            return Err(LoadError::OtherHolder {
-                file,
-                holder: new.to_string(),
-            });
+        if holder.key != self.identity.key {
+            return Err(LoadError::OtherHolder { file: source.name });
         }
-        let key = self.signing_key.to_pkcs8_pem(Default::default());
-        let key = key.expect("an Ed25519 key always has a PKCS#8 form");
-        *self = Self::issued(files, &Source::given("the key", key.as_bytes()))?;
+        let renewed = Self {
+            identity: holder.named(Some(&self.identity.name)),
+            chain,
+            ..self.clone()
+        };
+        renewed.verify(cluster, role)?;
+        *self = renewed;
         Ok(true)
     }
 
@@ -140,77 +135,14 @@ impl LocalIdentity {
                 validity.not_after.to_datetime().into(),
             )
         };
-        let ending = self
-            .chain
-            .iter()
-            .filter(|_| self.has_authority())
-            .find_map(of)?;
+        let ending = self.chain.iter().find_map(of)?;
         Some(format!(
-            "the certificate of {} {ending}: run `bts-certs renew`, and replace its file. No restart is needed",
+            "the certificate of {} {ending}: have its signing request (.csr) signed again, and replace its file. No restart is needed",
             self.identity.name
         ))
     }
 
-    /// Loads the identity of a replica or client of `cluster`. Without an authority, the process trusts the keys in the cluster
-    /// file.
-    pub fn load_for_cluster(
-        certificate: &Path,
-        key: &Path,
-        authority: Option<&Path>,
-        cluster: &Cluster,
-    ) -> Result<Self, LoadError> {
-        if let Some(authority) = authority {
-            return Self::load(certificate, key, authority);
-        }
-        warn_if_readable_by_others(key);
-        let trust = Trust::Pinned(Arc::new(PinnedKeys::of(cluster)));
-        Self::assemble(&Source::read(certificate)?, &Source::read(key)?, trust)
-    }
-
-    /// Returns this identity for the next configuration of its cluster. Without an authority, it trusts the public keys of `next`.
-    /// It also keeps trusting those of the current configuration, so that removed replicas and clients can learn of their removal.
-    #[must_use]
-    pub fn also_trusting(mut self, next: &Cluster) -> Self {
-        if let Trust::Pinned(keys) = &mut self.trust {
-            *keys = Arc::new(keys.followed_by(next));
-        }
-        self
-    }
-
-    /// Returns whether the process trusts an authority, instead of the keys in the cluster file.
-    pub fn has_authority(&self) -> bool {
-        matches!(self.trust, Trust::Authorities(_))
-    }
-
-    /// Loads an identity from PEM texts. Checks that the key belongs to the certificate, but neither the issuer nor the validity,
-    /// because peers check these.
-    pub fn from_pem(certificate: &[u8], key: &[u8], authority: &[u8]) -> Result<Self, LoadError> {
-        let roots = Source::given("the authority's certificate", authority).roots()?;
-        Self::assemble(
-            &Source::given("the certificate", certificate),
-            &Source::given("the key", key),
-            Trust::Authorities(Arc::new(roots)),
-        )
-    }
-
-    /// Works like [`load_for_cluster`](Self::load_for_cluster), with PEM texts instead of files.
-    pub fn from_pem_for_cluster(
-        certificate: &[u8],
-        key: &[u8],
-        authority: Option<&[u8]>,
-        cluster: &Cluster,
-    ) -> Result<Self, LoadError> {
-        let certificate = Source::given("the given certificate", certificate);
-        let key = Source::given("the given key", key);
-        let Some(authority) = authority else {
-            let trust = Trust::Pinned(Arc::new(PinnedKeys::of(cluster)));
-            return Self::assemble(&certificate, &key, trust);
-        };
-        let authority = Source::given("the given authority", authority);
-        Self::assemble_trusted(&certificate, &key, &authority)
-    }
-
-    /// Returns role, name and public key.
+    /// Returns name and public key.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -224,10 +156,6 @@ impl LocalIdentity {
         self.chain.clone()
     }
 
-    pub(crate) fn trust(&self) -> Trust {
-        self.trust.clone()
-    }
-
     pub(crate) fn tls_key(&self) -> PrivateKeyDer<'static> {
         let der = self
             .signing_key
@@ -236,19 +164,7 @@ impl LocalIdentity {
         PrivatePkcs8KeyDer::from(der.as_bytes().to_vec()).into()
     }
 
-    /// Also checks that the authority has issued the certificate, and that it is valid now.
-    fn assemble_trusted(
-        certificate: &Source,
-        key: &Source,
-        authority: &Source,
-    ) -> Result<Self, LoadError> {
-        let roots = Arc::new(authority.roots()?);
-        let local = Self::assemble(certificate, key, Trust::Authorities(roots.clone()))?;
-        local.check_trusted(certificate, authority, &roots)?;
-        Ok(local)
-    }
-
-    fn assemble(certificate: &Source, key: &Source, trust: Trust) -> Result<Self, LoadError> {
+    fn assemble(certificate: &Source, key: &Source) -> Result<Self, LoadError> {
         let (chain, identity) = certificate.holder()?;
         let signing_key = key.signing_key()?;
         if signing_key.verifying_key().to_bytes() != identity.key {
@@ -261,53 +177,18 @@ impl LocalIdentity {
             identity,
             chain,
             signing_key,
-            trust,
-            files: None,
+            file: None,
         })
-    }
-
-    /// Checks that peers with the same trusted authorities accept this certificate now.
-    fn check_trusted(
-        &self,
-        certificate: &Source,
-        authority: &Source,
-        roots: &RootCertStore,
-    ) -> Result<(), LoadError> {
-        let untrusted = |error: webpki::Error| LoadError::Untrusted {
-            certificate: certificate.name.clone(),
-            authority: authority.name.clone(),
-            reason: match error {
-                webpki::Error::CertExpired { .. } => "has expired: issue a new one".into(),
-                webpki::Error::CertNotValidYet { .. } => {
-                    "is not valid yet: check the clock of this host".into()
-                }
-                webpki::Error::UnknownIssuer => "was issued by another authority".into(),
-                other => format!("would be refused by every peer: {other}"),
-            },
-        };
-        let Some((leaf, intermediates)) = self.chain.split_first() else {
-            return Err(LoadError::NoCertificate {
-                file: certificate.name.clone(),
-            });
-        };
-        webpki::EndEntityCert::try_from(leaf)
-            .and_then(|leaf| {
-                leaf.verify_for_usage(
-                    &[webpki::ring::ED25519],
-                    &roots.roots,
-                    intermediates,
-                    UnixTime::now(),
-                    webpki::KeyUsage::client_auth(),
-                    None,
-                    None,
-                )
-                .map(|_| ())
-            })
-            .map_err(untrusted)
     }
 }
 
 impl Identity {
+    /// Works like [`load`](Self::load), with a text instead of a file.
+    pub fn from_pem(pem: &str) -> Result<Self, LoadError> {
+        let holder = Source::given(GIVEN, pem.as_bytes()).holder();
+        holder.map(|(_, identity)| identity)
+    }
+
     /// Reads the holder of the certificate in a PEM file. Checks neither issuer nor validity.
     pub fn load(path: &Path) -> Result<Self, LoadError> {
         Source::read(path)?.holder().map(|(_, identity)| identity)
@@ -384,20 +265,6 @@ impl Source {
         };
         let der = PrivatePkcs8KeyDer::from_pem_slice(&self.text).map_err(|_| missing())?;
         SigningKey::from_pkcs8_der(der.secret_pkcs8_der()).map_err(|_| missing())
-    }
-
-    fn roots(&self) -> Result<RootCertStore, LoadError> {
-        let mut roots = RootCertStore::empty();
-        for certificate in self.certificates()? {
-            let is_authority = x509_parser::parse_x509_certificate(&certificate)
-                .is_ok_and(|(_, certificate)| certificate.is_ca());
-            if !is_authority || roots.add(certificate).is_err() {
-                return Err(LoadError::NotAnAuthority {
-                    file: self.name.clone(),
-                });
-            }
-        }
-        Ok(roots)
     }
 }
 

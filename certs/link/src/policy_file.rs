@@ -13,6 +13,7 @@ use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use toml::Spanned;
 
+use crate::authority::{read_authorities, to_pem};
 use crate::identity::{hex, is_usable_name};
 use crate::toml_file::{FileError, TomlFile, key_of, quoted};
 
@@ -26,6 +27,7 @@ pub(crate) struct PolicyFile {
     clients: Option<Spanned<AllowFile>>,
     operators: Vec<Spanned<String>>,
     approvals: Option<Spanned<NonZeroU16>>,
+    authorities: Vec<Spanned<String>>,
     names: BTreeMap<Spanned<String>, Spanned<String>>,
     others: SpaceFile,
     spaces: BTreeMap<Spanned<String>, SpaceFile>,
@@ -96,7 +98,16 @@ impl PolicyFile {
                 .map_err(|error| file.wrong(entry.span(), error.to_string()))?;
             spaces.insert(name, rights.space(space)?);
         }
+        let mut authorities = BTreeSet::new();
+        for pem in &self.authorities {
+            let read = read_authorities(pem.get_ref().as_bytes());
+            let read = read.map_err(|why| {
+                file.wrong(pem.span(), format!("this authority is unusable: {why}"))
+            })?;
+            authorities.extend(read.into_iter().map(Into::into));
+        }
         Ok(Policy {
+            authorities,
             spaces,
             others,
             clients,
@@ -220,6 +231,16 @@ pub(crate) fn render_policy(policy: &Policy) -> String {
     );
     if let Some(approvals) = policy.approvals {
         text.push_str(&format!("approvals = {approvals}\n"));
+    }
+    if !policy.authorities.is_empty() {
+        let literal = policy
+            .authorities
+            .iter()
+            .map(|der| format!("'''\n{}'''", to_pem(der)));
+        text.push_str(&format!(
+            "# Each replica and client needs a certificate from one of these authorities.\nauthorities = [{}]\n",
+            Vec::from_iter(literal).join(", ")
+        ));
     }
     if !policy.names.is_empty() {
         text.push_str("\n[policy.names]\n");

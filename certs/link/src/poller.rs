@@ -6,13 +6,12 @@ use bts_core::codec::{self, DecodeError};
 use bts_core::configuration::ConfigurationId;
 use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::hash::Digest;
-use bts_core::ids::ClusterId;
 use bts_core::limits::CHANGE_REPLY_BYTES_MAX;
 use bts_core::message::{Hello, HelloRole};
 use bts_core::reconfiguration::{ChangeReply, ChangeRequest};
 use tokio::time::timeout;
 
-use crate::cluster::ReplicaInfo;
+use crate::cluster::{Cluster, ReplicaInfo};
 use crate::dial::ReplicaDialer;
 use crate::link::{Link, LinkLimits};
 use crate::link_error::LinkError;
@@ -27,7 +26,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// A connection to one replica that carries one request at a time. It is opened when it is needed.
 #[derive(Debug)]
 pub struct Poller {
-    cluster: ClusterId,
+    cluster: Cluster,
     replica: ReplicaInfo,
     dialer: ReplicaDialer,
     link: Option<Link>,
@@ -48,10 +47,11 @@ pub enum PollError {
 }
 
 impl Poller {
-    /// Creates a poller, which connects at its first request. Must be called within a tokio runtime.
+    /// Creates a poller, which connects at its first request. The replica must satisfy the authorities of `cluster`.
+    /// Must be called within a tokio runtime.
     pub fn new(
         local: &LocalIdentity,
-        cluster: ClusterId,
+        cluster: &Cluster,
         replica: ReplicaInfo,
     ) -> Result<Self, LinkError> {
         let limits = LinkLimits {
@@ -59,7 +59,7 @@ impl Poller {
             ..LinkLimits::default()
         };
         Ok(Self {
-            cluster,
+            cluster: cluster.clone(),
             replica,
             dialer: ReplicaDialer::bind(local, limits)?,
             link: None,
@@ -87,11 +87,15 @@ impl Poller {
     }
 
     async fn connect(&self) -> Result<Link, PollError> {
-        let peer = timeout(CONNECT_TIMEOUT, self.dialer.connect(&self.replica)).await;
+        let peer = timeout(
+            CONNECT_TIMEOUT,
+            self.dialer.connect(&self.replica, &self.cluster),
+        )
+        .await;
         let link = peer.map_err(|_| PollError::NoReply)??.link;
         let hello = Hello {
             version: PROTOCOL_VERSION,
-            cluster: self.cluster,
+            cluster: self.cluster.id(),
             // A placeholder: the replica ignores this field for the role `Reconfiguration`.
             configuration: ConfigurationId {
                 generation: 0,

@@ -1,5 +1,8 @@
 //! The TLS and QUIC settings of every link. Both sides authenticate each other, with TLS 1.3 only.
 //!
+//! TLS proves only that the peer has the private key of its certificate. The listener and the dialer decide after the handshake
+//! whether they trust this key and its certificate, because then they can tell the peer what is wrong.
+//!
 //! There are no session tickets, because a resumed session does not check again whether a certificate has expired. There is no
 //! 0-RTT, because early data can be replayed. To limit what malicious peers can do, a connection has one stream, small windows
 //! and no datagrams. A connection survives a change of the dialer's address (RFC 9000, section 9), such as a new port at a NAT.
@@ -7,15 +10,23 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use ed25519_dalek::{Signature, VerifyingKey};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{IdleTimeout, TransportConfig, VarInt};
-use rustls::SignatureScheme;
 use rustls::client::Resumption;
-use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::NoServerSessionStorage;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::version::TLS13;
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, PeerIncompatible,
+    SignatureScheme,
+};
 
-use crate::local::{LocalIdentity, Trust};
+use crate::authority::provider;
+use crate::identity::Identity;
+use crate::local::LocalIdentity;
 
 /// The application protocol (ALPN). Another version of the link protocol needs another name.
 const ALPN: &[u8] = b"bts/1";
@@ -30,8 +41,11 @@ pub(crate) const RECEIVE_WINDOW_BYTES: u32 = 1 << 20;
 /// Maximum number of bytes that we have sent and the peer has not acknowledged.
 pub(crate) const SEND_WINDOW_BYTES: u64 = 2 << 20;
 /// Both windows of an accepted connection, until [`Closer::widen`](crate::Closer::widen) is called.
-const ACCEPTED_WINDOW_BYTES: u32 = 256 << 10;
-/// Maximum number of handshake bytes that wait for missing parts. A certificate has about 500 bytes.
+pub(crate) const ACCEPTED_WINDOW_BYTES: u32 = 256 << 10;
+/// Maximum number of bytes that a peer may send before the listener has accepted it.
+const STRANGER_WINDOW_BYTES: u32 = 64;
+/// Maximum number of handshake bytes that wait for missing parts. A certificate has about 500 bytes, and one of an RSA
+/// authority up to 2000.
 const HANDSHAKE_BYTES_MAX: usize = 16 << 10;
 /// Maximum number of connection attempts that wait for the listener.
 const INCOMING_MAX: usize = 256;
@@ -44,18 +58,12 @@ const INCOMING_TOTAL_BYTES_MAX: u64 = 1 << 20;
 #[error("TLS cannot be set up: {0}")]
 pub struct TlsError(String);
 
-/// Returns the settings to accept connections as `local`. Only peers that `local` trusts can connect.
+/// Returns the settings to accept connections as `local`. The caller must check who the peer is.
 pub fn server_config(local: &LocalIdentity) -> Result<quinn::ServerConfig, TlsError> {
-    let verifier = match local.trust() {
-        Trust::Authorities(roots) => WebPkiClientVerifier::builder_with_provider(roots, provider())
-            .build()
-            .map_err(failed)?,
-        Trust::Pinned(keys) => keys,
-    };
     let mut tls = rustls::ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .map_err(failed)?
-        .with_client_cert_verifier(verifier)
+        .with_client_cert_verifier(Arc::new(KeyHolder))
         .with_single_cert(local.chain(), local.tls_key())
         .map_err(failed)?;
     tls.alpn_protocols = vec![ALPN.to_vec()];
@@ -65,7 +73,7 @@ pub fn server_config(local: &LocalIdentity) -> Result<quinn::ServerConfig, TlsEr
     let crypto = QuicServerConfig::try_from(tls).map_err(failed)?;
     let mut transport = transport(1);
     transport
-        .receive_window(VarInt::from_u32(ACCEPTED_WINDOW_BYTES))
+        .receive_window(VarInt::from_u32(STRANGER_WINDOW_BYTES))
         .send_window(ACCEPTED_WINDOW_BYTES.into());
     let mut config = quinn::ServerConfig::with_crypto(Arc::new(crypto));
     config
@@ -76,16 +84,13 @@ pub fn server_config(local: &LocalIdentity) -> Result<quinn::ServerConfig, TlsEr
     Ok(config)
 }
 
-/// Returns the settings to connect as `local`. Only servers that `local` trusts are accepted.
+/// Returns the settings to connect as `local`. The caller must check who the peer is.
 pub fn client_config(local: &LocalIdentity) -> Result<quinn::ClientConfig, TlsError> {
-    let builder = rustls::ClientConfig::builder_with_provider(provider())
+    let mut tls = rustls::ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
-        .map_err(failed)?;
-    let builder = match local.trust() {
-        Trust::Authorities(roots) => builder.with_root_certificates(roots),
-        Trust::Pinned(keys) => builder.dangerous().with_custom_certificate_verifier(keys),
-    };
-    let mut tls = builder
+        .map_err(failed)?
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(KeyHolder))
         .with_client_auth_cert(local.chain(), local.tls_key())
         .map_err(failed)?;
     tls.alpn_protocols = vec![ALPN.to_vec()];
@@ -95,21 +100,6 @@ pub fn client_config(local: &LocalIdentity) -> Result<quinn::ClientConfig, TlsEr
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
     config.transport_config(Arc::new(transport(0)));
     Ok(config)
-}
-
-/// The allowed signature algorithms, for certificates and handshakes: only Ed25519.
-static SIGNATURES: WebPkiSupportedAlgorithms = WebPkiSupportedAlgorithms {
-    all: &[webpki::ring::ED25519],
-    mapping: &[(SignatureScheme::ED25519, &[webpki::ring::ED25519])],
-};
-
-/// Returns the implementation of cryptography, ring. All TLS settings must use this function.
-#[allow(deprecated)] // Newer versions of rustls recommend a provider with post-quantum key exchange.
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(CryptoProvider {
-        signature_verification_algorithms: SIGNATURES,
-        ..rustls::crypto::ring::default_provider()
-    })
 }
 
 /// Returns the QUIC settings of both sides. The dialer opens the only stream, so `streams_from_peer` is 1 for listeners and 0 for
@@ -132,4 +122,100 @@ fn transport(streams_from_peer: u32) -> TransportConfig {
 
 fn failed(error: impl std::fmt::Display) -> TlsError {
     TlsError(error.to_string())
+}
+
+/// Accepts each peer that has the Ed25519 key of its certificate.
+#[derive(Debug)]
+struct KeyHolder;
+
+/// Verifies the handshake with the key that [`Identity`] reads. The verifier of rustls has another parser, and a crafted
+/// certificate might show a different key to each of them.
+fn verify_handshake(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, Error> {
+    let holder = Identity::from_der(certificate).map_err(|_| CertificateError::BadEncoding)?;
+    let key = VerifyingKey::from_bytes(&holder.key);
+    let signature = Signature::from_slice(signed.signature());
+    match (signed.scheme, key, signature) {
+        (SignatureScheme::ED25519, Ok(key), Ok(signature))
+            if key.verify_strict(message, &signature).is_ok() =>
+        {
+            Ok(HandshakeSignatureValid::assertion())
+        }
+        _ => Err(CertificateError::BadSignature.into()),
+    }
+}
+
+impl ClientCertVerifier for KeyHolder {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &[]
+    }
+
+    fn verify_client_cert(
+        &self,
+        _certificate: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        Ok(ClientCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _certificate: &CertificateDer<'_>,
+        _signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Err(PeerIncompatible::Tls12NotOffered.into())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_handshake(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        vec![SignatureScheme::ED25519]
+    }
+}
+
+impl ServerCertVerifier for KeyHolder {
+    fn verify_server_cert(
+        &self,
+        _certificate: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _certificate: &CertificateDer<'_>,
+        _signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Err(PeerIncompatible::Tls12NotOffered.into())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signed: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        verify_handshake(message, certificate, signed)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        vec![SignatureScheme::ED25519]
+    }
 }

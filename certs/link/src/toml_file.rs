@@ -15,7 +15,7 @@ use toml::Spanned;
 use crate::identity::strong;
 
 /// Maximum size of a file, in bytes.
-const FILE_BYTES_MAX: u64 = 4 << 20;
+pub(crate) const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// A settings or cluster file: its path and its text.
 #[derive(Clone, Debug)]

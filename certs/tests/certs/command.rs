@@ -29,22 +29,6 @@ fn command_cluster_prints_names_roles_and_keys_and_show_agrees() {
         assert_eq!(line[2].len(), 64);
         let shown = text(&run(&directory, &format!("show lab/{}.crt", line[0])).stdout);
         assert!(shown.contains(&format!("key:    {}", line[2])), "{shown}");
-        assert!(shown.contains(&format!("role:   {}", line[1])), "{shown}");
-    }
-}
-
-#[test]
-fn command_adds_replicas_and_clients() {
-    let directory = directory();
-    run(&directory, "cluster lab --replicas 1");
-    for (line, name) in [
-        ("replica lab --index 1", "replica-1"),
-        ("client lab --name bob", "bob"),
-    ] {
-        let done = run(&directory, line);
-        assert_eq!(done.status.code(), Some(0), "{line}: {done:?}");
-        let local = bts_certs::directory::load_identity(&directory.path().join("lab"), name);
-        assert_eq!(local.expect("the parts fit").identity().name, name);
     }
 }
 
@@ -58,12 +42,14 @@ fn command_bad_input_exits_2_and_names_the_cause() {
     std::fs::write(directory.path().join("junk"), "junk").expect("written");
     for (line, cause) in [
         ("cluster office --replicas 1", "--force"),
-        ("client office --name ../x", "not a usable name"),
-        ("client office --name replica-7", "reserved"),
+        (
+            "cluster new --replicas 1 --clients ../x",
+            "not a usable name",
+        ),
+        ("cluster new --replicas 1 --clients replica-0", "twice"),
         ("cluster new --replicas 1 --clients a,a", "twice"),
         ("cluster new --replicas 1 --operators=", "not a usable name"),
         ("show junk", "no certificate"),
-        ("client office --name w --days 0", "--days"),
         ("frobnicate", "frobnicate"),
     ] {
         expect_failure(&directory, line, 2, cause);
@@ -75,7 +61,6 @@ fn command_failure_exits_1_and_names_the_file() {
     let directory = directory();
     std::fs::write(directory.path().join("file"), "").expect("written");
     for (line, cause) in [
-        ("client nowhere --name w1", "nowhere/ca.crt"),
         ("show nowhere.crt", "nowhere.crt"),
         ("cluster file --replicas 1", "cannot write file"),
     ] {
@@ -83,21 +68,7 @@ fn command_failure_exits_1_and_names_the_file() {
     }
 }
 
-#[test]
-fn command_show_warns_about_expiry() {
-    let directory = directory();
-    run(&directory, "cluster lab --replicas 1 --days 3");
-    let shown = run(&directory, "show lab/ca.crt");
-    assert_eq!(shown.status.code(), Some(0));
-    assert!(text(&shown.stdout).contains("role:   authority"));
-    assert!(
-        text(&shown.stderr).contains("expires in"),
-        "{}",
-        text(&shown.stderr)
-    );
-}
-
-pub(crate) fn run(directory: &TempDir, line: &str) -> Output {
+fn run(directory: &TempDir, line: &str) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_bts-certs"));
     command.args(line.split(' ')).current_dir(directory);
     command.output().expect("the command runs")
@@ -105,7 +76,7 @@ pub(crate) fn run(directory: &TempDir, line: &str) -> Output {
 
 /// Checks the exit code of a command, and that its message names the cause.
 #[track_caller]
-pub(crate) fn expect_failure(directory: &TempDir, line: &str, code: i32, cause: &str) {
+fn expect_failure(directory: &TempDir, line: &str, code: i32, cause: &str) {
     let done = run(directory, line);
     assert_eq!(done.status.code(), Some(code), "{line}: {done:?}");
     let message = text(&done.stderr);

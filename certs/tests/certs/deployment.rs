@@ -5,9 +5,7 @@ use std::path::Path;
 
 use bts_certs::deployment::{DeploymentPlan, create_deployment, settings_path};
 use bts_certs::directory::{Existing, load_identity};
-use bts_certs::{Validity, renew};
 use bts_link::cluster::Cluster;
-use bts_link::{LocalIdentity, Role};
 
 #[test]
 fn deployment_cluster_file_names_the_keys_of_the_certificates() {
@@ -23,42 +21,9 @@ fn deployment_cluster_file_names_the_keys_of_the_certificates() {
     for (_, replica) in cluster.replicas() {
         let local = load_identity(dir.path(), &replica.name).expect("an identity");
         assert_eq!(local.identity().key, replica.key.0);
-        assert_eq!(local.identity().role, Role::Replica);
         assert!(settings_path(dir.path(), &replica.name).is_file());
     }
     assert!(settings_path(dir.path(), "w1").is_file());
-}
-
-/// A renewed certificate is valid for hosts that still have the authority's old certificate, and the other way round.
-#[test]
-fn deployment_renewal_keeps_all_keys_and_ignores_foreign_certificates() {
-    let [ours, theirs] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
-    let (dir, plan) = (ours.path(), plan(1, 0, &["127.0.0.1:1"]));
-    let identities = create_deployment(dir, &plan, Existing::Keep).expect("made");
-    create_deployment(theirs.path(), &plan, Existing::Keep).expect("made");
-    fs::copy(theirs.path().join("w1.crt"), dir.join("foreign.crt")).expect("a copy");
-    for name in ["ca", "w1"] {
-        let file = format!("{name}.crt");
-        fs::copy(dir.join(&file), theirs.path().join(file)).expect("a copy");
-    }
-    assert_eq!(
-        renew(dir, Validity::days(9000)).expect("renewed"),
-        identities
-    );
-    for (certificate, authority) in [(dir, theirs.path()), (theirs.path(), dir)] {
-        for file in ["ca.crt", "w1.crt"] {
-            assert_ne!(
-                fs::read(certificate.join(file)).ok(),
-                fs::read(authority.join(file)).ok()
-            );
-        }
-        let files = (
-            certificate.join("w1.crt"),
-            dir.join("w1.key"),
-            authority.join("ca.crt"),
-        );
-        LocalIdentity::load(&files.0, &files.1, &files.2).expect("they work together");
-    }
 }
 
 #[test]
@@ -130,7 +95,6 @@ pub(crate) fn plan(replicas: u32, faults: usize, addresses: &[&str]) -> Deployme
     DeploymentPlan {
         replicas,
         clients: vec!["w1".into()],
-        validity: Validity::days(1),
         faults,
         addresses: addresses.iter().map(|address| (*address).into()).collect(),
         operators: vec!["w1".into()],

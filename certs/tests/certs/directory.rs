@@ -5,13 +5,9 @@ use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::Path;
 
-use crate::common::expired;
-use bts_certs::deployment::{DeploymentPlan, create_deployment};
-use bts_certs::directory::{
-    self, DirectoryError, Existing, add_identity, load_identity, open_authority,
-};
-use bts_certs::{Subject, Validity};
-use bts_link::{LoadError, Role};
+use bts_certs::JoinRole;
+use bts_certs::deployment::{DeploymentPlan, add_member, create_deployment};
+use bts_certs::directory::{self, DirectoryError, Existing, load_identity};
 use tempfile::TempDir;
 
 #[test]
@@ -19,20 +15,10 @@ fn directory_of_a_cluster_has_all_files_with_their_modes() {
     let temporary = dir();
     let path = temporary.path().join("a/b");
     let identities = create_deployment(&path, &plan(), Existing::Keep).expect("a cluster");
-    let names: Vec<_> = identities
-        .iter()
-        .map(|i| (i.role, i.name.as_str()))
-        .collect();
-    assert_eq!(
-        names,
-        [
-            (Role::Replica, "replica-0"),
-            (Role::Replica, "replica-1"),
-            (Role::Client, "w1")
-        ]
-    );
+    let names: Vec<_> = identities.iter().map(|i| i.name.as_str()).collect();
+    assert_eq!(names, ["replica-0", "replica-1", "w1"]);
     assert_eq!(mode(&path), 0o700);
-    for name in ["ca", "replica-0", "replica-1", "w1"] {
+    for name in names {
         assert_eq!(mode(&directory::key_path(&path, name)), 0o600, "{name}");
         assert_eq!(
             mode(&directory::certificate_path(&path, name)) & 0o133,
@@ -40,10 +26,10 @@ fn directory_of_a_cluster_has_all_files_with_their_modes() {
             "{name}"
         );
     }
-    assert_eq!(fs::read_dir(&path).expect("the directory").count(), 12);
+    assert_eq!(fs::read_dir(&path).expect("the directory").count(), 10);
     for identity in &identities {
         let local = load_identity(&path, &identity.name).expect("an identity");
-        assert_eq!(local.identity(), identity);
+        assert_eq!(local.identity().key, identity.key.0);
     }
 }
 
@@ -51,29 +37,13 @@ fn directory_of_a_cluster_has_all_files_with_their_modes() {
 fn directory_existing_files_are_replaced_only_on_request() {
     let temporary = dir();
     let path = temporary.path();
-    let authority = open_authority(path).expect("it loads");
-    let subject = Subject::client("alice").expect("a subject");
-    let add = |existing| add_identity(path, &authority, &subject, Validity::days(1), existing);
-    let first = add(Existing::Keep).expect("an identity");
-
     let before = contents(path);
-    assert!(matches!(
-        add(Existing::Keep),
-        Err(DirectoryError::Exists(_))
-    ));
     let again = create_deployment(path, &plan(), Existing::Keep);
     assert!(matches!(again, Err(DirectoryError::Exists(_))));
     assert_eq!(contents(path), before);
-
-    let second = add(Existing::Replace).expect("an identity");
-    assert_ne!(first.key, second.key);
-    assert_eq!(
-        load_identity(path, "alice")
-            .expect("an identity")
-            .identity(),
-        &second
-    );
-    assert_eq!(mode(&directory::key_path(path, "alice")), 0o600);
+    create_deployment(path, &plan(), Existing::Replace).expect("a cluster");
+    assert_ne!(contents(path), before);
+    assert_eq!(mode(&directory::key_path(path, "w1")), 0o600);
     assert_eq!(
         contents(path).len(),
         before.len(),
@@ -85,12 +55,17 @@ fn directory_existing_files_are_replaced_only_on_request() {
 fn directory_with_an_invalid_or_duplicate_name_is_not_written() {
     let temporary = dir();
     let path = temporary.path().join("new");
-    for clients in [["a", "A"], ["a", "../b"], ["ca", "b"], ["a", "replica-0"]] {
+    for clients in [
+        ["a", "A"],
+        ["a", "../b"],
+        ["cluster", "b"],
+        ["a", "replica-0"],
+    ] {
         let clients = clients.map(String::from).to_vec();
         let made = create_deployment(&path, &DeploymentPlan { clients, ..plan() }, Existing::Keep);
         let refused = matches!(
             made,
-            Err(DirectoryError::Twice(_) | DirectoryError::Subject(_))
+            Err(DirectoryError::Twice(_) | DirectoryError::Code(_))
         );
         assert!(refused && !path.exists(), "{made:?}");
     }
@@ -100,16 +75,13 @@ fn directory_with_an_invalid_or_duplicate_name_is_not_written() {
 fn directory_symbolic_links_are_not_followed() {
     let temporary = dir();
     let path = temporary.path();
-    let authority = open_authority(path).expect("it loads");
     let elsewhere = path.join("elsewhere");
     symlink(&elsewhere, directory::key_path(path, "alice")).expect("a link");
-    let subject = Subject::client("alice").expect("a subject");
-    let add = |existing| add_identity(path, &authority, &subject, Validity::days(1), existing);
-    assert!(matches!(
-        add(Existing::Keep),
-        Err(DirectoryError::Exists(_))
-    ));
-    add(Existing::Replace).expect("an identity");
+    let added = add_member(path, "alice", JoinRole::Client);
+    assert!(matches!(added, Err(DirectoryError::Exists(_))));
+    let clients = vec!["alice".into()];
+    let plan = DeploymentPlan { clients, ..plan() };
+    create_deployment(path, &plan, Existing::Replace).expect("a cluster");
     assert!(!elsewhere.exists());
     assert!(!directory::key_path(path, "alice").is_symlink());
 }
@@ -136,33 +108,6 @@ fn directory_load_errors_name_the_file() {
     assert!(text.contains("w1.key") && text.contains("w1.crt"), "{text}");
     fs::write(&key, good).expect("written");
     load_identity(path, "w1").expect("all is well again");
-}
-
-#[test]
-fn directory_load_reports_expired_and_foreign_certificates() {
-    let temporary = dir();
-    let path = temporary.path();
-    let authority = open_authority(path).expect("it loads");
-    let subject = Subject::client("late").expect("a subject");
-    add_identity(path, &authority, &subject, expired(), Existing::Keep).expect("an identity");
-    let error = load_identity(path, "late").expect_err("it must fail");
-    assert!(matches!(&error, LoadError::Untrusted { .. }), "{error:?}");
-    assert!(error.to_string().contains("has expired"), "{error}");
-
-    let subject = Subject::client("alice").expect("a subject");
-    add_identity(
-        path,
-        &authority,
-        &subject,
-        Validity::days(1),
-        Existing::Keep,
-    )
-    .expect("an identity");
-    create_deployment(path, &plan(), Existing::Replace).expect("an authority");
-    let error = load_identity(path, "alice")
-        .expect_err("it must fail")
-        .to_string();
-    assert!(error.contains("was issued by another authority"), "{error}");
 }
 
 fn plan() -> DeploymentPlan {

@@ -2,8 +2,7 @@
 //! The tests are one program, so that they are linked once and run side by side.
 
 mod command;
-mod common;
 mod deployment;
 mod directory;
-mod issue;
 mod join;
+mod keys;

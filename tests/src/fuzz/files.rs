@@ -100,12 +100,13 @@ pub fn certificate(bytes: &[u8]) {
     }
 }
 
-/// Parses a certificate, a key and an authority in PEM, with zeros between them.
+/// Parses a certificate and a key in PEM, with a zero between them.
 pub fn identity(bytes: &[u8]) {
     let mut parts = bytes.split(|byte| *byte == 0);
     let mut part = || parts.next().unwrap_or_default();
-    let (certificate, key, authority) = (part(), part(), part());
-    if let Ok(local) = LocalIdentity::from_pem(certificate, key, authority) {
+    let certificate = part();
+    let key = part();
+    if let Ok(local) = LocalIdentity::from_pem(certificate, key) {
         let public = local.signing_key().verifying_key();
         assert_eq!(public.to_bytes(), local.identity().key);
         assert!(!format!("{local:?}").is_empty());

@@ -289,11 +289,7 @@ fn deployment() -> Seeds {
     };
     let settings = |kind: u8, name: &str| [&[kind], read(name).as_slice()].concat();
     let certificate = |name: &str| {
-        let parts = [
-            format!("{name}.crt"),
-            format!("{name}.key"),
-            "ca.crt".into(),
-        ];
+        let parts = [format!("{name}.crt"), format!("{name}.key")];
         parts.map(|part| read(&part)).join(&0)
     };
     let cluster = read("cluster.toml");
@@ -312,7 +308,6 @@ fn deployment() -> Seeds {
         ("settings", "replica-all", all_settings),
         ("settings", "client", settings(1, "alice.toml")),
         ("settings", "client-all", client_settings),
-        ("certificate", "authority", der("ca.crt")),
         ("certificate", "replica", der("replica-0.crt")),
         ("certificate", "client", der("alice.crt")),
         ("identity", "replica", certificate("replica-0")),

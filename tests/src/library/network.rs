@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bts_certs::{Authority, Subject, Validity};
+use bts_certs::PrivateKey;
 use bts_client::Config;
 use bts_client::host::LinkEvent;
 use bts_core::client::{Input, Outputs};
@@ -13,7 +13,6 @@ use bts_core::ids::{ClientId, ReplicaId};
 use bts_core::message::ClientRequest;
 use bts_core::time::{Span, Time};
 use bts_link::cluster::Cluster;
-use ed25519_dalek::pkcs8::EncodePrivateKey;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
@@ -91,14 +90,9 @@ impl Network {
 
     /// Returns the settings of each client, by its name.
     pub(super) fn configs(&self) -> BTreeMap<&'static str, Config> {
-        let authority = Authority::create(Validity::days(365)).expect("an authority");
         let config = |(number, name)| {
-            let key = self.world.setup.client_key(number);
-            let key = key.to_pkcs8_pem(Default::default()).expect("a key");
-            let subject = Subject::client(name).expect("a good name");
-            let issued = authority.issue_for(&key, &subject, Validity::days(365));
-            let identity = issued.expect("a certificate").local(&authority);
-            let config = Config::new(self.cluster.clone(), identity.expect("an identity"));
+            let key = PrivateKey(self.world.setup.client_key(number).clone());
+            let config = Config::new(self.cluster.clone(), key.identity(name));
             (name, config.expect("the identity of a client"))
         };
         CLIENTS.into_iter().enumerate().map(config).collect()

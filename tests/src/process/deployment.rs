@@ -1,17 +1,17 @@
-//! A temporary deployment: authority, certificates, cluster file and settings in a directory that is removed with it.
+//! A temporary deployment: keys, certificates, cluster file and settings in a directory that is removed with it.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use bts_certs::deployment::{DeploymentPlan, add_settings, settings_path};
-use bts_certs::directory::{Existing, add_identity, load_identity, open_authority};
-use bts_certs::{JoinCode, JoinRole, Subject, Validity};
+use bts_certs::JoinRole;
+use bts_certs::deployment::{DeploymentPlan, add_member, settings_path};
+use bts_certs::directory::load_identity;
 use bts_client::Config;
-use bts_core::ids::{PublicKey, ReplicaId};
+use bts_core::ids::ReplicaId;
 use bts_link::cluster::{Cluster, ReplicaInfo};
-use bts_link::{Identity, LocalIdentity, replica_name};
+use bts_link::{LocalIdentity, replica_name};
 use tempfile::TempDir;
 
 use super::TIMEOUT;
@@ -146,33 +146,19 @@ impl Deployment {
     pub fn add_replica(&self, index: u16) -> ReplicaInfo {
         let free = DeploymentPlan::temporary(1, Vec::new()).expect("a free port");
         let address = free.addresses.concat();
-        let subject = Subject::replica(index.into());
-        let Identity { name, key, .. } = self.issue(&subject);
-        let (role, key) = (JoinRole::Replica(address.clone()), PublicKey(key));
-        let code = JoinCode { role, name, key };
-        add_settings(self.path(), &code).expect("a writable directory");
+        let name = replica_name(index.into());
+        let code = add_member(self.path(), &name, JoinRole::Replica(address.clone()));
         ReplicaInfo {
-            name: code.name,
+            name,
             address,
-            key,
+            key: code.expect("a writable directory").key,
         }
     }
 
     /// Makes the key and the certificate of a further client. The cluster does not admit it yet.
     pub fn add_client(&self, number: usize) {
-        self.issue(&Subject::client(&client_name(number)).expect("a name"));
-    }
-
-    fn issue(&self, subject: &Subject) -> Identity {
-        let authority = open_authority(self.path()).expect("the authority is there");
-        let made = add_identity(
-            self.path(),
-            &authority,
-            subject,
-            Validity::days(1),
-            Existing::Keep,
-        );
-        made.expect("a certificate")
+        let added = add_member(self.path(), &client_name(number), JoinRole::Client);
+        added.expect("a writable directory");
     }
 
     /// Returns the same cluster with other addresses for these replicas.

@@ -11,11 +11,14 @@ use bts_link::cluster::Cluster;
 use rand::random_range;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
 
 use super::Deployment;
 
 /// Larger than any QUIC datagram.
 const DATAGRAM_BYTES_MAX: usize = 65_536;
+/// A link of limited speed makes up for this much idle time, because timers are late.
+const BURST: Duration = Duration::from_millis(50);
 
 /// The faults of the network. They may change at any time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -26,6 +29,8 @@ pub struct NetworkConditions {
     pub latency_ms: u64,
     /// Maximum further delay of each datagram. These delays also change the order.
     pub delay_ms_max: u64,
+    /// The speed towards the replica, if it is limited. Datagrams wait in the buffer of the proxy's socket.
+    pub bytes_per_second: Option<u32>,
     /// Whether all datagrams to the replica are lost.
     pub cut_towards: bool,
     /// Whether all datagrams from the replica are lost.
@@ -40,6 +45,7 @@ impl NetworkConditions {
         loss_percent: 0,
         latency_ms: 0,
         delay_ms_max: 0,
+        bytes_per_second: None,
         cut_towards: true,
         cut_back: true,
         mapping: 0,
@@ -117,12 +123,18 @@ async fn serve(socket: Arc<UdpSocket>, replica: SocketAddr, conditions: Shared) 
     let mut tasks = JoinSet::new();
     let mut towards = HashMap::<(SocketAddr, u32), Arc<UdpSocket>>::new();
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
+    let mut sent_at = Instant::now();
     loop {
         // Errors are about earlier datagrams that could not be delivered.
         let Ok((length, from)) = socket.recv_from(&mut buffer).await else {
             continue;
         };
         let now = *conditions.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(speed) = now.bytes_per_second {
+            sent_at =
+                sent_at.max(Instant::now() - BURST) + Duration::from_secs(length as u64) / speed;
+            sleep_until(sent_at).await;
+        }
         let from = (from, now.mapping);
         let own = match towards.get(&from) {
             Some(own) => own.clone(),

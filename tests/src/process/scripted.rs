@@ -81,9 +81,8 @@ impl ScriptedClient {
         };
         let said = |error: bts_link::LinkError| error.to_string();
         let dialer = ReplicaDialer::bind(&self.local, limits).map_err(said)?;
-        let address = info.address.parse().map_err(|_| "no address")?;
         let link = dialer
-            .connect_at(address, &info.name)
+            .connect(&info, &self.cluster)
             .await
             .map_err(said)?
             .link;

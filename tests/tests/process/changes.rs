@@ -3,7 +3,6 @@
 use std::fs;
 use std::time::{Duration, Instant};
 
-use bts_certs::{Validity, renew};
 use bts_client::admin::{AdminError, ApprovalOutcome, Operator};
 use bts_client::{Client, Error, PublicKey, ReplicaId, template};
 use bts_core::configuration::{Allow, SpacePolicy};
@@ -80,7 +79,6 @@ async fn changes_of_all_kinds_fail_no_operation_beside_a_liar() {
     restrict_and_exclude_a_client(&cluster).await;
     workers.operations(20).await;
 
-    renew(cluster.deployment().path(), Validity::days(30)).expect("the authority is there");
     for replica in cluster.correct() {
         cluster.stop(replica.0).await;
         cluster.node(replica.0).clear_log().expect("a log");
@@ -207,7 +205,7 @@ async fn changes_survive_crashed_operators_and_a_replica_that_shows_the_old_conf
             .replica(ReplicaId(replica))
             .expect("a replica")
             .clone();
-        let mut poller = Poller::new(&identity, first.id(), info).expect("a socket");
+        let mut poller = Poller::new(&identity, &first, info).expect("a socket");
         poller
             .request(&ChangeRequest::Approve(
                 first.configuration().id(),

@@ -113,7 +113,7 @@ async fn changes_become_known_while_a_replica_fills_its_store() -> Outcome {
     let (_, replica) = config.cluster().replicas().next().ok_or("one replica")?;
     let mut peer = Poller::new(
         &cluster.deployment().client(0),
-        config.cluster().id(),
+        config.cluster(),
         replica.clone(),
     )?;
     let status = ChangeRequest::Status(config.cluster().configuration().id());

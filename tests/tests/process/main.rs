@@ -9,7 +9,6 @@ mod durable;
 mod faulty;
 mod full_disks;
 mod generations;
-mod join;
 mod keys;
 mod large;
 mod logged;

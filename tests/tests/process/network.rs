@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bts_client::{Client, Config};
+use bts_client::{Client, Config, Field, Tuple};
 use bts_tests::process::{Cluster, Deployment, NetworkConditions, Proxies, Workers};
 use tokio::time::sleep;
 
@@ -70,6 +70,27 @@ async fn network_client_keeps_its_lock_when_a_nat_changes_its_port()
     };
     proxies.set(0..4, changed);
     sleep(ttl).await;
+    Ok(lease.release().await?)
+}
+
+/// The value needs longer than the lease lasts.
+#[tokio::test]
+async fn network_client_keeps_its_lock_while_it_fills_its_uplink()
+-> Result<(), Box<dyn std::error::Error>> {
+    let (cluster, proxies) = start().await;
+    let config = Config::new(proxies.cluster.clone(), cluster.deployment().client(1))?;
+    let space = Client::connect(config).await?.space("jobs")?;
+    let space = space.with_lease_ttl(Duration::from_secs(9));
+    let lease = space.mutex("m").lock().await?;
+    let slow = NetworkConditions {
+        bytes_per_second: Some(125_000),
+        ..NetworkConditions::default()
+    };
+    proxies.set(0..4, slow);
+    space
+        .out(Tuple(vec![Field::Bytes(vec![7; 3 << 19])]))
+        .await?;
+    assert!(lease.is_held());
     Ok(lease.release().await?)
 }
 

@@ -11,9 +11,10 @@ use bts_core::configuration::{Allow, Policy, SpacePolicy};
 use bts_core::quorum::ClusterSize;
 use bts_core::reconfiguration::ConfigurationChange;
 use bts_link::cluster::{Cluster, ReplicaInfo};
+use bts_link::describe_authority;
 use clap::Subcommand;
 
-use crate::drops::{Dropped, Target};
+use crate::drops::{self, Dropped, Target};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -24,6 +25,10 @@ const KEY_DIGITS_MIN: usize = 8;
 pub(crate) enum Admin {
     /// Print the current cluster file.
     Show,
+    /// List the changes that some operators have approved, and that wait for others.
+    ///
+    /// The replicas remember only the last approval of each operator.
+    Pending,
     /// Approve a change of the replicas, clients, operators or rights, or drop data.
     ///
     /// The command prints the change and approves it at once. You cannot withdraw an approval, so use --dry-run first.
@@ -72,9 +77,13 @@ pub(crate) async fn run(
     output: &Output,
 ) -> Result<Exit, Failure> {
     let mut operator = Operator::connect(config).await?;
-    let Admin::Change(options) = command else {
-        output.lines(operator.cluster().to_toml().trim_end().lines())?;
-        return Ok(Exit::Done);
+    let options = match command {
+        Admin::Change(options) => options,
+        Admin::Pending => return list_pending(&mut operator, output).await,
+        Admin::Show => {
+            output.lines(operator.cluster().to_toml().trim_end().lines())?;
+            return Ok(Exit::Done);
+        }
     };
     let usage = |why| Failure::new(Exit::Usage, why);
     let policy = operator.cluster().configuration().policy();
@@ -91,13 +100,7 @@ pub(crate) async fn run(
         ..options.of(operator.cluster()).map_err(usage)?
     };
     let number = change.number;
-    output.line(&format!(
-        "change {} (creates configuration {number}):",
-        change.hash()
-    ))?;
-    for line in differences(&operator.cluster().unchanged(), &change) {
-        output.line(&format!("  {line}"))?;
-    }
+    print_change(operator.cluster(), &change, output)?;
     print_drops(config, &drops, policy, options.dry_run, output).await?;
     if options.dry_run {
         output.line(&describe_pause(&operator, &change))?;
@@ -109,6 +112,49 @@ pub(crate) async fn run(
         }
         _ => format!("done: the cluster serves in configuration {number}"),
     })?;
+    Ok(Exit::Done)
+}
+
+fn print_change(
+    current: &Cluster,
+    change: &ConfigurationChange,
+    output: &Output,
+) -> Result<(), Failure> {
+    let ConfigurationChange { number, .. } = change;
+    output.line(&format!(
+        "change {} (creates configuration {number}):",
+        change.hash()
+    ))?;
+    let lines = differences(&current.unchanged(), change);
+    // A change from another operator may have any characters.
+    output.lines(
+        lines
+            .iter()
+            .map(|line| format!("  {}", line.replace(char::is_control, "?"))),
+    )
+}
+
+async fn list_pending(operator: &mut Operator, output: &Output) -> Result<Exit, Failure> {
+    let all = operator.pending().await?;
+    let policy = operator.cluster().configuration().policy();
+    for pending in &all {
+        print_change(operator.cluster(), &pending.change, output)?;
+        for selection in &pending.change.drops {
+            let title = drops::title(selection, "a key or log", |key| describe(policy, key));
+            output.line(&format!("  {title}"))?;
+        }
+        let name = |key: &PublicKey| policy.name_of(key).map_or(key.to_string(), String::from);
+        let names = Vec::from_iter(pending.approved_by.iter().map(name));
+        let needed = policy.approvals_needed();
+        output.line(&format!(
+            "{} of {needed} approvals: {}",
+            names.len(),
+            names.join(", ")
+        ))?;
+    }
+    if all.is_empty() {
+        output.message("no change waits for approval");
+    }
     Ok(Exit::Done)
 }
 
@@ -171,8 +217,8 @@ fn clients_named(policy: &Policy, name: &str) -> Vec<PublicKey> {
 
 /// Returns a client key with its name, if the policy has one.
 fn describe(policy: &Policy, key: &PublicKey) -> String {
-    match policy.names.iter().find(|(_, named)| *named == key) {
-        Some((name, _)) => format!("{name}, key {key}"),
+    match policy.name_of(key) {
+        Some(name) => format!("{name}, key {key}"),
         None => key.to_string(),
     }
 }
@@ -283,7 +329,7 @@ fn differences(old: &ConfigurationChange, new: &ConfigurationChange) -> Vec<Stri
 }
 
 /// Describes a configuration as a set of lines, so that two configurations can be compared.
-fn statements(change: &ConfigurationChange) -> BTreeSet<String> {
+pub(crate) fn statements(change: &ConfigurationChange) -> BTreeSet<String> {
     let Policy {
         spaces,
         others,
@@ -291,6 +337,7 @@ fn statements(change: &ConfigurationChange) -> BTreeSet<String> {
         operators,
         approvals: _,
         names,
+        authorities,
     } = &change.policy;
     let client = |key: &PublicKey| describe(&change.policy, key);
     let mut all = BTreeSet::from([
@@ -308,6 +355,11 @@ fn statements(change: &ConfigurationChange) -> BTreeSet<String> {
     let replica =
         |it: &ReplicaInfo| format!("replica {} at {}, key {}", it.name, it.address, it.key);
     all.extend(change.replicas.iter().map(replica));
+    all.extend(
+        authorities
+            .iter()
+            .map(|der| format!("authority {}", describe_authority(der))),
+    );
     all.extend(
         operators
             .iter()

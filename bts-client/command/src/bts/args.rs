@@ -19,6 +19,7 @@ use crate::console::ConsoleOptions;
 use crate::evidence::Evidence;
 use crate::exit::{Exit, Failure};
 use crate::hold::{Lock, Program, Semaphore};
+use crate::join::{self, Found, Join};
 use crate::keys::{CounterCommand, KeyCommand, LogCommand, NamedValue};
 use crate::seal::{self, SealCommand};
 use crate::tasks;
@@ -33,8 +34,8 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(7);
 #[derive(Debug, Parser)]
 #[command(name = "bts", version, next_help_heading = "Global options")]
 pub(crate) struct Args {
-    /// Settings of this client: cluster file, certificate, private key [default: client.toml, or else the settings that
-    /// `bts up` has left in the current directory]
+    /// Settings of this client: cluster file, certificate, private key [default: client.toml or the settings of `bts up`
+    /// in the current directory, or else ~/.config/bts/client.toml]
     #[arg(
         long,
         global = true,
@@ -135,7 +136,8 @@ pub(crate) enum Command {
     ///
     /// STATE is `ok`, `warning` (ready, but something needs attention), a problem such as `disk stalled`, `faulty` (accused by f+1
     /// replicas), `silent` (connected, but no answer), `unreachable`, `refuses you`, or `not trusted` (the server is not the replica
-    /// in the cluster file). The lines below the table say what to do.
+    /// in the cluster file, or its certificate is refused). VIA is the way from this client: `UDP`, `TCP`, `proxy` or `forward`. Replicas
+    /// reach each other by UDP, unless a line names TCP. The lines below the table say what to do.
     ///
     /// DATA says whether a replica has caught up with the others. UP is its uptime. ENTRIES counts its stored tuples, including
     /// those of tasks, keys and logs. BLOCKED counts the `rd`, `in` and watches that wait for a match. SESSIONS and PEERS count the
@@ -156,9 +158,21 @@ pub(crate) enum Command {
     /// Show or change the replicas, clients and rights of the cluster
     #[command(subcommand)]
     Admin(Admin),
+    /// Print an invitation, with which others can ask to join this cluster. It has no secrets
+    #[command(after_help = join::EXAMPLE)]
+    Invite,
+    /// Make a private key and settings on this host, and print the join code that operators add
+    ///
+    /// If the cluster requires certificates of an authority, the command first writes a signing request, and exits with 4. Run it
+    /// again with --certificate. You can always run it again: it keeps the key, and fetches the newest cluster file.
+    #[command(after_help = join::EXAMPLE)]
+    Join(Join),
+    /// Make the first cluster file from join codes. Each founder runs the same command
+    #[command(after_help = join::FOUNDING)]
+    Found(Found),
     /// Run one replica, like the program `bts-replica`; see `bts replica --help`
     Replica,
-    /// Create certificates and settings, like the program `bts-certs`; see `bts certs --help`
+    /// Create all files of a cluster at once, like the program `bts-certs`; see `bts certs --help`
     Certs,
     /// Print a script for tab completion in your shell
     Completions { shell: clap_complete::Shell },
@@ -409,18 +423,22 @@ impl Args {
         })
     }
 
-    pub(crate) fn status_timeout(&self) -> Duration {
+    pub(crate) fn given_timeout(&self) -> Option<Duration> {
         match self.timeout {
-            Some(Timeout::After(timeout)) => timeout,
-            Some(Timeout::Never) | None => STATUS_TIMEOUT,
+            Some(Timeout::After(timeout)) => Some(timeout),
+            Some(Timeout::Never) | None => None,
         }
+    }
+
+    pub(crate) fn status_timeout(&self) -> Duration {
+        self.given_timeout().unwrap_or(STATUS_TIMEOUT)
     }
 }
 
 fn default_settings() -> PathBuf {
-    let own = PathBuf::from("client.toml");
-    let of_up = up::settings_here().filter(|_| !own.exists());
-    of_up.unwrap_or(own)
+    let usual = Config::default_path();
+    let of_up = up::settings_here().filter(|_| usual.is_absolute());
+    of_up.unwrap_or(usual)
 }
 
 fn timeout(text: &str) -> Result<Timeout, String> {

@@ -99,18 +99,7 @@ impl Target {
 impl Dropped {
     /// Returns a line that says what is dropped.
     pub(crate) fn title(&self, client: impl Fn(&PublicKey) -> String) -> String {
-        match &self.selection {
-            Selection::Client(key) => format!("drop the data of client {}", client(key)),
-            Selection::Space(space) => format!("drop space {:?}", space.base()),
-            Selection::Keys { space, below, .. } => {
-                let part = (*below < u64::MAX).then(|| format!(" below index {below}"));
-                let (name, space) = (&self.stored_name, space.base());
-                format!(
-                    "drop {name:?}{} in space {space:?}",
-                    part.unwrap_or_default()
-                )
-            }
-        }
+        title(&self.selection, &format!("{:?}", self.stored_name), client)
     }
 
     /// Returns lines that say how much of it exists now. `spaces` is the listing of all spaces.
@@ -155,5 +144,25 @@ impl Dropped {
         } else {
             lines
         })
+    }
+}
+
+/// Describes a selection. `keys` says which keys it selects, because it has only the hash of their name.
+pub(crate) fn title(
+    selection: &Selection,
+    keys: &str,
+    client: impl Fn(&PublicKey) -> String,
+) -> String {
+    match selection {
+        Selection::Client(key) => format!("drop the data of client {}", client(key)),
+        Selection::Space(space) => format!("drop space {:?}", space.base()),
+        Selection::Keys { space, below, .. } => {
+            let part = (*below < u64::MAX).then(|| format!(" below index {below}"));
+            format!(
+                "drop {keys}{} in space {:?}",
+                part.unwrap_or_default(),
+                space.base()
+            )
+        }
     }
 }

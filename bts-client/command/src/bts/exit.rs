@@ -116,7 +116,7 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Self {
         let help = match error.reason() {
             Error::Config(_) => {
-                "\nname the settings of a client with --config or BTS_CONFIG; `bts-certs` makes them with its certificate\n\
+                "\njoin a cluster with `bts join`, or name the settings of a client with --config or BTS_CONFIG\n\
                  to try BTS, run `bts up` in this directory, in another terminal"
             }
             Error::Sealed { .. } => "\npass --sealed FOUNDER, or --raw to bypass the encryption",

@@ -12,6 +12,7 @@ mod evidence;
 mod exit;
 mod help;
 mod hold;
+mod join;
 mod keys;
 mod lists;
 mod load;
@@ -97,6 +98,7 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
         }) => return evidence::check(check, &args.config, output),
         Command::Verify(it) => return it.run(args.space.clone(), output),
         Command::Restore(it) => return it.run(output),
+        Command::Found(it) => return it.run(output),
         Command::Replica | Command::Certs => {
             return Err(Failure::new(
                 Exit::Usage,
@@ -126,6 +128,9 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
     if let Command::Up(options) = &args.command {
         return runtime.block_on(up::run(options, interrupted(), output));
     }
+    if let Command::Join(options) = &args.command {
+        return runtime.block_on(Box::pin(options.run(args.given_timeout(), output)));
+    }
     let config = Config::load(&args.config)?;
     let config = args.apply_timeout()(config);
     let running = Box::pin(connect_and_execute(&args, config, output));
@@ -144,8 +149,9 @@ async fn connect_and_execute(
     output: &Output,
 ) -> Result<Exit, Failure> {
     let as_operator = match &args.command {
-        Command::Admin(it) => Some(admin::run(&config, args.space(), it, output).left_future()),
-        Command::Backup(it) => Some(it.run(&config, output).right_future()),
+        Command::Admin(it) => Some(admin::run(&config, args.space(), it, output).boxed_local()),
+        Command::Backup(it) => Some(it.run(&config, output).boxed_local()),
+        Command::Invite => Some(join::invite(&config, output).boxed_local()),
         _ => None,
     };
     if let Some(command) = as_operator {
@@ -216,6 +222,9 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         Command::Serve(it) => it.run(client, args.size_limit, output).await,
         Command::DemoWorker(options) => up::demo::work(&space, *options).await,
         Command::Admin(_)
+        | Command::Invite
+        | Command::Join(_)
+        | Command::Found(_)
         | Command::Backup(_)
         | Command::Restore(_)
         | Command::Up(_)

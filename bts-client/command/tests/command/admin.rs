@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bts_certs::JoinRole;
 use bts_client::{Error, Event, Space, template};
 use bts_cluster::{Cluster, append_settings, durable, in_memory};
 use futures_util::TryStreamExt;
@@ -14,9 +15,7 @@ use crate::site::{Outcome, PATIENCE, Site};
 fn admin_changes_need_a_majority_of_the_operators() {
     let mut site = Site::create(durable(4, &["ann", "ben", "eve"], &["ann", "ben"]));
     let address = in_memory(1, &[]).expect("a free port").addresses.concat();
-    let add = format!("bts certs replica . --index 4 --address {address}");
-    let advice = site.expect(&add, 0, "bts admin change --add");
-    let new = advice.split_whitespace().last().expect("a join code");
+    let new = site.add_member("replica-4", JoinRole::Replica(address));
     let eve = bts_link::Identity::load(&site.file("eve.crt")).expect("a certificate");
     site.threads = Some(Cluster::open_with_faulty(site.path(), 5, 0).expect("settings"));
 
@@ -33,7 +32,10 @@ fn admin_changes_need_a_majority_of_the_operators() {
     let shown = site.expect(&format!("ann {exclude}"), 0, &removed);
     assert!(shown.contains("1 of 2 approvals"), "{shown}");
     site.expect("eve rdp '(1)'", 0, "");
+    let shown = site.until("ben admin pending", 0, "1 of 2 approvals: ann");
+    assert!(shown.contains(&removed), "{shown}");
     site.expect(&format!("ben {exclude}"), 0, "serves in configuration 1");
+    site.expect("ben admin pending", 0, "no change waits");
     site.expect("eve rdp '(1)'", 4, "does not admit your public key");
 
     // The first cluster file would admit eve again.
@@ -71,18 +73,8 @@ fn admin_changes_during_a_sleep_do_not_fail_the_next_write() {
 fn admin_changes_are_remembered_by_the_clients_that_saw_them() {
     let mut site = Site::create(durable(1, &["ann", "ben", "eve"], &["ann"]));
     let address = in_memory(1, &[]).expect("a free port").addresses.concat();
-    let code = |command: &str| {
-        let advice = site.expect(command, 0, "bts admin change --add");
-        advice
-            .split_whitespace()
-            .last()
-            .expect("a join code")
-            .to_owned()
-    };
-    let replica = code(&format!(
-        "bts certs replica . --index 1 --address {address}"
-    ));
-    let carol = code("bts certs client . --name carol");
+    let replica = site.add_member("replica-1", JoinRole::Replica(address));
+    let carol = site.add_member("carol", JoinRole::Client);
     site.threads = Some(Cluster::open_with_faulty(site.path(), 2, 0).expect("settings"));
     let change = format!("ann admin change --remove replica-0 --add {replica} --add {carol}");
     site.expect(&change, 0, "done");
@@ -101,9 +93,10 @@ async fn admin_grants_and_backups_disturb_no_client() -> Outcome {
     let space = site.client("ben").await.space("default")?;
     let lock = space.mutex("held").lock().await?;
     let mut watch = space.watch(template!["row", ?u64]).await?;
-    let script = "code=$(bts certs client . --name carol 2>&1 | grep -o 'client/carol/[a-z0-9]*')
+    let code = site.add_member("carol", JoinRole::Client);
+    let script = &format!("code={code}
         ann admin change --add $code --dry-run && ann admin change --add $code && ann backup one && ann backup two &&
-        bts --config carol.toml out '(0)' && ann status | cat";
+        bts --config carol.toml out '(0)' && ann status | cat");
     let is_done = Arc::new(AtomicBool::new(false));
     let writer = tokio::spawn(write_until(space.clone(), Arc::clone(&is_done)));
     let shown = tokio::task::block_in_place(|| site.expect(script, 0, "would not pause"));

@@ -2,9 +2,12 @@
 //! The tests are one program, so that they are linked once and run side by side.
 
 mod admin;
+#[path = "../../../../certs/link/tests/links/common/authority.rs"]
+mod authority;
 mod backup;
 mod bench;
 mod command;
+mod join;
 mod operations;
 mod shell;
 mod shell_data;

@@ -298,8 +298,11 @@ fn shell_status_shows_unreachable_replicas() {
     let json: serde_json::Value = serde_json::from_str(&stdout(&degraded)).expect("JSON");
     assert_eq!(json["health"], "degraded");
     assert_eq!(json["replicas"][2]["connected"], false);
-    let reason = "unreachable: no answer";
-    assert_eq!(json["replicas"][2]["reason"], reason);
+    let reason = json["replicas"][2]["reason"].as_str().expect("a text");
+    assert!(
+        reason.starts_with("unreachable: by UDP: no answer, by TCP: "),
+        "{reason}"
+    );
     assert!(json["replicas"][2]["data"].is_null());
     assert_eq!(json["replicas"][1]["data"]["state"], "up to date", "{json}");
     let holds = |index: &usize| json["replicas"][*index]["report"]["entries"] == 1;

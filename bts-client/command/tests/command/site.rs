@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
-use bts_certs::deployment::settings_path;
+use bts_certs::deployment::{add_member, settings_path};
+use bts_certs::{JoinCode, JoinRole};
 use bts_client::{Client, Config};
 use bts_cluster::{Cluster, Processes, append_settings, create_files, durable, in_memory};
 use tempfile::TempDir;
@@ -51,6 +52,11 @@ impl Site {
             Some(Processes::start(site.path(), 0..replicas, replica).expect("bts runs"));
         site.until("ann status", 0, "");
         site
+    }
+
+    /// Writes the files of a client or replica that the cluster does not list, and returns its join code.
+    pub(crate) fn add_member(&self, name: &str, role: JoinRole) -> JoinCode {
+        add_member(self.path(), name, role).expect("the directory is ours")
     }
 
     /// Stops a replica that runs on a thread.
@@ -126,7 +132,9 @@ impl Site {
 pub(crate) fn bts_in(directory: &Path, arguments: &[&str]) -> Command {
     let mut command = Command::new(BTS);
     command.args(arguments).current_dir(directory);
-    command.env_remove("BTS_CONFIG");
+    command
+        .env_remove("BTS_CONFIG")
+        .env("XDG_CONFIG_HOME", directory);
     command
 }
 

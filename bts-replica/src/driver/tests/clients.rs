@@ -76,12 +76,26 @@ async fn driver_r73_shares_its_time_among_client_keys() {
 
 /// Returns the replica's end of a new connection, the client's end, and what keeps them open.
 async fn connect(shared: &Shared) -> (Connection, Authenticated, impl Sized + use<>) {
-    let (address, identity) = (shared.settings.listen, &shared.settings.identity);
-    let mut listener = Listener::bind(address, identity, LinkLimits::default()).expect("a port");
-    let dialer = ReplicaDialer::bind(identity, LinkLimits::default()).expect("a port");
-    let address = listener.local_addr().expect("an address");
+    let settings = &shared.settings;
+    let limits = LinkLimits::default();
+    let listener = Listener::bind(
+        settings.listen,
+        &settings.identity,
+        &settings.members,
+        limits,
+    );
+    let mut listener = listener.expect("a port");
+    let dialer = ReplicaDialer::bind(&settings.identity, limits).expect("a port");
+    let mut own = settings
+        .cluster
+        .replicas()
+        .next()
+        .expect("a replica")
+        .1
+        .clone();
+    own.address = listener.local_addr().expect("an address").to_string();
     let (dialed, accepted) =
-        tokio::join!(dialer.connect_at(address, "replica-0"), listener.accept());
+        tokio::join!(dialer.connect(&own, &settings.cluster), listener.accept());
     let (reader, writer, closer) = accepted.expect("a link").link.split();
     let connection = Connection {
         generation: 0,

@@ -163,7 +163,8 @@ impl Fixture {
             .replica(ReplicaId(index))
             .expect("a replica")
             .clone();
-        async move { Ok(dialer?.connect(&info).await?.link) }
+        let cluster = self.cluster.clone();
+        async move { Ok(dialer?.connect(&info, &cluster).await?.link) }
     }
 
     pub(crate) fn hello(&self, role: HelloRole) -> Hello {
@@ -277,7 +278,9 @@ impl RecordedInputs {
 }
 
 pub(crate) fn command() -> Command {
-    Command::new(env!("CARGO_BIN_EXE_bts-replica"))
+    let mut command = Command::new(env!("CARGO_BIN_EXE_bts-replica"));
+    command.env("XDG_CONFIG_HOME", env!("CARGO_TARGET_TMPDIR"));
+    command
 }
 
 /// Runs `bts-replica`, and asserts its exit code. Returns its standard output if it succeeds, and otherwise its errors. Asserts

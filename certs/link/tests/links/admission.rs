@@ -1,178 +1,154 @@
 //! Tests over real connections: which peers get a link, and which errors both sides see.
 
+use std::net::{SocketAddr, UdpSocket};
+use std::time::SystemTime;
+
+use bts_certs::PrivateKey;
+use bts_link::cluster::Cluster;
+use bts_link::{LinkError, Listener, LocalIdentity, Members, Route};
+use rcgen::{CertificateParams, KeyPair};
+
+use crate::common::authority::{Authority, DAY};
 use crate::common::{
-    authority, client, connect, dial, dialer, eventually, expired, issue_client, listen, raw,
-    raw_authenticated, raw_config, replica, within,
+    CLIENT, LIMITS, REPLICA, certified, client, cluster, cluster_of, connect, dial, dial_in,
+    eventually, key, listen, listen_in, loopback, policy, raw, raw_authenticated, raw_config,
+    replica, within,
 };
-use bts_certs::{Authority, Subject, Validity};
-use bts_link::{LinkError, LocalIdentity, Refusal, Role};
-use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair};
 
 #[tokio::test]
-async fn admission_both_sides_learn_role_name_and_key() {
-    let authority = authority();
-    let (replica, client) = (replica(&authority), client(&authority));
-    let (mut listener, address) = listen(&replica);
-    let dialer = dialer(&client);
-    let (dialed, accepted) =
-        tokio::join!(dialer.connect_at(address, "replica-0"), listener.accept());
-    let dialed = dialed.expect("the replica is reached").identity;
-    let accepted = accepted.expect("the client is accepted").identity;
-    assert_eq!(&dialed, replica.identity());
-    assert_eq!(&accepted, client.identity());
-    assert_eq!((dialed.role, accepted.role), (Role::Replica, Role::Client));
-    assert_eq!(
-        accepted.key,
-        client.signing_key().verifying_key().to_bytes()
-    );
+async fn admission_both_sides_learn_the_key_and_its_name_in_the_cluster_file() {
+    let (mut listener, address) = listen();
+    let boaster = key(CLIENT).identity("paris");
+    let dialed = dial_in(&cluster(""), &boaster, address)
+        .await
+        .expect("a link");
+    let accepted = listener.accept().await.expect("a link");
+    assert_eq!(&dialed.identity, replica().identity());
+    assert_eq!(&accepted.identity, client().identity());
     assert_eq!(listener.refused_total(), 0);
 }
 
 #[tokio::test]
-async fn admission_replica_may_dial_and_is_known_as_replica() {
-    let authority = authority();
-    let (mut listener, _) = listen(&replica(&authority));
-    let subject = Subject::replica(1);
-    let other = authority.issue_identity(&subject, Validity::days(1));
-    let (_dialed, accepted) = connect(&other.expect("a certificate"), &mut listener).await;
-    let identity = accepted.identity;
-    assert_eq!(
-        (identity.role, identity.name.as_str()),
-        (Role::Replica, "replica-1")
-    );
+async fn admission_needs_a_listed_key_even_with_a_certificate_of_the_authority() {
+    let authority = Authority::new("lab");
+    let issue = |number| certified(&key(number), &authority.issue(&key(number)));
+    let cluster = cluster(&authority.pem());
+    let error = refusal(&cluster, &issue(REPLICA), &issue(9)).await;
+    assert!(error.contains("does not list the public key"), "{error}");
+    let error = refusal(&cluster, &issue(9), &issue(CLIENT)).await;
+    assert!(error.contains("differs from the cluster file"), "{error}");
 }
 
 #[tokio::test]
-async fn admission_without_certificate_is_refused() {
-    let error = refusal_of(&authority(), None).await;
-    assert!(error.contains("116") || error.contains("74"), "{error}");
+async fn admission_names_the_certificate_that_is_wrong_on_either_side() {
+    let authority = Authority::new("lab");
+    let cluster = cluster(&authority.pem());
+    let now = SystemTime::now();
+    let good = |number| certified(&key(number), &authority.issue(&key(number)));
+    for (number, name) in [(CLIENT, "alice"), (REPLICA, "paris")] {
+        let own = key(number);
+        for (chain, why) in [
+            (own.self_signed(name), "is self-signed"),
+            (Authority::new("other").issue(&own), "is from \"CN=other\""),
+            (
+                Authority::new("lab").issue(&own),
+                "has a signature that is wrong",
+            ),
+            (
+                authority.issue_for(&own, now - 2 * DAY..now - DAY),
+                "has expired",
+            ),
+            (
+                authority.issue_for(&own, now + DAY..now + 2 * DAY),
+                "check the clocks",
+            ),
+        ] {
+            let wrong = certified(&own, &chain);
+            let error = match number {
+                CLIENT => refusal(&cluster, &good(REPLICA), &wrong).await,
+                _ => refusal(&cluster, &wrong, &good(CLIENT)).await,
+            };
+            let whose = format!("the certificate of {name}");
+            assert!(error.contains(&whose) && error.contains(why), "{error}");
+        }
+    }
 }
 
+/// `tests/openssl/make.sh` has made the files.
 #[tokio::test]
-async fn admission_client_of_another_authority_is_refused_and_told() {
-    let ours = authority();
-    let theirs = Authority::create(Validity::days(1)).expect("an authority");
-    let (listener, address) = listen(&replica(&ours));
-    let issued = issue_client(&theirs);
-    let impostor = LocalIdentity::from_pem(
-        issued.certificate_pem.as_bytes(),
-        issued.key_pem.as_bytes(),
-        ours.certificate_pem().as_bytes(),
-    );
-    let error = dial(&impostor.expect("key and certificate fit"), address).await;
-    assert_refused_by_peer(error.err(), Refusal::UnknownAuthority);
-    eventually("the refusal is counted", || listener.refused_total() == 1).await;
-}
-
-#[tokio::test]
-async fn admission_expired_client_is_refused_and_told() {
-    let authority = authority();
-    let (_listener, address) = listen(&replica(&authority));
-    let late = authority
-        .issue_identity(&Subject::client("late").expect("a subject"), expired())
-        .expect("a certificate");
-    assert_refused_by_peer(dial(&late, address).await.err(), Refusal::Expired);
-}
-
-#[tokio::test]
-async fn admission_expired_replica_is_refused_by_the_dialer() {
-    let authority = authority();
-    let subject = Subject::replica(0);
-    let late = authority
-        .issue_identity(&subject, expired())
-        .expect("a certificate");
-    let (_listener, address) = listen(&late);
-    assert_refused_peer(dial(&client(&authority), address).await.err(), "expired");
-}
-
-#[tokio::test]
-async fn admission_replica_of_another_authority_is_refused_by_the_dialer() {
-    let (_listener, address) = listen(&replica(&authority()));
-    assert_refused_peer(
-        dial(&client(&authority()), address).await.err(),
-        "UnknownIssuer",
-    );
-}
-
-#[tokio::test]
-async fn admission_wrong_server_name_is_refused_by_the_dialer() {
-    let authority = authority();
-    let (_listener, address) = listen(&replica(&authority));
-    let error = dialer(&client(&authority))
-        .connect_at(address, "replica-1")
+async fn admission_accepts_the_chains_of_openssl() {
+    let read = |name: &str| {
+        let path = format!("{}/tests/openssl/{name}", env!("CARGO_MANIFEST_DIR"));
+        std::fs::read_to_string(path).expect(name)
+    };
+    let member = PrivateKey::from_pem(&read("member.pem")).expect("an Ed25519 key");
+    assert_eq!(member.to_pem(), read("member.pem"));
+    let ours = Authority::new("ours");
+    let roots = read("roots.crt") + &ours.pem();
+    let other = certified(&key(1), &ours.issue(&key(1)));
+    let as_client = cluster_of(key(1).public(), &policy(member.public(), &roots));
+    let as_replica = cluster_of(member.public(), &policy(key(1).public(), &roots));
+    let local = |name: &str| certified(&member, &read(&format!("{name}.crt")));
+    for name in ["rsa", "pss", "p384", "ed25519", "intermediate", "no-usage"] {
+        try_link(&as_client, &other, &local(name))
+            .await
+            .expect(name);
+        try_link(&as_replica, &local(name), &other)
+            .await
+            .expect(name);
+    }
+    try_link(&as_client, &other, &local("client-only"))
         .await
-        .err();
-    assert_refused_peer(error, "replica-1");
+        .expect("a client");
+    for (name, why) in [
+        ("client-only", "lacks the extended key usage serverAuth"),
+        ("incomplete", "append the intermediate certificates"),
+        ("sha1", "with SHA-2"),
+    ] {
+        let error = refusal(&as_replica, &local(name), &other).await;
+        assert!(error.contains(why), "{error}");
+    }
 }
 
+/// Certificates are public. Only the handshake proves who has the private key.
 #[tokio::test]
-async fn admission_client_certificate_cannot_serve() {
-    let authority = authority();
-    // The name is correct, so only the usage can be wrong.
-    let pretender = forge(&authority, |params| {
-        params.subject_alt_names = vec![rcgen::SanType::DnsName("replica-0".try_into()?)];
-        Ok(())
-    });
-    let (_listener, address) = listen(&pretender);
-    let error = dial(&client(&authority), address).await.err();
-    assert_refused_peer(error, "extended key usage");
-}
-
-#[tokio::test]
-async fn admission_role_without_matching_key_usage_is_refused_and_told() {
-    let authority = authority();
-    let pair = forged_pair(&authority, |params| {
-        params
-            .distinguished_name
-            .push(DnType::OrganizationalUnitName, "bts-replica");
-        Ok(())
-    });
-    let error = refusal_of(&authority, Some((&pair.0, &pair.1))).await;
-    assert!(error.contains("does not fit the role replica"), "{error}");
-}
-
-#[tokio::test]
-async fn admission_certificate_without_role_is_refused_and_told() {
-    let authority = authority();
-    let pair = forged_pair(&authority, |params| {
-        params
-            .distinguished_name
-            .remove(DnType::OrganizationalUnitName);
-        Ok(())
-    });
-    let error = refusal_of(&authority, Some((&pair.0, &pair.1))).await;
-    assert!(error.contains("no role"), "{error}");
-}
-
-#[tokio::test]
-async fn admission_key_other_than_ed25519_is_refused() {
-    let authority = authority();
-    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
-    let pair = forged_with(&authority, key, |_| Ok(()));
-    let error = refusal_of(&authority, Some((&pair.0, &pair.1))).await;
-    // The server accepts Ed25519 only, so the client sends no certificate.
-    assert!(error.contains("116") || error.contains("74"), "{error}");
+async fn admission_needs_the_private_key_of_an_ed25519_certificate() {
+    let copied = key(CLIENT).self_signed("alice");
+    let ecdsa = KeyPair::generate().expect("a key");
+    let of_ecdsa = CertificateParams::default()
+        .self_signed(&ecdsa)
+        .expect("a certificate");
+    for pair in [
+        None,
+        Some((copied.as_str(), key(9).to_pem().as_str())),
+        Some((copied.as_str(), ecdsa.serialize_pem().as_str())),
+        Some((of_ecdsa.pem().as_str(), ecdsa.serialize_pem().as_str())),
+    ] {
+        let (listener, address) = listen();
+        let error = match raw(raw_config(pair, b"bts/1"), address).await {
+            // In TLS 1.3, the client may connect before it learns that it was refused.
+            Ok(connection) => connection.closed().await,
+            Err(error) => error,
+        };
+        assert!(
+            error.to_string().contains("cryptographic handshake failed"),
+            "{error}"
+        );
+        eventually("the refusal is counted", || listener.refused_total() == 1).await;
+    }
 }
 
 #[tokio::test]
 async fn admission_other_protocol_is_refused() {
-    let authority = authority();
-    let (listener, address) = listen(&replica(&authority));
-    let issued = issue_client(&authority);
-    let pair = Some((issued.certificate_pem.as_str(), issued.key_pem.as_str()));
-    assert!(
-        raw(raw_config(&authority, pair, b"h3"), address)
-            .await
-            .is_err()
-    );
+    let (listener, address) = listen();
+    assert!(raw(raw_config(None, b"h3"), address).await.is_err());
     eventually("the refusal is counted", || listener.refused_total() == 1).await;
 }
 
 #[tokio::test]
 async fn admission_other_greeting_is_refused_and_told() {
-    let authority = authority();
-    let (mut listener, address) = listen(&replica(&authority));
-    let connection = raw_authenticated(&client(&authority), address).await;
+    let (mut listener, address) = listen();
+    let connection = raw_authenticated(&client(), address).await;
     let (mut send, _recv) = connection.open_bi().await.expect("one stream is allowed");
     send.write_all(b"GET ").await.expect("it is written");
     let error = within(connection.closed()).await.to_string();
@@ -183,31 +159,27 @@ async fn admission_other_greeting_is_refused_and_told() {
     eventually("the refusal is counted", || listener.refused_total() == 1).await;
 
     // The failure does not affect others.
-    connect(&client(&authority), &mut listener).await;
+    connect(&mut listener).await;
 }
 
 #[tokio::test]
 async fn admission_silent_client_is_disconnected_and_delays_nobody() {
-    let authority = authority();
-    let (mut listener, address) = listen(&replica(&authority));
-    let silent = raw_authenticated(&client(&authority), address).await;
-    connect(&client(&authority), &mut listener).await;
+    let (mut listener, address) = listen();
+    let silent = raw_authenticated(&client(), address).await;
+    connect(&mut listener).await;
     let error = within(silent.closed()).await.to_string();
     assert!(error.contains("connection in time"), "{error}");
 }
 
 #[tokio::test]
 async fn admission_many_concurrent_clients_all_connect() {
-    let authority = authority();
-    let (mut listener, address) = listen(&replica(&authority));
-    let client = client(&authority);
+    let (mut listener, address) = listen();
     let mut dials = tokio::task::JoinSet::new();
     for _ in 0..150 {
-        let client = client.clone();
         dials.spawn(async move {
             // On a busy machine, some of these handshakes may exceed their time limit.
-            while let Err(error) = dial(&client, address).await {
-                assert!(matches!(error, LinkError::TimedOut), "{error}");
+            while let Err(error) = dial(address).await {
+                assert!(error.to_string().contains("no answer"), "{error}");
             }
         });
     }
@@ -219,26 +191,46 @@ async fn admission_many_concurrent_clients_all_connect() {
 }
 
 #[tokio::test]
-async fn admission_unused_address_is_a_timeout() {
-    let socket = std::net::UdpSocket::bind(crate::common::loopback()).expect("a socket");
+async fn admission_silent_address_has_a_reason_for_each_route() {
+    let socket = UdpSocket::bind(loopback()).expect("a socket");
     let address = socket.local_addr().expect("an address");
-    let dialed = within(dial(&client(&authority()), address)).await;
-    assert!(matches!(dialed, Err(LinkError::TimedOut)), "{dialed:?}");
+    let error = within(dial(address))
+        .await
+        .expect_err("nobody answers")
+        .to_string();
+    assert!(error.starts_with("by UDP: no answer, by TCP: "), "{error}");
 }
 
 #[tokio::test]
-async fn admission_new_identity_serves_without_a_new_socket() {
-    let authority = authority();
-    let (mut listener, _) = listen(&replica(&authority));
-    let client = client(&authority);
-    let (first, mut accepted) = connect(&client, &mut listener).await;
-    let renewed = replica(&authority);
+async fn admission_listener_on_all_addresses_serves_both_families() {
+    let everywhere = "[::]:0".parse().expect("an address");
+    let listener = Listener::bind(everywhere, &replica(), &Members::of(&cluster("")), LIMITS);
+    let listener = listener.expect("a socket");
+    let port = listener.local_addr().expect("an address").port();
+    // A host may lack IPv6.
+    for socket in ["127.0.0.1:0", "[::1]:0"]
+        .into_iter()
+        .flat_map(UdpSocket::bind)
+    {
+        let host = socket.local_addr().expect("an address").ip();
+        dial(SocketAddr::new(host, port)).await.expect("a link");
+    }
+}
+
+/// A former member may connect, to learn of its removal.
+#[tokio::test]
+async fn admission_follows_changes_and_keeps_links() {
+    let (mut listener, address) = listen();
+    let (first, mut accepted) = connect(&mut listener).await;
+    let next = cluster_of(key(REPLICA).public(), &policy(key(9).public(), ""));
+    let members = Members::of(&cluster("")).followed_by(&next);
     listener
-        .set_identity(&renewed)
+        .update(&replica(), &members)
         .expect("the settings are made");
-    let (second, _accepted) = connect(&client, &mut listener).await;
-    assert_eq!(second.identity.key, renewed.identity().key);
-    // The earlier link still works.
+    dial_in(&next, &key(9).identity("bob"), address)
+        .await
+        .expect("a new member");
+    dial(address).await.expect("a former member");
     first
         .link
         .writer
@@ -248,61 +240,17 @@ async fn admission_new_identity_serves_without_a_new_socket() {
     assert_eq!(frame, Some(b"still here".to_vec()));
 }
 
-fn assert_refused_by_peer(error: Option<LinkError>, expected: Refusal) {
-    match error {
-        Some(LinkError::RefusedByPeer(refusal)) => assert_eq!(refusal, expected),
-        other => panic!("expected {expected:?}, got {other:?}"),
-    }
+async fn try_link(
+    cluster: &Cluster,
+    replica: &LocalIdentity,
+    client: &LocalIdentity,
+) -> Result<Route, LinkError> {
+    let (_listener, address) = listen_in(cluster, replica);
+    Ok(dial_in(cluster, client, address).await?.link.closer.route())
 }
 
-fn assert_refused_peer(error: Option<LinkError>, expected: &str) {
-    match error {
-        Some(LinkError::RefusedPeer(reason)) => assert!(reason.contains(expected), "{reason}"),
-        other => panic!("expected a refused peer, got {other:?}"),
-    }
-}
-
-/// Connects with this certificate and key, and asserts that the listener counts a refusal. Returns the reason that the client sees.
-async fn refusal_of(authority: &Authority, pair: Option<(&str, &str)>) -> String {
-    let (listener, address) = listen(&replica(authority));
-    let reason = match raw(raw_config(authority, pair, b"bts/1"), address).await {
-        // In TLS 1.3, the client may connect before it learns that it was refused.
-        Ok(connection) => connection.closed().await.to_string(),
-        Err(error) => error.to_string(),
-    };
-    eventually("the refusal is counted", || listener.refused_total() == 1).await;
-    reason
-}
-
-type Edit = fn(&mut CertificateParams) -> Result<(), rcgen::Error>;
-
-/// Returns the identity of a client. `edit` changes its certificate before the authority signs it.
-fn forge(authority: &Authority, edit: Edit) -> LocalIdentity {
-    let (certificate, key) = forged_pair(authority, edit);
-    let ca = authority.certificate_pem().as_bytes();
-    LocalIdentity::from_pem(certificate.as_bytes(), key.as_bytes(), ca).expect("it fits together")
-}
-
-fn forged_pair(authority: &Authority, edit: Edit) -> (String, String) {
-    forged_with(
-        authority,
-        KeyPair::generate_for(&rcgen::PKCS_ED25519).expect("a key"),
-        edit,
-    )
-}
-
-fn forged_with(authority: &Authority, key: KeyPair, edit: Edit) -> (String, String) {
-    let authority_key = KeyPair::from_pem(&authority.key_pem()).expect("the authority's key");
-    let issuer = Issuer::from_ca_cert_pem(authority.certificate_pem(), authority_key)
-        .expect("the authority's certificate");
-    let mut params = CertificateParams::default();
-    params.distinguished_name = rcgen::DistinguishedName::new();
-    params.distinguished_name.push(DnType::CommonName, "w1");
-    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    params
-        .distinguished_name
-        .push(DnType::OrganizationalUnitName, "bts-client");
-    edit(&mut params).expect("the change is possible");
-    let certificate = params.signed_by(&key, &issuer).expect("it is signed");
-    (certificate.pem(), key.serialize_pem())
+/// Returns what the dialer learns.
+async fn refusal(cluster: &Cluster, replica: &LocalIdentity, client: &LocalIdentity) -> String {
+    let refused = try_link(cluster, replica, client).await;
+    refused.expect_err("there is no link").to_string()
 }

@@ -4,7 +4,7 @@
 use std::collections::HashSet;
 use std::net::SocketAddr;
 
-use crate::common::{authority, client, connect, listen, loopback, raw_config, replica, within};
+use crate::common::{connect, listen, loopback, raw_config, within};
 use tokio::net::UdpSocket;
 use tokio::sync::mpsc;
 
@@ -14,8 +14,7 @@ const HANDSHAKES_MAX: usize = 256;
 /// Clients can connect although attackers from four addresses occupy all slots with unfinished handshakes.
 #[tokio::test]
 async fn flood_of_unfinished_handshakes_does_not_block_clients() {
-    let authority = authority();
-    let (mut listener, address) = listen(&replica(&authority));
+    let (mut listener, address) = listen();
     let (admitted, mut admissions) = mpsc::unbounded_channel();
     let mut attacks = Vec::new();
     for host in 2..6 {
@@ -24,7 +23,7 @@ async fn flood_of_unfinished_handshakes_does_not_block_clients() {
         tokio::spawn(relay.run());
         let attacker = quinn::Endpoint::client(loopback()).expect("an endpoint");
         for _ in 0..HANDSHAKES_MAX / 2 {
-            let config = raw_config(&authority, None, b"bts/1");
+            let config = raw_config(None, b"bts/1");
             let attack = attacker.connect_with(config, relay_address, "replica-0");
             attacks.push(attack.expect("the handshake begins"));
         }
@@ -37,7 +36,7 @@ async fn flood_of_unfinished_handshakes_does_not_block_clients() {
     };
     within(all_taken).await;
 
-    connect(&client(&authority), &mut listener).await;
+    connect(&mut listener).await;
 }
 
 /// Relays packets between an attacker and the listener. The attacker receives nothing but the request to prove its address, so

@@ -3,10 +3,10 @@
 use std::net::SocketAddr;
 
 use crate::common::{
-    LIMITS, authority, client, dial, eventually, link_pair, listen, raw_authenticated, replica,
+    LIMITS, client, cluster, dial, eventually, link_pair, listen, raw_authenticated, replica,
     within,
 };
-use bts_link::{FrameError, FrameWriter, Link, LinkError, Listener, SendError};
+use bts_link::{FrameError, FrameWriter, Link, LinkError, Listener, Members, SendError};
 use quinn::{RecvStream, SendStream};
 
 #[tokio::test]
@@ -319,8 +319,6 @@ async fn link_to_a_killed_process_ends_when_it_restarts() {
 }
 
 async fn end_of_link_to_killed() -> LinkError {
-    let authority = authority();
-    let (client, replica) = (client(&authority), replica(&authority));
     let process = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(1)
         .enable_all()
@@ -328,15 +326,15 @@ async fn end_of_link_to_killed() -> LinkError {
         .expect("a runtime");
     let (listener, address) = {
         let _within = process.enter();
-        listen(&replica)
+        listen()
     };
-    let dialed = dial(&client, address).await.expect("the link is made");
+    let dialed = dial(address).await.expect("the link is made");
     // Without its runtime, the endpoint neither sends nor receives.
     process.shutdown_background();
     drop(listener);
     let mut back = None;
     eventually("the address is free again", || {
-        back = Listener::bind(address, &replica, LIMITS).ok();
+        back = Listener::bind(address, &replica(), &Members::of(&cluster("")), LIMITS).ok();
         back.is_some()
     })
     .await;
@@ -353,9 +351,8 @@ struct Raw {
 }
 
 async fn raw_pair() -> (Link, Raw, Listener) {
-    let authority = authority();
-    let (mut listener, address) = listen(&replica(&authority));
-    let client = client(&authority);
+    let (mut listener, address) = listen();
+    let client = client();
     let (raw, accepted) = tokio::join!(greeted(&client, address), listener.accept());
     (accepted.expect("the link is accepted").link, raw, listener)
 }

@@ -4,5 +4,6 @@
 mod admission;
 mod common;
 mod flood;
+mod invitation;
 mod link;
-mod replica_dialer;
+mod tcp;

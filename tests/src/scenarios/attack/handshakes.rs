@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use bts_certs::{Authority, Subject, Validity};
+use bts_certs::PrivateKey;
 use bts_link::client_config;
 use tokio::net::UdpSocket;
 use tokio::task::JoinSet;
@@ -21,11 +21,7 @@ const INTERVAL: Duration = Duration::from_secs(4);
 /// Starts handshakes and never finishes them. A replica limits the handshakes in progress, and must still let other clients
 /// connect.
 pub(super) async fn flood(attacker: &Attacker) {
-    let authority = Authority::create(Validity::days(1)).expect("an authority");
-    let subject = Subject::client("stranger").expect("a valid name");
-    let stranger = authority
-        .issue_identity(&subject, Validity::days(1))
-        .expect("a certificate");
+    let stranger = PrivateKey::generate().identity("stranger");
     let config = client_config(&stranger).expect("a configuration");
     let endpoint = quinn::Endpoint::client(([127, 0, 0, 1], 0).into()).expect("a socket");
     loop {

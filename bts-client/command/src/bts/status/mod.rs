@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use bts_client::{Client, LinkState, PublicKey, ReplicaStatus};
-use bts_core::limits::CLOCK_TOLERANCE_MS;
+use bts_core::limits::{CLOCK_TOLERANCE_MS, REPLICAS_MAX};
 use bts_core::message::{Pause, Problem, StatusReport};
 use bts_link::hex;
 use serde_json::{Value, json};
@@ -222,8 +222,8 @@ fn readiness(
     }
 }
 
-const TITLES: [&str; 12] = [
-    "REPLICA", "NAME", "ADDRESS", "STATE", "DATA", "VERSION", "UP", "ENTRIES", "BLOCKED",
+const TITLES: [&str; 13] = [
+    "REPLICA", "NAME", "ADDRESS", "VIA", "STATE", "DATA", "VERSION", "UP", "ENTRIES", "BLOCKED",
     "SESSIONS", "PEERS", "REFUSED",
 ];
 
@@ -243,6 +243,7 @@ fn as_text(
     let mut lines = table(&TITLES, rows);
     let reasons = replicas.iter().filter(|replica| replica.report.is_none());
     lines.extend(reasons.map(|replica| format!("{}: {}", replica.replica, replica.link)));
+    lines.extend(replicas.iter().filter_map(tunneled_links));
     let catching_up = |one| progress::describe(one, progress(one)?);
     lines.extend(replicas.iter().filter_map(catching_up));
     lines.extend(
@@ -251,6 +252,13 @@ fn as_text(
             .map(|accusation| describe(accusation, replicas)),
     );
     lines
+}
+
+/// Returns a line if a replica reaches some peers only through TCP.
+fn tunneled_links(replica: &ReplicaStatus) -> Option<String> {
+    let peers = replica.report.as_ref()?.tcp_peers.iter();
+    let peers = Vec::from_iter(peers.take(REPLICAS_MAX).map(|it| it.to_string()));
+    (!peers.is_empty()).then(|| format!("{} reaches {} by TCP", replica.replica, peers.join(", ")))
 }
 
 /// Returns the progress of a replica that answered.
@@ -280,7 +288,7 @@ pub(crate) fn state(replica: &ReplicaStatus) -> String {
     state.into()
 }
 
-fn row(replica: &ReplicaStatus, state: &str, progress: Option<Progress>) -> [String; 12] {
+fn row(replica: &ReplicaStatus, state: &str, progress: Option<Progress>) -> [String; 13] {
     let of = |value: fn(&StatusReport) -> String| {
         replica.report.as_ref().map_or_else(|| "-".into(), value)
     };
@@ -288,6 +296,7 @@ fn row(replica: &ReplicaStatus, state: &str, progress: Option<Progress>) -> [Str
         replica.replica.to_string(),
         replica.name.clone(),
         replica.address.clone(),
+        replica.route.map_or("-".into(), |it| it.to_string()),
         state.into(),
         progress.map_or_else(|| "-".into(), Progress::shown),
         of(|report| {
@@ -350,6 +359,7 @@ fn replica_as_json(replica: &ReplicaStatus, progress: Option<Progress>) -> Value
         "address": replica.address,
         "key": hex(&replica.key.0),
         "connected": connected,
+        "via": replica.route.map(|it| it.to_string()),
         "reason": (!connected).then(|| replica.link.to_string()),
         "data": progress.map(Progress::as_json),
         "report": replica.report.as_ref().map(report_as_json),
@@ -378,6 +388,7 @@ fn report_as_json(report: &StatusReport) -> Value {
         "waiters": report.waiters,
         "sessions": report.sessions,
         "peers": peers,
+        "tcp_peers": Value::from_iter(report.tcp_peers.iter().map(|peer| peer.0)),
         "refused": report.refused,
         "forged": by_key(&report.forged),
         "equivocations": by_key(&report.equivocations),

@@ -14,6 +14,7 @@ fn replica(index: u16, report: Option<StatusReport>) -> ReplicaStatus {
         address: format!("10.0.0.{index}:7400"),
         key: PublicKey([index as u8; 32]),
         link,
+        route: report.as_ref().map(|_| bts_client::Route::Udp),
         report,
         latency: None,
     }
@@ -61,7 +62,7 @@ fn status_health_needs_a_quorum_and_more_than_f_accusers() {
     );
     let accused = four([accuser(), accuser(), ok(), ok()]);
     let text = as_text(&accused, &accusations(&accused), 3, 2).join("\n");
-    assert!(text.contains("10.0.0.2:7400  faulty"), "{text}");
+    assert!(text.contains("10.0.0.2:7400  UDP  faulty"), "{text}");
     let of_client = || report(&[(9, 7)]);
     assert_eq!(
         health_of(&four([of_client(), of_client(), ok(), ok()])),
@@ -77,9 +78,9 @@ fn status_table_names_silent_and_accused_replicas() {
     let replicas = [replica(0, report(&[(1, 7)])), replica(1, None)];
     let text = as_text(&replicas, &accusations(&replicas), 3, 2).join("\n");
     let expected = "\
-REPLICA  NAME       ADDRESS        STATE        DATA     VERSION  UP    ENTRIES  BLOCKED  SESSIONS  PEERS  REFUSED
-s0       replica-0  10.0.0.0:7400  ok           cut off  0.1.0    1m1s  12       0        0         4      0
-s1       replica-1  10.0.0.1:7400  unreachable  -        -        -     -        -        -         -      -
+REPLICA  NAME       ADDRESS        VIA  STATE        DATA     VERSION  UP    ENTRIES  BLOCKED  SESSIONS  PEERS  REFUSED
+s0       replica-0  10.0.0.0:7400  UDP  ok           cut off  0.1.0    1m1s  12       0        0         4      0
+s1       replica-1  10.0.0.1:7400  -    unreachable  -        -        -     -        -        -         -      -
 s1: unreachable: no answer
 s1 relayed forged messages: seen by s0 (7)";
     assert_eq!(text, expected);

@@ -5,13 +5,15 @@ mod checked;
 mod misbehaved;
 mod signed;
 
+use std::fs;
 use std::time::{Duration, SystemTime};
 
-use bts_certs::Validity;
+use bts_certs::PrivateKey;
 use bts_certs::deployment::settings_path;
 use bts_client::{Access, Client, Config, template};
 use futures_util::future::{join_all, try_join_all};
 
+use crate::authority::{Authority, DAY};
 use crate::site::{Outcome, Site};
 
 const SMALL_QUOTA: &str = "[limits]\nstored_bytes_per_client = 1048576";
@@ -297,10 +299,17 @@ fn operations_status_shows_the_stalled_disk_of_an_idle_replica() {
 #[tokio::test]
 async fn operations_certificates_warn_and_are_renewed_without_a_restart() -> Outcome {
     let site = Site::with_processes(1, "", "");
-    let renew = |days_ago: u64, seconds: u64| {
-        let start = SystemTime::now() - Duration::from_secs(days_ago * 86_400);
+    let authority = Authority::new("lab");
+    let renew = |days_ago: u32, seconds: u64| -> Outcome {
+        let start = SystemTime::now() - days_ago * DAY;
         let end = SystemTime::now() + Duration::from_secs(seconds);
-        bts_certs::renew(site.path(), Validity::between(start.into(), end.into()))
+        for name in ["replica-0", "ann", "alice", "bob"] {
+            let key = fs::read_to_string(site.file(&format!("{name}.key")))?;
+            let key = PrivateKey::from_pem(&key).ok_or("no key")?;
+            fs::write(site.file("new.crt"), authority.issue_for(&key, start..end))?;
+            fs::rename(site.file("new.crt"), site.file(&format!("{name}.crt")))?;
+        }
+        Ok(())
     };
     renew(365, 9 * 86_400 - 600)?;
     let shown = site.until(
@@ -318,13 +327,22 @@ async fn operations_certificates_warn_and_are_renewed_without_a_restart() -> Out
         1,
         "client bob last connected with a certificate that expires",
     );
+    let policy = format!("[policy]\nauthorities = ['''{}''']\n", authority.pem());
+    let next = fs::read_to_string(site.file("cluster.toml"))?.replace("[policy]\n", &policy);
+    fs::write(site.file("next.toml"), next)?;
+    site.expect(
+        "ann admin change --to next.toml",
+        0,
+        "+ authority \"CN=lab\"",
+    );
+    site.expect("eve out '(1)'", 4, "the certificate of eve is self-signed");
     renew(1, 10)?;
     let old = Config::load(settings_path(site.path(), "alice"))?;
-    site.until("bob out '(1)'", 2, "has expired");
+    site.until("bob out '(1)'", 4, "has expired");
     renew(1, 365 * 86_400)?;
     site.until("bob out '(1)' && ann status", 0, "  ok  ");
     Client::connect(old).await?;
     site.expect("cp bob.crt replica-0.crt", 0, "");
-    site.until("ann status", 1, "now holds the certificate of client bob");
+    site.until("ann status", 1, "now holds the certificate of another key");
     Ok(())
 }

@@ -1,0 +1,183 @@
+//! Keeps bulk data from filling the links to the replicas, without I/O.
+//!
+//! A link delivers in order, so whatever waits in it delays all later requests, among them the renewals of leases and claims. So writes,
+//! and reads of pieces, wait here instead, and begin only while the bytes under way fit into a *window*. The window grows while they
+//! end quickly, and shrinks otherwise. This is delay-based congestion control, as in LEDBAT (RFC 6817).
+
+use std::collections::BTreeMap;
+
+use bts_core::client::{Handle, Op};
+use bts_core::codec::encoded_len;
+use bts_core::content::NewTuple;
+use bts_core::time::{Span, Time};
+
+/// How long an operation may take before the window shrinks.
+const DELAY_MAX: Span = Span::from_millis(500);
+/// The first and the smallest window. The largest piece fits into it.
+const WINDOW_BYTES_MIN: usize = 64 << 10;
+/// The largest window. It bounds the delay after a link has suddenly become slow.
+const WINDOW_BYTES_MAX: usize = 1 << 20;
+/// The bytes of a write besides its tuple.
+const OVERHEAD_BYTES: usize = 256;
+
+/// The windows of both directions, because many links are faster in one of them.
+#[derive(Debug, Default)]
+pub(super) struct Pacer {
+    up: Window,
+    down: Window,
+}
+
+#[derive(Debug)]
+struct Window {
+    bytes_max: usize,
+    bytes: usize,
+    /// The operations that wait, with their bytes. Later handles are greater.
+    held: BTreeMap<Handle, (Op, usize)>,
+    /// When each operation under way began, and its bytes.
+    begun: BTreeMap<Handle, (Time, usize)>,
+}
+
+impl Pacer {
+    /// Keeps an operation until [`next`](Self::next) returns it. Returns it at once if it is no bulk data.
+    pub(super) fn hold(&mut self, handle: Handle, op: Op) -> Option<Op> {
+        let written = |new: &NewTuple| encoded_len(&new.tuple) + OVERHEAD_BYTES;
+        let (window, bytes) = match &op {
+            Op::Out { new, .. } => (&mut self.up, written(new)),
+            Op::CompareAndSwap {
+                replacement: Some(new),
+                ..
+            } if !may_be_renewal(new) => (&mut self.up, written(new)),
+            Op::Read {
+                space, wait: false, ..
+            } if *space == space.pieces() => (&mut self.down, WINDOW_BYTES_MIN),
+            _ => return Some(op),
+        };
+        window.held.insert(handle, (op, bytes));
+        None
+    }
+
+    /// Returns an operation that may begin now.
+    pub(super) fn next(&mut self, now: Time) -> Option<(Handle, Op)> {
+        self.up.next(now).or_else(|| self.down.next(now))
+    }
+
+    /// Returns whether an operation has not begun yet.
+    pub(super) fn holds(&self, handle: Handle) -> bool {
+        self.up.held.contains_key(&handle) || self.down.held.contains_key(&handle)
+    }
+
+    /// Notes that an operation has its outcome.
+    pub(super) fn on_done(&mut self, handle: Handle, now: Time) {
+        self.up.on_done(handle, now);
+        self.down.on_done(handle, now);
+    }
+
+    /// Forgets an operation whose duration says nothing about the links.
+    pub(super) fn forget(&mut self, handle: Handle) {
+        for window in [&mut self.up, &mut self.down] {
+            window.held.remove(&handle);
+            window.end(handle);
+        }
+    }
+}
+
+impl Default for Window {
+    fn default() -> Self {
+        Self {
+            bytes_max: WINDOW_BYTES_MIN,
+            bytes: 0,
+            held: BTreeMap::new(),
+            begun: BTreeMap::new(),
+        }
+    }
+}
+
+impl Window {
+    fn next(&mut self, now: Time) -> Option<(Handle, Op)> {
+        let first = self.held.first_entry()?;
+        if self.bytes > 0 && self.bytes + first.get().1 > self.bytes_max {
+            return None;
+        }
+        let (handle, (op, bytes)) = first.remove_entry();
+        self.bytes += bytes;
+        self.begun.insert(handle, (now, bytes));
+        Some((handle, op))
+    }
+
+    /// Within one round trip, the window at most doubles or halves. It grows only while it holds operations back.
+    fn on_done(&mut self, handle: Handle, now: Time) {
+        let Some((began, bytes)) = self.end(handle) else {
+            return;
+        };
+        if now.since(began) > DELAY_MAX {
+            self.bytes_max = self
+                .bytes_max
+                .saturating_sub(bytes / 2)
+                .max(WINDOW_BYTES_MIN);
+        } else if !self.held.is_empty() {
+            self.bytes_max = (self.bytes_max + bytes).min(WINDOW_BYTES_MAX);
+        }
+    }
+
+    fn end(&mut self, handle: Handle) -> Option<(Time, usize)> {
+        let (began, bytes) = self.begun.remove(&handle)?;
+        self.bytes -= bytes;
+        Some((began, bytes))
+    }
+}
+
+/// Leases, claims and owners are renewed by swaps whose replacements expire.
+fn may_be_renewal(new: &NewTuple) -> bool {
+    new.attributes.iter().any(|it| it.expiry.is_some())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::VecDeque;
+
+    use bts_core::ids::SpaceName;
+    use bts_core::tuple::{Field, Tuple};
+
+    use super::*;
+
+    const PIECE_BYTES: u64 = 60_000;
+
+    /// Writes 200 pieces through a link with a round trip of 80 ms. Returns the longest time of one, and that of all, in ms.
+    fn upload(bytes_per_ms: u64) -> (u64, u64) {
+        let mut pacer = Pacer::default();
+        for number in 0..200 {
+            let space = SpaceName::new("s").expect("a name");
+            let new = Tuple(vec![Field::Bytes(vec![0; PIECE_BYTES as usize])]).into();
+            assert!(pacer.hold(Handle(number), Op::Out { space, new }).is_none());
+        }
+        let mut under_way = VecDeque::new();
+        let mut now = 0;
+        let mut link_free_at = 0;
+        let mut longest = 0;
+        loop {
+            while let Some((handle, _)) = pacer.next(Time::from_micros(now * 1000)) {
+                link_free_at = link_free_at.max(now) + PIECE_BYTES / bytes_per_ms;
+                under_way.push_back((handle, link_free_at + 80));
+                longest = longest.max(link_free_at + 80 - now);
+            }
+            let Some((handle, ended)) = under_way.pop_front() else {
+                return (longest, now);
+            };
+            now = ended;
+            pacer.on_done(handle, Time::from_micros(now * 1000));
+        }
+    }
+
+    #[test]
+    fn pacer_uses_a_link_of_any_speed_without_filling_it() {
+        for bytes_per_ms in [30, 125, 500, 5_000] {
+            let (longest, all) = upload(bytes_per_ms);
+            let one = PIECE_BYTES / bytes_per_ms;
+            assert!(
+                longest <= (one + 80).max(1100),
+                "{bytes_per_ms}: {longest} ms"
+            );
+            assert!(all <= 200 * one * 5 / 4, "{bytes_per_ms}: {all} ms");
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Checks certificates against the authorities that a cluster requires.
+//!
+//! A chain is valid if webpki, the verifier of rustls, accepts it: that of a replica for a TLS server, and that of a client for a
+//! TLS client. Its names do not matter, because the cluster file lists the key.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bts_core::configuration::Policy;
+use data_encoding::BASE64;
+use ed25519_dalek::VerifyingKey;
+use ed25519_dalek::pkcs8::DecodePublicKey;
+use ring::digest::{SHA256, digest};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, UnixTime};
+use webpki::{EndEntityCert, Error, KeyUsage, anchor_from_trusted_cert};
+use x509_parser::parse_x509_certificate;
+use x509_parser::prelude::{X509Certificate, X509Name};
+
+use crate::identity::{Identity, Role, hex};
+use crate::printable::printable;
+
+const EXTENSIONS: &str = "Have it issued with the extensions of the signing request, as by `openssl x509 -req -copy_extensions copy`";
+
+/// Why the authorities of a cluster do not vouch for a certificate. The text names the certificate of the chain that is wrong, and
+/// says what to do.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct ChainError(String);
+
+/// Checks that one of the policy's authorities has issued a chain for the key of `holder`, and that it is valid now. Any chain is
+/// good if the policy has no authorities.
+pub(crate) fn verify(
+    policy: &Policy,
+    chain: &[CertificateDer<'_>],
+    holder: &Identity,
+    role: Role,
+) -> Result<(), ChainError> {
+    if policy.authorities.is_empty() {
+        return Ok(());
+    }
+    let verified = verify_chain(policy, chain, holder, role);
+    verified.map_err(|error| ChainError(explain(error, policy, chain, holder, role)))
+}
+
+/// Returns the certificates in a PEM text as DER. The error says why they are not those of authorities.
+pub fn read_authorities(pem: &[u8]) -> Result<BTreeSet<Vec<u8>>, String> {
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let all = all.unwrap_or_default();
+    if all.is_empty() {
+        return Err("it has no certificate in PEM (-----BEGIN CERTIFICATE-----)".into());
+    }
+    for der in &all {
+        let parsed = parse_x509_certificate(der);
+        let (_, parsed) = parsed.map_err(|_| "it has a certificate that is not X.509")?;
+        // Old roots have version 1, which has no extensions.
+        let is_authority = parsed.is_ca() || parsed.extensions().is_empty();
+        if !is_authority || anchor_from_trusted_cert(der).is_err() {
+            let subject = shown(parsed.subject());
+            return Err(format!("{subject} is not the certificate of an authority"));
+        }
+    }
+    Ok(all.iter().map(|der| der.to_vec()).collect())
+}
+
+/// Returns the subject of an authority's certificate, and its SHA-256 fingerprint.
+pub fn describe_authority(der: &[u8]) -> String {
+    let fingerprint = hex(digest(&SHA256, der).as_ref());
+    format!("{}, SHA-256 {fingerprint}", subject_of(der))
+}
+
+pub(crate) fn to_pem(der: &[u8]) -> String {
+    let lines = der.chunks(48).map(|line| BASE64.encode(line) + "\n");
+    let lines: String = lines.collect();
+    format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
+}
+
+/// Returns the implementation of cryptography, ring. All TLS settings must use this function.
+#[allow(deprecated)] // Newer versions of rustls recommend a provider with post-quantum key exchange.
+pub(crate) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+fn verify_chain(
+    policy: &Policy,
+    chain: &[CertificateDer<'_>],
+    holder: &Identity,
+    role: Role,
+) -> Result<(), Error> {
+    let (leaf, intermediates) = chain.split_first().ok_or(Error::BadDer)?;
+    let leaf = EndEntityCert::try_from(leaf)?;
+    // `holder` comes from another parser, and a crafted certificate might show a different key to each.
+    let key = VerifyingKey::from_public_key_der(&leaf.subject_public_key_info());
+    if !key.is_ok_and(|it| it.to_bytes() == holder.key) {
+        return Err(Error::BadDer);
+    }
+    let roots = policy.authorities.iter();
+    let roots = Vec::from_iter(roots.map(|der| CertificateDer::from(der.as_slice())));
+    let anchors = Vec::from_iter(roots.iter().flat_map(anchor_from_trusted_cert));
+    let usage = match role {
+        Role::Replica => KeyUsage::server_auth(),
+        Role::Client => KeyUsage::client_auth(),
+    };
+    let algorithms = provider().signature_verification_algorithms.all;
+    let now = UnixTime::now();
+    leaf.verify_for_usage(algorithms, &anchors, intermediates, now, usage, None, None)?;
+    Ok(())
+}
+
+fn explain(
+    error: Error,
+    policy: &Policy,
+    chain: &[CertificateDer<'_>],
+    holder: &Identity,
+    role: Role,
+) -> String {
+    let parsed = chain
+        .iter()
+        .map_while(|der| parse_x509_certificate(der).ok());
+    let chain = Vec::from_iter(parsed.map(|(_, certificate)| certificate));
+    let own = format!("the certificate of {}", holder.name);
+    let title = |index: usize| match index {
+        0 => own.clone(),
+        _ => format!(
+            "the intermediate certificate {} of {}",
+            shown(chain[index].subject()),
+            holder.name
+        ),
+    };
+    let invalid = chain.iter().position(|it| !it.validity().is_valid());
+    match (error, invalid) {
+        (Error::CertExpired { .. }, Some(index)) => format!(
+            "{} has expired, on {}: get a new one from the authority",
+            title(index),
+            chain[index].validity().not_after
+        ),
+        (Error::CertNotValidYet { .. }, Some(index)) => format!(
+            "{} is not valid before {}: check the clocks",
+            title(index),
+            chain[index].validity().not_before
+        ),
+        (Error::UnsupportedCertVersion, _) => format!("{own} is not of version 3. {EXTENSIONS}"),
+        (Error::CaUsedAsEndEntity, _) => format!("{own} is that of an authority. {EXTENSIONS}"),
+        (Error::RequiredEkuNotFoundContext(_), _) => {
+            let usage = match role {
+                Role::Replica => "serverAuth",
+                Role::Client => "clientAuth",
+            };
+            format!("{own}, or an intermediate, lacks the extended key usage {usage}. {EXTENSIONS}")
+        }
+        (Error::UnknownIssuer, _) if !chain.is_empty() => {
+            let last = chain.len() - 1;
+            explain_issuer(&title(last), &chain[last], policy)
+        }
+        (
+            Error::UnsupportedSignatureAlgorithmContext(_)
+            | Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_)
+            | Error::InvalidSignatureForPublicKey,
+            _,
+        ) => format!(
+            "{own}, or an intermediate, has a signature that is wrong or not supported. Authorities must have the keys in the cluster \
+             file, and sign with Ed25519, ECDSA P-256 or P-384, or RSA of at least 2048 bits, with SHA-2"
+        ),
+        (other, _) => format!(
+            "{own} is refused ({}): check it with `openssl verify`",
+            printable(other.to_string().as_bytes())
+        ),
+    }
+}
+
+/// Explains why the last certificate of a chain leads to no authority.
+fn explain_issuer(title: &str, last: &X509Certificate<'_>, policy: &Policy) -> String {
+    let required = Vec::from_iter(policy.authorities.iter().map(|der| subject_of(der)));
+    let required = required.join(" or ");
+    match last.issuer() == last.subject() {
+        true => format!(
+            "{title} is self-signed, but the cluster requires one from {required}: have the signing request (.csr) signed there"
+        ),
+        false => format!(
+            "{title} is from {}, but the cluster requires {required}: append the intermediate certificates to its file, or get one \
+             from that authority",
+            shown(last.issuer())
+        ),
+    }
+}
+
+fn subject_of(der: &[u8]) -> String {
+    let parsed = parse_x509_certificate(der);
+    parsed.map_or("a damaged certificate".into(), |(_, it)| {
+        shown(it.subject())
+    })
+}
+
+fn shown(name: &X509Name<'_>) -> String {
+    format!("\"{:.80}\"", printable(name.to_string().as_bytes()))
+}
