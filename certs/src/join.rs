@@ -39,8 +39,10 @@ pub enum JoinError {
     Cluster(#[from] FileError),
     #[error(transparent)]
     Load(#[from] LoadError),
-    #[error("{} belongs to {other}: choose another directory with --dir, or remove this one", file.display())]
+    #[error("{} belongs to {other}: choose another directory with --dir", file.display())]
     Occupied { file: PathBuf, other: String },
+    #[error("{} is the file of another cluster: choose another directory with --dir. To leave that cluster instead, delete this file, the .transitions file beside it, and the data directory of a replica", .0.display())]
+    OtherCluster(PathBuf),
     #[error(
         "the cluster has another replica or client named {0}: choose another name, or have the operators remove it"
     )]
@@ -122,8 +124,7 @@ impl Member {
         let file = settings_path(&self.dir, CLUSTER);
         let known = file.exists().then(|| Cluster::load(&file)).transpose()?;
         if known.as_ref().is_some_and(|it| it.id() != cluster.id()) {
-            let other = "another cluster".into();
-            return Err(JoinError::Occupied { file, other });
+            return Err(JoinError::OtherCluster(file));
         }
         self.check_certificate(cluster, certificate)?;
         if let Some(chain) = certificate {

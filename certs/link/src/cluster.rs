@@ -45,15 +45,19 @@ impl Cluster {
         Self::parse(&TomlFile::given("cluster.toml", text))
     }
 
-    /// Works like [`new`](Self::new), but the id is the hash of the replicas' public keys, `f` and the policy. Clients' signatures are
+    /// Works like [`new`](Self::new), but the id is the hash of the replicas, `f` and the policy. Clients' signatures are
     /// valid in every cluster with the same id, so anybody who could choose the id could replay the entries of another cluster.
     pub fn with_derived_id(
         faults: usize,
         replicas: &[ReplicaInfo],
         policy: &Policy,
     ) -> Result<Self, FileError> {
-        let keys = Vec::from_iter(replicas.iter().map(|replica| replica.key));
-        Self::new(derive_id(&keys, faults, policy), faults, replicas, policy)
+        Self::new(
+            derive_id(replicas, faults, policy),
+            faults,
+            replicas,
+            policy,
+        )
     }
 
     /// Returns a change whose next configuration equals this one, as the starting point for an operator's edits.
@@ -184,12 +188,17 @@ impl Cluster {
     }
 }
 
-fn derive_id(replicas: &[PublicKey], faults: usize, policy: &Policy) -> ClusterId {
+fn derive_id(replicas: &[ReplicaInfo], faults: usize, policy: &Policy) -> ClusterId {
     let hasher = Hasher::new(Domain::Configuration)
         .part(b"cluster id")
         .number(faults as u64)
         .part(&policy.hash().0);
-    let hasher = replicas.iter().fold(hasher, |it, key| it.part(&key.0));
+    let hasher = replicas.iter().fold(hasher, |hasher, it| {
+        hasher
+            .part(&it.key.0)
+            .part(it.name.as_bytes())
+            .part(it.address.as_bytes())
+    });
     ClusterId(hasher.finish().0)
 }
 

@@ -7,18 +7,23 @@
 //! slots of one network.
 //!
 //! If attackers have as many networks as there are slots, each network may hold exactly one slot. A newcomer from another network
-//! then takes over the oldest slot. It keeps this slot until 256 further newcomers have arrived.
+//! then takes over the oldest slot. It keeps this slot until 256 further newcomers have arrived. The same holds for the addresses
+//! within a network. Attackers may even share the address of a member, behind a NAT or a proxy. So each newcomer may also take over
+//! a handshake of its own address that has stalled.
 
 use std::collections::{BTreeMap, HashMap};
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::oneshot;
+use tokio::time::{Duration, Instant};
 
 /// Maximum number of handshakes under way.
 const HANDSHAKES_MAX: usize = 256;
 /// From this number of handshakes on, newcomers must prove that they receive packets at their address.
 const UNVALIDATED_MAX: usize = 32;
+/// A handshake of this age has stalled. Younger ones stay, or a crowd of members at one address would keep ending each other's.
+const STALLED_AFTER: Duration = Duration::from_secs(2);
 
 /// Counts handshakes, and decides which connection attempts may start one.
 #[derive(Clone, Debug, Default)]
@@ -57,6 +62,7 @@ struct State {
 #[derive(Debug)]
 struct Handshake {
     address: IpAddr,
+    began: Instant,
     /// Dropping it cancels the handshake.
     _cancel: oneshot::Sender<()>,
 }
@@ -64,7 +70,7 @@ struct Handshake {
 impl HandshakeLimiter {
     /// Decides whether an attempt from `address` may start a handshake. `is_validated` says whether the sender has proved that it
     /// receives packets there.
-    pub(crate) fn admit(&self, address: IpAddr, is_validated: bool) -> Admission {
+    pub(crate) fn admit(&self, address: IpAddr, is_validated: bool, now: Instant) -> Admission {
         let mut state = self.state();
         let under_way = state.handshakes.len();
         if under_way >= UNVALIDATED_MAX && !is_validated {
@@ -72,7 +78,9 @@ impl HandshakeLimiter {
         }
         let address = address.to_canonical();
         if under_way >= HANDSHAKES_MAX {
-            let Some(number) = state.choose_takeover(address) else {
+            let stalled =
+                || state.oldest(|it| it.address == address && now >= it.began + STALLED_AFTER);
+            let Some(number) = state.choose_takeover(address).or_else(stalled) else {
                 return Admission::Ignore;
             };
             state.end_handshake(number);
@@ -80,7 +88,7 @@ impl HandshakeLimiter {
         let (cancel, taken_over) = oneshot::channel();
         Admission::Accept(HandshakeSlot {
             limiter: self.clone(),
-            number: state.begin_handshake(address, cancel),
+            number: state.begin_handshake(address, now, cancel),
             taken_over,
         })
     }
@@ -105,12 +113,18 @@ impl Drop for HandshakeSlot {
 }
 
 impl State {
-    fn begin_handshake(&mut self, address: IpAddr, cancel: oneshot::Sender<()>) -> u64 {
+    fn begin_handshake(
+        &mut self,
+        address: IpAddr,
+        began: Instant,
+        cancel: oneshot::Sender<()>,
+    ) -> u64 {
         *self.per_network.entry(network_of(address)).or_default() += 1;
         *self.per_address.entry(address).or_default() += 1;
         self.last_number += 1;
         let handshake = Handshake {
             address,
+            began,
             _cancel: cancel,
         };
         self.handshakes.insert(self.last_number, handshake);
@@ -126,7 +140,8 @@ impl State {
     }
 
     /// Returns the handshake whose slot a newcomer takes over. Returns `None` if the takeover would not distribute the slots more
-    /// evenly. Exception: if each network holds one slot, a newcomer from another network takes over the oldest.
+    /// evenly. Exception: if each network, or each address of its own network, holds one slot, a newcomer without any takes over the
+    /// oldest.
     fn choose_takeover(&self, newcomer: IpAddr) -> Option<u64> {
         let count = |counts: &HashMap<IpAddr, usize>, of| counts.get(&of).copied().unwrap_or(0);
         let own_network = network_of(newcomer);
@@ -141,11 +156,18 @@ impl State {
         let addresses = self.per_address.iter();
         let addresses = addresses.filter(|(address, _)| network_of(**address) == network);
         let (busiest, slots) = addresses.max_by_key(|(_, slots)| **slots)?;
+        if *slots == 1 && !self.per_address.contains_key(&newcomer) {
+            return self.oldest(|it| network_of(it.address) == network);
+        }
         if network == own_network && *slots <= count(&self.per_address, newcomer) + 1 {
             return None;
         }
+        self.oldest(|it| it.address == *busiest)
+    }
+
+    fn oldest(&self, matches: impl Fn(&Handshake) -> bool) -> Option<u64> {
         let mut oldest_first = self.handshakes.iter();
-        let oldest = oldest_first.find(|(_, handshake)| handshake.address == *busiest);
+        let oldest = oldest_first.find(|(_, handshake)| matches(handshake));
         oldest.map(|(number, _)| *number)
     }
 }
@@ -167,7 +189,11 @@ fn count_down(counts: &mut HashMap<IpAddr, usize>, of: IpAddr) {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::LazyLock;
+
     use super::*;
+
+    static NOW: LazyLock<Instant> = LazyLock::new(Instant::now);
 
     /// Others can connect although attackers from a few addresses occupy all slots.
     #[test]
@@ -208,6 +234,25 @@ mod tests {
     }
 
     #[test]
+    fn limiter_neighbour_gets_a_slot_although_every_address_has_one() {
+        let limiter = HandshakeLimiter::default();
+        let attempt = |host| accept(&limiter, v6(1, host));
+        let mut attackers = Vec::from_iter((0..HANDSHAKES_MAX).map(attempt));
+        let _neighbour = attempt(999);
+        assert!(is_taken_over(&mut attackers[0]));
+    }
+
+    #[test]
+    fn limiter_member_takes_over_a_stalled_handshake_of_its_own_address() {
+        let limiter = HandshakeLimiter::default();
+        let mut attackers = Vec::from_iter((0..HANDSHAKES_MAX).map(|_| accept(&limiter, v4(0))));
+        assert!(is_ignored(&limiter, v4(0)));
+        let member = limiter.admit(v4(0), true, *NOW + STALLED_AFTER);
+        assert!(matches!(member, Admission::Accept(_)));
+        assert!(is_taken_over(&mut attackers[0]));
+    }
+
+    #[test]
     fn limiter_one_ipv6_network_counts_as_one_host() {
         let limiter = HandshakeLimiter::default();
         let attackers: Vec<_> = (0..HANDSHAKES_MAX)
@@ -241,28 +286,34 @@ mod tests {
     fn limiter_addresses_are_validated_when_many_handshakes_are_under_way() {
         let limiter = HandshakeLimiter::default();
         let mut slots = Vec::new();
-        while let Admission::Accept(slot) = limiter.admit(v4(slots.len()), false) {
+        while let Admission::Accept(slot) = limiter.admit(v4(slots.len()), false, *NOW) {
             slots.push(slot);
         }
         assert_eq!(slots.len(), UNVALIDATED_MAX);
-        assert!(matches!(limiter.admit(v4(0), false), Admission::Validate));
+        assert!(matches!(
+            limiter.admit(v4(0), false, *NOW),
+            Admission::Validate
+        ));
         slots.push(accept(&limiter, v4(0)));
         slots.clear();
-        assert!(matches!(limiter.admit(v4(0), false), Admission::Accept(_)));
+        assert!(matches!(
+            limiter.admit(v4(0), false, *NOW),
+            Admission::Accept(_)
+        ));
         let state = limiter.state();
         assert!(state.handshakes.is_empty());
         assert!(state.per_network.is_empty() && state.per_address.is_empty());
     }
 
     fn accept(limiter: &HandshakeLimiter, address: IpAddr) -> HandshakeSlot {
-        match limiter.admit(address, true) {
+        match limiter.admit(address, true, *NOW) {
             Admission::Accept(slot) => slot,
             other => panic!("{address}: {other:?}"),
         }
     }
 
     fn is_ignored(limiter: &HandshakeLimiter, address: IpAddr) -> bool {
-        matches!(limiter.admit(address, true), Admission::Ignore)
+        matches!(limiter.admit(address, true, *NOW), Admission::Ignore)
     }
 
     fn is_taken_over(slot: &mut HandshakeSlot) -> bool {

@@ -28,6 +28,7 @@ mod printable;
 mod reset;
 mod route;
 mod sockets;
+mod tether;
 mod tls;
 pub mod toml_file;
 pub mod traces;

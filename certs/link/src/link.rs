@@ -14,6 +14,7 @@ use crate::frame::{FrameDecoder, FrameError};
 use crate::link_error::{CLOSE_CODE, LinkError};
 use crate::outbox::{FrameWriter, Receiver, outbox};
 use crate::route::Route;
+use crate::tether::Tether;
 
 /// Maximum number of bytes to read from QUIC at once.
 const CHUNK_BYTES_MAX: usize = 64 << 10;
@@ -53,6 +54,8 @@ pub struct Closer {
     pub(crate) connection: Connection,
     route: Route,
     reason: Arc<OnceLock<String>>,
+    /// Only accepted connections have one.
+    pub(crate) tether: Option<Arc<Tether>>,
 }
 
 impl Default for LinkLimits {
@@ -177,6 +180,7 @@ impl Closer {
             connection,
             route,
             reason: Arc::new(OnceLock::new()),
+            tether: None,
         }
     }
 

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quinn::{Endpoint, Incoming, RecvStream, SendStream, ServerConfig, TokioRuntime};
+use quinn::{Endpoint, Incoming, RecvStream, SendStream, ServerConfig};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
@@ -27,6 +27,7 @@ use crate::members::Members;
 use crate::reset::endpoint_config;
 use crate::route::Route;
 use crate::sockets::{Sockets, bind_both};
+use crate::tether::{self, FAREWELL_TIME};
 use crate::tls::{ACCEPTED_WINDOW_BYTES, TlsError, server_config};
 use crate::tunnel::Tunnel;
 
@@ -34,8 +35,6 @@ use crate::tunnel::Tunnel;
 const ACCEPTED_MAX: usize = 64;
 /// Minimum time between two refusals that are logged at info, so that attackers do not fill the disk.
 const REFUSAL_LOG_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a refused peer has to read the reason, before its TCP connection is closed.
-const FAREWELL_TIME: Duration = Duration::from_millis(500);
 /// The pause after the system has failed to accept a TCP connection, for example because it has too many open files.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Maximum number of TCP connections, if the system allows so many open files.
@@ -68,7 +67,7 @@ struct Refusals {
 
 /// The end of a handshake that has not failed.
 enum Arrival {
-    Member(Authenticated),
+    Member(Box<Authenticated>),
     /// It has got the cluster file, and has left.
     Newcomer,
 }
@@ -85,7 +84,7 @@ impl Listener {
         let terms = Terms::new(local, members)?;
         let (udp, tcp) = bind_both(address)?;
         let server = Some(terms.server.clone());
-        let runtime = Arc::new(TokioRuntime);
+        let runtime = Arc::new(tether::Runtime);
         let sockets = Sockets::new(Endpoint::new(endpoint_config(local), server, udp, runtime)?);
         let terms = watch::Sender::new(terms);
         let refusals = Arc::new(Refusals::default());
@@ -193,7 +192,10 @@ impl AcceptLoop {
     fn on_incoming(&self, incoming: Incoming, handshakes: &mut JoinSet<()>) {
         let remote = incoming.remote_address();
         let is_validated = incoming.remote_address_validated() || !incoming.may_retry();
-        match self.limiter.admit(remote.ip(), is_validated) {
+        match self
+            .limiter
+            .admit(remote.ip(), is_validated, Instant::now())
+        {
             Admission::Accept(slot) => {
                 let deadline = Instant::now() + CONNECT_TIMEOUT;
                 let own = self.clone();
@@ -208,7 +210,7 @@ impl AcceptLoop {
 
     fn on_stream(&self, stream: TcpStream, remote: SocketAddr, handshakes: &mut JoinSet<()>) {
         // The handshake of TCP has validated the address.
-        if let Admission::Accept(slot) = self.limiter.admit(remote.ip(), true) {
+        if let Admission::Accept(slot) = self.limiter.admit(remote.ip(), true, Instant::now()) {
             let arriving = self.clone().meet_through(stream);
             handshakes.spawn(self.clone().within_slot(slot, remote, arriving));
         }
@@ -223,7 +225,7 @@ impl AcceptLoop {
         let accepted = async {
             if let Arrival::Member(peer) = arriving.await? {
                 tracing::debug!(%remote, identity = %peer.identity, "connection accepted");
-                let _ = self.links.send(peer).await;
+                let _ = self.links.send(*peer).await;
             }
             Ok(())
         };
@@ -269,9 +271,11 @@ impl AcceptLoop {
         deadline: Instant,
     ) -> Result<Arrival, LinkError> {
         let of = |error| route.error(error);
-        let connected = timeout_at(deadline, incoming.accept().map_err(of)?).await;
+        let (connecting, tether) = tether::accept(incoming).map_err(of)?;
+        let connected = timeout_at(deadline, connecting).await;
         let connection = connected.map_err(|_| LinkError::TimedOut)?.map_err(of)?;
-        let peer = Handshaken::of(connection, route)?;
+        let mut peer = Handshaken::of(connection, route)?;
+        peer.closer.tether = Some(Arc::new(tether));
         let closer = peer.closer.clone();
         let Ok(arrived) = timeout_at(deadline, self.answer_greeting(peer)).await else {
             closer.close("you did not complete the connection in time");
@@ -297,7 +301,7 @@ impl AcceptLoop {
         let written = send.write_all(&GREETING).await;
         written.map_err(|_| failed_greeting(&closer))?;
         let link = Link::new(closer, (send, recv), self.limits);
-        Ok(Arrival::Member(Authenticated { identity, link }))
+        Ok(Arrival::Member(Box::new(Authenticated { identity, link })))
     }
 }
 

@@ -123,6 +123,7 @@ fn names_of(
     table: &BTreeMap<Spanned<String>, Spanned<String>>,
 ) -> Result<BTreeMap<String, PublicKey>, FileError> {
     let mut names = BTreeMap::new();
+    let mut named = BTreeSet::new();
     for (name, key) in table {
         let key = key_of(file, key)?;
         // A name that looks like a key could make a list mean something else than it shows.
@@ -131,7 +132,7 @@ fn names_of(
         if !is_usable_name(name.get_ref()) || is_like_key {
             return Err(file.wrong(name.span(), "this cannot be the name of a client"));
         }
-        if names.values().any(|named| *named == key) {
+        if !named.insert(key) {
             return Err(file.wrong(name.span(), format!("the key {key} has two names")));
         }
         names.insert(name.get_ref().clone(), key);

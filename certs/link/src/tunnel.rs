@@ -12,13 +12,14 @@ use std::task::{Context, Poll, ready};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, Fuse, FusedFuture};
 use quinn::udp::{RecvMeta, Transmit};
-use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig, ServerConfig, TokioRuntime, UdpPoller};
+use quinn::{AsyncUdpSocket, Endpoint, EndpointConfig, ServerConfig, UdpPoller};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::net::tcp::{ReadHalf, WriteHalf};
 use tokio::sync::{mpsc, watch};
 
 use crate::link_error::CLOSE_CODE;
+use crate::tether;
 
 /// The longest datagram that quinn accepts.
 const DATAGRAM_BYTES_MAX: usize = 1472;
@@ -65,7 +66,7 @@ impl Tunnel {
             incoming: Mutex::new(incoming),
         });
         let config = EndpointConfig::default();
-        let runtime = Arc::new(TokioRuntime);
+        let runtime = Arc::new(tether::Runtime);
         let endpoint = Endpoint::new_with_abstract_socket(config, server, socket, runtime)?;
         let allowance = Arc::new(AtomicU64::new(STRANGER_DATAGRAMS_MAX));
         let left = Arc::clone(&allowance);

@@ -28,6 +28,12 @@ fn founders_get_the_same_id_only_from_the_same_codes() {
         found(&codes, [], Some(0)).expect("good codes").id(),
         first.id()
     );
+    let mut moved = codes.clone();
+    moved[1].role = JoinRole::Replica("mallory:7400".into());
+    assert_ne!(
+        found(&moved, [], None).expect("good codes").id(),
+        first.id()
+    );
     for index in 0..codes.len() {
         let key = PrivateKey::generate().public();
         let mut altered = codes.clone();
@@ -70,7 +76,7 @@ fn member_keeps_its_key_its_name_and_its_cluster() -> Result<(), Box<dyn std::er
     let renamed = Member::create(dir, "eve", JoinRole::Client);
     assert!(matches!(renamed, Err(JoinError::Occupied { .. })));
     let moved = bob.enter(&found(&founders(), [], None)?, None);
-    assert!(matches!(moved, Err(JoinError::Occupied { .. })));
+    assert!(matches!(moved, Err(JoinError::OtherCluster(_))));
     assert_eq!(
         fs::read_to_string(dir.join("cluster.toml"))?,
         cluster.to_toml()
