@@ -21,7 +21,7 @@ use crate::{Settings, replica, serve};
 
 /// Runs one replica of a BTS cluster.
 ///
-/// `bts join --replica` and `bts-certs cluster` create the settings file, and all files that it names.
+/// `bts join --replica` and `bts certs cluster` create the settings file, and all files that it names.
 #[derive(Parser)]
 #[command(name = "bts-replica", version, args_conflicts_with_subcommands = true)]
 struct Cli {
@@ -55,9 +55,9 @@ enum Command {
     ///
     /// Exit codes: 0 if it is ready, 1 if it is not ready or does not answer, 2 for wrong usage or settings.
     Health {
-        /// Settings file of the replica.
+        /// Settings file of the replica [default: ~/.config/bts/replica.toml].
         #[arg(long, value_name = "FILE")]
-        config: PathBuf,
+        config: Option<PathBuf>,
     },
 }
 
@@ -67,7 +67,7 @@ pub fn main(name: &str, arguments: impl IntoIterator<Item = OsString>) -> ExitCo
     let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let done = match cli.command {
         Some(Command::Check { dir, config }) => check(dir.as_deref(), config.as_deref()),
-        Some(Command::Health { config }) => health(&config),
+        Some(Command::Health { config }) => health(config),
         None => start(cli),
     };
     done.unwrap_or_else(|(code, error)| {
@@ -78,6 +78,19 @@ pub fn main(name: &str, arguments: impl IntoIterator<Item = OsString>) -> ExitCo
 
 /// An exit code, and the error to print.
 type Failed = (u8, Box<dyn std::error::Error>);
+
+/// Returns the given path, or else that of the settings that `bts join` makes.
+fn or_joined(given: Option<PathBuf>) -> Result<PathBuf, Failed> {
+    let joined = xdg::settings_dir().join("replica.toml");
+    if given.is_none() && !joined.exists() {
+        let advice = "make it with `bts join --replica`, or name other settings with --config";
+        return Err((
+            2,
+            format!("{} does not exist: {advice}", joined.display()).into(),
+        ));
+    }
+    Ok(given.unwrap_or(joined))
+}
 
 fn settings_of(path: &Path, data_dir: Option<&Path>) -> Result<Settings, Failed> {
     let settings = TomlFile::read(path).and_then(|file| Settings::parse_with(&file, data_dir));
@@ -102,8 +115,8 @@ fn check(dir: Option<&Path>, config: Option<&Path>) -> Result<ExitCode, Failed> 
     Ok(ExitCode::SUCCESS)
 }
 
-fn health(config: &Path) -> Result<ExitCode, Failed> {
-    let answer = monitor::health(config).map_err(|error| match error {
+fn health(config: Option<PathBuf>) -> Result<ExitCode, Failed> {
+    let answer = monitor::health(&or_joined(config)?).map_err(|error| match error {
         HealthError::Settings(_) | HealthError::NoHttp(_) => (2, error.into()),
         HealthError::NoAnswer { .. } | HealthError::NotReady(_) => (1, error.into()),
     })?;
@@ -112,15 +125,7 @@ fn health(config: &Path) -> Result<ExitCode, Failed> {
 }
 
 fn start(cli: Cli) -> Result<ExitCode, Failed> {
-    let joined = xdg::settings_dir().join("replica.toml");
-    if cli.config.is_none() && !joined.exists() {
-        let advice = "make it with `bts join --replica`, or name other settings with --config";
-        return Err((
-            2,
-            format!("{} does not exist: {advice}", joined.display()).into(),
-        ));
-    }
-    let path = cli.config.unwrap_or(joined);
+    let path = or_joined(cli.config)?;
     let settings = settings_of(&path, cli.data_dir.as_deref())?;
     log_to_stderr();
     if cli.end_with_stdin {

@@ -54,25 +54,7 @@ pub async fn run<M: StateMachine>(
     let http = settings.http.map(|address| serve_http(address, &monitor));
     let _http = http.transpose()?;
     let handshakes = SessionRegistry::new(settings.connections);
-    let (mut reconfiguration, history) = match settings.durability.clone() {
-        Durability::Memory => (None, History::new(settings)),
-        Durability::Sync(dir) => {
-            let (reconfiguration, history) = Reconfiguration::start(
-                settings,
-                DataDir(dir),
-                monitor.stops.clone(),
-                monitor.pauses.clone(),
-            )?;
-            (Some(reconfiguration), history)
-        }
-    };
-    let current = &history.settings;
-    if let Err(error) = current.identity.verify(&current.cluster, Role::Replica) {
-        if let Some(reconfiguration) = reconfiguration {
-            reconfiguration.close().await;
-        }
-        return Err(error.into());
-    }
+    let (mut reconfiguration, history) = recover(settings, &monitor).await?;
     let state = watch::Sender::new(ServerState {
         history: Arc::new(history),
         running: None,
@@ -117,6 +99,33 @@ pub async fn run<M: StateMachine>(
         tracer.close().await;
     }
     result
+}
+
+/// Finds the newest configuration in the data directory. Fails if its authorities do not accept the replica's certificate.
+async fn recover(
+    settings: Settings,
+    monitor: &Monitor,
+) -> Result<(Option<Reconfiguration>, History), RunError> {
+    let (reconfiguration, history) = match settings.durability.clone() {
+        Durability::Memory => (None, History::new(settings)),
+        Durability::Sync(dir) => {
+            let (reconfiguration, history) = Reconfiguration::start(
+                settings,
+                DataDir(dir),
+                monitor.stops.clone(),
+                monitor.pauses.clone(),
+            )?;
+            (Some(reconfiguration), history)
+        }
+    };
+    let current = &history.settings;
+    if let Err(error) = current.identity.verify(&current.cluster, Role::Replica) {
+        if let Some(reconfiguration) = reconfiguration {
+            reconfiguration.close().await;
+        }
+        return Err(error.into());
+    }
+    Ok((reconfiguration, history))
 }
 
 /// Tells the reconfigurer the condition of the replica, until the sender of `state` is dropped.

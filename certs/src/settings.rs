@@ -15,7 +15,7 @@ pub(crate) fn replica(
     in_memory: bool,
 ) -> String {
     format!(
-        "# Settings of one replica: bts-replica --config {stem}.toml\n\
+        "# Settings of one replica: bts replica --config {stem}.toml\n\
          # Paths are relative to this file.\n\n\
          {index}{files}\
          listen = {listen}\n\n\

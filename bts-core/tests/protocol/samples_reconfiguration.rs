@@ -77,6 +77,7 @@ impl Samples {
             successor,
             certificate: self.inherited(),
         };
+        let approved = Box::new(self.approved());
         let part = ChangeReply::Part {
             file: state.hash,
             offset: 0,
@@ -110,10 +111,7 @@ impl Samples {
                 }),
             ),
             ("change.snapshot", ChangeReply::Snapshot(snapshot)),
-            (
-                "change.approval",
-                ChangeReply::Approval(Some(Box::new(self.approved()))),
-            ),
+            ("change.approval", ChangeReply::Approval(Some(approved))),
             ("change.refused", ChangeReply::Refused("no".into())),
         ]
     }

@@ -91,7 +91,7 @@ impl Network {
     /// Returns the settings of each client, by its name.
     pub(super) fn configs(&self) -> BTreeMap<&'static str, Config> {
         let config = |(number, name)| {
-            let key = PrivateKey(self.world.setup.client_key(number).clone());
+            let key = PrivateKey(self.world.setup.client_key(number));
             let config = Config::new(self.cluster.clone(), key.identity(name));
             (name, config.expect("the identity of a client"))
         };
