@@ -125,7 +125,7 @@ fn take_that_has_waited_for_an_hour_is_repeated_soon_after_q_votes() {
     harness.replies(0..3, request, &ReplyBody::Voted);
     harness.takes();
     harness.pass_ms(10_000);
-    assert!(!harness.takes().is_empty());
+    assert!(harness.takes().iter().any(|(to, ..)| *to == 0));
 }
 
 /// E6: a client that may read but not take must not wait forever.
