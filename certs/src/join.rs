@@ -39,7 +39,7 @@ pub enum JoinError {
     Cluster(#[from] FileError),
     #[error(transparent)]
     Load(#[from] LoadError),
-    #[error("{} belongs to {other}: choose another directory with --dir", file.display())]
+    #[error("{} belongs to {other}: choose another directory with --dir. To correct a name or address instead, delete this file", file.display())]
     Occupied { file: PathBuf, other: String },
     #[error("{} is the file of another cluster: choose another directory with --dir. To leave that cluster instead, delete this file, the .transitions file beside it, and the data directory of a replica", .0.display())]
     OtherCluster(PathBuf),
