@@ -21,7 +21,8 @@ use crate::clock::uptime;
 use crate::error::Error;
 use crate::mutex::lock;
 use crate::tasks::record::{
-    Event, Failure, FailureKind, Fingerprint, LOST_BEFORE_ALONE, Task, TaskState, batch,
+    Event, Failure, FailureKind, FailureReason, Fingerprint, LOST_BEFORE_ALONE, Task, TaskState,
+    batch,
 };
 use crate::tasks::store::{Applied, CONCURRENT, Queue, patiently};
 use crate::tuple::Field;
@@ -176,7 +177,8 @@ impl Keeper {
         let (ready, turn, is_suspect) = match prepared {
             Ok(prepared) => prepared,
             Err(Obstacle::Declined(reason)) => {
-                return end(held, Ending::Decline(reason), None).await;
+                held.job.stop();
+                return held.decline(reason).await;
             }
             Err(Obstacle::Event(event)) => return end(held, Ending::Step(event), None).await,
             Err(Obstacle::Failed(error)) => return Err(error),
@@ -256,6 +258,11 @@ async fn end(held: &Held, ending: Ending, input: Option<Fingerprint>) -> Result<
     match ending {
         Ending::Outcomes(items) => held.record(items, input).await,
         Ending::Fail(failure) => held.fail(failure).await,
+        // The reason may hold for the first input alone. The map makes a task of each input, so that none waits for another.
+        Ending::Decline(reason) if held.claimed.task.is_batch() => {
+            held.apply(&Event::Abort(FailureReason::Declined, reason))
+                .await
+        }
         Ending::Decline(reason) => held.decline(reason).await,
         Ending::Step(event) => held.apply(&event).await,
     }

@@ -11,6 +11,23 @@ use bts_client::{Error, ErrorKind};
 use super::*;
 
 #[tokio::test]
+async fn map_input_that_is_declined_holds_up_no_other_of_its_batch() -> Tested {
+    let tasks = queue::<u64, u64>("map-declined").await;
+    let run = Arc::new(Mutex::new(BTreeSet::new()));
+    let noted = Arc::clone(&run);
+    tokio::spawn(tasks.worker().run(move |number, _| {
+        noted.lock().expect("no panic").insert(number);
+        std::future::ready(match number {
+            150 | 160 | 170 => Outcome::Declined("its file is elsewhere".into()),
+            _ => Outcome::Done(number),
+        })
+    }));
+    let _map = tasks.map(0..200).await?;
+    until(async || run.lock().expect("no panic").len() == 200).await;
+    Ok(())
+}
+
+#[tokio::test]
 async fn map_batches_short_inputs_and_gives_each_its_own_outcome() {
     let tasks = queue::<u64, u64>("map").await;
     let runs = Arc::new(Mutex::new(Vec::new()));
