@@ -6,8 +6,8 @@ from ._values import Field, Pattern
 
 __all__ = [
     "Call", "Client", "Death", "Guard", "Handle", "Keys", "Lease", "Log", "Map", "Queue", "Runtime", "Sent", "Space", "SealingKey", "Stream", "Vacancy",
-    "Wakeups", "Worker", "command", "connect", "log_to_stderr", "pack_next_input", "pack_outcomes", "pack_report", "processors", "start",
-    "unpack_request", "verify",
+    "Wakeups", "Worker", "command", "connect", "default_settings", "log_to_stderr", "pack_next_input", "pack_outcomes", "pack_report",
+    "processors", "start", "unpack_request", "verify",
 ]  # fmt: skip
 
 def command(python: str, arguments: Sequence[str]) -> int: ...
