@@ -125,7 +125,8 @@ fn model_omitted_details_do_not_matter() {
 /// Replicas vote for a swap and apply it at any time, while a client reads twice.
 #[test]
 fn model_a1_reads_never_see_a_swap_undone() {
-    for reads in [[Read::X, Read::Y], [Read::Y, Read::X]] {
+    let orders = [[Read::Y, Read::X], [Read::X, Read::Y]];
+    for reads in orders.into_iter().take(short_or_long(1, 2)) {
         for decided in Decided::ALL {
             let bounds = SwapBounds {
                 reads,
@@ -262,7 +263,7 @@ fn model_a5_c1_invented_version_does_not_remove_the_decision() {
     let bounds = GcBounds {
         invented: true,
         dropped: false,
-        states_max: short_or_long(5_000, 20_000),
+        states_max: short_or_long(2_000, 20_000),
         ..GcBounds::default()
     };
     let verdict = gc::run(&bounds);
@@ -308,9 +309,11 @@ fn model_a5_a6_c1_finds_every_broken_gc_rule() {
         ),
     ];
     assert_eq!(expected.len(), BrokenGcRule::value_variants().len());
+    // Later effects lie much deeper in the search.
+    let finds_later_effects = short_or_long(false, true);
     for (broken, at_once, later) in expected {
         assert_eq!(violation(broken, true), Some(at_once), "{broken:?}");
-        if later.is_some() {
+        if finds_later_effects && later.is_some() {
             assert_eq!(violation(broken, false), later, "{broken:?}");
         }
     }
