@@ -136,7 +136,8 @@ impl Environment {
         // If the measurement was interrupted, its operations may write tuples until their clients have closed.
         self.close().await;
         let space = self.worker().await?.space;
-        if self.options.workloads().contains(&Workload::Tasks) {
+        let uses_tasks = |it: &Workload| matches!(it, Workload::Tasks | Workload::Backlog);
+        if self.options.workloads().iter().any(uses_tasks) {
             let queue: Tasks<u64, u64> = space.tasks(QUEUE);
             queue.clear().await?;
         }

@@ -10,7 +10,7 @@ use crate::load::Load;
 use crate::options::Bench;
 use crate::usage;
 use crate::worker::{Clock, Histogram, Worker, histogram};
-use crate::workload::Workload;
+use crate::workload::{Workload, backlog};
 
 /// Duration of the warm-up before each measurement.
 const WARM_UP: Duration = Duration::from_millis(300);
@@ -55,6 +55,9 @@ pub(crate) async fn measure(
     workload: Workload,
     load: Load,
 ) -> Result<Figures, BenchError> {
+    if workload == Workload::Backlog {
+        return measure_backlog(environment, options.backlog, load).await;
+    }
     if workload == Workload::Inp {
         environment.stock(load, options.seconds).await?;
     }
@@ -67,27 +70,79 @@ pub(crate) async fn measure(
     let clock = workers[0].clock.clone();
     let working = start(workload, options, &workers);
     tokio::time::sleep_until(clock.from.into()).await;
-    let cpu = || (usage::cpu_of_all(&environment.pids()), usage::cpu_of_this());
-    let (began, before) = (Instant::now(), cpu());
+    let began = Instant::now();
+    let before = Cpu::now(environment);
     let ended = clock.over().await;
-    let after = cpu();
+    let spent = Cpu::now(environment).since(before);
     let (latencies, slowest_share) = finish(working).await?;
     workload.clean(&workers[0]).await?;
     environment.check()?;
     if workload == Workload::Out {
         environment.stocked = load.workers();
     }
-    let spent =
-        |before: Option<Duration>, after: Option<Duration>| Some(after?.saturating_sub(before?));
     Ok(Figures {
         workload,
         load,
         elapsed: ended.saturating_duration_since(began),
         latencies,
         slowest_share: slowest_share.filter(|_| workload.do_workers_compete()),
-        replicas_cpu: spent(before.0, after.0),
-        clients_cpu: spent(before.1, after.1),
+        replicas_cpu: spent.replicas,
+        clients_cpu: spent.clients,
     })
+}
+
+/// Runs a job of this many tasks. The submitter has a client of its own.
+async fn measure_backlog(
+    environment: &mut Environment,
+    tasks: u64,
+    load: Load,
+) -> Result<Figures, BenchError> {
+    let clients = Load {
+        clients: load.clients + 1,
+        in_flight: 1,
+    };
+    let clock = || Clock::new(Duration::ZERO, Duration::ZERO);
+    let all = environment.workers(clients, clock).await?;
+    let began = Instant::now();
+    let before = Cpu::now(environment);
+    let latencies = backlog::run(&all[0], &all[1..], load.in_flight, tasks).await?;
+    let spent = Cpu::now(environment).since(before);
+    environment.check()?;
+    Ok(Figures {
+        workload: Workload::Backlog,
+        load,
+        elapsed: began.elapsed(),
+        latencies,
+        slowest_share: None,
+        replicas_cpu: spent.replicas,
+        clients_cpu: spent.clients,
+    })
+}
+
+/// CPU times, as far as they are known.
+#[derive(Clone, Copy)]
+struct Cpu {
+    replicas: Option<Duration>,
+    clients: Option<Duration>,
+}
+
+impl Cpu {
+    fn now(environment: &Environment) -> Self {
+        Self {
+            replicas: usage::cpu_of_all(&environment.pids()),
+            clients: usage::cpu_of_this(),
+        }
+    }
+
+    fn since(self, before: Self) -> Self {
+        let spent = |before: Option<Duration>, after: Option<Duration>| {
+            Some(after?.saturating_sub(before?))
+        };
+        Self {
+            replicas: spent(before.replicas, self.replicas),
+            clients: spent(before.clients, self.clients),
+        }
+    }
 }
 
 type Working = JoinSet<Result<Option<Histogram>, BenchError>>;

@@ -37,6 +37,10 @@ pub struct Bench {
     #[arg(long, value_name = "N", default_value_t = 1000,
           value_parser = value_parser!(u64).range(1..=100_000_000))]
     pub(crate) live: u64,
+    /// Number of tasks in the workload `backlog`, which takes as long as they need
+    #[arg(long, value_name = "N", default_value_t = 5000,
+          value_parser = value_parser!(u64).range(1..=10_000_000))]
+    pub(crate) backlog: u64,
     /// Number of replicas
     #[arg(long, short = 'n', value_name = "N", default_value_t = 4,
           value_parser = value_parser!(u32).range(1..=REPLICAS_MAX as i64))]
@@ -62,7 +66,8 @@ impl Bench {
 
     pub(crate) fn clients_max(&self) -> usize {
         let clients = self.clients.iter().map(|load| load.clients);
-        clients.max().unwrap_or(1)
+        let submitters = usize::from(self.workloads().contains(&Workload::Backlog));
+        clients.max().unwrap_or(1) + submitters
     }
 }
 

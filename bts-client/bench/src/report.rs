@@ -87,7 +87,7 @@ impl<'a> Report<'a> {
     pub(crate) fn rows(&self, figures: &Figures) -> Vec<String> {
         let cells = COLUMNS.iter().map(|(_, _, width, of)| {
             let text = of(figures).unwrap_or_else(|| "-".into());
-            format!("{text:>width$}")
+            format!(" {text:>0$}", width - 1)
         });
         let name = figures.workload.name();
         let mut rows = vec![format!("{name:NAMES$}{}", cells.collect::<String>())];

@@ -1,5 +1,6 @@
 //! The workloads, and what each worker does in them.
 
+pub(crate) mod backlog;
 mod exchange;
 mod farm;
 mod hand_off;
@@ -42,6 +43,8 @@ pub(crate) enum Workload {
     Queues,
     /// Push a task, claim one, and deliver its result, all in one task queue
     Tasks,
+    /// Push many tasks, run them on workers (4x8 is 4 workers with 8 slots), and read and remove the results
+    Backlog,
     /// Mix of 50 % reads, 20 % writes, 20 % takes and 10 % swaps
     Mixed,
     /// Connect as a new client, and read one of the live tuples
@@ -129,7 +132,9 @@ impl Workload {
             Self::Inp | Self::HandOff | Self::Swap | Self::Queue | Self::Queues => {
                 Ok(worker.space.rdp(&any_of(Tag::Live, 0)).await.map(drop)?)
             }
-            Self::Out | Self::Tasks | Self::Counter | Self::Log | Self::Mutex => Ok(()),
+            Self::Out | Self::Tasks | Self::Backlog | Self::Counter | Self::Log | Self::Mutex => {
+                Ok(())
+            }
         }
     }
 
@@ -150,6 +155,7 @@ impl Workload {
             Self::Hot => worker.repeat(|| plain::hot(worker)).await?,
             Self::Queue | Self::Queues => return exchange::exchange(worker, assignment).await,
             Self::Tasks => farm::tasks(worker, assignment.claimer).await?,
+            Self::Backlog => unreachable!("a backlog is measured as a whole"),
             Self::Counter => {
                 let counter = worker.space.counter(KEY);
                 worker.repeat(|| counter.add(1)).await?

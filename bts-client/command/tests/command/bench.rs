@@ -44,7 +44,7 @@ fn interrupt_bench(site: &Site) {
 #[test]
 fn bench_measures_all_requested_workloads() {
     let directory = tempfile::tempdir().expect("a temporary directory");
-    let line = "bench --dir . --json --all --clients 2x2 --seconds 0.3 --live 10";
+    let line = "bench --dir . --json --all --clients 2x2 --seconds 0.3 --live 10 --backlog 40";
     let output = succeeds(directory.path(), &Vec::from_iter(line.split(' ')));
     let left = std::fs::read_dir(&directory)
         .expect("it was just made")
@@ -52,7 +52,7 @@ fn bench_measures_all_requested_workloads() {
     assert_eq!(left, 0, "the cluster is gone");
     let figures: Value = serde_json::from_str(&output).expect("it is JSON");
     let workloads = figures["workloads"].as_array().expect("a list");
-    assert_eq!(workloads.len(), 15, "{figures}");
+    assert_eq!(workloads.len(), 16, "{figures}");
     let has_name = |name: &str| workloads.iter().any(|one| one["name"] == name);
     assert!(has_name("hand-off"), "reports use the names of arguments");
     for one in workloads {
