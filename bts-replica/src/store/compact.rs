@@ -5,6 +5,7 @@
 //! batch loses nothing.
 
 use super::StoreError;
+use super::compression::History;
 use super::directory::OpenFile;
 use super::format::{
     self, CompleteFile, FrameHash, Kind, SEGMENT_BYTES, SegmentId, State, split_record,
@@ -32,7 +33,7 @@ pub(super) struct Compaction {
     sources: Vec<CompleteFile>,
     /// The index of the old file that is being read, and its reader.
     source: usize,
-    reader: Option<FrameReader>,
+    reader: Option<(FrameReader, History)>,
     output: Option<Output>,
     done: Vec<(CompleteFile, LiveRecords)>,
 }
@@ -42,9 +43,12 @@ pub(super) struct Compaction {
 struct Output {
     file: SegmentId,
     blob: Box<dyn OpenFile>,
-    /// The next frame: a placeholder for its header, and its records.
+    /// The records of the next frame.
     pending: Vec<u8>,
+    history: History,
     end: u64,
+    /// The bytes that compression has saved.
+    saved: u64,
     synced: u64,
     frames: u64,
     hash: FrameHash,
@@ -101,7 +105,7 @@ impl Compaction {
         self.done
     }
 
-    /// Copies the live records of the next frame. Returns its length, or `None` if there are no more frames.
+    /// Copies the live records of the next frame. Returns its plain length, or `None` if there are no more frames.
     fn copy_frame(
         &mut self,
         wal_dir: &WalDir,
@@ -112,9 +116,9 @@ impl Compaction {
             return Ok(None);
         };
         let (file, end) = (*file, *end);
-        let mut reader = match self.reader.take() {
+        let (mut reader, mut history) = match self.reader.take() {
             Some(reader) => reader,
-            None => wal_dir.reader(file, self.salt)?,
+            None => (wal_dir.reader(file, self.salt)?, History::default()),
         };
         let read = reader.read().map_err(wal_dir.error(file, "read"))?;
         let at = reader.at();
@@ -122,8 +126,9 @@ impl Compaction {
         if frame.end >= end {
             self.source += 1;
         }
-        let records = format::split_body(reader.body(&frame));
-        let (mut rest, _) = records.ok_or_else(|| broken(wal_dir, file, at))?;
+        let records = history.unpack(reader.body(&frame));
+        let (records, _) = records.ok_or_else(|| broken(wal_dir, file, at))?;
+        let mut rest = records.as_slice();
         while !rest.is_empty() {
             let (lsn, record, after) =
                 split_record(rest).ok_or_else(|| broken(wal_dir, file, at))?;
@@ -133,9 +138,9 @@ impl Compaction {
             }
         }
         if frame.end < end {
-            self.reader = Some(reader);
+            self.reader = Some((reader, history));
         }
-        Ok(Some(frame.end - frame.at))
+        Ok(Some((frame.end - frame.at).max(records.len() as u64)))
     }
 
     fn copy_record(
@@ -146,7 +151,8 @@ impl Compaction {
         record: &[u8],
     ) -> Result<(), StoreError> {
         let fits = |output: &Output| {
-            output.live.admits(lsn) && output.end + (output.pending.len() as u64) < SEGMENT_BYTES
+            let plain_bytes = output.end + output.saved + output.pending.len() as u64;
+            output.live.admits(lsn) && plain_bytes < SEGMENT_BYTES
         };
         if self.output.as_ref().is_some_and(|output| !fits(output)) {
             self.end_output(wal_dir, state)?;
@@ -175,6 +181,7 @@ impl Compaction {
                 file: output.file,
                 end: output.end,
                 hash: output.hash,
+                saved: output.saved,
                 records: output.live.records(),
                 first: Lsn(first),
                 last: Lsn(last),
@@ -195,7 +202,9 @@ impl Output {
         Ok(Self {
             file,
             blob,
-            pending: new_frame(),
+            pending: Vec::new(),
+            history: History::default(),
+            saved: 0,
             end: FILE_HEADER_BYTES as u64,
             synced: 0,
             frames: 0,
@@ -205,11 +214,12 @@ impl Output {
     }
 
     fn write(&mut self, wal_dir: &WalDir, salt: Salt, state: &State) -> Result<(), StoreError> {
-        if self.pending.len() == new_frame().len() {
+        if self.pending.is_empty() {
             return Ok(());
         }
-        let mut pending = std::mem::replace(&mut self.pending, new_frame());
-        set_records_length(&mut pending, FRAME_HEADER_BYTES);
+        let mut pending = vec![0; FRAME_HEADER_BYTES];
+        self.saved += self.history.pack(&self.pending, &mut pending);
+        self.pending.clear();
         let file = self.file;
         let binding = Binding { salt, file };
         self.frames += 1;
@@ -229,20 +239,6 @@ impl Output {
         self.blob.sync().map_err(failed)?;
         self.synced = self.end;
         Ok(())
-    }
-}
-
-/// Returns a buffer with placeholders for the header of a frame, and for the length of its records.
-fn new_frame() -> Vec<u8> {
-    vec![0; FRAME_HEADER_BYTES + 4]
-}
-
-/// Writes the length of the records at `start`, where the body begins. The buffer must end with the records.
-pub(super) fn set_records_length(buffer: &mut [u8], start: usize) {
-    let length = buffer.len().saturating_sub(start + 4);
-    let length = u32::try_from(length).expect("frames are shorter than 4 GiB");
-    if let Some(field) = buffer.get_mut(start..start + 4) {
-        field.copy_from_slice(&length.to_le_bytes());
     }
 }
 

@@ -9,7 +9,7 @@ use bts_core::peer_wals::Peers;
 use serde::{Deserialize, Serialize};
 
 /// The first bytes of each file. Increase the number when the layout of the log or the meaning of a record changes.
-pub(super) const FORMAT: &str = "bts log 13";
+pub(super) const FORMAT: &str = "bts log 14";
 /// The prefix that all versions of `FORMAT` share.
 pub(super) const ANY_FORMAT: &str = "bts log ";
 
@@ -62,6 +62,8 @@ pub(super) struct CompleteFile {
     /// Where the file ends, and the hash of its last frame. This hash covers all earlier frames of the file.
     pub(super) end: u64,
     pub(super) hash: FrameHash,
+    /// The bytes that compression has saved in it.
+    pub(super) saved: u64,
     pub(super) records: u64,
     pub(super) first: Lsn,
     pub(super) last: Lsn,
@@ -84,6 +86,15 @@ pub(super) struct State {
     pub(super) complete_files: Vec<CompleteFile>,
     /// The file to which batches are appended.
     pub(super) tail: Tail,
+    /// The bytes that compression has saved in this file.
+    pub(super) tail_saved: u64,
+}
+
+impl CompleteFile {
+    /// Returns the length that the file would have without compression.
+    pub(super) fn plain_bytes(&self) -> u64 {
+        self.end + self.saved
+    }
 }
 
 impl State {
@@ -91,6 +102,7 @@ impl State {
     pub(super) fn add_batch(&mut self, hash: FrameHash, end: u64, changes: MetadataUpdate) {
         (self.batches, self.hash, self.tail.end) = (self.batches + 1, hash, end);
         (self.last, self.accepted) = (changes.last, changes.accepted);
+        self.tail_saved = changes.saved;
         if let Some(peers) = changes.peers {
             self.peers = peers;
         }
@@ -99,14 +111,14 @@ impl State {
         }
     }
 
-    /// Returns the length of the log: the sum of its files, each up to the end of its last frame.
+    /// Returns the length of the log without compression: the sum of its files, each up to the end of its last frame.
     pub(super) fn bytes(&self) -> u64 {
         let complete: u64 = self
             .complete_files
             .iter()
-            .map(|complete| complete.end)
+            .map(CompleteFile::plain_bytes)
             .sum();
-        complete + self.tail.end
+        complete + self.tail.end + self.tail_saved
     }
 }
 
@@ -116,6 +128,8 @@ impl State {
 pub(super) struct MetadataUpdate {
     pub(super) last: Lsn,
     pub(super) accepted: bool,
+    /// The bytes that compression has saved in the file, up to and including this batch.
+    pub(super) saved: u64,
     pub(super) identity: Option<(StoreIdentity, Incarnation)>,
     pub(super) complete_files: Option<Vec<CompleteFile>>,
     pub(super) peers: Option<Peers>,
@@ -192,10 +206,4 @@ pub(super) fn split_record(rest: &[u8]) -> Option<(u64, &[u8], &[u8])> {
     let length = usize::try_from(u32::from_le_bytes(*length)).ok()?;
     let (record, rest) = rest.split_at_checked(length)?;
     Some((u64::from_le_bytes(*lsn), record, rest))
-}
-
-/// Splits the body of a frame into its records and its [`MetadataUpdate`].
-pub(super) fn split_body(body: &[u8]) -> Option<(&[u8], &[u8])> {
-    let (length, rest) = body.split_first_chunk::<4>()?;
-    rest.split_at_checked(usize::try_from(u32::from_le_bytes(*length)).ok()?)
 }

@@ -9,7 +9,8 @@
 //!
 //! | bytes | content |
 //! |---|---|
-//! | 4 | length of all records |
+//! | 4 | stored length of all records |
+//! | 4 | their plain length; if it is greater, they are compressed (`compression.rs`) |
 //! | | the records, each with its number (8 bytes), its length (4 bytes) and its encoding |
 //! | | in a segment, a `MetadataUpdate` (`format.rs`), which may list the files of the log or name the next segment |
 //!
@@ -28,6 +29,7 @@
 
 mod ballast;
 mod compact;
+mod compression;
 mod directory;
 mod disk;
 mod disk_space;

@@ -8,11 +8,11 @@ use bts_core::ids::{Incarnation, Lsn};
 use bts_core::peer_wals::Peers;
 
 use super::StoreError;
-use super::compact::set_records_length;
+use super::compression::History;
 use super::directory::OpenMode;
 use super::format::{
-    self, ANY_FORMAT, CompleteFile, FORMAT, FrameHash, Kind, MetadataUpdate, SegmentId, State,
-    StoreIdentity, Tail,
+    self, ANY_FORMAT, CompleteFile, FORMAT, Kind, MetadataUpdate, SegmentId, State, StoreIdentity,
+    Tail,
 };
 use super::frame::{
     self, Binding, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, Frame, FrameReader, Salt,
@@ -69,14 +69,15 @@ impl RecordSummary {
         self.last = Lsn(lsn);
     }
 
-    /// Returns the file as a complete one, if it has records.
-    fn complete_file(&self, at: Tail, hash: FrameHash) -> Option<CompleteFile> {
+    /// Returns the tail of this state as a complete file, if it has records.
+    fn complete_file(&self, state: &State) -> Option<CompleteFile> {
         let Self { count, first, last } = *self;
-        let Tail { file, end } = at;
+        let Tail { file, end } = state.tail;
         (count > 0).then_some(CompleteFile {
             file,
             end,
-            hash,
+            hash: state.hash,
+            saved: state.tail_saved,
             records: count,
             first,
             last,
@@ -202,7 +203,8 @@ fn read_batches(
     let file = reader.file();
     let read_error = wal_dir.error(file, "read");
     let mut records = RecordSummary::default();
-    let changes = read_changes(wal_dir, &reader, &first, &mut records)?;
+    let mut history = History::default();
+    let changes = read_changes(wal_dir, &reader, &first, &mut history, &mut records)?;
     let mut next_file = changes.next_file;
     let mut state = first_state(changes, &first, file).ok_or_else(|| {
         wal_dir.damaged(
@@ -217,7 +219,7 @@ fn read_batches(
             let what = format!("the batch at byte {} is out of order", frame.at);
             return Err(wal_dir.damaged(file, what));
         }
-        let changes = read_changes(wal_dir, &reader, &frame, &mut records)?;
+        let changes = read_changes(wal_dir, &reader, &frame, &mut history, &mut records)?;
         (next_file, last_begins) = (changes.next_file, frame.at);
         state.add_batch(frame.hash, frame.end, changes);
     }
@@ -252,6 +254,7 @@ fn first_state(changes: MetadataUpdate, first: &Frame, file: SegmentId) -> Optio
             file,
             end: first.end,
         },
+        tail_saved: changes.saved,
     })
 }
 
@@ -273,13 +276,11 @@ fn follow_rotation(
     // If the file was reused, old bytes follow. So only an intact header shows that a batch is incomplete.
     let is_torn = reader.is_torn(1).map_err(wal_dir.error(next, "read"))?;
     examined.torn = is_torn.then_some(tail);
-    let State {
-        hash,
-        complete_files,
-        ..
-    } = &mut examined.state;
-    complete_files.extend(records.complete_file(examined.last, *hash));
-    examined.state.tail = tail;
+    let state = &mut examined.state;
+    let complete = records.complete_file(state);
+    state.complete_files.extend(complete);
+    state.tail = tail;
+    state.tail_saved = 0;
     Ok(())
 }
 
@@ -308,10 +309,12 @@ fn read_changes(
     wal_dir: &WalDir,
     reader: &FrameReader,
     frame: &Frame,
+    history: &mut History,
     records: &mut RecordSummary,
 ) -> Result<MetadataUpdate, StoreError> {
     let mut read = || {
-        let (mut rest, changes) = format::split_body(reader.body(frame))?;
+        let (all, changes) = history.unpack(reader.body(frame))?;
+        let mut rest = all.as_slice();
         while !rest.is_empty() {
             let (lsn, _, after) = format::split_record(rest)?;
             records.add(lsn);
@@ -335,8 +338,8 @@ pub(super) fn create(wal_dir: &WalDir, identity: &StoreIdentity) -> Result<(), S
         ..MetadataUpdate::default()
     };
     let (salt, file) = (rand::random(), SegmentId::random(Kind::Segment));
-    let mut frame = vec![0; FRAME_HEADER_BYTES + 4];
-    set_records_length(&mut frame, FRAME_HEADER_BYTES);
+    let mut frame = vec![0; FRAME_HEADER_BYTES];
+    History::default().pack(&[], &mut frame);
     frame.extend(codec::encode(&changes));
     let binding = Binding { salt, file };
     frame::finish(&mut frame, 0, &binding, FILE_HEADER_BYTES as u64, (1, 0));

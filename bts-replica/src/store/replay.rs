@@ -8,6 +8,7 @@ use bts_core::ids::Lsn;
 use bts_core::replica::Record;
 
 use super::StoreError;
+use super::compression::History;
 use super::format::{self, CompleteFile, FrameHash, Kind, SegmentId, State};
 use super::frame::{FILE_HEADER_BYTES, Frame, FrameReader, Salt, header};
 use super::segments::WalDir;
@@ -43,8 +44,10 @@ struct Open {
     /// The number and the hash of the last frame that was read.
     seen: Option<(u64, FrameHash)>,
     frame: Option<Frame>,
-    /// The part of the frame's body with the records that were not read yet.
-    records: std::ops::Range<usize>,
+    history: History,
+    /// The records of the frame, and how many of these bytes were read.
+    records: Vec<u8>,
+    read: usize,
 }
 
 impl<'a> Replay<'a> {
@@ -132,7 +135,9 @@ impl<'a> Replay<'a> {
             reader,
             seen: None,
             frame: None,
-            records: 0..0,
+            history: History::default(),
+            records: Vec::new(),
+            read: 0,
         })
     }
 
@@ -163,17 +168,16 @@ impl Open {
 
     /// Returns the next record of the current frame, with its number and length.
     fn record(&mut self, wal_dir: &WalDir) -> Result<Option<(u64, usize, Record)>, StoreError> {
-        let Some(frame) = self.frame.as_ref().filter(|_| !self.records.is_empty()) else {
+        let rest = self.records.get(self.read..).unwrap_or_default();
+        if rest.is_empty() {
             return Ok(None);
-        };
-        let body = self.reader.body(frame);
-        let rest = body.get(self.records.clone()).unwrap_or_default();
+        }
         let (lsn, bytes, after) =
             format::split_record(rest).ok_or_else(|| self.damaged(wal_dir, "is truncated"))?;
         let length = bytes.len();
         let record = codec::decode_peer(bytes)
             .map_err(|error| self.damaged(wal_dir, &format!("has an invalid record: {error}")))?;
-        self.records.start = self.records.end - after.len();
+        self.read = self.records.len() - after.len();
         Ok(Some((lsn, length, record)))
     }
 
@@ -198,11 +202,11 @@ impl Open {
             return Err(wal_dir.damaged(file, what));
         };
         self.seen = Some((frame.number, frame.hash));
-        let records =
-            format::split_body(self.reader.body(&frame)).map(|(records, _)| records.len());
+        let unpacked = self.history.unpack(self.reader.body(&frame));
+        let records = unpacked.map(|(records, _)| records);
         self.frame = Some(frame);
-        let records = records.ok_or_else(|| self.damaged(wal_dir, "is truncated"))?;
-        self.records = 4..4 + records;
+        self.records = records.ok_or_else(|| self.damaged(wal_dir, "is truncated"))?;
+        self.read = 0;
         Ok(true)
     }
 }

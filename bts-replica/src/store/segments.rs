@@ -185,8 +185,8 @@ impl Segments {
     }
 
     /// Returns whether a batch of this length fits into the current segment. The first batch of a segment always fits.
-    pub(super) fn fits(&self, bytes: usize) -> bool {
-        self.is_fresh() || self.active.end + bytes as u64 <= SEGMENT_BYTES - 2 * PAGE_BYTES
+    pub(super) fn fits(&self, bytes: u64) -> bool {
+        self.is_fresh() || self.active.end + bytes <= SEGMENT_BYTES - 2 * PAGE_BYTES
     }
 
     /// Writes a frame after the last one, and makes it durable. `buffer` has a placeholder for the header of a file before the

@@ -43,7 +43,7 @@ pub(crate) struct Totals {
 
 impl TrackedFile {
     fn live_bytes(&self) -> u64 {
-        let bytes = self.complete.end - FILE_HEADER_BYTES as u64;
+        let bytes = self.complete.plain_bytes() - FILE_HEADER_BYTES as u64;
         self.live.share_of(bytes)
     }
 

@@ -15,7 +15,8 @@ use bts_core::peer_wals::Peers;
 use bts_core::replica::{DiskState, Unreplayable};
 
 use super::ballast::Ballast;
-use super::compact::{Compaction, set_records_length};
+use super::compact::Compaction;
+use super::compression::{History, LENGTHS_BYTES};
 use super::directory::{Directory, OsDirectory};
 use super::disk_space::{DiskSpace, StoreLimit};
 use super::format::{self, CompleteFile, MetadataUpdate, SegmentId, State, StoreIdentity};
@@ -32,7 +33,7 @@ use super::{Records, Store, StoreError, Usage, WriteBatch};
 const BATCH_BYTES_MAX: usize = if cfg!(test) { 1 << 20 } else { 64 << 20 };
 /// Maximum capacity of the buffer that is kept for the next batch.
 const BUFFER_BYTES_MAX: usize = 1 << 20;
-/// Where the body of the frame begins in the buffer of a batch.
+/// Where the body of the frame begins in the bytes of a batch.
 const BODY: usize = FILE_HEADER_BYTES + FRAME_HEADER_BYTES;
 
 #[derive(Debug)]
@@ -45,7 +46,9 @@ pub(crate) struct DiskStore {
     state: State,
     files: WalFiles,
     log: Writing,
+    /// The records of the next batch.
     buffer: Vec<u8>,
+    history: History,
     /// The compaction that is under way.
     compaction: Option<Compaction>,
     /// The files of a complete compaction. The next batch lists them in place of the old files.
@@ -151,7 +154,8 @@ impl DiskStore {
             state: examined.state.clone(),
             files: WalFiles::default(),
             log: Writing::ReadOnly,
-            buffer: new_buffer(),
+            buffer: Vec::new(),
+            history: History::default(),
             compaction: None,
             compacted: None,
             emptied: None,
@@ -187,6 +191,7 @@ impl DiskStore {
             Some(last).filter(|last| *last != examined.state.tail.file && !holds_records);
         self.salt = examined.salt;
         self.state = examined.state;
+        self.history = History::default();
         let wal_dir = self.wal_dir.clone();
         let mut log = Segments::open(wal_dir, self.salt, self.state.tail, examined.others)?;
         log.rewrite_last_batch(examined.last, examined.last_begins, &self.state)?;
@@ -285,10 +290,12 @@ impl DiskStore {
     fn try_write(&mut self, mut batch: WriteBatch) -> Result<(), StoreError> {
         let (obsolete, peers) = (std::mem::take(&mut batch.obsolete), batch.peers.take());
         let mut written = Vec::with_capacity(batch.records.len());
+        let mut encoded = Vec::new();
         for (lsn, record) in batch.records {
-            let record = codec::encode(&record);
-            format::push_record(&mut self.buffer, lsn.0, &record);
-            written.push((lsn.0, record.len()));
+            encoded.clear();
+            codec::encode_into(&record, &mut encoded);
+            format::push_record(&mut self.buffer, lsn.0, &encoded);
+            written.push((lsn.0, encoded.len()));
             if self.buffer.len() > BATCH_BYTES_MAX {
                 self.write_buffer(
                     &std::mem::take(&mut written),
@@ -312,9 +319,9 @@ impl DiskStore {
         obsolete: &[Lsn],
         mut changes: MetadataUpdate,
     ) -> Result<(), StoreError> {
-        set_records_length(&mut self.buffer, BODY);
-        let bytes = self.buffer.len();
-        let fits = self.segments()?.fits(bytes);
+        let bytes = (BODY + LENGTHS_BYTES + self.buffer.len()) as u64;
+        let saved = self.state.tail_saved;
+        let fits = self.segments()?.fits(saved + bytes);
         if !fits || !records.iter().all(|(lsn, _)| self.files.admits(*lsn)) {
             self.rotate()?;
         }
@@ -339,13 +346,13 @@ impl DiskStore {
                 .peers
                 .get_or_insert_with(|| self.state.peers.clone());
         }
-        let mut buffer = std::mem::replace(&mut self.buffer, new_buffer());
-        self.append(&mut buffer, changes)?;
-        self.added += bytes as u64;
+        let mut buffer = std::mem::take(&mut self.buffer);
+        self.append(&buffer, changes)?;
+        self.added += bytes;
         let emptied = self.emptied.take();
         self.segments()?
             .retire(obsolete_files.into_iter().chain(emptied));
-        buffer.truncate(BODY + 4);
+        buffer.clear();
         if buffer.capacity() <= BUFFER_BYTES_MAX {
             self.buffer = buffer;
         }
@@ -364,17 +371,20 @@ impl DiskStore {
         obsolete_files
     }
 
-    /// Writes the content of the buffer, and these changes.
-    fn append(&mut self, buffer: &mut Vec<u8>, changes: MetadataUpdate) -> Result<(), StoreError> {
+    /// Writes these records and changes.
+    fn append(&mut self, records: &[u8], mut changes: MetadataUpdate) -> Result<(), StoreError> {
         let Self { state, log, .. } = self;
         let Writing::Open(log) = log else {
             return Ok(());
         };
-        buffer.extend(codec::encode(&changes));
+        // The headers of the file and of the frame are filled in later.
+        let mut batch = vec![0; BODY];
+        changes.saved = state.tail_saved + self.history.pack(records, &mut batch);
+        batch.extend(codec::encode(&changes));
         let number = (state.batches + 1, state.hash);
         let at = log.tail().end;
-        let hash = frame::finish(buffer, FILE_HEADER_BYTES, &log.binding(), at, number);
-        log.append(buffer, state)?;
+        let hash = frame::finish(&mut batch, FILE_HEADER_BYTES, &log.binding(), at, number);
+        log.append(&mut batch, state)?;
         state.add_batch(hash, log.tail().end, changes);
         Ok(())
     }
@@ -389,7 +399,7 @@ impl DiskStore {
             next_file: Some(next),
             ..MetadataUpdate::default()
         };
-        self.append(&mut new_buffer(), changes)?;
+        self.append(&[], changes)?;
         let complete = self
             .files
             .active()
@@ -397,6 +407,7 @@ impl DiskStore {
                 file: self.state.tail.file,
                 end: self.state.tail.end,
                 hash: self.state.hash,
+                saved: self.state.tail_saved,
                 records,
                 first,
                 last,
@@ -406,6 +417,8 @@ impl DiskStore {
         let log = self.segments()?;
         log.rotate();
         self.state.tail = self.segments()?.tail();
+        self.state.tail_saved = 0;
+        self.history = History::default();
         self.files.complete(complete.clone());
         self.state.complete_files.extend(complete);
         Ok(())
@@ -421,11 +434,6 @@ fn measure(
     measured.map_err(wal_dir.error("", "measure the free disk space"))
 }
 
-/// Returns a buffer with placeholders for the header of a file, the header of a frame, and the length of its records.
-fn new_buffer() -> Vec<u8> {
-    vec![0; BODY + 4]
-}
-
 impl Store for DiskStore {
     fn replay(&mut self, read: &mut dyn FnMut(Records<'_>)) -> Result<u64, StoreError> {
         if matches!(self.log, Writing::Failed) {
@@ -435,7 +443,7 @@ impl Store for DiskStore {
                 found.ok_or_else(|| self.wal_dir.damaged("", "the write-ahead log is missing"))?;
             self.prepare_for_writing(examined)?;
         }
-        self.buffer = new_buffer();
+        self.buffer.clear();
         self.discard_compaction();
         let mut files = WalFiles::default();
         let mut replay = Replay::new(&self.wal_dir, self.salt, &self.state, &mut files);

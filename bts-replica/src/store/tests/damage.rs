@@ -228,7 +228,7 @@ fn files_of_another_version_are_not_reported_as_damage() {
     fs::write(dir.path().join("store.redb"), "redb").expect("written");
     let error = open(dir.path()).expect_err("an old store").to_string();
     assert!(error.contains("\"bts store 1\""), "{error}");
-    assert!(error.contains("\"bts log 13\""), "{error}");
+    assert!(error.contains("\"bts log 14\""), "{error}");
     let dir = directory();
     drop(open(dir.path()).expect("a new store"));
     let mut changed = files(dir.path());

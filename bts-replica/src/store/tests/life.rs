@@ -192,3 +192,24 @@ fn store_does_not_grow_under_a_steady_load() {
 fn log_bytes(dir: &Path) -> usize {
     files(dir).values().map(Vec::len).sum()
 }
+
+/// Snapshots and memory hold the records without compression, so the limit of the store must count them so.
+#[test]
+fn store_compresses_records_but_counts_their_plain_length() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let mut store = open(dir.path()).expect("a new store");
+    for number in 1..=200 {
+        let records = vec![(Lsn(number), record(7, 1000))];
+        let batch = WriteBatch {
+            records,
+            ..WriteBatch::default()
+        };
+        put(&mut store, batch);
+    }
+    let state = store.state().clone();
+    let stored: u64 = state.complete_files.iter().map(|it| it.end).sum();
+    assert!(state.bytes() > 200 * 1000 && stored < state.bytes() / 4);
+    store.close().expect("it closes");
+    let store = open(dir.path()).expect("it opens");
+    assert_eq!(store.usage().bytes, state.bytes());
+}

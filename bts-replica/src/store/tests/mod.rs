@@ -15,6 +15,8 @@ use bts_core::crypto::sign::{BatchSignature, SignedBytes};
 use bts_core::hash::Digest;
 use bts_core::ids::{ClusterId, Lsn, PublicKey, ReplicaId};
 use bts_core::replica::Record;
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
 
 use super::format::SegmentId;
 use super::locked_dir::LockedDir;
@@ -34,8 +36,10 @@ fn identity() -> StoreIdentity {
 
 /// Returns a record of at least 8 bytes that differs from those with other numbers.
 fn record(number: u64, length: usize) -> Record {
-    let mut payload = number.to_be_bytes().to_vec();
-    payload.resize(length.max(8), number as u8);
+    let mut payload = vec![0; length.max(8)];
+    payload[..8].copy_from_slice(&number.to_be_bytes());
+    // Random bytes take as much disk space as they have.
+    SmallRng::seed_from_u64(number).fill_bytes(&mut payload[8..]);
     let signed = SignedBytes {
         payload,
         signer: PublicKey([5; 32]),
