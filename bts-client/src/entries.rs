@@ -6,7 +6,9 @@ use std::future::ready;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bts_core::client::{Counts, KeyVersion, ListedPart, Op, Outcome, TakeCallback};
+use bts_core::client::{
+    Counts, KeyVersion, ListedPart, Op, Outcome, Reserved, TakeCallback, Wanted,
+};
 use bts_core::content::NewTuple;
 use bts_core::hash::Digest;
 use bts_core::ids::{ContentHash, SpaceName, VersionId};
@@ -48,8 +50,8 @@ pub(crate) struct Entries {
 pub(crate) enum TakeOutcome {
     /// Nothing matches.
     Absent,
-    /// The client has taken or replaced this entry. A replacement has this hash.
-    Won(FoundVersion, Option<ContentHash>),
+    /// The client has taken or replaced this entry.
+    Won(FoundVersion),
     /// The callback has declined this entry, so the client has not taken it.
     Declined(FoundVersion),
 }
@@ -230,9 +232,31 @@ impl Entries {
         };
         match self.run_write(op).await? {
             Outcome::None => Ok(TakeOutcome::Absent),
-            Outcome::Taken(found) => Ok(TakeOutcome::Won(found, None)),
-            Outcome::Swapped(found, hash) => Ok(TakeOutcome::Won(found, Some(hash))),
+            Outcome::Taken(found) | Outcome::Swapped(found, _) => Ok(TakeOutcome::Won(found)),
             Outcome::Declined(found) => Ok(TakeOutcome::Declined(found)),
+            other => unexpected(&other),
+        }
+    }
+
+    /// Reserves up to `count` matches, which the caller means to replace (R-4.3d).
+    pub(crate) async fn reserve(
+        &self,
+        template: Template,
+        wait: bool,
+        count: usize,
+        has_lost: bool,
+    ) -> Result<Reserved, Error> {
+        self.check_write(&self.name, Rights::Both).await?;
+        let op = Op::Reserve(Wanted {
+            space: self.name.clone(),
+            template,
+            wait,
+            count,
+            has_lost,
+        });
+        match self.run(op).await? {
+            Outcome::Reserved(reserved) => Ok(reserved),
+            Outcome::None => Ok(Reserved::default()),
             other => unexpected(&other),
         }
     }

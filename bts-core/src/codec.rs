@@ -34,6 +34,8 @@ impl<T: Serialize + DeserializeOwned> Payload for T {}
 
 /// Initial size of the buffer of [`encode`]. It suffices for most ids, votes and short entries.
 const INITIAL_CAPACITY: usize = 128;
+/// A decoder reserves room for at most this many elements before it has seen them.
+const INITIAL_ELEMENTS_MAX: usize = 16;
 
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(INITIAL_CAPACITY);
@@ -115,7 +117,7 @@ impl<'de, const MAX: usize, T: Deserialize<'de>> Visitor<'de> for AtMost<MAX, T>
         if length > MAX {
             return Err(A::Error::invalid_length(length, &self));
         }
-        let mut elements = Vec::new();
+        let mut elements = Vec::with_capacity(length.min(INITIAL_ELEMENTS_MAX));
         while let Some(element) = list.next_element()? {
             elements.push(element);
         }

@@ -21,6 +21,8 @@ pub const PEER_FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 
 /// Maximum number of versions in a reply to a read.
 pub const CANDIDATES_MAX: usize = 16;
+/// Maximum number of versions in the reply to a reservation (R-4.3d).
+pub const RESERVED_AT_ONCE_MAX: usize = 64;
 /// Maximum number of bytes of contents in a reply. The last content may exceed the limit. The same limit applies to one round of
 /// notifications to waiters.
 pub const REPLY_BYTES_MAX: usize = 1024 * 1024;

@@ -135,7 +135,7 @@ impl<M: Mode> Space<M> {
         loop {
             let taken = match attempts.next(callback).await? {
                 TakeOutcome::Absent => return Ok(None),
-                TakeOutcome::Won(found, _) => Some(Taken::new(self.clone(), found)),
+                TakeOutcome::Won(found) => Some(Taken::new(self.clone(), found)),
                 TakeOutcome::Declined(found) => {
                     read_tuple::<Q>(&found.tuple, found.author())?;
                     Box::pin(self.take_version(found)).await?
@@ -179,7 +179,7 @@ impl<M: Mode> Space<M> {
         loop {
             match attempts.next(callback).await? {
                 TakeOutcome::Absent => return Ok(None),
-                TakeOutcome::Won(old, _) => return Ok(Some(old)),
+                TakeOutcome::Won(old) => return Ok(Some(old)),
                 TakeOutcome::Declined(old) => {
                     if Box::pin(self.swap_version(&old, replace(&old)?)).await? {
                         return Ok(Some(old));

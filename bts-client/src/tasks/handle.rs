@@ -1,10 +1,10 @@
 //! The handle of one task.
 
 use std::marker::PhantomData;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use bts_core::ids::PublicKey;
+use bts_core::ids::{ContentHash, PublicKey, VersionId};
 use serde::de::DeserializeOwned;
 
 use super::counts;
@@ -17,6 +17,7 @@ use super::submit::parts::Input;
 use crate::calls::{self, CallState};
 use crate::config::Timeout;
 use crate::error::Error;
+use crate::mutex::lock;
 use crate::tuple::Field;
 use crate::value::{expanded, from_task_field};
 
@@ -34,7 +35,17 @@ pub struct Handle<R> {
     pub(super) is_new: bool,
     pub(super) owner: Weak<Owner>,
     pub(super) parts: Option<Arc<Input>>,
+    /// What the last wait has seen. It saves the read before a removal.
+    finished: Mutex<Option<Removable>>,
     result: PhantomData<fn() -> R>,
+}
+
+/// A version of a finished task for which no other task waits.
+#[derive(Debug)]
+struct Removable {
+    version: VersionId,
+    hash: ContentHash,
+    state: TaskState,
 }
 
 impl<R> Handle<R> {
@@ -46,6 +57,7 @@ impl<R> Handle<R> {
             is_new: false,
             owner: Weak::new(),
             parts: None,
+            finished: Mutex::default(),
             result: PhantomData,
         }
     }
@@ -98,7 +110,21 @@ impl<R> Handle<R> {
     /// Removes the task if its state qualifies, in one atomic step. Returns whether it did. A worker stops a running task when it
     /// next renews its claim.
     pub async fn remove_if(&self, qualifies: impl Fn(TaskState) -> bool) -> Result<bool, Error> {
-        Ok(calls::run(self.change(qualifies, Change::Remove)).await? == Some(true))
+        calls::run(async {
+            let seen = lock(&self.finished).take();
+            if let Some(seen) = seen.filter(|it| qualifies(it.state)) {
+                let entries = self.queue.entries();
+                if entries
+                    .compare_and_swap(&seen.version, seen.hash, None)
+                    .await?
+                    .is_some()
+                {
+                    return Ok(true);
+                }
+            }
+            Ok(self.change(qualifies, Change::Remove).await? == Some(true))
+        })
+        .await
     }
 
     async fn wait_for_end(&self) -> Result<Ended<Field>, Error> {
@@ -117,6 +143,13 @@ impl<R> Handle<R> {
             let ended = tokio::time::timeout(left, open.until_ended(&patient)).await;
             let id = self.id.clone();
             found = ended.or(Err(Error::Unfinished { id, after }))??;
+        }
+        if let Some(Found::Ordinary(stored)) = &found {
+            *lock(&self.finished) = (!stored.task.owes_notice()).then(|| Removable {
+                version: stored.version.clone(),
+                hash: stored.hash,
+                state: stored.task.state(),
+            });
         }
         let ended = match found {
             Some(finished) => finished.ended(&queue).await?,
@@ -214,6 +247,7 @@ impl<R> Clone for Handle<R> {
             target: self.target.clone(),
             owner: self.owner.clone(),
             parts: self.parts.clone(),
+            finished: Mutex::default(),
             ..*self
         }
     }

@@ -28,7 +28,10 @@ use crate::message::{ClientRequest, Refused, Reply, ReplyBody};
 use crate::time::{Span, Time};
 use crate::verified::VerifiedRoots;
 
-pub use op::{Counts, KeyVersion, ListedPart, Op, Outcome, Replace, TakeCallback, WatchEvent};
+pub use op::{
+    Counts, KeyVersion, ListedPart, Op, Outcome, Replace, Reserved, TakeCallback, Wanted,
+    WatchEvent,
+};
 
 use operations::{Cancelled, Operation};
 use replies::temporary_refusal;
@@ -164,9 +167,9 @@ impl Client {
         self.wake_unblocked(now, out);
     }
 
-    /// Returns whether messages wait to be signed.
+    /// Returns whether messages or operations wait for [`Client::sign`].
     pub fn has_unsigned(&self) -> bool {
-        self.shared.batcher.has_unsigned()
+        self.shared.batcher.has_unsigned() || !self.shared.after_batch.is_empty()
     }
 
     /// Returns the time until which the caller should wait for more inputs, or `None` if it should sign and send now. Large batches
@@ -182,7 +185,7 @@ impl Client {
         loop {
             let signed = self.shared.sign_waiting();
             if signed.is_empty() {
-                return self.shared.on_sent(now);
+                break;
             }
             for (op_id, signed) in signed {
                 self.step(now, op_id, out, |operation, step| {
@@ -192,6 +195,13 @@ impl Client {
             }
             self.wake_unblocked(now, out);
         }
+        for op_id in std::mem::take(&mut self.shared.after_batch) {
+            self.step(now, op_id, out, |operation, _| {
+                operation.on_batch_end();
+                None
+            });
+        }
+        self.shared.on_sent(now);
     }
 
     /// Returns the time of the next [`Input::Tick`] that the client needs, and the reason.

@@ -60,6 +60,9 @@ pub enum Op {
         /// The function that sees the tuple first.
         with: TakeCallback,
     },
+    /// Reads versions that the client may take, and reserves them for a short time (R-4.3d). The caller then replaces each by a
+    /// [`CompareAndSwap`](Self::CompareAndSwap).
+    Reserve(Wanted),
     /// Lists the next part of the matching tuples, those with ranks first and in their order. The parts together are not a snapshot.
     List {
         space: SpaceName,
@@ -114,6 +117,19 @@ pub enum Op {
     },
 }
 
+/// The versions that a client wants to reserve.
+#[derive(Debug)]
+pub struct Wanted {
+    pub space: SpaceName,
+    pub template: Template,
+    /// Whether the operation blocks until there is a match.
+    pub wait: bool,
+    /// The maximum number of versions, from 1 to [`RESERVED_AT_ONCE_MAX`](crate::limits::RESERVED_AT_ONCE_MAX).
+    pub count: usize,
+    /// Whether another client has taken a version of the caller's earlier reservations.
+    pub has_lost: bool,
+}
+
 impl Op {
     /// Returns the `out` that puts a tuple back after a cancelled take has won it.
     pub fn put_back(taken: FoundVersion) -> Self {
@@ -124,7 +140,9 @@ impl Op {
     /// Returns whether the operation waits for matching tuples to appear.
     pub fn waits(&self) -> bool {
         match self {
-            Self::Read { wait, .. } | Self::Take { wait, .. } => *wait,
+            Self::Read { wait, .. }
+            | Self::Take { wait, .. }
+            | Self::Reserve(Wanted { wait, .. }) => *wait,
             Self::Watch { .. } | Self::Turn { .. } => true,
             Self::List { .. }
             | Self::Count { .. }
@@ -149,6 +167,7 @@ impl Op {
                 (TakeCallback::Swap(_), true) => "swap",
                 (TakeCallback::Swap(_), false) => "swapp",
             },
+            Self::Reserve(_) => "reserve",
             Self::List { .. } => "list",
             Self::Count { .. } => "count",
             Self::Get { .. } => "get",
@@ -164,6 +183,7 @@ impl Op {
         match self {
             Self::Read { template, .. }
             | Self::Take { template, .. }
+            | Self::Reserve(Wanted { template, .. })
             | Self::List { template, .. }
             | Self::Count { template, .. }
             | Self::Turn { template, .. }
@@ -193,6 +213,8 @@ pub enum Outcome {
     Declined(FoundVersion),
     /// Nothing matched at some instant during the operation. For a compare-and-swap: the version is removed.
     None,
+    /// The result of a reservation. It has at least one version.
+    Reserved(Reserved),
     /// One part of the versions that match.
     Listed(ListedPart),
     /// The numbers of matches.
@@ -220,6 +242,15 @@ pub enum Outcome {
     /// The operation was cancelled, but may have an effect. An `out` may become visible, and a swap may replace a tuple. The
     /// client finishes an `in` or `inp` in the background, and puts the tuple back if it has won.
     Unknown,
+}
+
+/// The result of a reservation (R-4.3d).
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Reserved {
+    /// The versions, in the order of their positions.
+    pub found: Vec<FoundVersion>,
+    /// Whether the replicas have reserved so different versions that less than half were usable. Then other clients compete.
+    pub was_contended: bool,
 }
 
 /// One part of a listing.

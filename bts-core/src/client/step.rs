@@ -4,6 +4,7 @@
 //! answered, and passes all replies to the operation, until [`Step::close`] or the end of the operation.
 
 use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::sync::Arc;
 
@@ -47,6 +48,8 @@ pub(super) struct Shared {
     /// Operations to begin in the background.
     pub(super) background: Vec<Op>,
     pub(super) batcher: Batcher,
+    /// Operations that continue when the client has signed the current batch.
+    pub(super) after_batch: BTreeSet<OperationId>,
     /// The counter of the next entry.
     next_seq: Seq,
 }
@@ -73,6 +76,7 @@ impl Shared {
             prefetch: Prefetch::default(),
             background: Vec::new(),
             batcher: Batcher::default(),
+            after_batch: BTreeSet::new(),
         }
     }
 
@@ -164,6 +168,11 @@ pub(super) struct Step<'a> {
 }
 
 impl Step<'_> {
+    /// Lets the operation continue when the client has handled its current inputs, and has sent the signed messages.
+    pub(super) fn wait_for_batch(&mut self) {
+        self.shared.after_batch.insert(self.op_id);
+    }
+
     pub(super) fn size(&self) -> ClusterSize {
         self.shared.options.configuration.size()
     }

@@ -23,6 +23,7 @@ use crate::ids::{
     AbsenceCheckId, Ballot, ContentHash, Lsn, PublicKey, ReplicaId, RequestId, SpaceName, TakeHash,
     TakeNumber, VersionId,
 };
+use crate::limits::{CANDIDATES_MAX, RESERVED_AT_ONCE_MAX};
 use crate::template::Template;
 use crate::tuple::Tuple;
 
@@ -127,17 +128,39 @@ pub enum ReadMode {
     Rd,
     /// `in`, or a swap that waits: like `Inp`, and waits for further matches.
     In,
+    /// Like `Inp`, but reserves all free versions in the reply, which waits for the disk (R-4.3d).
+    ReserveNow,
+    /// Like `ReserveNow`, and waits for further matches.
+    Reserve,
 }
 
 impl ReadMode {
     /// Returns whether the operation takes the version that it finds.
     pub fn is_take(self) -> bool {
+        !matches!(self, Self::Rdp | Self::Rd)
+    }
+
+    /// Returns whether the operation reserves all versions that it finds.
+    pub fn reserves_all(self) -> bool {
+        matches!(self, Self::ReserveNow | Self::Reserve)
+    }
+
+    /// Returns whether replies only suggest versions, so that they need not wait for the disk.
+    pub fn is_hint(self) -> bool {
         matches!(self, Self::Inp | Self::In)
+    }
+
+    /// Returns the maximum number of versions in a reply.
+    pub fn candidates_max(self) -> usize {
+        match self.reserves_all() {
+            true => RESERVED_AT_ONCE_MAX,
+            false => CANDIDATES_MAX,
+        }
     }
 
     /// Returns whether the operation waits for a match.
     pub fn waits(self) -> bool {
-        matches!(self, Self::Rd | Self::In)
+        matches!(self, Self::Rd | Self::In | Self::Reserve)
     }
 }
 
@@ -225,7 +248,8 @@ pub enum ReplyBody {
     /// The number and the content of the current version of a key, or `None` if nobody has written the key.
     Current(Option<(u64, Disclosed<Content>)>),
     Journal(Box<JournalPage>),
-    /// The journal has a new event that matches a watch.
+    /// The journal has a new event that matches a watch. Or the replica reports no further matches to a waiting read, until the client
+    /// repeats it.
     NewEvents,
     Counts(CountPage),
     Spaces(SpacesPage),

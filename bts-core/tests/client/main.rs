@@ -15,6 +15,7 @@ mod ranks;
 mod read;
 mod reconfigure;
 mod reports;
+mod reserve;
 mod sessions;
 mod spaces;
 mod steps;

@@ -236,6 +236,10 @@ impl Samples {
         vec![
             ("request.read", ClientBody::Read(self.read(ReadMode::Rdp))),
             ("request.read-in", ClientBody::Read(self.read(ReadMode::In))),
+            (
+                "request.reserve",
+                ClientBody::Read(self.read(ReadMode::Reserve)),
+            ),
             ("request.still-empty", still_empty),
             ("request.fetch", fetch),
             ("request.cancel", ClientBody::Cancel { waiter }),

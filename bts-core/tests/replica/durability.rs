@@ -68,7 +68,12 @@ fn durability_a9_repeated_first_vote_waits_like_the_first() {
 
 #[test]
 fn durability_a9_entries_found_by_rdp_and_rd_wait() {
-    for mode in [ReadMode::Rdp, ReadMode::Rd] {
+    for mode in [
+        ReadMode::Rdp,
+        ReadMode::Rd,
+        ReadMode::ReserveNow,
+        ReadMode::Reserve,
+    ] {
         let (mut world, client, _) = with_slow_disk();
         world.send(&client, 0, client.out_task(2));
         let answer = deferred(&mut world, &client, read(any("task"), mode));
@@ -78,7 +83,11 @@ fn durability_a9_entries_found_by_rdp_and_rd_wait() {
 
 #[test]
 fn durability_a9_push_to_rd_waits_but_push_to_in_does_not() {
-    for (mode, waits) in [(ReadMode::Rd, true), (ReadMode::In, false)] {
+    for (mode, waits) in [
+        (ReadMode::Rd, true),
+        (ReadMode::Reserve, true),
+        (ReadMode::In, false),
+    ] {
         let (mut world, client) = World::with_client(&[0]);
         let waiter = world.send(&client, 0, read(any("task"), mode));
         world.slow.insert(0);

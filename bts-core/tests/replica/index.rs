@@ -1,10 +1,10 @@
 //! Tests of building indexes. Only reads that need a new index wait for it.
 
-use bts_core::ids::{ReplicaId, RequestId};
+use bts_core::ids::{ReplicaId, RequestId, SpaceName};
 use bts_core::limits::{SHAPES_MAX, WAITER_OVERHEAD_BYTES};
 use bts_core::message::{ClientBody, ReadMode, ReplyBody};
 use bts_core::replica::{DiskState, Input, Outputs};
-use bts_core::template::{Pattern, Template};
+use bts_core::template::{Origin, Pattern, Template};
 use bts_core::time::Span;
 use bts_core::tuple::{FieldType, Tuple};
 
@@ -328,4 +328,22 @@ fn index_r42_deferred_listing_waits_for_its_index() {
     world.pass_ms(500);
     assert_eq!(answered(&world, listing), Some(21));
     assert!(answered(&world, other) > Some(0));
+}
+
+#[test]
+fn index_r46_is_not_needed_to_read_one_entry() {
+    let (mut world, client) = with_20_tasks();
+    let entry = world.out(&client, 99, task(99), &[0]).id;
+    let mut found = |template: Template, space: &str| {
+        let template = template.with_origin(Origin::Entry(Box::new(entry.clone())));
+        let ClientBody::Read(mut request) = read(template, ReadMode::Rdp) else {
+            panic!("it is a read");
+        };
+        request.space = SpaceName::new(space).expect("a name");
+        let request = world.send(&client, 0, ClientBody::Read(request));
+        answered(&world, request)
+    };
+    assert_eq!(found(any_pair(), "jobs"), Some(1));
+    assert_eq!(found(numbered(7), "jobs"), Some(0));
+    assert_eq!(found(any_pair(), "another"), Some(0));
 }

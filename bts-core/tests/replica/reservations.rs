@@ -1,6 +1,7 @@
 //! Tests of reservations: which clients get them, and which lose their turn.
 
-use bts_core::message::ReadMode;
+use bts_core::message::{ClientBody, ReadMode, ReplyBody};
+use bts_core::tuple::Tuple;
 
 use crate::keys::unwritten;
 use crate::signed_messages::{Client, any, read, task};
@@ -91,4 +92,47 @@ fn reservation_b4_client_that_ignores_an_offer_comes_last() {
     world.pass_ms(100);
     assert_eq!(world.pushes(&worker), 10);
     assert_eq!(world.pushes(&idle), before);
+}
+
+#[test]
+fn reservation_r43d_covers_all_versions_of_the_reply() {
+    for (mode, reserved) in [(ReadMode::Inp, 1), (ReadMode::ReserveNow, 3)] {
+        let (mut world, [worker, other]) = World::with_clients(&[0]);
+        world.out_tasks(&other, 0..3, &[0]);
+        world.find_tasks(&worker, mode);
+        let seen = world.find_tasks(&other, ReadMode::Inp);
+        let count = seen.iter().filter(|it| it.status.is_reserved).count();
+        assert_eq!(count, reserved, "{mode:?}");
+    }
+}
+
+/// Further versions go to other waiters at once.
+#[test]
+fn reservation_r43d_waiter_is_offered_no_more_than_it_wants() {
+    let (mut world, [worker, writer]) = World::with_clients(&[0]);
+    let ClientBody::Read(mut two) = read(any("task"), ReadMode::Reserve) else {
+        panic!("it is a read");
+    };
+    two.candidates = 2;
+    world.send(&worker, 0, ClientBody::Read(two));
+    world.out_tasks(&writer, 0..5, &[0]);
+    world.pass(RESERVATION);
+    assert_eq!(world.pushes(&worker), 2);
+}
+
+#[test]
+fn reservation_r43d_waiter_is_told_if_its_last_offer_is_gone_before_it_leaves() {
+    let (mut world, [worker, writer]) = World::with_clients(&[0]);
+    let ClientBody::Read(mut one) = read(any("task"), ReadMode::Reserve) else {
+        panic!("it is a read");
+    };
+    one.candidates = 1;
+    let waiter = world.send(&worker, 0, ClientBody::Read(one));
+    // The next round of notifications follows this one after a pause.
+    world.send(&writer, 0, read(any("other"), ReadMode::Rd));
+    world.out(&writer, 1, Tuple(vec!["other".into(), 1u64.into()]), &[0]);
+    let gone = world.out(&writer, 2, task(2), &[0]);
+    world.receive_decision(&writer.take(&gone, 1));
+    world.pass(RESERVATION);
+    assert_eq!(world.answer(0, &worker, waiter), Some(ReplyBody::NewEvents));
 }

@@ -102,7 +102,14 @@ impl MaliciousClient {
     }
 
     fn read(&mut self) -> Sent {
-        let modes = [ReadMode::Rdp, ReadMode::Inp, ReadMode::Rd, ReadMode::In];
+        let modes = [
+            ReadMode::Rdp,
+            ReadMode::Inp,
+            ReadMode::Rd,
+            ReadMode::In,
+            ReadMode::ReserveNow,
+            ReadMode::Reserve,
+        ];
         let space = if self.rng.chance(500) {
             trusted()
         } else {

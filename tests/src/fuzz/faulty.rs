@@ -1,6 +1,6 @@
 //! The malicious processes of the fuzz targets. Their messages come from the generator that the simulator uses too.
 
-use bts_core::client::Op;
+use bts_core::client::{Op, Wanted};
 use bts_core::crypto::sign::SignedBytes;
 use bts_core::ids::{ClientId, ReplicaId, RequestId, TakeNumber};
 use bts_core::message::{ClientRequest, PeerMessage, Reply};
@@ -77,10 +77,10 @@ impl Faulty {
         self.random(rng).peer_message().expect(HAS_KEYS)
     }
 
-    /// Returns an operation for a correct client. Listings, counts, watches and operations on keys occur only if `of_any_kind` is true.
+    /// Returns an operation for a correct client. Listings, counts, reservations, watches and operations on keys occur only if `of_any_kind` is true.
     pub(super) fn operation(&self, of_any_kind: bool, rng: &mut Rng) -> Op {
         let mut random = self.random(rng);
-        match random.rng.below(if of_any_kind { 11 } else { 6 }) {
+        match random.rng.below(if of_any_kind { 12 } else { 6 }) {
             0 => out(random.tuple()),
             kind @ (1 | 2) => read(random.template(), kind == 2),
             kind @ (3 | 4) => take(random.template(), kind == 4),
@@ -101,6 +101,13 @@ impl Faulty {
                     id,
                 }
             }
+            11 => Op::Reserve(Wanted {
+                space: random.space(),
+                template: random.template(),
+                wait: random.rng.once_in(2),
+                count: random.rng.index(70),
+                has_lost: random.rng.once_in(2),
+            }),
             10 => {
                 let count = random.count();
                 Op::Count {

@@ -32,6 +32,8 @@ pub(super) struct Plan {
     pub(super) pushes: u64,
     pub(super) mapped: u64,
     pub(super) checked: u64,
+    /// How many tasks Bob pushes at once. Most are so short that workers claim ahead.
+    pub(super) burst: u64,
     pub(super) lockers: usize,
     pub(super) has_hostile_client: bool,
     pub(super) faults: u64,
@@ -88,6 +90,10 @@ impl Plan {
             lockers: rng.sometimes(300, 2, 3) as usize,
             has_hostile_client: rng.chance(250),
             faults: rng.sometimes(900, 1, 8),
+            burst: match pressure {
+                Pressure::None => rng.sometimes(150, 6, 30),
+                _ => 0,
+            },
         }
     }
 

@@ -21,6 +21,9 @@ const HEAVY_TASKS: u64 = 24;
 /// A worker that is not disturbed drops its first results within this time.
 const DROPPING_TIME: Duration = Duration::from_secs(2);
 
+/// The replicas differ about a report only for a moment, so several readers look in turns.
+const DROP_WATCHERS: usize = 6;
+
 /// Pushes the tasks of one client. Ends when it has pushed all of them, or has crashed.
 pub(super) async fn submit(lab: Arc<Lab>, name: &'static str) {
     let program = async |program: Program| {
@@ -28,6 +31,10 @@ pub(super) async fn submit(lab: Arc<Lab>, name: &'static str) {
         for _ in 0..heavy_tasks(&program) {
             let number = lab.ledger().add(draw_heavy(&program));
             push(&program, number, Push::default()).await;
+        }
+        if program.process.name == "bob" && lab.plan.burst > 0 {
+            sleep(lab.up_to(20)).await;
+            push_burst(&program).await;
         }
         for _ in 0..lab.plan.pushes {
             sleep(lab.up_to(8)).await;
@@ -60,19 +67,26 @@ pub(super) async fn collect(lab: Arc<Lab>, name: &'static str) {
 /// Checks that the number of dropped results never falls, while a worker is dropping them.
 pub(super) async fn watch_drops(lab: Arc<Lab>) {
     let program = async |program: Program| {
-        let mut dropped = 0;
-        while program.lab.now() < DROPPING_TIME
-            && let Ok(info) = program.queue().info().await
-        {
-            if info.dropped < dropped {
-                let fall = format!("{dropped} were reported, and then {}", info.dropped);
-                let mut ledger = program.lab.ledger();
-                ledger.violate(format!("no result is dropped in silence: {fall}"));
-            }
-            dropped = info.dropped;
-        }
+        join_all((0..DROP_WATCHERS).map(|_| compare_drops(&program))).await;
     };
     lab.run("alice", Faults::None, program).await;
+}
+
+async fn compare_drops(program: &Program) {
+    let lab = &program.lab;
+    let offset_us = lab.rng().below(4 * lab.plan.delay_us.1);
+    sleep(Duration::from_micros(offset_us)).await;
+    let mut dropped = 0;
+    while lab.now() < DROPPING_TIME
+        && let Ok(info) = program.queue().info().await
+    {
+        if info.dropped < dropped {
+            let fall = format!("{dropped} were reported, and then {}", info.dropped);
+            lab.ledger()
+                .violate(format!("no result is dropped in silence: {fall}"));
+        }
+        dropped = info.dropped;
+    }
 }
 
 /// Pushes an input, and notes what the call says about its effect.
@@ -118,6 +132,26 @@ pub(super) async fn push(program: &Program, number: usize, options: Push) {
             ));
         }
     }
+}
+
+async fn push_burst(program: &Program) {
+    let lab = &program.lab;
+    let mut pushes = Vec::new();
+    for _ in 0..lab.plan.burst {
+        let mut rng = lab.rng();
+        let mut input = Input {
+            submitter: program.process.name,
+            ..Input::default()
+        };
+        if rng.chance(100) {
+            input.behavior = draw_behavior(lab, &mut rng);
+            input.duration = lab.up_to(5);
+        }
+        let number = lab.ledger().add(input);
+        pushes.push(push(program, number, Push::default()));
+    }
+    lab.ledger().mark("burst");
+    join_all(pushes).await;
 }
 
 fn heavy_tasks(program: &Program) -> u64 {

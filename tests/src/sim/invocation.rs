@@ -93,6 +93,7 @@ impl Invocation {
             | Outcome::Dropped(_)
             | Outcome::Replaced(_)
             | Outcome::Counted(_)
+            | Outcome::Reserved(_)
             | Outcome::Spaces(..)
             | Outcome::Inspected(_)
             | Outcome::Settled
@@ -161,6 +162,7 @@ pub(super) fn describe(op: Op, swap_results: &SwapResults) -> (SpaceName, Call, 
         } => (space.clone(), Call::List(template.clone()), false, op),
         Op::Get { .. }
         | Op::Turn { .. }
+        | Op::Reserve(_)
         | Op::CompareAndSwap { .. }
         | Op::Watch { .. }
         | Op::Count { .. }

@@ -267,6 +267,7 @@ impl Batches {
             command: batch.history.command,
             token: 0,
             ttl_ms: 0,
+            is_ahead: false,
         });
         let fail = Event::Fail(failed, String::new(), batch.history.limits);
         let (now, random) = maker.now_and_random();

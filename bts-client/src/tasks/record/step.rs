@@ -69,6 +69,8 @@ pub(crate) struct Claimant {
     pub(crate) command: Option<u32>,
     pub(crate) token: u64,
     pub(crate) ttl_ms: u64,
+    /// Whether no slot is free for the task yet.
+    pub(crate) is_ahead: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -188,8 +190,8 @@ impl Task {
         Status::Running(Claim {
             token: by.token,
             ttl_ms: by.ttl_ms,
-            // A suspect may have to wait for its turn.
-            counts: !is_suspect,
+            // A task that waits for its turn or for a slot cannot be the cause of a crash.
+            counts: !is_suspect && !by.is_ahead,
         })
     }
 

@@ -324,10 +324,6 @@ impl Task {
     pub(crate) fn was_declined_by(&self, worker: &str) -> bool {
         self.history.decliners.contains(&hash_of(worker))
     }
-
-    pub(crate) fn pushed_ms(&self) -> u64 {
-        self.history.place / PLACES_PER_MS
-    }
 }
 
 impl Limits {

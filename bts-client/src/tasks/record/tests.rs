@@ -41,6 +41,7 @@ fn claimed_by(task: &Task, worker: String) -> Task {
         command: Some(u32::MAX),
         token: u64::MAX,
         ttl_ms: 600_000,
+        is_ahead: false,
     };
     after(task, Event::Claim(claimant))
 }
@@ -137,6 +138,22 @@ fn lost_claims_count_against_a_suspect_only_once_it_runs() {
     }
     let reason = claimed(&task).failure_reason();
     assert_eq!(reason, Some(FailureReason::LostClaims));
+}
+
+#[test]
+fn lost_claim_counts_against_a_task_that_was_claimed_ahead_only_once_it_runs() {
+    let claimant = Claimant {
+        worker: "w".into(),
+        command: None,
+        token: 1,
+        ttl_ms: 1,
+        is_ahead: true,
+    };
+    let ahead = after(&new(), Event::Claim(claimant));
+    let lost_claims = |task| expired(task).expect("a replacement").lost_claims();
+    assert_eq!(lost_claims(&ahead), 0);
+    let running = renewed(&ahead, String::new());
+    assert_eq!(lost_claims(&running), 1);
 }
 
 #[test]

@@ -1,4 +1,6 @@
 //! Each worker keeps a tuple in the space, so that people and other workers can see it.
+//!
+//! All workers write at the same instants of their wall clocks. So their writes share the votes and disk syncs of the replicas.
 
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
@@ -11,7 +13,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::access::WriteOptions;
+use crate::access::{WriteOptions, millis, now_ms};
 use crate::entries::Entries;
 use crate::error::Error;
 use crate::mutex::lock;
@@ -25,7 +27,11 @@ pub(crate) const WORKER: &str = "task worker";
 pub(crate) const FIELDS: usize = 3;
 /// How often a busy worker updates its numbers.
 const UPDATE_EVERY: Duration = Duration::from_secs(1);
-/// How long the tuple of a dead worker stays, at least.
+/// Number of times that an idle worker renews its tuple within the TTL, at least.
+const RENEWALS: u64 = 3;
+/// The tuple of a dead worker stays for this many TTLs of its claims, and at least for [`TTL_MIN`]. Renewals are all that an idle worker
+/// costs.
+const CLAIM_TTLS: u32 = 2;
 const TTL_MIN: Duration = Duration::from_secs(4);
 
 /// A worker, as it describes itself.
@@ -115,22 +121,23 @@ struct Written {
     version: VersionId,
     hash: ContentHash,
     info: WorkerInfo,
-    at: Instant,
+    /// Counts the periods of renewal since 1970.
+    period: u64,
 }
 
 /// Keeps the tuple of a worker up to date with what `describe` returns. Removes the tuple when `alive` or the client closes.
 pub(crate) async fn maintain(
     entries: Entries,
     describe: impl Fn() -> Option<WorkerInfo>,
-    ttl: Duration,
+    claim_ttl: Duration,
     contact: Arc<Contact>,
     mut alive: watch::Receiver<()>,
 ) -> Result<(), Error> {
-    let ttl = ttl.max(TTL_MIN);
+    let ttl = TTL_MIN.max(CLAIM_TTLS * claim_ttl);
     let mut closing = entries.shared.closing.subscribe();
     let mut written: Option<Written> = None;
     while let Some(info) = describe() {
-        let is_current = |it: &Written| it.info == info && it.at.elapsed() < ttl / 4;
+        let is_current = |it: &Written| it.info == info && it.period == period_now(ttl);
         if !written.as_ref().is_some_and(is_current) {
             // The tuple expires if a quota or an outage holds up the write.
             let gave_up = async {
@@ -144,16 +151,26 @@ pub(crate) async fn maintain(
             contact.note_write(Instant::now(), ttl);
         }
         tokio::select! {
-            () = sleep(UPDATE_EVERY) => {}
+            () = sleep(until_next_update()) => {}
             _ = alive.changed() => break,
             _ = closing.wait_for(|is_closing| *is_closing) => break,
         }
     }
     if let Some(last) = written {
         let removal = entries.compare_and_swap(&last.version, last.hash, None);
-        let _ = timeout(ttl, removal).await;
+        let _ = timeout(claim_ttl.max(TTL_MIN), removal).await;
     }
     Ok(())
+}
+
+fn until_next_update() -> Duration {
+    let every_ms = millis(UPDATE_EVERY);
+    Duration::from_millis(every_ms - now_ms() % every_ms)
+}
+
+fn period_now(ttl: Duration) -> u64 {
+    let updates_in_a_period = millis(ttl) / millis(UPDATE_EVERY) / RENEWALS;
+    now_ms() / millis(UPDATE_EVERY) / updates_in_a_period
 }
 
 /// Returns `None` if the tuple has expired meanwhile.
@@ -167,6 +184,7 @@ async fn write(
         ttl: Some(ttl),
         ..WriteOptions::default()
     };
+    let period = period_now(ttl);
     let fields = [WORKER, &info.queue, &json(&info)].map(Field::from);
     let content = options.apply(Tuple(fields.into()));
     let written = match earlier {
@@ -181,7 +199,7 @@ async fn write(
             version,
             hash,
             info,
-            at: Instant::now(),
+            period,
         })),
         Ok(None) | Err(Error::Forgotten) => Ok(None),
         Err(error) => Err(error),

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::job::Job;
-use super::keeper::{Ending, Offer};
+use super::offer::{Ending, Offer};
 use crate::access::millis;
 use crate::error::Error;
 use crate::tasks::record::{Event, Failure, FailureKind, batch};

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,6 +13,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::gate::Gate;
+use super::line::Line;
 use super::parts::PartCache;
 use super::room::Room;
 use super::stopper::Stopper;
@@ -114,7 +116,10 @@ pub(super) struct Context {
     pub(super) name: String,
     pub(super) stopper: Stopper,
     pub(super) worked: Mutex<Worked>,
+    pub(super) line: Arc<Line>,
     pub(super) gate: Gate,
+    /// Whether another client has taken a reserved task since the claimer's last read.
+    pub(super) has_lost_a_race: AtomicBool,
     pub(super) room: Room,
     pub(super) parts: PartCache,
     pub(super) contact: Arc<Contact>,
@@ -157,7 +162,9 @@ impl Context {
             settings,
             stopper,
             worked: Mutex::default(),
+            line: Arc::new(Line::new(settings.slots)),
             gate: Gate::new(),
+            has_lost_a_race: AtomicBool::new(false),
             room: Room::new(settings.results_max),
             parts: PartCache::default(),
             contact: Arc::default(),

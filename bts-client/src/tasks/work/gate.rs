@@ -1,10 +1,10 @@
-//! Decides when the slots of a worker may claim their next tasks.
+//! Decides when a worker may claim its next tasks.
 
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use tokio::sync::RwLock;
 use tokio::sync::{OwnedMutexGuard, OwnedRwLockReadGuard, OwnedRwLockWriteGuard};
-use tokio::sync::{RwLock, Semaphore, SemaphorePermit};
 use tokio::time::{Instant, sleep};
 
 use crate::error::Error;
@@ -12,13 +12,8 @@ use crate::mutex::lock;
 use crate::tasks::record::doubled;
 use crate::tasks::store::{Queue, presence};
 
-/// Number of a worker's slots that look for a task at the same time.
-const TAKES_MAX: usize = 8;
 /// How long a worker pauses when only declined tasks are left.
 const DECLINED_PAUSE: Duration = Duration::from_secs(1);
-/// A worker that claims a task of this age has caught up with the producers. Its busy slots then wait this long, and claim the next
-/// tasks together. Requests that leave together share signatures and disk syncs, which halves the replicas' work.
-const GATHER: Duration = Duration::from_millis(20);
 /// After this many failed attempts in a row, a worker may be broken. Its tasks fail fast, so it would use up the attempts of all.
 const FAILURES_OF_BROKEN: u32 = 3;
 /// Such a worker pauses before each claim, if another one is not failing. The pause doubles up to a limit, which is higher once the
@@ -31,12 +26,9 @@ const BROKEN_CHECK: Duration = Duration::from_secs(2);
 
 #[derive(Debug)]
 pub(super) struct Gate {
-    takes: Semaphore,
     /// No task is claimed before this time.
     paused_until: Mutex<Instant>,
     streak: Mutex<Streak>,
-    /// Locked by the slot of a failing worker that is the next to claim.
-    probing: tokio::sync::Mutex<()>,
     /// Locked for reading by running tasks, and for writing by one that runs alone.
     running: Arc<RwLock<()>>,
     /// Locked by the task that runs alone, or is the next to do so.
@@ -62,22 +54,15 @@ pub(super) enum Turn {
 impl Gate {
     pub(super) fn new() -> Self {
         Self {
-            takes: Semaphore::new(TAKES_MAX),
             paused_until: Mutex::new(Instant::now()),
             streak: Mutex::default(),
-            probing: tokio::sync::Mutex::default(),
             running: Arc::default(),
             suspect: Arc::default(),
         }
     }
 
-    /// Waits until a slot of the worker with this name may look for a task.
-    pub(super) async fn pass(
-        &self,
-        queue: &Queue,
-        name: &str,
-    ) -> Result<Option<SemaphorePermit<'_>>, Error> {
-        let permit = self.takes.acquire().await.ok();
+    /// Waits until the worker with this name may look for tasks.
+    pub(super) async fn pass(&self, queue: &Queue, name: &str) -> Result<(), Error> {
         drop(self.running.read().await);
         let paused_until = *lock(&self.paused_until);
         if paused_until > Instant::now() {
@@ -86,7 +71,7 @@ impl Gate {
         if self.is_failing() {
             Box::pin(self.let_others_go_first(queue, name)).await?;
         }
-        Ok(permit)
+        Ok(())
     }
 
     /// Waits until a task may run. Returns `None` if it would have to wait for one that runs alone.
@@ -97,15 +82,6 @@ impl Gate {
         }
         let next = Arc::clone(&self.suspect).try_lock_owned().ok()?;
         Some(Turn::Alone(running.write_owned().await, next))
-    }
-
-    /// Notes that a worker with several slots has claimed a task of this age.
-    pub(super) fn note_claim(&self, age: Duration) {
-        let now = Instant::now();
-        let mut paused_until = lock(&self.paused_until);
-        if age < GATHER && *paused_until <= now {
-            *paused_until = now + GATHER;
-        }
     }
 
     /// Notes that the worker declines a task that was behind all others.
@@ -126,7 +102,6 @@ impl Gate {
     }
 
     async fn let_others_go_first(&self, queue: &Queue, name: &str) -> Result<(), Error> {
-        let _probing = self.probing.lock().await;
         let began = Instant::now();
         while self.is_failing() {
             let mut others = presence::list(&queue.space, Some(&queue.name)).await?;

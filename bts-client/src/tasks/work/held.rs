@@ -9,6 +9,7 @@ use tokio::time::Instant;
 use super::context::Context;
 use super::job::{Job, OVERRUN_TIME};
 use super::take::Taken;
+use crate::clock::uptime;
 use crate::error::Error;
 use crate::large::Attached;
 use crate::large::reference::referenced_bytes;
@@ -29,6 +30,9 @@ pub(super) struct Held {
     /// The task as it was claimed. Another client may change the input in a later version, so signatures cover this one.
     pub(super) claimed: Stored,
     was_declined: bool,
+    /// See [`Taken::is_doubtful`].
+    pub(super) is_doubtful: bool,
+    sent_at: Duration,
     /// Steps take turns.
     state: Mutex<State>,
 }
@@ -48,18 +52,25 @@ pub(super) enum State {
 }
 
 impl Held {
-    pub(super) fn new(worker: &Arc<Context>, taken: Taken, slot: usize) -> Self {
+    pub(super) fn new(worker: &Arc<Context>, taken: Taken) -> Self {
         Self {
             worker: Arc::clone(worker),
-            job: Job::new(&taken.stored.task, slot, worker.stopper.clone()),
+            job: Job::new(&taken.stored.task, worker.stopper.clone()),
             claimed: taken.stored.clone(),
             was_declined: taken.was_declined,
+            is_doubtful: taken.is_doubtful,
+            sent_at: taken.sent_at,
             state: Mutex::new(State::Holding(taken.stored)),
         }
     }
 
     pub(super) fn into_state(self) -> State {
         self.state.into_inner()
+    }
+
+    /// Returns the time since the client began to write the claim.
+    pub(super) fn age(&self) -> Duration {
+        uptime().saturating_sub(self.sent_at)
     }
 
     pub(super) fn renewal_interval(&self) -> Duration {

@@ -24,24 +24,22 @@ pub struct Job(Arc<State>);
 struct State {
     id: String,
     attempt: u32,
-    slot: usize,
     is_line: bool,
     is_checked: bool,
     inputs: u32,
     begun_inputs: AtomicU32,
-    /// When the function has got the task.
-    began: OnceLock<Instant>,
+    /// When the function has got the task, and in which slot.
+    began: OnceLock<(Instant, usize)>,
     report: Mutex<String>,
     is_stopped: watch::Sender<bool>,
     worker: Stopper,
 }
 
 impl Job {
-    pub(super) fn new(task: &Task, slot: usize, worker: Stopper) -> Self {
+    pub(super) fn new(task: &Task, worker: Stopper) -> Self {
         Self(Arc::new(State {
             id: task.run_of().unwrap_or(&task.id).into(),
             attempt: task.history.failures.saturating_add(1),
-            slot,
             is_line: task.terms.is_line,
             is_checked: task.run_of().is_some(),
             inputs: task.inputs(),
@@ -67,7 +65,7 @@ impl Job {
     /// Returns the number of the worker's slot, beginning with 0. No other function of this worker runs with this number until
     /// this one has returned. So the number can choose a GPU or a directory. It is 0 after [`claim`](super::Worker::claim).
     pub fn slot(&self) -> usize {
-        self.0.slot
+        self.0.began.get().map_or(0, |(_, slot)| *slot)
     }
 
     /// Returns whether the inputs were pushed as [lines](crate::tasks::Tasks::lines).
@@ -109,8 +107,8 @@ impl Job {
         self.is_stopped() || self.0.worker.is_stopping() || self.elapsed() > BATCH_TIME
     }
 
-    pub(super) fn begin(&self) {
-        self.0.began.get_or_init(Instant::now);
+    pub(super) fn begin(&self, slot: usize) {
+        self.0.began.get_or_init(|| (Instant::now(), slot));
     }
 
     pub(super) fn stop(&self) {
@@ -142,6 +140,9 @@ impl Job {
     }
 
     fn elapsed(&self) -> Duration {
-        self.0.began.get().map_or(Duration::ZERO, Instant::elapsed)
+        self.0
+            .began
+            .get()
+            .map_or(Duration::ZERO, |(at, _)| at.elapsed())
     }
 }

@@ -1,65 +1,63 @@
-//! The life of a claim. One future takes a task, prepares it, offers it to a slot, waits for the ending, and records it. It runs on the
+//! The life of a claim. One future takes a task, gets a slot, prepares the task, offers it, and records its ending. It runs on the
 //! client's thread, and renews the claim all the while.
 //!
-//! The slot and the keeper talk through channels. A slot that goes away closes its channel, so no destructor has work to do.
+//! The slot and the keeper talk through channels. A slot that goes away closes its channel.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use bts_core::codec::encoded_len;
+use bts_core::message::FoundVersion;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::sync::{oneshot, watch};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::context::Context;
+use super::context::{Context, Token};
 use super::gate::Turn;
 use super::held::{Held, State};
 use super::job::Job;
+use super::line::{self, Place};
+use super::offer::{Ending, Offer};
 use super::prepare::{Obstacle, Ready, is_wanted, prepare};
-use super::take::{Take, Taken};
-use crate::access::now_ms;
-use crate::clock::uptime;
+use super::take::{Taken, take};
 use crate::error::Error;
 use crate::mutex::lock;
+use crate::tasks::record::tuple::OUTPUT_BYTES_MAX;
 use crate::tasks::record::{
     Event, Failure, FailureKind, FailureReason, Fingerprint, LOST_BEFORE_ALONE, Task, TaskState,
-    batch,
 };
 use crate::tasks::store::{Applied, CONCURRENT, Queue, patiently};
 use crate::tuple::Field;
 
-/// What a slot gets.
-#[derive(Debug)]
-pub(super) struct Offer {
-    pub(super) inputs: Vec<Field>,
-    pub(super) job: Job,
-    /// Dropping this returns the task to the queue.
-    pub(super) ending: oneshot::Sender<Ending>,
-    /// Receives whether the ending was recorded.
-    pub(super) recorded: oneshot::Receiver<Result<(), Error>>,
-}
-
-/// How a claim ends.
-#[derive(Debug)]
-pub(super) enum Ending {
-    /// The outcomes of the first inputs. There is at least one.
-    Outcomes(Vec<batch::Item>),
-    Fail(Failure),
-    Decline(String),
-    Step(Event),
+/// What the claimer knows about the room for a task.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Admission {
+    /// The latest count has shown room for all submitters.
+    Assumed,
+    /// There is room for this task, though not for all.
+    Counted,
 }
 
 /// The slot that a keeper works for.
 enum Slot {
+    /// The keeper has none yet.
+    Unassigned,
     /// It waits for an offer.
-    Waiting(oneshot::Sender<Result<Offer, Error>>),
+    Waiting(line::Slot),
     /// It has the task, and learns here whether its ending was recorded.
     Served(oneshot::Sender<Result<(), Error>>),
     Gone,
 }
 
+/// Which slot a task has got, and when.
+#[derive(Clone, Copy)]
+struct Assigned {
+    number: Option<usize>,
+    at: Instant,
+}
+
 struct Keeper {
     worker: Arc<Context>,
-    number: usize,
     slot: Slot,
     /// Becomes true when the client closes. The client then waits until this receiver is dropped.
     closing: watch::Receiver<bool>,
@@ -67,65 +65,58 @@ struct Keeper {
     turn: Option<Turn>,
 }
 
-/// Waits for a task that may run in the slot with this number. If the future is dropped, the task returns to the queue.
-pub(super) async fn claim(worker: &Arc<Context>, number: usize) -> Result<Offer, Error> {
+/// Starts the keeper of a claimable version.
+pub(super) fn start(worker: &Arc<Context>, found: FoundVersion, admission: Admission) {
     let client = &worker.queue().entries().shared;
-    let (sender, offer) = oneshot::channel();
-    let keeper = Keeper {
+    let place = worker.line.add_claim();
+    let token = worker.new_token();
+    let mut keeper = Keeper {
         worker: Arc::clone(worker),
-        number,
-        slot: Slot::Waiting(sender),
+        slot: Slot::Unassigned,
         closing: client.closing.subscribe(),
         turn: None,
     };
     let busy = worker.busy.subscribe();
     let running = Box::pin(async move {
-        keeper.run().await;
+        let result = keeper.run(found, admission, place, token).await;
+        keeper.report(result);
         drop(busy);
     });
-    client.spawn(running).map_err(Error::from)?;
-    offer.await.unwrap_or(Err(Error::Closed))
+    client
+        .spawn(running)
+        .expect("the claimer runs in the client's process");
 }
 
 impl Keeper {
-    async fn run(mut self) {
-        let mut result = Ok(());
-        while matches!(&self.slot, Slot::Waiting(it) if !it.is_closed()) && result.is_ok() {
-            result = match self.handle_one_task().await {
-                Err(Error::ClaimLost { .. }) if matches!(self.slot, Slot::Waiting(_)) => Ok(()),
-                result => result,
-            };
-        }
-        match (self.slot, result) {
-            (Slot::Waiting(offer), Err(error)) => drop(offer.send(Err(error))),
-            (Slot::Served(recorded), result) => drop(recorded.send(result)),
-            _ => {}
-        }
-    }
-
-    async fn handle_one_task(&mut self) -> Result<(), Error> {
+    async fn run(
+        &mut self,
+        found: FoundVersion,
+        admission: Admission,
+        mut place: Place,
+        token: Token,
+    ) -> Result<(), Error> {
         let worker = Arc::clone(&self.worker);
-        let permit = tokio::select! {
-            biased;
-            gone = self.slot_gone() => return gone,
-            permit = worker.gate.pass(worker.queue(), &worker.name) => permit?,
+        let is_ahead = place.is_ahead;
+        // A claim may wait for quota, and must not keep the worker from the tasks of other submitters.
+        let unneeded = async {
+            tokio::select! {
+                biased;
+                () = place.until_unneeded() => {}
+                () = closes(&mut self.closing) => {}
+                () = worker.room.limited(), if admission == Admission::Assumed => {}
+            }
         };
-        let take = Take::new(&worker);
-        let taken = tokio::select! {
-            biased;
-            taken = take.run() => taken?,
-            // The next round ends the keeper.
-            _ = self.slot_gone() => take.abandon().await?,
-        };
-        drop(permit);
-        let Some(taken) = taken else {
+        let Some(taken) = take(&worker, found, &token, is_ahead, unneeded).await? else {
             return Ok(());
         };
         let state = match taken.stored.task.claim_token() {
-            Some(token) if token == take.token.value => self.hold(taken).await?,
-            // The claim belongs to another slot again.
+            Some(value) if value == token.value => self.hold(taken, place).await?,
+            // The claim belongs to another keeper again.
             Some(_) => return Ok(()),
-            None => State::Ended(taken.stored),
+            None => {
+                drop(place);
+                State::Ended(taken.stored)
+            }
         };
         // The outcome is recorded. What is left undone here expires, or is done by another worker.
         if let Err(error) = Box::pin(tidy_up(&worker, state)).await {
@@ -134,17 +125,24 @@ impl Keeper {
         Ok(())
     }
 
-    /// Keeps a claim until it ends.
-    async fn hold(&mut self, taken: Taken) -> Result<State, Error> {
-        let sent_at = taken.sent_at;
-        let held = Held::new(&self.worker, taken, self.number);
-        if self.worker.settings.slots > 1 {
-            let age_ms = now_ms().abs_diff(held.claimed.task.pushed_ms());
-            self.worker.gate.note_claim(Duration::from_millis(age_ms));
+    /// Tells the slot how the claim has ended, or lets it wait for another task.
+    fn report(self, result: Result<(), Error>) {
+        let line = &self.worker.line;
+        match (self.slot, result) {
+            (Slot::Served(recorded), result) => drop(recorded.send(result)),
+            (Slot::Waiting(slot), Ok(()) | Err(Error::ClaimLost { .. })) => line.put_back(slot),
+            (Slot::Waiting(slot), Err(error)) => drop(slot.offer.send(Err(error))),
+            (Slot::Gone, _) | (Slot::Unassigned, Ok(()) | Err(Error::ClaimLost { .. })) => {}
+            (Slot::Unassigned, Err(error)) => line.fail(&error),
         }
+    }
+
+    /// Keeps a claim until it ends.
+    async fn hold(&mut self, taken: Taken, place: Place) -> Result<State, Error> {
+        let held = Held::new(&self.worker, taken);
         let ended = tokio::select! {
             biased;
-            ended = self.serve(&held, sent_at) => ended,
+            ended = self.serve(&held, place) => ended,
             error = held.keep_renewing() => Err(error),
         };
         if let (Err(error), false) = (&ended, held.job.is_stopped()) {
@@ -158,9 +156,22 @@ impl Keeper {
         ended.map(|()| held.into_state())
     }
 
-    /// Lets the slot run the task if it may run, and applies the step that ends the claim.
-    async fn serve(&mut self, held: &Held, sent_at: Duration) -> Result<(), Error> {
+    /// Lets a slot run the task if it may run, and applies the step that ends the claim.
+    async fn serve(&mut self, held: &Held, place: Place) -> Result<(), Error> {
         let worker = Arc::clone(&self.worker);
+        let slot = tokio::select! {
+            biased;
+            () = closes(&mut self.closing) => None,
+            slot = place.slot(held.age()) => slot,
+        };
+        let Some(slot) = slot else {
+            return end(held, Ending::Step(Event::Release), None).await;
+        };
+        let assigned = Assigned {
+            number: slot.number,
+            at: Instant::now(),
+        };
+        self.slot = Slot::Waiting(slot);
         let preparing = async {
             let ready = prepare(&worker, &held.claimed).await?;
             let is_suspect = held.claimed.task.lost_claims() >= LOST_BEFORE_ALONE;
@@ -171,7 +182,7 @@ impl Keeper {
         };
         let prepared = tokio::select! {
             biased;
-            _ = self.slot_gone() => Err(Obstacle::Event(Event::Release)),
+            () = self.slot_gone() => Err(Obstacle::Event(Event::Release)),
             prepared = preparing => prepared,
         };
         let (ready, turn, is_suspect) = match prepared {
@@ -185,20 +196,29 @@ impl Keeper {
         };
         self.turn = Some(turn);
         held.add_pieces(ready.pieces_bytes).await;
-        held.job.begin();
-        // A crash counts against a suspect only from now on. A worker that has slept may have lost the claim.
-        if is_suspect || uptime().saturating_sub(sent_at) > 2 * held.renewal_interval() {
+        held.job.begin(assigned.number.unwrap_or(0));
+        // A crash counts against some tasks only from now on. A worker that has slept may have lost the claim.
+        if is_suspect || held.is_doubtful || held.age() > 2 * held.renewal_interval() {
             held.apply(&Event::Renew(held.job.renewal())).await?;
         }
-        self.run_in_slot(held, ready).await
+        self.run_in_slot(held, ready, assigned).await
     }
 
-    async fn run_in_slot(&mut self, held: &Held, ready: Ready) -> Result<(), Error> {
+    async fn run_in_slot(
+        &mut self,
+        held: &Held,
+        ready: Ready,
+        assigned: Assigned,
+    ) -> Result<(), Error> {
         let ending = self.offer(held.job.clone(), ready.inputs);
         let overruling = tokio::select! {
             biased;
             ending = ending => {
                 let ending = ending.unwrap_or(Ending::Step(Event::Release));
+                match assigned.number.is_some() && is_small_success(&ending) {
+                    true => self.worker.line.note_finished(assigned.at.elapsed()),
+                    false => self.worker.line.note_other(),
+                }
                 return end(held, ending, ready.fingerprint).await;
             }
             failure = time_limit(held) => Ending::Fail(failure),
@@ -225,7 +245,7 @@ impl Keeper {
         let (ending, ended) = oneshot::channel();
         let (record, recorded) = oneshot::channel();
         if let Slot::Waiting(slot) = std::mem::replace(&mut self.slot, Slot::Served(record)) {
-            let _ = slot.send(Ok(Offer {
+            let _ = slot.offer.send(Ok(Offer {
                 inputs,
                 job,
                 ending,
@@ -235,21 +255,29 @@ impl Keeper {
         ended
     }
 
-    /// Waits until the slot no longer waits for an offer. Fails if the client closes first.
-    async fn slot_gone(&mut self) -> Result<(), Error> {
+    /// Waits until the slot no longer waits for an offer, or the client closes.
+    async fn slot_gone(&mut self) {
         let Slot::Waiting(slot) = &mut self.slot else {
-            return Ok(());
+            return;
         };
         tokio::select! {
             biased;
-            () = slot.closed() => Ok(()),
-            () = closes(&mut self.closing) => Err(Error::Closed),
+            () = slot.offer.closed() => {}
+            () = closes(&mut self.closing) => {}
         }
     }
 }
 
-async fn closes(closing: &mut watch::Receiver<bool>) {
+pub(super) async fn closes(closing: &mut watch::Receiver<bool>) {
     let _ = closing.wait_for(|it| *it).await;
+}
+
+/// Failures must not make a worker claim faster. Neither must large results, which wait in memory until they are uploaded.
+fn is_small_success(ending: &Ending) -> bool {
+    let Ending::Outcomes(items) = ending else {
+        return false;
+    };
+    items.iter().all(Result::is_ok) && encoded_len(items) <= OUTPUT_BYTES_MAX
 }
 
 /// Applies the last step of a claim. A run needs the fingerprint of its input.

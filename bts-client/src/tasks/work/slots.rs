@@ -1,6 +1,7 @@
 //! The loop of a worker, which all interfaces share: it fills the slots, and stops in two steps.
 
 use std::any::Any;
+use std::collections::VecDeque;
 use std::fmt::Display;
 use std::future::{poll_fn, ready};
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
@@ -10,7 +11,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_util::TryStreamExt;
-use futures_util::future::{Either, OptionFuture};
+use futures_util::future::Either;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::{oneshot, watch};
@@ -188,14 +189,19 @@ where
     F: Fn(S, Vec<T>, Job) -> Fut,
     Fut: Future<Output = Served<R>>,
 {
-    /// Runs one task after the other in the slot with this number. Each delivery overlaps with the next claim.
+    /// Runs one task after the other in the slot with this number. The next tasks do not wait for a delivery, but for
+    /// one that is older than all that the worker claims ahead.
     async fn fill(self: Arc<Self>, number: usize) -> Result<(), Error> {
         let stopper = &self.worker.context().stopper;
-        let mut delivering = None;
+        let line = &self.worker.context().line;
+        let mut delivering = VecDeque::new();
         loop {
             let claiming = async {
                 let means = (self.ready)(number).await;
-                self.worker.claim_for(number).await.map(|it| (means, it))
+                self.worker
+                    .claim_for(Some(number))
+                    .await
+                    .map(|it| (means, it))
             };
             let (means, mut claim) = tokio::select! {
                 biased;
@@ -208,12 +214,18 @@ where
                 Ok(outcomes) => Either::Left(claim.finish(outcomes)),
                 Err(error) => Either::Right(claim.fail(&error)),
             };
-            tokio::select! {
-                () = stopper.reached(Mode::Stopping) => {}
-                previous = OptionFuture::from(delivering.replace(delivery)) => match previous {
-                    None | Some(Ok(()) | Err(Error::ClaimLost { .. })) => {}
-                    Some(Err(error)) => return Err(error),
-                },
+            delivering.push_back(delivery);
+            while delivering.len() > 1 + line.ahead()
+                && let Some(oldest) = delivering.pop_front()
+            {
+                tokio::select! {
+                    biased;
+                    () = stopper.reached(Mode::Stopping) => {}
+                    delivered = oldest => match delivered {
+                        Ok(()) | Err(Error::ClaimLost { .. }) => {}
+                        Err(error) => return Err(error),
+                    },
+                }
             }
         }
     }
@@ -285,6 +297,7 @@ async fn pace(worker: Arc<Context>, activity: watch::Receiver<Activity>) -> Resu
         emptied = until_empty(&worker), if worker.settings.until_empty => emptied,
         idle = until_idle(&worker, activity, idle_timeout.unwrap_or_default()), if idle_timeout.is_some() => idle,
     };
+    worker.line.finish();
     if unneeded.is_ok() {
         stopper.advance_to(Mode::Finishing);
         stopper.reached(Mode::Stopping).await;

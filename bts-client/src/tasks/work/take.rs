@@ -1,21 +1,14 @@
 //! Takes a claimable task, and replaces it by its next version.
 
-use std::sync::{Arc, Mutex};
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bts_core::client::TakeCallback;
 use bts_core::message::FoundVersion;
-use bts_core::template::Template;
-use tokio::time::sleep;
 
 use super::context::{Context, Token};
-use super::room::POLL_EVERY;
 use crate::access::{millis, now_ms};
 use crate::clock::uptime;
-use crate::entries::TakeOutcome;
 use crate::error::Error;
-use crate::mutex::lock;
-use crate::tasks::record::tuple::{Position, Stage};
 use crate::tasks::record::{Claimant, Event, Step, Task, Terms};
 use crate::tasks::store::{Stored, is_interrupted, next_step};
 
@@ -25,128 +18,57 @@ pub(super) struct Taken {
     pub(super) stored: Stored,
     /// Whether it waited behind all others, because a worker had declined it.
     pub(super) was_declined: bool,
+    /// Whether it was claimed ahead, and a worker has died with it before. The next crash must count once the task has begun.
+    pub(super) is_doubtful: bool,
     /// The uptime at which the client began to write it.
     pub(super) sent_at: Duration,
 }
 
-/// One try to claim a task. If [`run`](Self::run) is dropped, [`abandon`](Self::abandon) finds what it has written.
-#[derive(Debug)]
-pub(super) struct Take {
-    worker: Arc<Context>,
-    pub(super) token: Token,
-    progress: Arc<Mutex<Progress>>,
-}
-
-/// What the take shares with its callback, which runs in the client's driver.
-#[derive(Debug, Default)]
-struct Progress {
-    /// The latest request replaces this version by this task.
-    requested: Option<Taken>,
-    is_closed: bool,
-}
-
-impl Take {
-    pub(super) fn new(worker: &Arc<Context>) -> Self {
-        Self {
-            worker: Arc::clone(worker),
-            token: worker.new_token(),
-            progress: Arc::default(),
-        }
-    }
-
-    /// Returns `None` if it has found nothing for which there is room, so that the caller tries again.
-    pub(super) async fn run(&self) -> Result<Option<Taken>, Error> {
-        let worker = &self.worker;
-        let claimable = worker.in_scope(Position::Stage, Stage::Claimable);
-        let others = worker.claims().saturating_sub(1);
-        if worker.room.is_limited(worker.queue(), others).await? {
-            return Box::pin(self.take_within_room(&claimable)).await;
-        }
-        tokio::select! {
-            biased;
-            taken = self.take(claimable, true) => taken,
-            () = worker.room.limited() => self.abandon().await,
-        }
-    }
-
-    /// Ends the take, and returns the task if it has claimed one. Cancel-safe.
-    pub(super) async fn abandon(&self) -> Result<Option<Taken>, Error> {
-        let Some(requested) = self.close() else {
+/// Tries to replace a claimable version. Returns `None` if another client was faster, or if `unneeded` ends before the request wins.
+pub(super) async fn take(
+    worker: &Context,
+    found: FoundVersion,
+    token: &Token,
+    is_ahead: bool,
+    unneeded: impl Future<Output = ()>,
+) -> Result<Option<Taken>, Error> {
+    let queue = worker.queue();
+    let mut taken = successor(worker, &found, token.value, is_ahead);
+    let content = taken.stored.next_content(&taken.stored.task);
+    let swap = queue
+        .entries()
+        .compare_and_swap(&found.id, found.hash, Some(content));
+    let swapped = tokio::select! {
+        biased;
+        swapped = swap => Some(swapped),
+        () = unneeded => None,
+    };
+    match swapped {
+        Some(Ok(Some(hash))) => taken.stored.advance(hash, queue.me()),
+        Some(Ok(None)) => {
+            worker.has_lost_a_race.store(true, Ordering::Relaxed);
             return Ok(None);
-        };
+        }
+        Some(Err(error)) if !is_interrupted(&error) => return Err(error),
         // The read follows the request, so replicas delay their replies until the request is decided (R-4.2d).
-        let current = self
-            .worker
-            .queue()
-            .current(&requested.stored.version)
-            .await?;
-        let own = current.filter(|it| it.task.claim_token() == Some(self.token.value));
-        Ok(own.map(|stored| Taken {
-            stored,
-            ..requested
-        }))
+        Some(Err(_)) | None => match Box::pin(queue.current(&found.id)).await? {
+            Some(own) if own.task.claim_token() == Some(token.value) => taken.stored = own,
+            _ => return Ok(None),
+        },
     }
-
-    async fn take_within_room(&self, claimable: &Template) -> Result<Option<Taken>, Error> {
-        let worker = &self.worker;
-        let turn = worker.room.taking.lock().await;
-        let sources = worker
-            .room
-            .sources(worker.queue(), claimable, worker.won_claims());
-        for source in sources.await? {
-            if let Some(taken) = self.take(source, false).await? {
-                return Ok(Some(taken));
-            }
-        }
-        drop(turn);
-        sleep(POLL_EVERY).await;
-        self.abandon().await
-    }
-
-    async fn take(&self, template: Template, wait: bool) -> Result<Option<Taken>, Error> {
-        let queue = self.worker.queue();
-        match queue.entries().take(template, wait, self.callback()).await {
-            Ok(TakeOutcome::Won(_, Some(hash))) => {
-                let mut taken = self.close().expect("the callback has made the request");
-                taken.stored.advance(hash, queue.me());
-                self.token.note_win();
-                Ok(Some(taken))
-            }
-            Ok(_) => Ok(None),
-            Err(error) if is_interrupted(&error) => self.abandon().await,
-            Err(error) => Err(error),
-        }
-    }
-
-    /// Allows no further request, and returns the latest one.
-    fn close(&self) -> Option<Taken> {
-        let mut progress = lock(&self.progress);
-        progress.is_closed = true;
-        progress.requested.clone()
-    }
-
-    fn callback(&self) -> TakeCallback {
-        let worker = Arc::clone(&self.worker);
-        let progress = Arc::clone(&self.progress);
-        let token = self.token.value;
-        TakeCallback::Swap(Box::new(move |found| {
-            let mut progress = lock(&progress);
-            if progress.is_closed {
-                return None;
-            }
-            let taken = progress.requested.insert(successor(&worker, found, token));
-            Some(taken.stored.next_content(&taken.stored.task))
-        }))
-    }
+    token.note_win();
+    Ok(Some(taken))
 }
 
 /// Returns what a claimable version becomes.
-fn successor(worker: &Context, found: &FoundVersion, token: u64) -> Taken {
+fn successor(worker: &Context, found: &FoundVersion, token: u64, is_ahead: bool) -> Taken {
     let parsed = Stored::of(found).ok();
     let is_behind = |it: &Stored| it.task.is_declined_at(now_ms());
     let was_declined = parsed.as_ref().is_some_and(is_behind);
+    let was_lost = |it: &Stored| it.task.claim_token().is_some() || it.task.lost_claims() > 0;
+    let is_doubtful = is_ahead && parsed.as_ref().is_some_and(was_lost);
     let me = worker.queue().me();
-    let step = parsed.map(|it| next_step(&it, &event_for(worker, &it.task, token), me));
+    let step = parsed.map(|it| next_step(&it, &event_for(worker, &it.task, token, is_ahead), me));
     let task = match step {
         Some(Step::Next(task)) => *task,
         _ => {
@@ -162,13 +84,14 @@ fn successor(worker: &Context, found: &FoundVersion, token: u64) -> Taken {
     Taken {
         stored: Stored::with(found, task),
         was_declined,
+        is_doubtful,
         sent_at: uptime(),
     }
 }
 
-fn event_for(worker: &Context, task: &Task, token: u64) -> Event {
+fn event_for(worker: &Context, task: &Task, token: u64, is_ahead: bool) -> Event {
     match task.claim_token() {
-        // The worker has slept, and another one of its slots still runs the task.
+        // The worker has slept, and another one of its keepers still holds the task.
         Some(earlier) if worker.has_token(earlier) => Event::Resume,
         _ if task.is_finished() => Event::Announce,
         _ => Event::Claim(Claimant {
@@ -176,6 +99,7 @@ fn event_for(worker: &Context, task: &Task, token: u64) -> Event {
             command: worker.setup.command,
             token,
             ttl_ms: millis(worker.settings.claim_ttl),
+            is_ahead,
         }),
     }
 }

@@ -8,8 +8,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::claim::Claim;
+use super::claimer;
 use super::context::{Context, Settings, Setup};
-use super::keeper;
 use super::stopper::Stopper;
 use crate::error::Error;
 use crate::lease::Lease;
@@ -23,6 +23,8 @@ const RESULTS_MAX: u64 = 100_000;
 ///
 /// It takes tasks by priority, and then roughly the oldest first. It waits for a cluster that is not up yet, and through outages.
 ///
+/// - While its tasks take less than two round trips or 50 ms, it claims up to 64 ahead. It returns those that get no slot within 200 ms
+///   or two round trips.
 /// - It declines tasks that it cannot convert to `T`, and leaves them to other workers.
 /// - While all its attempts fail and those of another worker do not, it pauses before each claim, because its host may be broken.
 /// - A task that has lost three claims runs alone, and fails after three more. So a task that kills workers fails, but not the
@@ -127,6 +129,7 @@ impl<T, R> Worker<T, R> {
             let maintaining = presence::maintain(entries.clone(), describe, ttl, contact, alive);
             // Only a forked process cannot spawn, and its first claim says so.
             let _ = entries.shared.spawn(maintaining);
+            claimer::start(&context);
             context
         })
     }
@@ -136,13 +139,14 @@ impl<T: DeserializeOwned, R: Serialize> Worker<T, R> {
     /// Claims a task, waiting for one. Use this only if [`run`](Self::run) does not fit your program. Dropping the future is safe:
     /// a task that it has claimed returns to the queue at once.
     pub async fn claim(&self) -> Result<Claim<T, R>, Error> {
-        self.claim_for(0).await
+        self.claim_for(None).await
     }
 
-    pub(super) async fn claim_for(&self, slot: usize) -> Result<Claim<T, R>, Error> {
+    pub(super) async fn claim_for(&self, slot: Option<usize>) -> Result<Claim<T, R>, Error> {
         check_queue(&self.setup.queue.name)?;
+        self.setup.queue.entries().shared.check_process()?;
         loop {
-            let offer = keeper::claim(self.context(), slot).await?;
+            let offer = self.context().line.offer_for(slot).await?;
             if let Some(claim) = Claim::accept(offer).await? {
                 return Ok(claim);
             }

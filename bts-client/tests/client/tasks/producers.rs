@@ -1,7 +1,5 @@
 //! Results, ids, delays, order and states.
 
-use std::sync::{Arc, Mutex};
-
 use bts_client::Error;
 use bts_client::tasks::{FailureReason, Outcome, Priority, Push, TaskState};
 use futures_util::TryStreamExt;
@@ -126,15 +124,12 @@ async fn one_worker_takes_tasks_by_priority_and_then_the_oldest_first() {
         let pushed = tasks.push_all_with(numbers, Push::default().priority(priority));
         pushed.await.expect("tasks");
     }
-    let order = Arc::new(Mutex::new(Vec::new()));
-    let noted = Arc::clone(&order);
-    let worker = tasks.worker().slots(1).until_empty();
-    let worked = worker.run(move |number, _| {
-        noted.lock().expect("no panic").push(number);
-        async move { number }
-    });
-    worked.await.expect("it ends");
-    assert_eq!(*order.lock().expect("no panic"), Vec::from_iter(0..90));
+    let worker = tasks.worker();
+    for number in 0..90 {
+        let claim = worker.claim().await.expect("a claim");
+        assert_eq!(claim.inputs(), [number]);
+        drop(claim.finish(vec![Outcome::Done(number)]));
+    }
 }
 
 #[tokio::test]

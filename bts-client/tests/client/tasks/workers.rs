@@ -32,8 +32,11 @@ async fn first_stop_lets_tasks_finish_and_the_second_returns_them() {
         Arc::new(Semaphore::new(0)),
     );
     let (stopper, opened) = (worker.stopper(), Arc::clone(&gate));
+    let begun = Arc::new(Semaphore::new(0));
+    let noted = Arc::clone(&begun);
     let working = tokio::spawn(worker.run(move |number, _| {
         let gate = Arc::clone(&opened);
+        noted.add_permits(1);
         async move {
             if number > 0 {
                 pending::<()>().await;
@@ -42,7 +45,7 @@ async fn first_stop_lets_tasks_finish_and_the_second_returns_them() {
             number
         }
     }));
-    until_count(&tasks, TaskState::Running, |it| it == 2).await;
+    drop(begun.acquire_many(2).await);
     stopper.stop();
     let later = tasks.push(0).await.expect("a task");
     gate.add_permits(1);
@@ -307,5 +310,41 @@ async fn retries_do_not_wait_for_a_busy_worker() -> Tested {
     for task in pushed {
         task.wait().await?;
     }
+    Ok(())
+}
+
+#[tokio::test]
+async fn tasks_behind_a_long_one_go_to_other_workers() -> Tested {
+    let tasks = queue::<u64, u64>("ahead").await;
+    let pushed = tasks.push_all(0..40).await?;
+    let (sender, mut stuck) = tokio::sync::mpsc::unbounded_channel();
+    tokio::spawn(tasks.worker().slots(1).run(move |number, _| {
+        let sender = sender.clone();
+        async move {
+            if number >= 20 {
+                let _ = sender.send(number);
+                pending::<()>().await;
+            }
+            number
+        }
+    }));
+    let stuck = stuck.recv().await.ok_or("no task")?;
+    tokio::spawn(tasks.worker().run(async |number, _| number));
+    for (task, number) in pushed.iter().zip(0..).filter(|it| it.1 != stuck) {
+        assert_eq!(task.clone().with_timeout(PATIENCE).wait().await?, number);
+        assert_eq!(task.info().await?.lost_claims, 0);
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn removal_after_a_wait_spares_a_task_that_was_retried_since() -> Tested {
+    let tasks = queue::<u64, u64>("retried").await;
+    let task = tasks.push(1).await?;
+    task.cancel().await?;
+    assert!(task.wait().await.is_err());
+    tasks.task(task.id()).retry().await?;
+    assert!(!task.remove().await?);
+    assert_eq!(state(&task).await, TaskState::Waiting);
     Ok(())
 }

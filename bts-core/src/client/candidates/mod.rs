@@ -174,6 +174,41 @@ impl Candidates {
         refused: &BTreeMap<VersionId, Refused>,
         wake: &mut Wake,
     ) -> Option<FoundVersion> {
+        let (best, _) = self.choices(step, refused, wake).into_iter().next()?;
+        self.unless_preceded(step, best, wake)
+    }
+
+    /// Like [`choose`](Self::choose), but returns up to `count` versions, in the order of their positions.
+    pub(super) fn choose_many(
+        &mut self,
+        step: &mut Step<'_>,
+        count: usize,
+        wake: &mut Wake,
+    ) -> Vec<FoundVersion> {
+        let choices = self.choices(step, &BTreeMap::new(), wake).into_iter();
+        let may_be_preceded = self.has_unusable(step);
+        let unpreceded = choices.map_while(|(choice, position)| match may_be_preceded {
+            true => Some((self.unless_preceded(step, choice, wake)?, position)),
+            false => Some((choice, position)),
+        });
+        let mut chosen = Vec::from_iter(unpreceded.take(count));
+        chosen.sort_by_key(|(_, position)| *position);
+        chosen.into_iter().map(|(found, _)| found).collect()
+    }
+
+    /// Returns whether a candidate still lacks reports, or its content.
+    pub(super) fn has_unusable(&self, step: &Step<'_>) -> bool {
+        let mut views = self.views.values();
+        views.any(|it| it.usable_content(step.size()).is_none())
+    }
+
+    /// Returns the versions that the client may take now, the best one first, each with its position.
+    fn choices(
+        &mut self,
+        step: &mut Step<'_>,
+        refused: &BTreeMap<VersionId, Refused>,
+        wake: &mut Wake,
+    ) -> Vec<(FoundVersion, Digest)> {
         self.drop_taken(step);
         let mut choices = Vec::new();
         for (choice, position) in self.present_with_position(step, wake) {
@@ -194,11 +229,11 @@ impl Candidates {
                 wake.at(free_at);
             } else {
                 let key = self.order.key(position.head());
-                choices.push(((is_refused, is_reserved, key), choice));
+                choices.push(((is_refused, is_reserved, key), (choice, position)));
             }
         }
-        let (_, best) = choices.into_iter().min_by_key(|(order, _)| *order)?;
-        self.unless_preceded(step, best, wake)
+        choices.sort_by_key(|(order, _)| *order);
+        choices.into_iter().map(|(_, choice)| choice).collect()
     }
 
     /// Returns the choice, unless it must wait for an earlier version. The wait is limited, because a full quota can block the

@@ -77,6 +77,11 @@ impl VersionView {
         self.is_present(size, hash).then_some((hash, content))
     }
 
+    /// Returns whether this version is in a replica's answer to round 1.
+    pub(in crate::client) fn is_listed_by(&self, replica: ReplicaId) -> bool {
+        self.listed_after.contains_key(&replica)
+    }
+
     /// Returns whether `f+1` replicas have listed this version before the other one.
     pub(super) fn is_listed_before(&self, other: &Self, size: ClusterSize) -> bool {
         let is_before = |(replica, own): &(&ReplicaId, &usize)| {

@@ -9,6 +9,7 @@ mod inspect;
 mod list;
 mod out;
 mod read;
+mod reserve;
 mod settle;
 mod spaces;
 mod take;
@@ -34,6 +35,7 @@ use inspect::Inspect;
 use list::List;
 use out::Out;
 use read::Read;
+use reserve::Reserve;
 use settle::Settle;
 use spaces::Spaces;
 use take::Take;
@@ -44,6 +46,9 @@ use watch::Watch;
 pub(super) trait Operation: Debug + Send {
     /// Continues after the client has signed a message of this operation.
     fn on_signed(&mut self, _: &mut Step<'_>, _: SignedBytes) {}
+
+    /// Continues after [`Step::wait_for_batch`].
+    fn on_batch_end(&mut self) {}
 
     fn on_reply(&mut self, step: &mut Step<'_>, from: ReplicaId, reply: Reply) -> Option<Outcome>;
 
@@ -111,6 +116,7 @@ pub(super) fn begin(step: &mut Step<'_>, op: Op) -> Result<Box<dyn Operation>, M
             wait,
             with,
         } => Box::new(Take::begin(step, space, template, wait, with)),
+        Op::Reserve(wanted) => Box::new(Reserve::begin(step, wanted)),
         Op::List {
             space,
             template,

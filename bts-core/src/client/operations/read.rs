@@ -8,12 +8,12 @@ use super::timing::ReadTiming;
 use super::{Cancelled, Operation};
 use crate::client::candidates::Candidates;
 use crate::client::op::Outcome;
+use crate::client::optimizations::prefetch::Query;
 use crate::client::replies::{Answer, Answers, Refusals};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::hash::{Domain, Hasher};
 use crate::ids::{AbsenceCheckId, ReplicaId, RequestId, SpaceName};
-use crate::limits::CANDIDATES_MAX;
 use crate::message::{Candidate, ClientBody, ReadMode, ReadRequest, Refused, Reply, ReplyBody};
 use crate::rank::ReadOrder;
 use crate::template::Template;
@@ -70,10 +70,21 @@ impl Reading {
         mode: ReadMode,
         count: usize,
     ) -> Self {
+        let mut reading = Self::unasked(step, (space, template), mode, count);
+        reading.ask(step);
+        reading
+    }
+
+    /// Like [`begin_with`](Self::begin_with), but leaves it to [`advance`](Self::advance) to ask the replicas.
+    pub(super) fn unasked(
+        step: &mut Step<'_>,
+        (space, template): Query,
+        mode: ReadMode,
+        count: usize,
+    ) -> Self {
         let candidates = Candidates::new(space, template, mode.is_take());
         let mut reading = Self::with_candidates(step, candidates, mode);
         reading.count = count;
-        reading.ask(step);
         reading
     }
 
@@ -134,6 +145,26 @@ impl Reading {
             && self.candidates.is_crowded_out(step, self.count)
     }
 
+    pub(super) fn is_asked(&self) -> bool {
+        self.is_asked
+    }
+
+    /// Returns whether the client still waits for answers to round 1.
+    pub(super) fn expects_answers(&mut self, step: &mut Step<'_>, wake: &mut Wake) -> bool {
+        self.refused.is_none() && !self.timing.is_wait_over(step, &self.answers, None, wake)
+    }
+
+    /// Returns whether `q` replicas have listed as many versions as they may, but not the same ones.
+    pub(super) fn has_differing_lists(&self, step: &Step<'_>) -> bool {
+        let views = &self.candidates.views;
+        let is_full = |replica: &&ReplicaId| {
+            let listed = views.values().filter(|it| it.is_listed_by(**replica));
+            listed.count() >= self.count
+        };
+        views.len() > self.count
+            && self.answers.keys().filter(is_full).count() >= step.size().quorum()
+    }
+
     fn ask(&mut self, step: &mut Step<'_>) {
         self.is_asked = true;
         let start = self
@@ -169,7 +200,7 @@ impl Reading {
                 mode: self.mode,
                 start,
                 window,
-                candidates: self.count.min(CANDIDATES_MAX) as u8,
+                candidates: self.count.min(self.mode.candidates_max()) as u8,
                 full,
             }))
         };
@@ -218,6 +249,11 @@ impl Reading {
             }
             ReplyBody::NewMatch(candidate) if is_round_1 => {
                 self.on_new_match(step, from, *candidate)
+            }
+            ReplyBody::NewEvents if is_round_1 => {
+                self.answers
+                    .entry(from)
+                    .and_modify(|it| it.may_change = true);
             }
             ReplyBody::Refused(refused) if is_round_1 => {
                 let reason = self.refusals.count(from, refused, step.size());
@@ -298,7 +334,7 @@ impl Reading {
         candidates: Vec<Candidate>,
         check: Option<AbsenceCheckId>,
     ) {
-        if candidates.len() > CANDIDATES_MAX {
+        if candidates.len() > self.mode.candidates_max() {
             return step.accuse(from, "sent more entries than a reply may contain");
         }
         let has_candidates = !candidates.is_empty();

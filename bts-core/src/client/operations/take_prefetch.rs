@@ -101,7 +101,7 @@ impl TakePrefetch {
 
     /// Notes that another client has taken the ranked version that this take has chosen.
     pub(super) fn widen(&self, step: &mut Step<'_>) {
-        step.shared.prefetch.widen(&self.query, step.now);
+        step.shared.prefetch.widen(&self.query, step.now, 1);
     }
 
     /// Keeps the unused candidates and the replacement of this client's own swap for the next takes. `unused` comes from the take's

@@ -171,9 +171,9 @@ impl Prefetch {
         self.by_query.get(query).map_or(1, |it| it.window.size(now))
     }
 
-    /// Notes that a take has lost a ranked version.
-    pub(in crate::client) fn widen(&mut self, query: &Query, now: Time) {
-        self.entry(query).window.on_lost(now);
+    /// Notes that the client has competed for `count` ranked versions, and has lost.
+    pub(in crate::client) fn widen(&mut self, query: &Query, now: Time, count: usize) {
+        self.entry(query).window.on_lost(now, count);
         self.on_lost(query);
     }
 

@@ -33,8 +33,10 @@ impl Window {
         self.wins = self.wins.saturating_add(1);
     }
 
-    pub(super) fn on_lost(&mut self, now: Time) {
-        let size = (self.size(now) * GROWTH).min(WINDOW_MAX);
+    /// Notes that the client has lost a competition for `count` versions.
+    pub(super) fn on_lost(&mut self, now: Time, count: usize) {
+        let wanted = count.min(WINDOW_MAX.into()) as u16;
+        let size = (self.size(now).max(wanted) * GROWTH).min(WINDOW_MAX);
         (self.widened, self.wins) = (Some((size, now)), 0);
     }
 }

@@ -181,7 +181,7 @@ impl Kernel {
         }
     }
 
-    /// Replies to a read with versions. If the client wants to take a version, the reply is only a hint, and does not wait for the
+    /// Replies to a read with versions. For an `in` or `inp`, the reply is only a hint, and does not wait for the
     /// disk. This holds for both `NewMatch` and `Found`, so that they stay in order: the client would drop a new match if
     /// an older `Found` arrived after it.
     pub(crate) fn send_matches(&mut self, to: ReplyTo, mode: ReadMode, reply: MatchReply) {
@@ -193,7 +193,7 @@ impl Kernel {
             MatchReply::NewMatch(candidate) => ReplyBody::NewMatch(candidate),
         };
         let reply = Outgoing::reply(to, body);
-        match mode.is_take() {
+        match mode.is_hint() {
             true => self.outbox.ready.push(reply),
             false => self.outbox.send(reply),
         }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
 
-use crate::content::Attributes;
+use crate::content::{Attributes, NewTuple};
 use crate::ids::{Lsn, SpaceName};
 use crate::limits::{JOURNAL_BYTES_MAX, JOURNAL_REMOVALS_MAX};
 use crate::message::{Cursor, Position};
@@ -134,9 +134,9 @@ impl Journal {
         sees: impl Fn(Option<&Attributes>) -> bool,
     ) -> bool {
         let matches = |held: &PresentContent| {
-            let (tuple, attributes) = held.body();
+            let NewTuple { tuple, attributes } = &*held.body();
             let from = Provenance::new(held.id(), held.author(), attributes.as_ref());
-            template.selects(&tuple, &from) && sees(attributes.as_ref())
+            template.selects(tuple, &from) && sees(attributes.as_ref())
         };
         let (cursor, mut bytes) = (Cursor::at(since), 0);
         let mut events = self.after(space, cursor.after).enumerate();

@@ -9,9 +9,7 @@ use super::waiters::{Waiter, WaiterKind};
 use crate::codec;
 use crate::counters;
 use crate::ids::{ClientId, ContentHash, Lsn, RequestId, VersionId};
-use crate::limits::{
-    CANDIDATES_MAX, GROUPS_PER_PAGE_ENTRY, NOTIFICATIONS_PER_WAITER_MAX, WINDOW_MAX,
-};
+use crate::limits::{GROUPS_PER_PAGE_ENTRY, NOTIFICATIONS_PER_WAITER_MAX, WINDOW_MAX};
 use crate::message::{
     Candidate, ClientBody, CountPage, CountRequest, ReadMode, ReadRequest, ReplyBody, VersionStatus,
 };
@@ -52,7 +50,7 @@ impl Readers {
             contested,
         } = self.matches(ctx, &from, viewer, &read);
         if read.mode.is_take() {
-            self.reserve_first(ctx, &from, &named);
+            self.reserve_found(ctx, &from, read.mode, &named);
         }
         let is_in_line = read.mode == ReadMode::In && read.space.holds_keys();
         if is_in_line {
@@ -78,16 +76,19 @@ impl Readers {
         let candidates = self.candidates(ctx, &from, named.into_iter().map(|(_, c)| c), full);
         let mode = read.mode;
         if mode.waits() {
+            let credit = match mode {
+                // A waiter that ignores its offer leaves the line, until its client asks again.
+                _ if is_in_line => 1,
+                ReadMode::Reserve => limit_of(&read) as u32,
+                _ => NOTIFICATIONS_PER_WAITER_MAX,
+            };
             let waiter = Waiter {
                 space: read.space,
                 template: read.template,
                 kind: WaiterKind::of(mode),
+                mode,
                 full,
-                // A waiter that ignores its offer leaves the line, until its client asks again.
-                credit: match is_in_line {
-                    true => 1,
-                    false => NOTIFICATIONS_PER_WAITER_MAX,
-                },
+                credit,
                 in_line_since: is_in_line.then_some(read.start),
             };
             self.add_waiter(ctx, (from, request), waiter);
@@ -227,7 +228,7 @@ impl Readers {
             start: read.start,
             window: read.window.min(WINDOW_MAX),
         };
-        let limit = usize::from(read.candidates).clamp(1, CANDIDATES_MAX);
+        let limit = limit_of(read);
         let is_take = read.mode.is_take();
         let now = ctx.now;
         let (mut found, mut free, mut contested) = (Vec::new(), 0, None);
@@ -268,17 +269,24 @@ impl Readers {
         }
     }
 
-    /// Reserves the first free version for the client. Versions that are reserved for others are offered again when their
-    /// reservations end.
-    fn reserve_first(
+    /// Reserves the first free version for the client, or all of them (R-4.3d). Versions that are reserved for others are
+    /// offered again when their reservations end.
+    fn reserve_found(
         &mut self,
         ctx: &mut Context,
         from: &ClientId,
+        mode: ReadMode,
         named: &[(Preference, (VersionId, ContentHash))],
     ) {
-        let until = ctx.now + ctx.options.reservation;
-        if let Some((Preference::Free, (id, _))) = named.first() {
-            self.reserve(id, *from, ctx.now, until);
+        let (count, until) = match mode.reserves_all() {
+            true => (named.len(), self.next_round_at(ctx, 0)),
+            false => (1, ctx.now + ctx.options.reservation),
+        };
+        let free = named.iter().filter(|(p, _)| *p == Preference::Free);
+        for (_, (id, _)) in free.take(count) {
+            if let Some(made) = self.reserve(id, *from, ctx.now, until) {
+                made.timed_from = mode.reserves_all().then_some(ctx.now);
+            }
         }
         let reserved = named.iter().filter(|(p, _)| *p == Preference::Reserved);
         for (_, (id, _)) in reserved {
@@ -287,4 +295,9 @@ impl Readers {
             self.offer_at(ctx, id, ends);
         }
     }
+}
+
+/// Returns the maximum number of versions in the reply to a read.
+fn limit_of(read: &ReadRequest) -> usize {
+    usize::from(read.candidates).clamp(1, read.mode.candidates_max())
 }

@@ -10,7 +10,7 @@ use super::waiters::{Waiter, WaiterKey, WaiterKind};
 use crate::codec;
 use crate::ids::{ClientId, ContentHash, PublicKey, RequestId, Session, VersionId};
 use crate::limits::REPLY_BYTES_MAX;
-use crate::message::{ReadMode, ReplyBody};
+use crate::message::ReplyBody;
 use crate::replica::context::Context;
 use crate::replica::kernel::MatchReply;
 use crate::time::{Span, Time};
@@ -118,18 +118,18 @@ impl Readers {
             return 0;
         }
         let (id, hash) = &**named;
-        let Some(waiter) = self
-            .waiters
-            .get(&to)
-            .filter(|_| ctx.state().holds(id, hash))
-        else {
+        let Some(waiter) = self.waiters.get(&to) else {
             return 0;
         };
         let full = waiter.full;
-        let mode = match waiter.kind == WaiterKind::In {
-            true => ReadMode::In,
-            false => ReadMode::Rd,
-        };
+        let mode = waiter.mode;
+        if !ctx.state().holds(id, hash) {
+            // A waiter that hears nothing would never renew its credit.
+            if waiter.credit == 0 {
+                ctx.reply(to.0, to.1, ReplyBody::NewEvents);
+            }
+            return 0;
+        }
         let named = [(id.clone(), *hash)].into_iter();
         let Some(candidate) = self.candidates(ctx, &to.0, named, full).pop() else {
             return 0;

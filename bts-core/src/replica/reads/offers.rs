@@ -129,9 +129,7 @@ impl Readers {
         if std::mem::take(&mut offers.has_new_content) {
             offers.made.clear();
         }
-        let keys = self.waiters.keys(id.space(), WaiterKind::In);
-        let keys: Vec<_> = keys.copied().collect();
-        if keys.is_empty() {
+        if !self.has_takers(id) {
             return;
         }
         let mut tuples: Vec<_> = contents
@@ -143,6 +141,9 @@ impl Readers {
                 )
             })
             .collect();
+        let keys = self
+            .waiters
+            .takers(id.space(), tuples.iter_mut().map(|it| &mut it.1));
         let encoded = codec::encode(id);
         let start_of = |key: &PublicKey| start_of_turns(id, &encoded, key);
         let mut order = BTreeMap::new();
@@ -208,17 +209,18 @@ impl Readers {
 
     /// Returns whether clients may be waiting in line for the next version of this entry.
     fn has_line(&self, id: &VersionId) -> bool {
-        id.is_key()
-            && self
-                .waiters
-                .keys(id.space(), WaiterKind::In)
-                .next()
-                .is_some()
+        id.is_key() && self.has_takers(id)
+    }
+
+    /// Returns whether an `in` waits in the space of this version.
+    fn has_takers(&self, id: &VersionId) -> bool {
+        let mut keys = self.waiters.keys(id.space(), WaiterKind::In);
+        keys.next().is_some()
     }
 
     /// Returns when the replica offers a version to more clients, after this many earlier rounds. Clients on a busy host need
     /// longer to answer. More offers would only cause competition, and make the host busier.
-    fn next_round_at(&self, ctx: &Context, rounds: u32) -> Time {
+    pub(super) fn next_round_at(&self, ctx: &Context, rounds: u32) -> Time {
         let configured = ctx.options.reservation;
         let needed = self.answer_time.bound().times(2);
         let interval = configured.max(needed.min(configured.times(OFFER_STRETCH_MAX)));
@@ -227,7 +229,7 @@ impl Readers {
     }
 
     /// Handles a first vote for the take request of a client. Measures how long the client needed to answer, if it got the first
-    /// offer of the version.
+    /// offer of the version, or has reserved it (R-4.3d).
     pub(in crate::replica) fn on_first_vote(
         &mut self,
         ctx: &mut Context,
@@ -235,8 +237,9 @@ impl Readers {
         by: ClientId,
     ) {
         let first = self.offers.get(id).and_then(|offers| offers.first);
-        if let Some((_, offered_at)) = first.filter(|(client, _)| *client == by) {
-            self.answer_time.note(ctx.now.since(offered_at));
+        let offered_at = first.filter(|(client, _)| *client == by).map(|it| it.1);
+        if let Some(since) = offered_at.or_else(|| self.reserved_since(id, by)) {
+            self.answer_time.note(ctx.now.since(since));
         }
         if self.has_line(id) {
             ctx.mark_urgent(id);

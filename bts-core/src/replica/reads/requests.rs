@@ -2,7 +2,7 @@
 //! template if necessary. `matches.rs` then finds the versions and replies.
 
 use super::Readers;
-use super::index::Wanted;
+use super::index::{Wanted, named_version};
 use crate::ids::{ClientId, ContentHash, Lsn, RequestId, VersionId};
 use crate::message::{ClientBody, CountRequest, ReadRequest, Refused, ReplyBody};
 use crate::replica::context::{Context, Deferred, Need, PageRequest};
@@ -21,6 +21,9 @@ impl Readers {
             Ok(viewer) => viewer,
             Err(refused) => return ctx.refuse(from, request, refused),
         };
+        if named_version(ctx.state(), &read.template).is_some() {
+            return self.answer_read(ctx, from, request, &viewer, read);
+        }
         let wanted = (Wanted::by(&read.space, &read.template), &read.template);
         let again = || Deferred::Client(from, request, ClientBody::Read(read.clone()));
         if !self

@@ -12,6 +12,8 @@ pub(super) struct Reservation {
     pub(super) until: Time,
     /// Whether another client asked for the version meanwhile.
     pub(super) wanted: bool,
+    /// When it was made, if its client answers as soon as it can. A client that prefetches takes its time.
+    pub(super) timed_from: Option<Time>,
 }
 
 impl Readers {
@@ -21,6 +23,12 @@ impl Readers {
             .get(id)
             .filter(|held| held.until > now)
             .map(|held| (held.client, held.until))
+    }
+
+    /// Returns since when the replica has waited for this client to take a version that it has reserved (R-4.3d).
+    pub(super) fn reserved_since(&self, id: &VersionId, client: ClientId) -> Option<Time> {
+        let held = self.reservations.get(id);
+        held.filter(|it| it.client == client)?.timed_from
     }
 
     /// Returns whether a penalty keeps a client key from reserving this version. Penalties concern only tuples, because a client
@@ -36,20 +44,24 @@ impl Readers {
         }
     }
 
-    /// Reserves a version until `until`. Does nothing if the version is reserved, the client key is penalized, or the session has
+    /// Reserves a version until `until`. Returns `None` if the version is reserved, the client key is penalized, or the session has
     /// too many reservations. A client key cannot renew a reservation at once if another client asked for the version meanwhile. It
     /// must first wait for the length of one reservation.
-    pub(super) fn reserve(&mut self, id: &VersionId, client: ClientId, now: Time, until: Time) {
+    pub(super) fn reserve(
+        &mut self,
+        id: &VersionId,
+        client: ClientId,
+        now: Time,
+        until: Time,
+    ) -> Option<&mut Reservation> {
         if self.is_penalized(&client.key, id) {
-            return;
+            return None;
         }
-        let Some(reserved) = self.sessions.get_mut(&client) else {
-            return;
-        };
+        let reserved = self.sessions.get_mut(&client)?;
         if let Some(held) = self.reservations.get(id) {
             let again = held.client.key == client.key && held.wanted;
             if held.until > now || (again && held.until + until.since(now) > now) {
-                return;
+                return None;
             }
         }
         if reserved.len() >= RESERVATIONS_PER_SESSION_MAX {
@@ -64,7 +76,7 @@ impl Readers {
             }
         }
         if reserved.len() >= RESERVATIONS_PER_SESSION_MAX {
-            return;
+            return None;
         }
         self.unreserve(id);
         if let Some(reserved) = self.sessions.get_mut(&client) {
@@ -74,8 +86,9 @@ impl Readers {
             client,
             until,
             wanted: false,
+            timed_from: None,
         };
-        self.reservations.insert(id.clone(), reservation);
+        Some(self.reservations.get_or_insert_with(id, || reservation))
     }
 
     /// Ends the reservation of a version that was taken. If the holder let the reservation expire and another client key took the

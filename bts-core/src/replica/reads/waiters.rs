@@ -47,6 +47,8 @@ pub(super) struct Waiter {
     pub(super) space: SpaceName,
     pub(super) template: Template,
     pub(super) kind: WaiterKind,
+    /// The mode of its read. A watch has `Rd`.
+    pub(super) mode: ReadMode,
     /// Whether this replica sends the waiter whole contents instead of hashes.
     pub(super) full: bool,
     /// Number of versions that the replica may still send to it.
@@ -209,6 +211,24 @@ impl Waiters {
     ) -> impl Iterator<Item = &PublicKey> {
         let of_space = self.of_space.get(space).into_iter();
         of_space.flat_map(move |kinds| kinds[kind as usize].keys())
+    }
+
+    /// Returns the client keys that have a blocked `in` for one of these tuples.
+    pub(super) fn takers<'a, 'b: 'a>(
+        &self,
+        space: &SpaceName,
+        tuples: impl Iterator<Item = &'a mut Projections<'b>>,
+    ) -> BTreeSet<PublicKey> {
+        let of_space = self.of_space.get(space).into_iter();
+        let all = of_space.flat_map(|kinds| &kinds[WaiterKind::In as usize]);
+        let mut keys = BTreeSet::new();
+        for tuple in tuples {
+            let matching = all
+                .clone()
+                .filter(|(_, index)| !index.matching(tuple).is_empty());
+            keys.extend(matching.map(|(key, _)| *key));
+        }
+        keys
     }
 
     /// Returns the blocked `in` of a client key whose turn comes after `last`. The turns begin at `start` and go round

@@ -4,9 +4,10 @@
 use super::Readers;
 use super::journal::Journal;
 use super::waiters::{Waiter, WaiterKind};
+use crate::content::NewTuple;
 use crate::ids::{ClientId, RequestId, VersionId};
 use crate::limits::CONTENTS_PER_STATUS_MAX;
-use crate::message::{Cursor, JournalEvent, JournalPage, ReplyBody, WatchRequest};
+use crate::message::{Cursor, JournalEvent, JournalPage, ReadMode, ReplyBody, WatchRequest};
 use crate::replica::context::Context;
 use crate::template::Provenance;
 
@@ -40,6 +41,7 @@ impl Readers {
                 space: watch.space,
                 template: watch.template,
                 kind,
+                mode: ReadMode::Rd,
                 full: false,
                 credit: 1,
                 in_line_since: None,
@@ -93,16 +95,16 @@ fn read_journal(
             continue;
         }
         bytes += item.held.bytes();
-        let (tuple, attributes) = item.held.body();
+        let NewTuple { tuple, attributes } = &*item.held.body();
         let from = Provenance::new(item.held.id(), item.held.author(), attributes.as_ref());
-        if watch.template.selects(&tuple, &from)
+        if watch.template.selects(tuple, &from)
             && policy.may_read(&client.key, &watch.space, attributes.as_ref())
         {
             page.events.push(JournalEvent {
                 id: item.held.id(),
                 signer: item.held.author(),
-                is_anonymous: attributes.is_some_and(|it| it.is_anonymous),
-                tuple,
+                is_anonymous: attributes.as_ref().is_some_and(|it| it.is_anonymous),
+                tuple: tuple.clone(),
                 is_taken,
             });
         }

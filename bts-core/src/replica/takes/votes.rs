@@ -128,7 +128,8 @@ impl Instances {
             charged_to,
             sender: from,
         });
-        let mut counted = BTreeSet::new();
+        // Decisions keep the order of the votes, so neighbours in the write-ahead log share most of their Merkle paths.
+        let mut counted = Vec::new();
         for vote in votes {
             let id = vote.statement().id.clone();
             if !self.pending.contains_key(&id) {
@@ -150,13 +151,15 @@ impl Instances {
             // Most votes are first votes that change nothing yet.
             let (most, has_competition) = pending.instance.votes.leading();
             if !is_in_time || has_competition || most >= ctx.size.quorum() {
-                counted.insert(HashedId::from(id));
+                counted.push(id);
             }
             if is_in_time {
                 self.slow.on_time(from, since, ctx.now);
             }
         }
-        counted.iter().for_each(|id| self.advance(ctx, id.id()));
+        let mut advanced = BTreeSet::new();
+        counted.retain(|id| advanced.insert(HashedId::from(id.clone())));
+        counted.iter().for_each(|id| self.advance(ctx, id));
     }
 
     /// Reports the voters of a certificate that have sent this replica a conflicting vote.

@@ -419,7 +419,14 @@ impl RandomMessages<'_> {
     }
 
     pub(super) fn read(&mut self) -> ReadRequest {
-        let modes = [ReadMode::Rdp, ReadMode::Inp, ReadMode::Rd, ReadMode::In];
+        let modes = [
+            ReadMode::Rdp,
+            ReadMode::Inp,
+            ReadMode::Rd,
+            ReadMode::In,
+            ReadMode::ReserveNow,
+            ReadMode::Reserve,
+        ];
         let replicas = self.adversaries.configuration().replicas().count() as u64;
         let (space, template) = (self.space_or(500, trusted(), shared()), self.template());
         let (mode, start) = (self.rng.one_of(modes), self.rng.number());

@@ -27,6 +27,8 @@ use usage::{Admitted, COUNTED_BY, Usage, key_in};
 const QUOTA_DIVISOR: u64 = 48;
 const RESULTS_DIVISOR: u64 = 16;
 const ADDED_MAX: u64 = 256;
+/// About the most that a task and its result use of a quota, without large values.
+const TASK_BYTES_MAX: u64 = 40 << 10;
 /// A worker drops this part of the excess before it counts again, because other workers may be dropping results too.
 const EXCESS_DIVISOR: u64 = 3;
 /// A worker stops after it has found a small excess this often, because other workers may keep adding results.
@@ -40,8 +42,6 @@ const SUBMITTERS_MAX: usize = 16;
 
 #[derive(Debug)]
 pub(super) struct Room {
-    /// Locked by the slot that looks for a task while there is little room, so that each slot sees the claims of the others.
-    pub(super) taking: tokio::sync::Mutex<()>,
     results_max: u64,
     /// `None` before the first count.
     usage: watch::Sender<Option<Usage>>,
@@ -66,7 +66,6 @@ struct Poll {
 impl Room {
     pub(super) fn new(results_max: u64) -> Self {
         Self {
-            taking: tokio::sync::Mutex::default(),
             results_max,
             usage: watch::Sender::new(None),
             added: Mutex::default(),
@@ -114,6 +113,12 @@ impl Room {
     pub(super) async fn limited(&self) {
         let is_limited = |usage: &Option<Usage>| usage.as_ref().is_some_and(|it| it.is_limited(0));
         let _ = self.usage.subscribe().wait_for(is_limited).await;
+    }
+
+    /// Returns how many tasks of any size the worker may claim ahead. They use no more than it may add between two counts.
+    pub(super) fn ahead_max(&self) -> u64 {
+        let quota = self.usage.borrow().as_ref().map_or(0, |it| it.quota);
+        quota / QUOTA_DIVISOR / TASK_BYTES_MAX
     }
 
     pub(super) fn full_for(&self) -> Vec<PublicKey> {
@@ -166,7 +171,7 @@ impl Room {
         }
     }
 
-    /// Counts again, unless another slot has just done so. Returns the submitters that have claimable tasks.
+    /// Counts again, unless it has just done so. Returns the submitters that have claimable tasks.
     async fn poll(&self, queue: &Queue, claimable: &Template) -> Result<Vec<PublicKey>, Error> {
         let mut latest = self.counting.lock().await;
         if let Some(poll) = latest.as_ref().filter(|it| it.at.elapsed() < POLL_EVERY) {

@@ -1,13 +1,13 @@
 //! One present content in memory. Contents take most of a replica's memory, so each is stored once, in packed form. The indexes
 //! and the journal only point to it.
 
-use std::borrow::Borrow;
+use std::borrow::{Borrow, Cow};
 use std::cmp::Ordering;
 use std::sync::Arc;
 
 use super::packed::PackedEntry;
 use crate::codec;
-use crate::content::{Attributes, DecidedTake, EntryPayload, HeldContent};
+use crate::content::{Attributes, DecidedTake, EntryPayload, HeldContent, NewTuple};
 use crate::crypto::sign::SignedBytes;
 use crate::hash::{Digest, id_hash};
 use crate::ids::{ContentHash, IdParts, Lsn, PublicKey, Seq, SpaceName, VersionId};
@@ -153,12 +153,14 @@ impl PresentContent {
     }
 
     /// Returns its tuple and its attributes, without unpacking the rest.
-    pub(crate) fn body(&self) -> (Tuple, Option<Attributes>) {
+    pub(crate) fn body(&self) -> Cow<'_, NewTuple> {
         match &self.packed {
-            Packed::Entry(entry) => entry.body(),
+            Packed::Entry(entry) => {
+                let (tuple, attributes) = entry.body();
+                Cow::Owned(NewTuple { tuple, attributes })
+            }
             Packed::Replacement(_, swap) => {
-                let replacement = swap.take().replacement.clone().expect("a swap");
-                (replacement.tuple, replacement.attributes)
+                Cow::Borrowed(swap.take().replacement.as_ref().expect("a swap"))
             }
         }
     }

@@ -203,7 +203,10 @@ impl DurableState {
         id: &VersionId,
         hash: &ContentHash,
     ) -> Option<Option<Attributes>> {
-        let attributes = self.present.find(id, hash).map(|held| held.body().1);
+        let attributes = self
+            .present
+            .find(id, hash)
+            .map(|held| held.body().attributes.clone());
         attributes.or_else(|| self.is_unwritten_key(id, hash).then_some(None))
     }
 
@@ -277,6 +280,11 @@ impl DurableState {
     /// Returns a present content in its packed form.
     pub(crate) fn find(&self, id: &VersionId, hash: &ContentHash) -> Option<&PresentContent> {
         self.present.find(id, hash)
+    }
+
+    /// Returns the contents of a version in their packed form.
+    pub(crate) fn packed(&self, id: &VersionId) -> impl Iterator<Item = &PresentContent> {
+        self.present.of(id)
     }
 
     /// Returns the number of contents with which a version is present.

@@ -14,6 +14,7 @@ use super::audience::{Audience, Projection, Viewer};
 use super::counts::{Counters, with_hash};
 use super::order::{At, HashPosition, IndexKey, Indexed, Positioned, Walk};
 use super::{Projections, Shape};
+use crate::content::NewTuple;
 use crate::ids::PublicKey;
 use crate::limits::{INDEX_UNUSED_MS, SHAPES_MAX};
 use crate::template::Template;
@@ -83,8 +84,8 @@ impl<T: Positioned> Group<T> {
         if self.shapes.is_empty() {
             return;
         }
-        let (tuple, attributes) = item.body();
-        let mut tuple = Projections::of(&tuple, item.provenance(attributes.as_ref()));
+        let NewTuple { tuple, attributes } = &*item.body();
+        let mut tuple = Projections::of(tuple, item.provenance(attributes.as_ref()));
         let audiences = Audience::of(attributes.as_ref());
         for (shape, index) in &mut self.shapes {
             for key in keys(shape, &mut tuple, &audiences) {
@@ -102,8 +103,8 @@ impl<T: Positioned> Group<T> {
         if self.shapes.is_empty() || self.is_scanned(chunk) {
             return self.shapes.clear();
         }
-        let (tuple, attributes) = item.body();
-        let mut tuple = Projections::of(&tuple, item.provenance(attributes.as_ref()));
+        let NewTuple { tuple, attributes } = &*item.body();
+        let mut tuple = Projections::of(tuple, item.provenance(attributes.as_ref()));
         let audiences = Audience::of(attributes.as_ref());
         for (shape, index) in &mut self.shapes {
             for key in keys(shape, &mut tuple, &audiences) {
@@ -160,7 +161,7 @@ impl<T: Positioned> Group<T> {
     /// Does the same as [`Self::matches`], without an index.
     fn scan(&self, template: &Template, viewer: &Viewer, walk: Walk) -> Vec<&Arc<T>> {
         let all = self.all.iter().map(|indexed| &indexed.item);
-        let found = all.filter(|item| visible_match(&***item, template, viewer).is_some());
+        let found = all.filter(|item| is_visible_match(&***item, template, viewer));
         let with_range = found.filter_map(|item| {
             let position = item.position();
             Some((walk.ranges().position(|it| it.contains(&position))?, item))
@@ -208,7 +209,8 @@ impl<T: Positioned> Group<T> {
                 .filter_map(|it| it.next_if(|it| it.0 == hash));
             let count = same.map(|(_, count, _)| count).sum();
             // Half a key is too short to prove that the viewer may see these values.
-            if let Some(tuple) = visible_match(&**item, template, viewer) {
+            if is_visible_match(&**item, template, viewer) {
+                let tuple = &item.body().tuple;
                 let values = by.iter().filter_map(|at| tuple.0.get(usize::from(*at)));
                 counts.push((values.cloned().collect(), count));
             }
@@ -333,10 +335,10 @@ impl<T: Positioned> ShapeIndex<T> {
         while spent < chunk.max(1)
             && let Some(Indexed { item, .. }) = rest.next()
         {
-            let (tuple, attributes) = item.body();
+            let NewTuple { tuple, attributes } = &*item.body();
             spent += item.weight();
             let audiences = Audience::of(attributes.as_ref());
-            let mut tuple = Projections::of(&tuple, item.provenance(attributes.as_ref()));
+            let mut tuple = Projections::of(tuple, item.provenance(attributes.as_ref()));
             let keys = keys(shape, &mut tuple, &audiences);
             positions.extend(keys.map(|key| Indexed::new(key, item)));
             last = Some(item);
@@ -369,13 +371,17 @@ fn keys<'a>(
     keys.map(move |key| hash.map_or(key, |hash| with_hash(key, hash)))
 }
 
-/// Returns the tuple of a content, if it matches and the viewer may see it.
-fn visible_match(item: &impl Positioned, template: &Template, viewer: &Viewer) -> Option<Tuple> {
-    let (tuple, attributes) = item.body();
+/// Returns whether a content matches, and the viewer may see it.
+pub(super) fn is_visible_match(
+    item: &impl Positioned,
+    template: &Template,
+    viewer: &Viewer,
+) -> bool {
+    let NewTuple { tuple, attributes } = &*item.body();
     let includes_viewer = |audience| Audience::including(viewer).any(|it| it == audience);
     let mut audiences = Audience::of(attributes.as_ref()).into_iter();
-    let is_match = template.selects(&tuple, &item.provenance(attributes.as_ref()));
-    (is_match && audiences.any(includes_viewer)).then_some(tuple)
+    let is_match = template.selects(tuple, &item.provenance(attributes.as_ref()));
+    is_match && audiences.any(includes_viewer)
 }
 
 /// Returns the contents under one key in the order of a walk, each with the number of its range.

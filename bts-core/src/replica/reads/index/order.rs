@@ -1,17 +1,16 @@
 //! The elements of an index, and their order.
 
-use std::borrow::Borrow;
+use std::borrow::{Borrow, Cow};
 use std::cmp::Ordering;
 use std::ops::Bound::{self, Excluded, Included};
 use std::sync::Arc;
 
 use super::audience::Projection;
-use crate::content::Attributes;
+use crate::content::{Attributes, NewTuple};
 use crate::hash::Digest;
 use crate::ids::ContentHash;
 use crate::rank::UNRANKED;
 use crate::template::Provenance;
-use crate::tuple::Tuple;
 
 /// The position of a content, then its own hash.
 pub(super) type HashPosition = (Digest, ContentHash);
@@ -59,7 +58,7 @@ pub(super) trait Positioned: 'static {
         self.position().cmp(&other.position())
     }
     /// Returns its tuple and its attributes.
-    fn body(&self) -> (Tuple, Option<Attributes>);
+    fn body(&self) -> Cow<'_, NewTuple>;
     fn provenance(&self, attributes: Option<&Attributes>) -> Provenance;
     /// Returns the work of adding it to an index. A short content without access lists weighs 1.
     fn weight(&self) -> usize;

@@ -1,17 +1,18 @@
 //! The indexes of all spaces. A search finds exactly the present contents that match a template and that the client may see
 //!
 
+use std::borrow::Cow;
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
 use std::iter;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use super::group::Group;
+use super::group::{Group, is_visible_match};
 use super::order::{HashPosition, Positioned, Walk};
 use super::{Build, Shape, Viewer};
 use crate::codec;
-use crate::content::Attributes;
+use crate::content::{Attributes, NewTuple};
 use crate::hash::{Digest, id_hash};
 use crate::ids::{ContentHash, PublicKey, SpaceName, VersionId};
 use crate::limits::CONTENT_OVERHEAD_BYTES;
@@ -19,7 +20,7 @@ use crate::message::CountRequest;
 use crate::rank::{ReadOrder, tier_of};
 use crate::replica::kernel::DurableState;
 use crate::replica::kernel::PresentContent;
-use crate::template::{Provenance, Template};
+use crate::template::{Origin, Provenance, Template};
 use crate::time::Time;
 use crate::tuple::Tuple;
 
@@ -154,6 +155,22 @@ impl Indexes {
         limit: usize,
         mut visit: impl FnMut(Match<'_>) -> ControlFlow<()>,
     ) {
+        if let Some(id) = named_version(state, template) {
+            let is_match = |held: &&PresentContent| is_visible_match(*held, template, viewer);
+            if let Some(held) = state
+                .packed(&id)
+                .find(is_match)
+                .filter(|_| id.space() == space)
+            {
+                let is_contested = state.is_contested(&id);
+                let _ = visit(Match {
+                    id: id.clone(),
+                    held,
+                    is_contested,
+                });
+            }
+            return;
+        }
         let Some(group) = self.group_for(space, template) else {
             return;
         };
@@ -223,6 +240,19 @@ impl Indexes {
     }
 }
 
+/// Returns the only version that can match, if the template names an entry. A read of it needs no index, unless a faulty creator has
+/// signed several contents.
+pub(in crate::replica) fn named_version(
+    state: &DurableState,
+    template: &Template,
+) -> Option<VersionId> {
+    let Origin::Entry(entry) = &template.origin else {
+        return None;
+    };
+    let current = state.current(entry);
+    (state.content_count(&current) <= 1).then_some(current)
+}
+
 /// Cuts the ranked contents into chunks of one window that do not cross a tier, and sorts each chunk for the read.
 fn in_windows<'a>(
     ascending: impl Iterator<Item = &'a Arc<PresentContent>>,
@@ -268,7 +298,7 @@ impl Positioned for PresentContent {
             })
     }
 
-    fn body(&self) -> (Tuple, Option<Attributes>) {
+    fn body(&self) -> Cow<'_, NewTuple> {
         Self::body(self)
     }
 

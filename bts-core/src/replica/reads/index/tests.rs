@@ -1,5 +1,6 @@
 //! Tests the indexes against a search through all tuples, and their limits.
 
+use std::borrow::Cow;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -7,7 +8,7 @@ use super::group::Group;
 use super::order::{HashPosition, Positioned, Walk};
 use super::*;
 use crate::configuration::Policy;
-use crate::content::Attributes;
+use crate::content::{Attributes, NewTuple};
 use crate::ids::{ContentHash, PublicKey, Seq, Session, SpaceName, VersionId};
 use crate::limits::{INDEX_CHUNK, INDEX_UNUSED_MS, SHAPES_MAX};
 use crate::rank::UNRANKED;
@@ -118,8 +119,11 @@ impl Positioned for Item {
         (id_hash, ContentHash(id_hash))
     }
 
-    fn body(&self) -> (Tuple, Option<Attributes>) {
-        (self.1.clone(), self.2.clone())
+    fn body(&self) -> Cow<'_, NewTuple> {
+        Cow::Owned(NewTuple {
+            tuple: self.1.clone(),
+            attributes: self.2.clone(),
+        })
     }
 
     fn provenance(&self, attributes: Option<&Attributes>) -> Provenance {

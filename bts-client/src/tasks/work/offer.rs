@@ -1,0 +1,29 @@
+//! What a slot and the keeper of its task tell each other.
+
+use tokio::sync::oneshot;
+
+use super::job::Job;
+use crate::error::Error;
+use crate::tasks::record::{Event, Failure, batch};
+use crate::tuple::Field;
+
+/// What a slot gets.
+#[derive(Debug)]
+pub(super) struct Offer {
+    pub(super) inputs: Vec<Field>,
+    pub(super) job: Job,
+    /// Dropping this returns the task to the queue.
+    pub(super) ending: oneshot::Sender<Ending>,
+    /// Receives whether the ending was recorded.
+    pub(super) recorded: oneshot::Receiver<Result<(), Error>>,
+}
+
+/// How a claim ends.
+#[derive(Debug)]
+pub(super) enum Ending {
+    /// The outcomes of the first inputs. There is at least one.
+    Outcomes(Vec<batch::Item>),
+    Fail(Failure),
+    Decline(String),
+    Step(Event),
+}
