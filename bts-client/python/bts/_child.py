@@ -27,7 +27,7 @@ Function = Callable[[Any], Any]
 
 _log = logging.getLogger("bts")
 # A batch ends after this many seconds, so that other workers can share its remaining inputs.
-_BATCH_TIME = 1.0
+BATCH_TIME = 1.0
 _NEXT_INPUT = _native.pack_next_input()
 
 launched_at = math.inf
@@ -215,7 +215,7 @@ class _Child:
     def _run(self, job: Job, inputs: list[Any]) -> bytes:
         results: list[Any] = []
         errors: dict[int, dict[str, Any]] = {}
-        function, end = self._function, time.monotonic() + _BATCH_TIME
+        function, end = self._function, time.monotonic() + BATCH_TIME
         for field in inputs:
             if results:
                 job._send(_NEXT_INPUT)

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import logging
+import math
 import multiprocessing.util
 import secrets
 import sys
@@ -10,12 +11,13 @@ import threading
 import time
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import Future, InvalidStateError
+from concurrent.futures import CancelledError, Future, InvalidStateError
 from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass
 from typing import Any
 
 from . import _blocking, _native, _pickles, errors
+from ._batches import Mapped
 from ._calls import wait, wait_async
 from ._values import Config, WorkerInfo
 from ._workers import Processes, Supervisor
@@ -78,9 +80,18 @@ class _Future(Future[Any]):
             self.is_unwanted = True
             return sent.withdraw() if (sent := self.sent) else None
 
+    def cancel_with(self, member: Future[Any]) -> None:
+        """Cancel this batch if one of its calls is cancelled. A map cancels only all its remaining calls."""
+        if member.cancelled() and not self.is_unwanted:
+            self.cancel()
+
     def complete(self, value: Any, error: BaseException | None) -> None:
         with contextlib.suppress(InvalidStateError):
             self.set_result(value) if error is None else self.set_exception(error)
+
+
+# The calls in a batch, each with its future and its arguments.
+_Members = deque[tuple[_Future, tuple[Any, ...]]]
 
 
 class Dispatcher:
@@ -102,6 +113,7 @@ class Dispatcher:
         self._wake: Callable[[], object] = lambda: None
         self._thread: threading.Thread | None = None
         self._is_finishing = False
+        self._is_cancelling = False
 
     def submit(self, call: _pickles.Call) -> Future[Any]:
         with self._lock:
@@ -138,6 +150,7 @@ class Dispatcher:
 
     def cancel_all(self) -> None:
         with self._lock:
+            self._is_cancelling = True
             futures = [*(future for future, _ in self._unsent), *self._sent]
         # All withdrawals begin before the first one has ended.
         for future in futures:
@@ -237,11 +250,72 @@ class Dispatcher:
                 if isinstance(getattr(sys, "last_value", None), KeyboardInterrupt):
                     self.abort("the program was interrupted")
             while self._unsent and len(self._sent) <= 2 * self._slots and not self.failure:
-                if not self._unsent[0][0].done():
-                    self._sent.add(self._unsent[0][0])
-                    start(self._call(*self._unsent[0]))
-                self._unsent.popleft()
+                self._send_next(start)
             return not self.failure and bool(self._unsent or self._sent or not self._is_finishing)
+
+    def _send_next(self, start: Callable[[Any], None]) -> None:
+        future, call = self._unsent[0]
+        function = call[0]
+        if future.done():
+            self._unsent.popleft()
+        elif type(function) is Mapped:
+            self._send_batch(start, function)
+        else:
+            self._sent.add(future)
+            start(self._call(future, call))
+            self._unsent.popleft()
+
+    def _send_batch(self, start: Callable[[Any], None], mapped: Mapped) -> None:
+        members = self._take_members(mapped)
+        arguments = [args for _, args in members]
+        batch = _Future()
+        for future, _ in members:
+            future.add_done_callback(batch.cancel_with)
+        batch.add_done_callback(lambda _: self._on_batch_end(batch, mapped, members))
+        self._sent.add(batch)
+        start(self._call_batch(batch, mapped, arguments))
+
+    def _take_members(self, mapped: Mapped) -> _Members:
+        # Near the end, all slots should get a part.
+        share = math.ceil(len(self._unsent) / max(self._slots, 1))
+        members = _Members()
+        for _ in range(min(mapped.batch_size, share)):
+            future, (function, args, _) = self._unsent[0]
+            if function is not mapped:
+                break
+            members.append((future, args))
+            self._unsent.popleft()
+        return members
+
+    async def _call_batch(self, batch: _Future, mapped: Mapped, arguments: list[tuple[Any, ...]]) -> None:
+        # Packing runs the user's code for pickling, so it must not hold the lock.
+        await self._call(batch, mapped.pack(arguments))
+
+    def _on_batch_end(self, batch: _Future, mapped: Mapped, members: _Members) -> None:
+        error = CancelledError() if batch.cancelled() else batch.exception()
+        if error is None:
+            outcomes, seconds = batch.result()
+            mapped.adapt_size(len(members), len(outcomes), seconds)
+            while outcomes:
+                future, _ = members.popleft()
+                future.complete(*_pickles.loads_outcome(outcomes.pop(0)))
+            self._put_back([(future, (mapped, args, {})) for future, args in members])
+        elif len(members) == 1 or batch.cancelled() or self.failure is not None:
+            for future, _ in members:
+                future.complete(None, error)
+        else:
+            # Any call may be to blame.
+            mapped.batch_size = 1
+            self._put_back([(future, mapped.alone(args)) for future, args in members])
+        members.clear()
+
+    def _put_back(self, calls: list[tuple[_Future, _pickles.Call]]) -> None:
+        with self._lock:
+            if self._is_cancelling:
+                for future, _ in calls:
+                    future.complete(None, CancelledError())
+            else:
+                self._unsent.extendleft(reversed(calls))
 
     async def _call(self, future: _Future, call: _pickles.Call) -> None:
         try:

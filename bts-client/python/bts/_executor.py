@@ -11,6 +11,7 @@ from concurrent.futures import Future
 from typing import Any, ParamSpec, TypeVar
 
 from . import _native, _pickles
+from ._batches import Mapped
 from ._dispatcher import Dispatcher, Place
 from ._values import Config, items
 from ._workers import Processes
@@ -74,14 +75,23 @@ class Executor(concurrent.futures.Executor):
         children = Processes(_pickles.run, self._mp_context, functools.partial(_pickles.start_local_process, calls.initializer))
         place = Place(config, space, queue or f"executor-{secrets.token_hex(8)}", trusted, is_shared=bool(queue))
         self._dispatcher = Dispatcher(place, calls, children, max_workers, max_tasks_per_child)
+        self._limits_tasks = max_tasks_per_child is not None
         weakref.finalize(self, self._dispatcher.finish).atexit = False
 
     def submit(self, fn: Callable[_P, _T], /, *args: _P.args, **kwargs: _P.kwargs) -> Future[_T]:
         """Schedule ``fn(*args, **kwargs)``, and return its future. The future can be cancelled until a worker has the call."""
         return self._dispatcher.submit((fn, args, kwargs))
 
-    def map(self, fn: Callable[..., _T], *iterables: Iterable[Any], timeout: float | None = None, chunksize: int = 1, **more: Any) -> Iterator[_T]:
-        """Iterate over the results like the built-in `map`. Each task has `chunksize` calls, and costs a few milliseconds."""
+    def map(self, fn: Callable[..., _T], *iterables: Iterable[Any], timeout: float | None = None, chunksize: int | None = None, **more: Any) -> Iterator[_T]:
+        """Iterate over the results like the built-in `map`.
+
+        A task costs a few milliseconds, so short calls share one. With `chunksize`, each task has that many calls.
+        With `max_tasks_per_child`, the default is one call for each task.
+        """
+        if chunksize is None and not self._limits_tasks:
+            return _flatten(super().map(Mapped(fn), *iterables, timeout=timeout, **more))
+        if chunksize is None:
+            chunksize = 1
         if chunksize < 1:
             raise ValueError("chunksize must be at least 1")
         calls: Iterator[_pickles.Call] = ((fn, args, {}) for args in zip(*iterables))

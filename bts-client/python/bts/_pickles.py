@@ -5,6 +5,7 @@ a memo. The last one is the call itself. The others are its arguments, so that a
 cluster can store it once.
 """
 
+import contextlib
 import functools
 import io
 import json
@@ -117,8 +118,13 @@ def _call(header: dict[str, Any], versions: dict[str, str], file: io.BytesIO) ->
         broken = BrokenProcessPool(f"the worker on {socket.gethostname()} cannot unpickle or initialize the call: {error!r}")
         return _dumps_exception(broken, traceback_of(error))
     _modules.check(versions)
+    return outcome_of(lambda: function(*args, **kwargs))
+
+
+def outcome_of(function: Callable[[], Any]) -> bytes:
+    """Call a function, and pickle its result or its exception."""
     try:
-        return _VALUE + bytes(cloudpickle.dumps(function(*args, **kwargs), pickle.HIGHEST_PROTOCOL))
+        return _VALUE + bytes(cloudpickle.dumps(function(), pickle.HIGHEST_PROTOCOL))
     except (Stopped, Declined):
         raise
     except BaseException as error:
@@ -138,10 +144,38 @@ def loads_outcome(outcome: bytes) -> tuple[Any, BaseException | None]:
         return None, _with_cause(BrokenProcessPool(f"cannot unpickle the outcome of the call: {error!r}"), traceback or traceback_of(error))
 
 
+def count_fitting(values: list[Any], bytes_max: int) -> int:
+    """Return the length of the longest prefix that adds at most `bytes_max` to the pickle of the first value. It is at least 1."""
+    if len(values) == 1:
+        return 1
+    file = _Counter()
+    pickler = _pickler(file, shares_globals=False)
+    count = 1
+    # `Calls.dumps` reports the error when the value is the first one.
+    with contextlib.suppress(BaseException):
+        pickler.dump(values[0])
+        limit = file.size + bytes_max
+        for value in values[1:]:
+            pickler.dump(value)
+            if file.size > limit:
+                break
+            count += 1
+    return count
+
+
 def _with_cause(error: BaseException, traceback: str) -> BaseException:
     # This also works for a frozen dataclass, and fails for anything but an exception.
     vars(BaseException)["__cause__"].__set__(error, _RemoteTraceback(f'\n"""\n{traceback}\n"""'))  # type: ignore[arg-type, unused-ignore]
     return error
+
+
+class _Counter:
+    """A file for a pickler that only counts the bytes."""
+
+    size = 0
+
+    def write(self, data: Any) -> None:
+        self.size += memoryview(data).nbytes
 
 
 class _Parts:

@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 import time
+import weakref
 from concurrent.futures.process import BrokenProcessPool
 from pathlib import Path
 
@@ -17,7 +18,7 @@ import pytest
 from conftest import eventually
 
 import bts
-from bts import _pickles
+from bts import _batches, _pickles
 
 # Workers cannot import this file.
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
@@ -41,6 +42,10 @@ def refuse(path):
     with open(path, "a") as file:
         file.write("x")
     raise Refusal(13, reason="late")
+
+
+def decline():
+    raise bts.Declined("not here")
 
 
 def crash_once(path):
@@ -103,6 +108,88 @@ def test_shared_arguments_have_the_same_parts_in_all_calls():
     parts.append(calls.dumps((_pickles.Batch([(print, ("y", table), {}), (print, (data,), {})]), (), {})))
     large = [[part for part in it if len(part) >= 16 * 1024] for it in parts]
     assert len(large[0]) == 2 and large[0] == large[1] and data in large[2]
+
+
+def test_map_batches_short_calls(config, monkeypatch):
+    # On a busy machine, no call is short.
+    monkeypatch.setattr(_batches, "_TARGET_TIME", 1000)
+    with bts.Executor(1) as executor:
+        results = executor.map(lambda n: (n, bts.current_job().id), range(40))
+        chunks = executor.map(lambda n: bts.current_job().id, range(3), chunksize=2)
+    numbers, tasks = zip(*results)
+    assert numbers == tuple(range(40)) and len(set(tasks)) < 30
+    first, second, third = chunks
+    assert first == second != third
+
+
+def test_batches_grow_only_while_calls_are_short():
+    mapped = _batches.Mapped(abs)
+    for planned, ran, seconds, size in (1, 1, 5, 1), (1, 1, 0, 4), (4, 4, 0, 16), (1, 1, 0, 16), (16, 9, 0, 9), (9, 9, 1, 2), (999, 999, 0, 1024):
+        mapped.adapt_size(planned, ran, seconds)
+        assert mapped.batch_size == size
+
+
+def test_batches_end_at_their_limits(monkeypatch):
+    def count_calls(function, values):
+        batch, _, _ = _batches.Mapped(function).pack([(it,) for it in values])
+        outcomes, _ = batch()
+        return len(outcomes)
+
+    monkeypatch.setattr(_batches, "BATCH_TIME", float("inf"))
+    assert count_calls(len, [bytes(100_000) for _ in range(9)]) == 3
+    assert count_calls(len, [bytes(1_000_000)] * 9) == 9
+    assert count_calls(bytes, [100_000] * 9) == 3
+    assert count_calls(id, [1, 2, (it for it in []), 4]) == 2
+    assert count_calls(lambda it: it and decline(), [False, False, True, False]) == 2
+    monkeypatch.setattr(_batches, "BATCH_TIME", -1)
+    assert count_calls(abs, range(9)) == 1
+
+
+@pytest.fixture
+def one_batch(monkeypatch):
+    """Lets a map with one process send its calls as one batch."""
+    original = bts.Executor.map
+
+    def map(executor, *arguments, **settings):
+        with executor._dispatcher._lock:
+            return original(executor, *arguments, **settings)
+
+    monkeypatch.setattr(bts.Executor, "map", map)
+    monkeypatch.setattr(bts._executor, "Mapped", lambda function: _batches.Mapped(function, batch_size=100))
+
+
+def test_failing_call_spares_the_others_of_its_batch(config, one_batch, tmp_path, monkeypatch):
+    monkeypatch.setattr(bts._dispatcher, "_DEATHS_MAX", 1)
+    with bts.Executor(1) as executor:
+        raising = executor.map(lambda call: call(), [set, lambda: 1 / 0, (tmp_path / "a").touch])
+        dying = executor.map(lambda call: call(), [set, lambda: os._exit(7), (tmp_path / "b").touch])
+    assert sorted(os.listdir(tmp_path)) == ["a", "b"]
+    for results, error in (raising, ZeroDivisionError), (dying, BrokenProcessPool):
+        reference = weakref.ref(next(results))
+        assert reference() is None
+        with pytest.raises(error):
+            next(results)
+
+
+@pytest.mark.parametrize("error", [concurrent.futures.TimeoutError, concurrent.futures.CancelledError, BrokenProcessPool])
+def test_ended_map_drops_the_calls_that_a_batch_hands_back(config, one_batch, tmp_path, monkeypatch, error):
+    # Each batch ends after its first call.
+    monkeypatch.setattr(_batches, "_BYTES_MAX", 0)
+    gate = tmp_path / "gate"
+    timeout = 0 if error is concurrent.futures.TimeoutError else None
+    with bts.Executor(1) as executor:
+        results = executor.map(lambda call: call(), [lambda: block(gate), (tmp_path / "last").touch], timeout=timeout)
+        eventually(gate.exists)
+        if error is concurrent.futures.CancelledError:
+            executor.shutdown(wait=False, cancel_futures=True)
+        elif error is BrokenProcessPool:
+            executor.terminate_workers()
+        else:
+            pytest.raises(error, next, results)
+        gate.unlink()
+    assert not os.listdir(tmp_path)
+    if timeout is None:
+        pytest.raises(error, list, results)
 
 
 def test_futures_can_be_cancelled_until_they_run(client, name, tmp_path):
