@@ -1,0 +1,49 @@
+"""Measures how the cost of BTS grows, and compares BTS with etcd and NATS JetStream.
+
+`.ci/compare` builds BTS and runs this program. To skip the build, install the wheel and requirements.txt, and set
+BTS_PROGRAMS to the directory with bts, bts-replica and bts-certs. Tables go to stdout, and progress goes to stderr.
+"""
+
+import argparse
+import signal
+import sys
+import tempfile
+from pathlib import Path
+
+import comparison
+import scaling
+from processes import ROOT
+
+
+def main():
+    arguments = parse_arguments()
+    # An exception lets the `with` blocks kill the servers and remove their data.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    signal.signal(signal.SIGHUP, signal.default_int_handler)
+    if arguments.only != "comparison":
+        print(scaling.run(arguments.quick, plot_path(arguments)), end="\n\n", flush=True)
+    if arguments.only != "scaling":
+        print(comparison.run(comparison.QUICK if arguments.quick else comparison.FULL))
+
+
+def parse_arguments():
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--only", choices=["scaling", "comparison"], help="run only this part")
+    parser.add_argument("--quick", action="store_true", help="only test that everything runs; the numbers mean nothing")
+    parser.add_argument("--plot", type=Path, help="file for the plot [default: docs/scaling.svg, or a temporary file with --quick]")
+    return parser.parse_args()
+
+
+def plot_path(arguments):
+    if arguments.plot:
+        return arguments.plot
+    if arguments.quick:
+        return Path(tempfile.mkdtemp(prefix="bts-plot-")) / "scaling.svg"
+    return ROOT / "docs/scaling.svg"
+
+
+if __name__ == "__main__":
+    try:
+        main()
+    except KeyboardInterrupt:
+        sys.exit(130)

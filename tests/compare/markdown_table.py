@@ -1,0 +1,18 @@
+"""Formats tables and numbers like docs/performance.md."""
+
+
+def table(header, rows):
+    rule = "|---" * len(header) + "|"
+    return "\n".join([line(header), rule, *map(line, rows)])
+
+
+def number(value):
+    """Round to two significant digits, because runs differ by more than the third one."""
+    rounded = float(f"{value:.2g}")
+    if rounded >= 10:
+        return f"{rounded:,.0f}"
+    return f"{rounded:#.2g}"
+
+
+def line(cells):
+    return "| " + " | ".join(map(str, cells)) + " |"

@@ -1,0 +1,78 @@
+"""Starts and kills processes, chooses their ports, and reads their CPU time."""
+
+import contextlib
+import os
+import signal
+import socket
+import subprocess
+import sys
+import tempfile
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parents[2]
+PROGRAMS = Path(os.environ.get("BTS_PROGRAMS", ROOT / "target/release"))
+
+
+class Processes:
+    """A temporary directory, and processes that end with the `with` block. After an error, it prints the end of their log."""
+
+    def __enter__(self):
+        self._cleanup = contextlib.ExitStack()
+        self.directory = Path(self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="bts-compare-")))
+        self._log = self._cleanup.enter_context(open(self.directory / "log", "a"))
+        self._started = []
+        return self
+
+    def __exit__(self, kind, error, traceback):
+        with self._cleanup:
+            if isinstance(error, Exception):
+                lines = (self.directory / "log").read_text(errors="replace").splitlines()
+                print(*lines[-20:], sep="\n", file=sys.stderr)
+
+    def start(self, *command, stdout=None):
+        # With `setpriv`, the kernel kills the process even if this program gets SIGKILL.
+        command = ["setpriv", "--pdeathsig", "KILL", *map(str, command)]
+        process = subprocess.Popen(command, stdout=stdout or self._log, stderr=self._log, start_new_session=True)
+        self._cleanup.callback(kill_group, process)
+        self._started.append(process)
+        return process
+
+    def output(self, *command):
+        """Run a command to its end, and return its output."""
+        process = self.start(*command, stdout=subprocess.PIPE)
+        output, _ = process.communicate()
+        self._started.remove(process)
+        if process.returncode != 0:
+            raise subprocess.CalledProcessError(process.returncode, command)
+        return output.decode()
+
+    def cpu_seconds(self):
+        """Return the user and system time of all started processes. Fail if one has ended."""
+        return sum(cpu_seconds(process) for process in self._started)
+
+
+def free_ports(count):
+    """Return distinct ports of the loopback interface that are free for TCP and UDP."""
+    ports = []
+    with contextlib.ExitStack() as sockets:
+        while len(ports) < count:
+            tcp = sockets.enter_context(socket.create_server(("127.0.0.1", 0)))
+            udp = sockets.enter_context(socket.socket(type=socket.SOCK_DGRAM))
+            with contextlib.suppress(OSError):
+                udp.bind(tcp.getsockname())
+                ports.append(tcp.getsockname()[1])
+    return ports
+
+
+def kill_group(process):
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait()
+
+
+def cpu_seconds(process):
+    if process.poll() is not None:
+        raise subprocess.CalledProcessError(process.returncode, process.args)
+    fields = Path(f"/proc/{process.pid}/stat").read_text().rpartition(")")[2].split()
+    user, system = fields[11:13]
+    return (int(user) + int(system)) / os.sysconf("SC_CLK_TCK")
