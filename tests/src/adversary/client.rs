@@ -18,6 +18,7 @@ use super::forge::{self, ClientForge};
 use super::keys;
 use super::knowledge::Adversaries;
 use super::random_messages::RandomMessages;
+use crate::adversary::READ_MODES;
 use crate::kit::constants::{shared, trusted};
 use crate::kit::machine::{ClientMachine, track_connections};
 use crate::kit::messages::client_request;
@@ -102,14 +103,6 @@ impl MaliciousClient {
     }
 
     fn read(&mut self) -> Sent {
-        let modes = [
-            ReadMode::Rdp,
-            ReadMode::Inp,
-            ReadMode::Rd,
-            ReadMode::In,
-            ReadMode::ReserveNow,
-            ReadMode::Reserve,
-        ];
         let space = if self.rng.chance(500) {
             trusted()
         } else {
@@ -118,7 +111,7 @@ impl MaliciousClient {
         let read = ReadRequest {
             space,
             template: anything(self.adversaries.fields()),
-            mode: self.rng.one_of(modes),
+            mode: self.rng.one_of(READ_MODES),
             start: self.rng.number(),
             window: 1,
             candidates: self.rng.between(0, 20) as u8,

@@ -29,6 +29,17 @@ pub mod stale_client;
 pub mod twins;
 pub(crate) mod votes;
 
+use bts_core::message::ReadMode;
 pub use bts_test_signing::forge;
 pub use fault_kind::FaultKind;
 pub use knowledge::Adversaries;
+
+/// The modes from which a hostile client chooses.
+const READ_MODES: [ReadMode; 6] = [
+    ReadMode::Rdp,
+    ReadMode::Inp,
+    ReadMode::Rd,
+    ReadMode::In,
+    ReadMode::ReserveNow,
+    ReadMode::Reserve,
+];

@@ -11,13 +11,14 @@ use bts_core::ids::{
 };
 use bts_core::key;
 use bts_core::message::{
-    Candidate, Disclosed, FetchReply, FetchTarget, Proposal, RangeContents, ReadMode, ReadRequest,
-    Refused, ReplyBody, Since, TakeMessage, VersionStatus,
+    Candidate, Disclosed, FetchReply, FetchTarget, Proposal, RangeContents, ReadRequest, Refused,
+    ReplyBody, Since, TakeMessage, VersionStatus,
 };
 use bts_core::tuple::Tuple;
 
 use super::super::forge::{self, ClientForge};
 use super::RandomMessages;
+use crate::adversary::READ_MODES;
 use crate::kit::constants::{shared, trusted};
 use crate::kit::tuples;
 
@@ -419,17 +420,9 @@ impl RandomMessages<'_> {
     }
 
     pub(super) fn read(&mut self) -> ReadRequest {
-        let modes = [
-            ReadMode::Rdp,
-            ReadMode::Inp,
-            ReadMode::Rd,
-            ReadMode::In,
-            ReadMode::ReserveNow,
-            ReadMode::Reserve,
-        ];
         let replicas = self.adversaries.configuration().replicas().count() as u64;
         let (space, template) = (self.space_or(500, trusted(), shared()), self.template());
-        let (mode, start) = (self.rng.one_of(modes), self.rng.number());
+        let (mode, start) = (self.rng.one_of(READ_MODES), self.rng.number());
         ReadRequest {
             space,
             template,
