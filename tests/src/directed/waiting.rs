@@ -22,6 +22,7 @@ pub(super) const ALL: &[Schedule] = schedules![
     r42c_none_although_one_replica_reports_an_old_entry,
     r42c_none_although_a_replica_stops_responding,
     r42c_none_after_lost_connections,
+    late_empty_answer_does_not_erase_a_new_match,
     b4_blocked_ins_that_never_take_do_not_starve_others,
     d1_climbing_alone,
     e3_joined_by_propose,
@@ -154,6 +155,30 @@ fn r42c_none_after_lost_connections() {
     c.run_ms(SOON_MS);
     assert_eq!(c.finish(handle), Outcome::None);
     c.check_history();
+}
+
+/// The empty answer to a waiting take or read arrives after the report of a later match. The client asks again.
+fn late_empty_answer_does_not_erase_a_new_match() {
+    for waiting in [take(template("x *"), true), read(template("x *"), true)] {
+        let mut c = Cluster::new(4, 1, &[]);
+        let [writer, reader] = c.clients();
+        let answers = c.world.hold(|f| f.is("found"));
+        let new_matches = c.world.hold(|f| f.is("new_match"));
+        let handle = c.start(reader, waiting);
+        c.run_ms(20);
+        c.isolate(2);
+        c.isolate(3);
+        c.start(writer, out(tuple("x 1")));
+        c.run_ms(20);
+        c.world.release(new_matches);
+        c.run_ms(20);
+        c.world.release(answers);
+        c.run_ms(20);
+        c.heal();
+        c.run_ms(SOON_MS);
+        assert!(!c.is_open(handle), "the client has forgotten the match");
+        c.check_history();
+    }
 }
 
 /// B4: a malicious client has 50 blocked `in`s that never take. Another client still gets each entry for which it waits.

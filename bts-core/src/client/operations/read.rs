@@ -13,7 +13,7 @@ use crate::client::replies::{Answer, Answers, Refusals};
 use crate::client::step::Step;
 use crate::client::timer::Wake;
 use crate::hash::{Domain, Hasher};
-use crate::ids::{AbsenceCheckId, ReplicaId, RequestId, SpaceName};
+use crate::ids::{AbsenceCheckId, ReplicaId, ReplicaSet, RequestId, SpaceName};
 use crate::message::{Candidate, ClientBody, ReadMode, ReadRequest, Refused, Reply, ReplyBody};
 use crate::rank::ReadOrder;
 use crate::template::Template;
@@ -33,6 +33,9 @@ pub(super) struct Reading {
     /// If the read waits in line for a key: since when.
     in_line_since: Option<u64>,
     answers: Answers,
+    /// The replicas that have reported something since the client last repeated the read. Replies may overtake each other, so an
+    /// empty answer of such a replica may be older than its report.
+    has_reported: ReplicaSet,
     absence: Absence,
     refusals: Refusals,
     /// The reason, once `f+1` replicas refuse.
@@ -116,6 +119,7 @@ impl Reading {
             count: usize::from(step.shared.options.candidates),
             in_line_since: None,
             answers: Answers::new(),
+            has_reported: ReplicaSet::default(),
             absence: Absence::new(),
             refusals: Refusals::default(),
             refused: None,
@@ -251,6 +255,7 @@ impl Reading {
                 self.on_new_match(step, from, *candidate)
             }
             ReplyBody::NewEvents if is_round_1 => {
+                self.has_reported.insert(from);
                 self.answers
                     .entry(from)
                     .and_modify(|it| it.may_change = true);
@@ -291,7 +296,9 @@ impl Reading {
         timing.extend_quorum(step, request, answers, wake);
         if timing.is_wait_over(step, answers, self.absence.expected_until(), wake) {
             self.candidates.resolve(step, false, wake);
-            timing.repeat(step, request, answers, !self.candidates.is_empty(), wake);
+            if timing.repeat(step, request, answers, !self.candidates.is_empty(), wake) {
+                self.has_reported = ReplicaSet::default();
+            }
         }
         Verdict::Pending
     }
@@ -346,10 +353,14 @@ impl Reading {
         {
             return;
         }
-        let answer = Answer {
-            may_change: has_candidates || (empty.is_none() && !self.mode.waits()),
-            empty,
+        if has_candidates {
+            self.has_reported.insert(from);
+        }
+        let may_change = match self.mode.waits() {
+            true => self.has_reported.contains(from),
+            false => empty.is_none(),
         };
+        let answer = Answer { may_change, empty };
         self.answers.insert(from, answer);
         if let Some((wait, took)) = self.timing.on_answer(step, from, &self.answers) {
             self.absence.set_timeouts(wait, took);
@@ -363,6 +374,7 @@ impl Reading {
         from: ReplicaId,
         candidate: Candidate,
     ) {
+        self.has_reported.insert(from);
         if self.candidates.has_too_many_from(from) {
             return;
         }

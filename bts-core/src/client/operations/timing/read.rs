@@ -160,7 +160,7 @@ impl ReadTiming {
         stragglers.is_wait_over
     }
 
-    /// Repeats round 1 with the replicas whose answers may change, at growing intervals.
+    /// Repeats round 1 with the replicas whose answers may change, at growing intervals. Returns whether it has done so now.
     pub(crate) fn repeat(
         &mut self,
         step: &mut Step<'_>,
@@ -168,23 +168,25 @@ impl ReadTiming {
         answers: &Answers,
         has_candidates: bool,
         wake: &mut Wake,
-    ) {
+    ) -> bool {
         let Some(stragglers) = &mut self.stragglers else {
-            return;
+            return false;
         };
         let changing = answers.iter().filter(|(_, answer)| answer.may_change);
         let changing: Vec<_> = changing.map(|(replica, _)| *replica).collect();
         if changing.is_empty() {
-            return;
+            return false;
         }
         let due = match has_candidates {
             true => &mut stragglers.retry,
             false => &mut stragglers.retry_if_none,
         };
-        if due.fires(step.now, step.timeout()) {
+        let is_due = due.fires(step.now, step.timeout());
+        if is_due {
             step.ask_again(request, changing);
         }
         wake.at(due.due_at());
+        is_due
     }
 
     /// Resets the intervals between repetitions to their minimum.
