@@ -38,6 +38,9 @@ use crate::writer::Writer;
 use observing::Observations;
 pub(crate) use storing::Opened;
 
+/// A replica ignores a peer for this time after each forgery. Only a faulty peer sends one, and checking its other messages would
+/// cost the replica more than it gains from them.
+const MUTE_FOR: Duration = Duration::from_secs(1);
 /// After handling inputs for this long, the driver sends their outputs before it handles more.
 const HANDLING_TIME_MAX: Duration = Duration::from_millis(2);
 /// Maximum pause after a tick. A tick seems longer only if the host has stalled.
@@ -64,6 +67,8 @@ pub(crate) struct Driver<M, F> {
     out: Outputs,
     clients: BTreeMap<ClientId, Connection>,
     peers: BTreeMap<ReplicaId, Connection>,
+    /// Until when the driver ignores each peer that has sent a forgery.
+    muted: BTreeMap<ReplicaId, Instant>,
     /// Bytes of answers that were queued since the queue limits were checked.
     unchecked_bytes: usize,
     observed: Observations,
@@ -99,6 +104,7 @@ where
             out,
             clients: BTreeMap::new(),
             peers: BTreeMap::new(),
+            muted: BTreeMap::new(),
             unchecked_bytes: 0,
             paused_ttls: None,
             shared,
@@ -223,6 +229,7 @@ where
             Arrival::Peer(peer, PeerMessage::Clock { now_ms }) => {
                 self.observed.on_clock(peer, now_ms)
             }
+            Arrival::Peer(peer, _) if self.is_muted(peer) => {}
             Arrival::Peer(peer, message) => self.handle(Input::Peer(peer, message)),
             Arrival::WalReported(peer, reported, answer) => {
                 // The connection may have ended.
@@ -406,12 +413,20 @@ where
         }
     }
 
-    fn on_event(&self, event: Event) {
+    fn is_muted(&self, peer: ReplicaId) -> bool {
+        let until = self.muted.get(&peer);
+        until.is_some_and(|until| Instant::now() < *until)
+    }
+
+    fn on_event(&mut self, event: Event) {
         let event_log = &self.shared.event_log;
         match event {
             Event::Forged { by, what } => {
                 let (key, who) = self.name(by);
                 event_log.record(EventKind::Forged, key, &who, &what);
+                if let Principal::Replica(peer) = by {
+                    self.muted.insert(peer, Instant::now() + MUTE_FOR);
+                }
             }
             Event::Refused { by, why } => {
                 let (key, who) = self.name(by);

@@ -66,6 +66,28 @@ async fn driver_charges_the_time_of_an_input_to_its_sender() {
     assert_eq!(traced("write")[0], "write 1", "the batch ends after it");
 }
 
+#[tokio::test]
+async fn driver_ignores_a_peer_for_a_while_after_a_forgery() {
+    let (mut driver, trace) = driver(StoreFault::Never);
+    driver.on_event(Event::Forged {
+        by: Principal::Replica(EXPENSIVE),
+        what: bts_core::invalid::InvalidMessage::WrongInstance,
+    });
+    let send = |driver: &mut Driver<_, _>, peer| driver.on_arrival(Arrival::Peer(peer, message()));
+    let muted_until = driver.muted.get_mut(&EXPENSIVE).expect("it is muted");
+    *muted_until += Duration::from_secs(3600);
+    send(&mut driver, EXPENSIVE);
+    send(&mut driver, PEER);
+    driver.muted.insert(EXPENSIVE, Instant::now());
+    send(&mut driver, EXPENSIVE);
+    let trace = trace.lock().expect("nobody panicked");
+    assert!(trace.ends_with(&["input".into(), "expensive input".into()]));
+    assert_eq!(
+        trace.iter().filter(|it| it.contains("expensive")).count(),
+        1
+    );
+}
+
 /// Background work that is always due must leave time for the inbox.
 #[tokio::test]
 async fn driver_r73_pauses_after_a_tick_for_as_long_as_it_took() {
