@@ -18,10 +18,9 @@ use crate::error::Error;
 use crate::host;
 use crate::tasks::record::tuple::{Position, Stage};
 
-/// A worker that finds several tasks, but fewer than it wants, has caught up with a busy submitter. It pauses for this time for each
-/// of them, so that the next read finds more.
-const GATHER_EACH: Duration = Duration::from_millis(3);
-const GATHER_MAX: Duration = Duration::from_millis(20);
+/// A worker that finds several tasks, but fewer than it wants, has caught up with a busy submitter. It pauses for this time, so that
+/// the next read finds more.
+const GATHER: Duration = Duration::from_millis(20);
 /// Workers with short tasks wait for the cluster, so competing for tasks only slows all of them down. They back off instead: for about
 /// the time of the contended read, doubled for each one before it.
 const BACKOFF_MAX: Duration = Duration::from_secs(3);
@@ -112,7 +111,7 @@ impl Claimer {
             return mean.mul_f64(0.5 + host::random::<f64>());
         }
         match (2..read.asked_for).contains(&count) {
-            true => GATHER_MAX.min(GATHER_EACH * count as u32),
+            true => GATHER,
             false => Duration::ZERO,
         }
     }
