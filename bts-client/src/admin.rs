@@ -21,6 +21,7 @@ use std::fmt;
 use std::time::Duration;
 
 use bts_core::crypto::sign::Signer;
+use bts_core::file::{FileReply, FileRequest};
 use bts_core::hash::Digest;
 use bts_core::ids::PublicKey;
 use bts_core::quorum::{ClusterSize, reached_by};
@@ -30,10 +31,12 @@ use bts_core::reconfiguration::{
 use bts_core::verified::Verifier;
 use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::toml_file::{FileError, TomlFile};
-use bts_link::{LinkError, LocalIdentity, Poller, Role};
+use bts_link::{FileLink, LinkError, LocalIdentity, Poller, Role};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::config::{Config, OPERATION_TIMEOUT};
 use crate::driver::connection::printable;
@@ -178,6 +181,12 @@ impl From<LinkError> for AdminError {
         Self::Link(error.to_string())
     }
 }
+
+/// How an operator waits for the copies of files: the timeout of a report, the pause between two, and how long the last `f` replicas
+/// may make no progress.
+const FILES_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+const FILES_POLL_PAUSE: Duration = Duration::from_millis(500);
+const FILES_STALL_TIME: Duration = Duration::from_secs(15);
 
 /// The replicas that did not give the expected reply, by name, with the reasons.
 #[derive(Clone, Debug, Default)]
@@ -358,11 +367,6 @@ impl Operator {
 
     /// Asks for a backup, and waits until a generation begins with one that has all earlier operations.
     pub(crate) async fn begin_backup(&mut self) -> Result<(), AdminError> {
-        let me = PublicKey(self.identity.identity().key);
-        let policy = self.cluster.configuration().policy();
-        if !policy.operators.contains(&me) {
-            return Err(InvalidChange::NotAnOperator(me).into());
-        }
         loop {
             // While `n-f` replicas serve a generation, no later one can have begun.
             self.catch_up(self.change_timeout, is_serving).await?;
@@ -392,6 +396,68 @@ impl Operator {
             .into_iter()
             .map(poller)
             .collect::<Result<_, _>>()?)
+    }
+
+    pub(crate) fn check_is_operator(&self) -> Result<(), AdminError> {
+        let me = PublicKey(self.identity.identity().key);
+        let policy = self.cluster.configuration().policy();
+        match policy.operators.contains(&me) {
+            true => Ok(()),
+            false => Err(InvalidChange::NotAnOperator(me).into()),
+        }
+    }
+
+    /// Returns a link for files to each replica.
+    pub(crate) fn file_links(&self) -> Vec<FileLink> {
+        let open = |(_, replica)| FileLink::open(&self.identity, &self.cluster, replica);
+        self.cluster.replicas().map(open).collect()
+    }
+
+    /// Waits until the replicas have copied the files that they have inherited in a change. Only then may you turn off a replica that
+    /// was removed, or erase another one. Clients do not wait for this. `show` gets the bytes that are left, about once a second.
+    ///
+    /// Returns the names of the at most `f` replicas that do not answer, or make no progress.
+    pub async fn wait_for_files(&self, mut show: impl FnMut(u64)) -> Vec<String> {
+        let links = self.file_links();
+        let needed = self.cluster.configuration().size().all_but_f();
+        let (mut least, mut progress_at) = (u64::MAX, Instant::now());
+        loop {
+            let ask =
+                |link: &FileLink| timeout(FILES_REPLY_TIMEOUT, link.request(FileRequest::Report));
+            let mut replies = FuturesUnordered::from_iter(links.iter().map(|link| {
+                let reply = ask(link);
+                async move { (link.replica(), reply.await) }
+            }));
+            let mut reports = BTreeMap::new();
+            let mut is_starting = false;
+            while let Some((replica, reply)) = replies.next().await {
+                match reply {
+                    Ok(Ok(FileReply::Report(report))) => drop(reports.insert(replica, report)),
+                    reply => is_starting |= matches!(reply, Ok(Ok(_))),
+                }
+                if reports.values().filter(|it| !it.has_files).count() >= needed {
+                    return Vec::new();
+                }
+            }
+            let left = reports
+                .values()
+                .map(|it| it.uncopied_bytes)
+                .fold(0, u64::saturating_add);
+            if left != least {
+                (least, progress_at) = (left, Instant::now());
+            }
+            reports.retain(|_, it| it.uncopied_bytes == 0);
+            let may_go_on = (left > 0 || is_starting) && progress_at.elapsed() < FILES_STALL_TIME;
+            if reports.len() >= needed && !may_go_on {
+                let behind = self
+                    .replicas()
+                    .into_iter()
+                    .filter(|it| !reports.contains_key(&it.key));
+                return behind.map(|it| it.name).collect();
+            }
+            show(left);
+            sleep(FILES_POLL_PAUSE).await;
+        }
     }
 
     pub(crate) fn timeout(&self) -> Duration {

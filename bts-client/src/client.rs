@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bts_core::client::{self as machine, Handle, Op, Options, Outcome};
 use bts_core::content::NewTuple;
+use bts_core::file::Root;
 use bts_core::ids::{ContentHash, PublicKey, ReplicaId, Session, SpaceName};
 use bts_core::limits::CANDIDATES_MAX;
 use bts_core::message::Pause;
@@ -30,6 +31,7 @@ use crate::driver::replicas::ConnectionTable;
 use crate::error::{Effect, Error, Forked, LinkState};
 use crate::host;
 use crate::memo::Memo;
+use crate::transfers::Transfers;
 use crate::transitions::Follower;
 
 /// How long the client waits before it first repeats an unanswered request.
@@ -81,14 +83,18 @@ pub(crate) struct Shared {
     /// The least place that the next task of this client may have in its queue.
     pub(crate) next_place: AtomicU64,
     /// What this client could not read, each with its size limit and the state of its keyring at that time.
-    pub(crate) unreadable: Memo<(Suspect, u64, Option<[u8; 32]>), ()>,
+    pub(crate) unreadable: Memo<(Suspect, Limit, Option<[u8; 32]>), ()>,
+    pub(crate) transfers: Transfers,
 }
+
+/// The size limit of a reader, and the position of a field that it reads as a stream, whatever its size.
+type Limit = (u64, Option<usize>);
 
 /// An unreadable content, or a large value to which such a content of this signer refers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Suspect {
     Content(ContentHash),
-    Upload(PublicKey, usize, [u8; 16]),
+    Upload(PublicKey, usize, Root),
 }
 
 /// The state of a replica, returned by [`Client::inspect`].
@@ -226,6 +232,7 @@ impl Client {
             sealed: Memo::new(),
             next_place: AtomicU64::new(0),
             unreadable: Memo::new(),
+            transfers: Transfers::default(),
         });
         Ok((Self { shared }, driving))
     }
@@ -333,6 +340,7 @@ impl Client {
             // Leases that are not released in time expire.
             let _ = releasing.await;
         }
+        self.shared.transfers.close();
         let (sender, mut closed) = oneshot::channel();
         self.shared.send(Command::Close(sender));
         // If the driver has ended, or if this is a forked process, there is nothing to close.
@@ -394,6 +402,20 @@ impl Shared {
         Ok(self.runtime.spawn(host::inherit(task)))
     }
 
+    /// Runs a function that may wait for the disk on another thread. The timeout of the call begins again afterwards.
+    pub(crate) async fn blocking<T: Send + 'static>(
+        &self,
+        function: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<T, Error> {
+        self.check_process()?;
+        let done = self.runtime.spawn_blocking(function).await;
+        crate::calls::note_progress();
+        done.map_err(|error| match error.try_into_panic() {
+            Ok(panic) => std::panic::resume_unwind(panic),
+            Err(_) => Error::Closed,
+        })
+    }
+
     /// Sleeps with a timer of the driver's runtime, so that the caller need not use tokio.
     pub(crate) async fn sleep(&self, duration: Duration) {
         if self.check_process().is_ok() {
@@ -441,7 +463,7 @@ impl Shared {
     }
 
     /// Returns the error of a call that took too long.
-    fn timeout_error(&self, overdue: Overdue, effect: Effect) -> Error {
+    pub(crate) fn timeout_error(&self, overdue: Overdue, effect: Effect) -> Error {
         let Overdue {
             after,
             answered,

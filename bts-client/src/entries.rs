@@ -26,6 +26,7 @@ use crate::clock::uptime;
 use crate::config::Timeout;
 use crate::error::{Effect, Error};
 use crate::template::Template;
+use crate::transfers::Progress;
 use crate::tuple::Tuple;
 
 /// How long a call that has waited in vain may take to undo its earlier steps.
@@ -44,6 +45,7 @@ pub(crate) struct Entries {
     pub(crate) lease_ttl: Option<Duration>,
     /// Whether the handle writes plain data of the caller, which must not go into a sealed space.
     pub(crate) is_plain: bool,
+    pub(crate) progress: Option<Progress>,
 }
 
 /// The result of [`Entries::take`].
@@ -467,9 +469,9 @@ impl Entries {
         }
     }
 
-    /// Returns the call whose effect the writes of this handle are. Pieces are no effect, because they disappear without their tuple.
+    /// Returns the call whose effect the writes of this handle are. Anchors are no effect, because they disappear without their tuple.
     fn accountable_call(&self) -> CallState {
-        match self.name.holds_pieces() {
+        match self.name.holds_files() {
             true => CallState::begin(),
             false => CallState::current(),
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bts_core::ids::{PublicKey, ReplicaId};
@@ -74,16 +75,27 @@ pub enum Error {
         /// Why the tuple cannot be converted.
         source: FromTupleError,
     },
-    /// A tuple in a stream lacks pieces of a large value, exceeds the size limit, or was not sealed by a member of the sealed space.
+    /// A tuple in a stream lacks the file of a large value, exceeds the size limit, or was not sealed by a member of the sealed space.
     /// The stream continues. Other operations skip such tuples, and log a warning. [`Space::purge`](crate::Space::purge) removes
     /// them, except those that exceed the size limit.
     #[error(
         "cannot read a tuple that the client {signer} has stored: {reason}; the tuple stays in the space"
     )]
     Unreadable { signer: PublicKey, reason: String },
-    /// The upload of a large value was interrupted for so long that the replicas removed its pieces. The operation had no effect.
-    #[error("the upload of a large value stalled, so the replicas removed its pieces: try again")]
+    /// The upload of a large value was interrupted for so long that the replicas removed it, or the replicas have just changed. The
+    /// operation had no effect.
+    #[error("the upload of a large value stalled, or the replicas have changed: try again")]
     UploadStalled,
+    /// The quota of the client key for files, or the disks of the replicas, have had no room for a while. The operation had no effect.
+    #[error("no room for a file: {0}")]
+    NoRoomForFile(String),
+    /// A file on this machine cannot be read or written.
+    #[error("cannot {action} {}: {reason}", path.display())]
+    File {
+        action: &'static str,
+        path: PathBuf,
+        reason: String,
+    },
     /// The space [is sealed](crate::Space::is_sealed), and the operation would have written plain data. It had no effect.
     #[error(
         "the space {space} is sealed: write tuples with its sealing key, and keep tasks, keys and logs in another space"
@@ -222,12 +234,13 @@ impl Error {
             Self::Timeout { .. }
             | Self::WaitedTooLong { .. }
             | Self::Contended { .. }
+            | Self::NoRoomForFile(_)
             | Self::UploadStalled => ErrorKind::Timeout,
             Self::WrongType { .. } | Self::Unreadable { .. } => ErrorKind::Unreadable,
             Self::LeaseLost => ErrorKind::LeaseLost,
             Self::Closed | Self::ClosedDuringOperation(_) => ErrorKind::Closed,
             Self::Forked(_) => ErrorKind::Forked,
-            Self::Start(_) | Self::Forgotten => ErrorKind::Other,
+            Self::Start(_) | Self::Forgotten | Self::File { .. } => ErrorKind::Other,
             #[cfg(feature = "tasks")]
             Self::TaskFailed { .. } | Self::InputFailed { .. } => ErrorKind::TaskFailed,
             #[cfg(feature = "tasks")]
@@ -238,6 +251,20 @@ impl Error {
             Self::NotSubmitter { .. } => ErrorKind::Refused,
             #[cfg(feature = "tasks")]
             Self::ClaimLost { .. } => ErrorKind::ClaimLost,
+        }
+    }
+
+    /// Returns the function that turns a reason into an error about this part of a call.
+    pub(crate) fn invalid(what: &'static str) -> impl Fn(String) -> Self {
+        move |reason| Self::Invalid { what, reason }
+    }
+
+    /// Returns the function that makes the error about a local file.
+    pub(crate) fn file<E: ToString>(action: &'static str, path: &Path) -> impl Fn(E) -> Self {
+        move |reason| Self::File {
+            action,
+            path: path.into(),
+            reason: reason.to_string(),
         }
     }
 
@@ -266,6 +293,8 @@ impl Error {
             | Self::WrongType { .. }
             | Self::Unreadable { .. }
             | Self::UploadStalled
+            | Self::NoRoomForFile(_)
+            | Self::File { .. }
             | Self::Sealed { .. }
             | Self::SealingKey(_)
             | Self::BadValue { .. }

@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use bts_core::ids::{ClientId, ReplicaId};
 use bts_core::message::{ClientRequest, Reply};
+use bts_link::Exchange;
 use bts_link::cluster::Cluster;
 use futures_util::future::Either;
 use rand::distr::{Distribution, StandardUniform};
@@ -38,6 +39,8 @@ pub trait SimulatedHost: Debug + Send + Sync {
     fn connect(&self, client: ClientId) -> mpsc::UnboundedReceiver<LinkEvent>;
     /// Sends a request, or loses it.
     fn send(&self, to: ReplicaId, request: Arc<ClientRequest>);
+    /// Answers the requests about files for this replica.
+    fn connect_for_files(&self, to: ReplicaId, exchanges: mpsc::UnboundedReceiver<Exchange>);
 }
 
 /// What a simulated network tells a client.

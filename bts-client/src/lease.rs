@@ -99,6 +99,12 @@ impl Lease {
         }
     }
 
+    /// Ends the renewals, and replaces the entry by `last` in the background.
+    pub(crate) fn leave(self, last: NewTuple) {
+        // If the renewals have ended, the entry expires.
+        let _ = self.release.send(last);
+    }
+
     pub(crate) fn without_token(self) -> Self {
         Self {
             token: None,

@@ -88,6 +88,7 @@ mod stream;
 pub mod tasks;
 pub mod template;
 pub mod text;
+mod transfers;
 mod transitions;
 pub mod tuple;
 mod value;
@@ -106,10 +107,11 @@ pub use error::{
 /// The trait that [`ResultStream`] implements.
 #[doc(no_inline)]
 pub use futures_util::Stream;
+pub use large::transfer::FileUsage;
 pub use lease::Lease;
 #[cfg(feature = "seal")]
 pub use space::Sealed;
-pub use space::{Event, Mode, Plain, SIZE_LIMIT, Space, TupleId};
+pub use space::{Event, Mode, Plain, SIZE_LIMIT, Space, Streamed, TupleId};
 pub use spaces::SpaceInfo;
 pub use stream::ResultStream;
 pub use template::{Authored, Query, Template, TypedTemplate};

@@ -10,6 +10,7 @@ use crate::calls;
 use crate::client::Client;
 use crate::entries::unexpected;
 use crate::error::Error;
+use crate::large::transfer::{self, FileUsage};
 
 /// A space and its size, returned by [`Client::spaces`].
 #[allow(missing_docs)]
@@ -21,13 +22,19 @@ pub struct SpaceInfo {
     pub tuples: u64,
     /// The number of its keys, including deleted ones, locks, and the values of logs.
     pub keys: u64,
-    /// The bytes that clients are charged for the space, with its keys and large values.
+    /// The bytes that clients are charged for the space, with its keys. The bytes of large values have a [quota of their own](Client::file_usage).
     pub bytes: u64,
     /// The part of `bytes` that is charged to this client. Operators see all clients, or the 256 with the most bytes.
     pub clients: BTreeMap<PublicKey, u64>,
 }
 
 impl Client {
+    /// Returns how much of the quota for files is used. Each number lies between those of two correct replicas.
+    pub async fn file_usage(&self) -> Result<FileUsage, Error> {
+        let entries = self.space("default")?.entries;
+        calls::run(transfer::usage(&entries)).await
+    }
+
     /// Lists all spaces that this client may read and that use any storage, sorted by name. Operators see all spaces.
     ///
     /// Each number lies between those of two correct replicas. So faulty replicas cannot invent a space, and can hide one only until
@@ -38,7 +45,7 @@ impl Client {
             let space = spaces.entry(usage.name.base().into()).or_default();
             if usage.name.holds_keys() {
                 space.keys = usage.entries;
-            } else if !usage.name.holds_pieces() {
+            } else if !usage.name.holds_files() {
                 space.tuples = usage.entries;
             }
             space.bytes += usage.bytes;

@@ -148,7 +148,7 @@ impl Policy {
         self.named(space).map_or(&self.others, |(_, rules)| rules)
     }
 
-    /// Returns the name and the rules under which the policy lists a space. The spaces `s#keys` and `s#pieces` belong to `s`,
+    /// Returns the name and the rules under which the policy lists a space. The spaces `s#keys` and `s#files` belong to `s`,
     /// unless the policy names them.
     pub(crate) fn named(&self, space: &SpaceName) -> Option<(&SpaceName, &SpacePolicy)> {
         let own = self.spaces.get_key_value(space);

@@ -14,7 +14,7 @@ pub const UNWRITTEN: ContentHash = ContentHash(Digest([0; 32]));
 /// The beginning of the names that only one client key may write.
 pub const OWNED: &str = "own/";
 
-/// Returns a name that only `owner` may give to a key, or to a piece of a large value.
+/// Returns a name that only `owner` may give to a key.
 pub fn owned(owner: &PublicKey, name: &str) -> String {
     let digits = owner.0.map(|byte| format!("{byte:02x}"));
     format!("{OWNED}{}/{name}", digits.concat())
@@ -116,19 +116,14 @@ pub(crate) fn check(
     Ok(())
 }
 
-/// Checks that a content among keys or pieces does not begin with a name that belongs to another client key, now or after its
-/// patch.
+/// Checks that a content among keys does not begin with a name that belongs to another client key.
 pub(crate) fn check_owner(
     space: &SpaceName,
     author: &PublicKey,
     tuple: &Tuple,
-    attributes: Option<&Attributes>,
 ) -> Result<(), Malformed> {
     let is_foreign = |first: &Field| matches!(first, Field::Text(name) if name.starts_with(OWNED) && !name.starts_with(&owned(author, "")));
-    let patch = attributes.and_then(|it| it.patch.as_ref()?.fields.first());
-    let patched = patch.filter(|(position, _)| *position == 0).map(|it| &it.1);
-    let mut names = tuple.fields().first().into_iter().chain(patched);
-    match (space.holds_keys() || space.holds_pieces()) && names.any(is_foreign) {
+    match space.holds_keys() && tuple.fields().first().is_some_and(is_foreign) {
         true => Err(Malformed::ForeignName),
         false => Ok(()),
     }

@@ -10,6 +10,7 @@ pub mod counters;
 pub mod crypto;
 pub mod evidence;
 pub mod expiry;
+pub mod file;
 pub mod generation;
 pub mod hash;
 pub mod ids;

@@ -2,7 +2,7 @@
 
 /// Maximum number of replicas in a cluster.
 pub const REPLICAS_MAX: usize = 40;
-/// Maximum length of a space's name, in bytes. The suffixes `#keys` and `#pieces` do not count.
+/// Maximum length of a space's name, in bytes. The suffixes `#keys` and `#files` do not count.
 pub const SPACE_NAME_BYTES_MAX: usize = 64;
 /// Maximum number of fields in a tuple or template.
 pub const FIELDS_MAX: usize = 64;

@@ -154,7 +154,7 @@ impl Tuple {
         check_size(self.arity(), codec::encoded_len(self))
     }
 
-    /// Checks only the number of fields. Clients store long fields in pieces.
+    /// Checks only the number of fields. Clients store long fields as files.
     pub fn check_arity(&self) -> Result<(), TupleError> {
         check_size(self.arity(), 0)
     }

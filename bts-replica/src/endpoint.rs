@@ -17,6 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::condition::condition;
 use crate::connection::{HELLO_BYTES_MAX, NoHello, Waiting, read_hello, reply_and_close, serve};
 use crate::event_log::EventKind;
+use crate::files::Keeper;
 use crate::handshake::{CHANGING, check_cluster};
 use crate::host::Host;
 use crate::monitor::Monitor;
@@ -41,6 +42,7 @@ pub(crate) struct ServerState {
     /// The replica. `None` while it replays its log, has stopped, or is on standby.
     pub(crate) running: Option<Arc<Shared>>,
     pub(crate) began: Began,
+    pub(crate) files: Arc<Keeper>,
 }
 
 /// When the current generation began at this replica.
@@ -65,8 +67,15 @@ impl ServerState {
     }
 
     pub(crate) fn condition(&self, monitor: &Monitor) -> Condition {
-        let of =
-            |running: &Arc<Shared>| condition(&self.history, self.is_young(), running, monitor);
+        let of = |running: &Arc<Shared>| {
+            condition(
+                &self.history,
+                self.is_young(),
+                running,
+                &self.files,
+                monitor,
+            )
+        };
         self.running.as_ref().map(of).unwrap_or_default()
     }
 }
@@ -148,6 +157,11 @@ impl Endpoint {
         if hello.role == HelloRole::Reconfiguration {
             // The connection keeps counting as a handshake, which limits the number of such connections.
             return self.serve_reconfiguration(key, &hello, peer.link).await;
+        }
+        if hello.role == HelloRole::Files {
+            drop(handshake);
+            let files = Arc::clone(&self.state.borrow().files);
+            return files.serve(key, &hello, peer.link).await;
         }
         let generation = hello.configuration.generation;
         let mut handshake = Waiting::Handshake { _guard: handshake };

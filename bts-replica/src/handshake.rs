@@ -126,7 +126,9 @@ impl Handshake {
                 };
                 Ok(Admitted::Replica(replica, reported))
             }
-            HelloRole::Reconfiguration => unreachable!("the endpoint serves these connections"),
+            HelloRole::Reconfiguration | HelloRole::Files => {
+                unreachable!("the endpoint serves these connections")
+            }
         }
     }
 

@@ -12,7 +12,8 @@ use bts_core::time::Time;
 
 use crate::state_machine::{Start, StateMachine};
 
-/// A replica that tells clients that no tuple matches, that no key has a value, and that nothing has changed.
+/// A replica that tells clients that no tuple matches, that no key has a value, and that nothing has changed. It sends wrong
+/// bytes of files.
 #[derive(Debug)]
 pub struct Liar {
     replica: Replica,
@@ -102,6 +103,10 @@ impl StateMachine for Liar {
 
     fn summary(&self) -> StatusReport {
         self.replica.summary()
+    }
+
+    fn lies_about_files(&self) -> bool {
+        true
     }
 }
 

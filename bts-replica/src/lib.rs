@@ -29,6 +29,7 @@ mod connection;
 mod driver;
 mod endpoint;
 mod event_log;
+mod files;
 mod handshake;
 mod host;
 mod inbox;
@@ -48,6 +49,7 @@ mod state_machine;
 mod store;
 mod writer;
 
+pub use files::{lie_about_files, restore_file};
 pub use liar::Liar;
 pub use reconfiguration::create_data_dir;
 pub use restore::replica;

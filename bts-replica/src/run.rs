@@ -17,6 +17,7 @@ use tokio::time::timeout;
 
 use crate::driver::{Driver, Opened};
 use crate::endpoint::{Began, Endpoint, ServerState, listen};
+use crate::files::Keeper;
 use crate::host::{Capacity, keep_measuring};
 use crate::monitor::{Monitor, Phase, serve_http};
 use crate::peers::keep_connected;
@@ -55,8 +56,13 @@ pub async fn run<M: StateMachine>(
     let _http = http.transpose()?;
     let handshakes = SessionRegistry::new(settings.connections);
     let (mut reconfiguration, history) = recover(settings, &monitor).await?;
+    let history = Arc::new(history);
+    let files = Keeper::new(Arc::clone(&history), monitor.host.subscribe());
+    let mut keeping = JoinSet::new();
+    keeping.spawn(Arc::clone(&files).run());
     let state = watch::Sender::new(ServerState {
-        history: Arc::new(history),
+        history,
+        files,
         running: None,
         began: Began::BeforeThisProcess,
     });
@@ -89,6 +95,7 @@ pub async fn run<M: StateMachine>(
     };
     let result = process.follow(instructions, make).await;
     tracing::info!("stopping");
+    keeping.shutdown().await;
     drop(process.state);
     let all_closed = async { while process.tasks.join_next().await.is_some() {} };
     let _ = timeout(SHUTDOWN_TIMEOUT, all_closed).await;
@@ -218,9 +225,7 @@ impl Process {
                     false
                 }
                 Some(Instruction::Enter(history) | Instruction::Continue(history, _)) => {
-                    self.state.send_modify(|state| {
-                        (state.history, state.began) = (history.into(), Began::NotYet)
-                    });
+                    self.follow_history(*history, Began::NotYet);
                     false
                 }
             };
@@ -234,9 +239,14 @@ impl Process {
             history.settings.cluster.configuration().number(),
             history.generation()
         );
+        self.follow_history(history, Began::At(Instant::now()));
+    }
+
+    fn follow_history(&self, history: History, began: Began) {
         self.state.send_modify(|state| {
             state.history = Arc::new(history);
-            state.began = Began::At(Instant::now());
+            state.began = began;
+            state.files.follow(Arc::clone(&state.history));
         });
     }
 
@@ -261,6 +271,7 @@ impl Process {
         let factory = MachineFactory { options, make };
         let mut driver = Driver::start(shared.clone(), opened, factory, self.monitor.clone())?;
         driver.paused_ttls = self.paused_ttls.take();
+        driver.anchors.keeper = Some(Arc::clone(&self.state.borrow().files));
         self.state.send_modify(|state| {
             state.running = Some(shared.clone());
             if matches!(state.began, Began::NotYet) {

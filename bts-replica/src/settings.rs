@@ -45,6 +45,8 @@ pub(crate) const CLIENT_BYTES_MIN: u64 = 1 << 20;
 /// waiting_bytes_per_client = 16777216       # memory for the waiters and absence checks of one client key
 /// store_bytes = 8589934592                  # default: a third of the memory; at most the disk divided by n+4
 /// stored_bytes_per_client = 2147483648      # quota of a client key in a zone; default: about a tenth of store_bytes
+/// file_bytes = 500000000000                 # disk space for files; default: half of what the store does not need
+/// file_bytes_per_client = 100000000000      # quota of a client key for files; default: half of file_bytes
 /// sessions = 4096                           # connected client sessions
 /// sessions_per_client = 256                 # connected sessions of one client key
 ///
@@ -95,6 +97,10 @@ pub struct StorageLimits {
     pub store_bytes: Option<u64>,
     /// Bytes that one client key may have stored.
     pub stored_bytes_per_client: Option<u64>,
+    /// Disk space for the files of all clients, and of one client key.
+    pub file_bytes: Option<u64>,
+    #[allow(missing_docs)]
+    pub file_bytes_per_client: Option<u64>,
 }
 
 /// Limits on connections, and on their queues of unsent messages.
@@ -231,6 +237,8 @@ struct LimitsFile {
     waiting_bytes_per_client: Option<Spanned<u64>>,
     store_bytes: Option<Spanned<u64>>,
     stored_bytes_per_client: Option<Spanned<u64>>,
+    file_bytes: Option<Spanned<u64>>,
+    file_bytes_per_client: Option<Spanned<u64>>,
     sessions: Option<Spanned<u64>>,
     sessions_per_client: Option<Spanned<u64>>,
 }
@@ -338,6 +346,8 @@ impl LimitsFile {
         settings.storage = StorageLimits {
             store_bytes: bytes(&self.store_bytes, STORE_BYTES_MIN)?,
             stored_bytes_per_client: bytes(&self.stored_bytes_per_client, CLIENT_BYTES_MIN)?,
+            file_bytes: bytes(&self.file_bytes, 0)?,
+            file_bytes_per_client: bytes(&self.file_bytes_per_client, 0)?,
         };
         let (limits, connections) = (&mut settings.limits, &mut settings.connections);
         for (setting, max, target) in [

@@ -33,9 +33,15 @@ pub trait StateMachine {
         StatusReport::default()
     }
 
-    /// Returns the replica inside the machine. Without it, a change of the cluster must replay the write-ahead log once more.
+    /// Returns the replica inside the machine. Without it, the server keeps no files, and a change of the cluster must replay the
+    /// write-ahead log once more.
     fn replica(&self) -> Option<&Replica> {
         None
+    }
+
+    /// Returns whether the server is to acknowledge all files without storing them, and to send wrong bytes.
+    fn lies_about_files(&self) -> bool {
+        false
     }
 }
 
@@ -80,6 +86,10 @@ impl<M: StateMachine + ?Sized> StateMachine for Box<M> {
 
     fn replica(&self) -> Option<&Replica> {
         M::replica(self)
+    }
+
+    fn lies_about_files(&self) -> bool {
+        M::lies_about_files(self)
     }
 }
 

@@ -6,13 +6,13 @@ import os
 import time
 from collections import deque
 from collections.abc import Iterator, Callable, Iterable, Sequence
-from typing import Any, Literal, TypeVar, cast
+from typing import Any, BinaryIO, Literal, TypeVar, cast
 
 from . import _calls, _native
 from ._calls import wait
-from ._checked import Verdict, verdict_of
+from ._checked import FilePath, Verdict, file_names, verdict_of
 from ._values import Codec, Field, Finished, Pattern, Priority, Progress, QueueInfo, State, TaskInfo, Tuple, Versioned, Worked, WorkerInfo, queue_info
-from ._values import KeyInfo, LockInfo, SpaceInfo, at_least, failure, found, items
+from ._values import KeyInfo, LockInfo, LogPart, SpaceInfo, at_least, failure, found, items
 from ._workers import Stopper, Supervisor, Threads
 from .errors import ClosedError, MissedEventsError
 
@@ -119,6 +119,26 @@ class Space:
         batch = [items(it) for it in tuples]
         wait(self._native.out_all(batch))
 
+    def out_file(self, *fields: Field, file: FilePath | BinaryIO) -> None:
+        """Write a tuple, with the bytes of a file of any size as a further last field. This needs little memory.
+
+        file: a path, or an object whose method ``read`` returns bytes. An interrupted transfer resumes, also in a second call soon after.
+        """
+        if isinstance(file, (str, os.PathLike)):
+            wait(self._native.out_file(fields, file))
+        else:
+            wait(self._native.out_stream(fields, file))
+
+    def rd_stream(self, *template: Pattern) -> tuple[list[Field], Stream[bytes]]:
+        """Wait for a matching tuple. Return its fields but the last, and that one as a stream, whatever its size. It must be text or bytes."""
+        fields, call = wait(self._native.stream(template, False))
+        return fields, Stream(lambda: call, bytes)._begin()
+
+    def take_stream(self, *template: Pattern) -> tuple[list[Field], Stream[bytes]]:
+        """Remove a tuple, and return it like `rd_stream`. If you close the stream before its end, the client puts the tuple back."""
+        fields, call = wait(self._native.stream(template, True))
+        return fields, Stream(lambda: call, bytes)._begin()
+
     def rd(self, *template: Pattern) -> Tuple:
         """Wait for a matching tuple, and return it. It stays in the space."""
         return found(wait(self._native.read(template, True)))
@@ -184,6 +204,9 @@ class Space:
         workers: Iterable[str] | None = None,
         agree: int | None = None,
         deadline: float | None = None,
+        files: Iterable[FilePath] = (),
+        returns: Iterable[FilePath] = (),
+        directory: FilePath = ".",
     ) -> Queue:
         """Return a task queue, which Rust programs and ``bts tasks`` can share. To run functions, see `bts.Tasks`.
 
@@ -198,13 +221,16 @@ class Space:
         workers: push checked tasks. Each of these clients runs each task, and only this client can read their results.
         agree: how many of the `workers` must deliver equal results. The default and the minimum is a majority.
         deadline: the seconds after which a checked task without agreement fails as disputed. The default is a week.
+        files: the files that each task brings into its `Job.directory`. Each is a relative path, in which the task replaces ``{}``.
+        returns: the files that each task must create there. Reading the result saves them under the same names.
+        directory: where these names begin on this machine.
         """
         at_least(1, attempts=attempts, agree=agree)
         at_least(0.001, time_limit=time_limit, deadline=deadline)
         native = self._native.queue(name, attempts, backoff, time_limit, keep_results, None if trust is None else items(trust, is_ordered=False))
         if workers is not None or agree or deadline:
             native = native.checked(items(workers or [], is_ordered=False), agree, deadline)
-        return Queue(native)
+        return Queue(native.with_files(file_names(files, returns, directory)))
 
     def queues(self) -> list[QueueInfo]:
         """Return the queues that have tasks or workers, sorted by name."""
@@ -468,6 +494,10 @@ class Handle:
     def info(self) -> TaskInfo:
         """Return the state of the task, its attempts, its worker and its errors."""
         return self._codec.info(wait(self._native.info()))
+
+    def logs(self, *, follow: bool = False) -> Stream[LogPart]:
+        """Iterate over the first 32 KiB and the last 96 KiB that the latest attempt has logged. With `follow`, go on until the task has finished."""
+        return Stream(lambda: self._native.logs(follow), lambda it: LogPart(*it))._begin()
 
     def cancel(self) -> bool:
         """Cancel the task, unless it has finished. Return whether it did. Its worker stops it within a few seconds."""

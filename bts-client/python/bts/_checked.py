@@ -1,7 +1,8 @@
 """The verdicts and receipts of checked tasks."""
 
 import json
-from collections.abc import Mapping
+import os
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal
 
@@ -9,6 +10,8 @@ from . import _native
 
 if TYPE_CHECKING:
     from ._values import Field
+
+FilePath = str | os.PathLike[str]
 
 
 @dataclass(frozen=True)
@@ -48,15 +51,33 @@ def verdict_of(native: str | None) -> Verdict | None:
     return Verdict(**fields | {"votes": [Vote(**vote) for vote in fields["votes"]], "receipt": receipt})
 
 
-def verify(receipt: str | bytes, *, workers: Mapping[str, str], agree: int | None = None, task: "Field", output: "Field", **scope: str) -> list[str]:
+def file_names(files: Iterable[FilePath], returns: Iterable[FilePath], directory: FilePath) -> tuple[list[str], list[str], str]:
+    """Convert the files of tasks for the native module. A later change of the current directory does not affect them."""
+    sent, returned = ([os.fspath(it) for it in ([names] if isinstance(names, (str, os.PathLike)) else names)] for names in (files, returns))
+    return sent, returned, os.path.abspath(directory)
+
+
+def verify(
+    receipt: str | bytes,
+    *,
+    workers: Mapping[str, str],
+    agree: int | None = None,
+    task: "Field",
+    output: "Field",
+    files: Iterable[FilePath] = (),
+    returns: Iterable[FilePath] = (),
+    directory: FilePath = ".",
+    **scope: str,
+) -> list[str]:
     """Check that enough owners vouch that `task` has this `output`, and return their names. This needs no cluster.
 
     workers: the name and the public key of each owner, in hexadecimal.
     agree: how many of them must have signed. The default and the minimum is a majority.
+    files, returns, directory: the files that the task has brought and returned, as for `Space.queue`.
     scope: the `queue`, `id`, `submitter`, `space` or `cluster` from which the receipt must come. Owners may run other programs for other queues.
 
     The types count too: 7, "7" and b"7" differ. Raise `ReceiptError` if the receipt does not prove the output.
     """
     receipt = receipt.encode() if isinstance(receipt, str) else receipt
-    signers = _native.verify(receipt, list(workers.values()), agree, task, output, json.dumps(scope))
+    signers = _native.verify(receipt, list(workers.values()), agree, task, output, file_names(files, returns, directory), json.dumps(scope))
     return [name for name, key in workers.items() if key in signers]

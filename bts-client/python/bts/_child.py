@@ -18,6 +18,7 @@ import threading
 import time
 import traceback
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 from typing import Any
 
 from . import _native
@@ -67,18 +68,25 @@ class Job:
     """A number below that of the worker's slots or processes, which no other running task of the worker has. It can choose a GPU."""
     is_checked: bool
     """Whether the task is checked, so that other owners must deliver the same bytes."""
+    directory: Path | None
+    """The fresh directory of a task with files. It has the files that the task has brought. Write the files to return there."""
 
-    def __init__(self, id: str, attempt: int, slot: int, is_checked: bool, connection: socket.socket) -> None:
+    def __init__(self, id: str, attempt: int, slot: int, is_checked: bool, directory: Path | None, connection: socket.socket) -> None:
         self.id = id
         self.attempt = attempt
         self.slot = slot
         self.is_checked = is_checked
+        self.directory = directory
         self._connection: socket.socket | None = connection
         self._lock = threading.Lock()
 
     def report(self, text: str) -> None:
         """Set a text for people, such as the progress. `Handle.info` shows its last line, with a delay of a few seconds."""
         self._send(_native.pack_report(_storable(text)))
+
+    def log(self, line: str) -> None:
+        """Append a line to the log of this attempt, which `Handle.logs` and ``bts tasks logs`` show after about a second."""
+        self._send(_native.pack_log(_storable(line) + "\n"))
 
     @property
     def is_stopped(self) -> bool:
@@ -180,9 +188,9 @@ class _Child:
             with contextlib.suppress(ConnectionError, EOFError):
                 self._connection.sendall(b"\0")
                 while True:
-                    id, attempt, slot, is_checked, inputs = _native.unpack_request(self._read(int.from_bytes(self._read(8), "little")))
+                    id, attempt, slot, is_checked, directory, inputs = _native.unpack_request(self._read(int.from_bytes(self._read(8), "little")))
                     # Coroutines inherit the variable, also in the event loop of another thread.
-                    _job.set(job := Job(id, attempt, slot, is_checked, self._connection))
+                    _job.set(job := Job(id, attempt, slot, is_checked, directory, self._connection))
                     reply = self._run(job, inputs)
                     job._end()
                     _flush()

@@ -99,6 +99,15 @@ class LockInfo(NamedTuple):
     holder: str
 
 
+class LogPart(NamedTuple):
+    """Some text that a task has logged. `omitted` bytes just before it were cut. `worker` names the client of the worker."""
+
+    worker: str
+    attempt: int
+    omitted: int
+    text: str
+
+
 class QueueInfo(NamedTuple):
     """The number of a queue's workers, and of its tasks in each state."""
 

@@ -1,11 +1,12 @@
 //! A child of a worker: a process or a thread that calls Python functions. It has a socket to the worker, and no client.
 //!
 //! The child sends a zero byte when it is ready, or else why it cannot start. Then the worker sends a request with a list of inputs.
-//! The child sends any number of reports, says when it begins each input after the first, and then sends the outcomes of the first inputs. Each of these messages begins with its length,
+//! The child sends any number of reports and parts of its log, says when it begins each input after the first, and then sends the outcomes of the first inputs. Each of these messages begins with its length,
 //! in 8 bytes in little-endian order.
 
 use std::collections::HashMap;
 use std::io::{self, ErrorKind};
+use std::path::PathBuf;
 use std::sync::Once;
 use std::time::Duration;
 
@@ -33,12 +34,13 @@ const GUARD_INTERVAL: Duration = Duration::from_millis(200);
 const HARMLESS_BYTES_MAX: usize = 1 << 20;
 const LENGTH_BYTES: usize = 8;
 
-/// The id of a task, the number of its attempt, its slot, whether it is checked, and its inputs.
-type Request<V> = (String, u32, usize, bool, Vec<V>);
+/// The id of a task, the number of its attempt, its slot, whether it is checked, its directory, and its inputs.
+type Request<V> = (String, u32, usize, bool, Option<PathBuf>, Vec<V>);
 
 #[derive(Serialize, Deserialize)]
 enum Reply {
     Report(String),
+    Log(String),
     NextInput,
     /// The result or error of each input that has run, and why the child has declined the next one.
     Outcomes(Vec<Result<Field, Raised>>, Option<String>),
@@ -117,6 +119,7 @@ impl Child {
             job.attempt(),
             job.slot(),
             job.is_checked(),
+            job.directory(),
             inputs,
         ))?;
         job.begin_input();
@@ -142,6 +145,7 @@ impl Child {
                 .0
             {
                 Reply::Report(text) => job.report(text),
+                Reply::Log(text) => job.log(text),
                 Reply::NextInput => job.begin_input(),
                 Reply::Outcomes(results, declined) => {
                     let outcomes = results
@@ -185,7 +189,7 @@ impl Child {
 /// Reads a message of the worker, without its length.
 #[pyfunction]
 pub(crate) fn unpack_request(message: &[u8]) -> PyResult<Request<Value>> {
-    let ((id, attempt, slot, is_checked, inputs), _): (Request<Field>, _) =
+    let ((id, attempt, slot, is_checked, directory, inputs), _): (Request<Field>, _) =
         decode_from_slice(message, standard())
             .map_err(|error| PyValueError::new_err(error.to_string()))?;
     Ok((
@@ -193,6 +197,7 @@ pub(crate) fn unpack_request(message: &[u8]) -> PyResult<Request<Value>> {
         attempt,
         slot,
         is_checked,
+        directory,
         inputs.into_iter().map(Value).collect(),
     ))
 }
@@ -200,6 +205,11 @@ pub(crate) fn unpack_request(message: &[u8]) -> PyResult<Request<Value>> {
 #[pyfunction]
 pub(crate) fn pack_report(text: String) -> PyResult<Vec<u8>> {
     Ok(framed(&Reply::Report(text))?)
+}
+
+#[pyfunction]
+pub(crate) fn pack_log(text: String) -> PyResult<Vec<u8>> {
+    Ok(framed(&Reply::Log(text))?)
 }
 
 #[pyfunction]

@@ -22,7 +22,7 @@ mod _native {
     #[pymodule_export]
     use super::{
         call::{Call, Runtime, Stream, Wakeups},
-        child::{Guard, pack_next_input, pack_outcomes, pack_report, unpack_request},
+        child::{Guard, pack_log, pack_next_input, pack_outcomes, pack_report, unpack_request},
         command, default_settings,
         keys::{Keys, Lease, Log},
         log_to_stderr,

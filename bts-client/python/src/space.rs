@@ -3,13 +3,17 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use bts_client::Streamed;
 use bts_client::seal::Protection;
 use bts_client::{
     Access, Authored, Config, Event, PublicKey, Query, Sealed, SpaceInfo, Tuple, WatchOptions,
 };
 use futures_util::TryStreamExt;
+use futures_util::stream;
 use pyo3::exceptions::{PyTypeError, PyValueError};
 use pyo3::prelude::*;
+use pyo3::pybacked::PyBackedBytes;
+use std::io;
 
 use crate::call::{Call, Runtime};
 use crate::convert::{Condition, Seconds, Ttl, Value, template, tuple};
@@ -171,11 +175,56 @@ impl Client {
     }
 }
 
+/// A binary file of Python.
+struct Reader(Py<PyAny>);
+
+impl io::Read for Reader {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = |py: Python<'_>| {
+            Ok(self
+                .0
+                .call_method1(py, "read", (buffer.len(),))?
+                .extract(py)?)
+        };
+        let bytes: PyResult<PyBackedBytes> = Python::attach(read);
+        io::Write::write(&mut &mut *buffer, &bytes?)
+    }
+}
+
 #[pymethods]
 impl Space {
     fn out_all(&self, tuples: Vec<Vec<Value>>) -> Call {
         let tuples: Vec<_> = tuples.into_iter().map(tuple).collect();
         call!(self, |_client, space| drop(space.out_all(tuples).await?))
+    }
+
+    fn out_file(&self, fields: Vec<Value>, path: PathBuf) -> Call {
+        call!(self, |_client, space| drop(
+            space.out_file(tuple(fields), path).await?
+        ))
+    }
+
+    fn out_stream(&self, fields: Vec<Value>, file: Py<PyAny>) -> Call {
+        call!(self, |_client, space| drop(
+            space.out_stream(tuple(fields), Reader(file)).await?
+        ))
+    }
+
+    /// The call returns the fields of a match but the last, and a call for the stream of that one.
+    fn stream(&self, conditions: Vec<Condition>, takes: bool) -> Call {
+        let last = conditions.len().saturating_sub(1);
+        let query = template(conditions);
+        call!(self, |client, space| {
+            let found = match takes {
+                true => space.take_stream(query, last, true).await?,
+                false => space.read_stream(query, last, true).await?,
+            };
+            let found = found.expect("the call has waited for a match");
+            let fields = Vec::from_iter(found.tuple.0[..last].iter().cloned().map(Value));
+            let next = async |mut it: Streamed| Ok(it.next().await?.map(|bytes| (bytes, it)));
+            let stream = client.runtime.stream(stream::try_unfold(found, next));
+            (fields, client.runtime.call(async { Ok(stream) }))
+        })
     }
 
     fn read(&self, conditions: Vec<Condition>, wait: bool) -> Call {

@@ -1,11 +1,12 @@
 //! Task queues, and the handles of their tasks.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use bts_client::Error;
 use bts_client::tasks::{
-    self, Check, Failed, Finished, Push, QueueInfo, Receipt, StateCounts, TaskInfo, TaskState,
-    Tasks, Verdict,
+    self, Check, Failed, Files, Finished, LogPart, Push, QueueInfo, Receipt, StateCounts, TaskInfo,
+    TaskState, Tasks, Verdict,
 };
 use bts_client::{Effect, Field, PublicKey};
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -35,6 +36,8 @@ pub(crate) struct Handle {
     task: tasks::Handle<Field>,
 }
 
+/// The files that tasks bring, those that they return, and the directory in which these names begin.
+type FileNames = (Vec<String>, Vec<String>, PathBuf);
 /// The reason and the errors of a task that has failed.
 pub(crate) type Errors = (&'static str, Vec<String>);
 /// The result of a task, or else why there is none.
@@ -88,6 +91,13 @@ impl Queue {
             tasks: self.tasks.clone().checked(check)?,
             ..self.clone()
         })
+    }
+
+    fn with_files(&self, files: FileNames) -> Self {
+        Self {
+            tasks: self.tasks.clone().with_files(files_of(files)),
+            ..self.clone()
+        }
     }
 
     fn with_local_workers(&self, token: u64) -> Self {
@@ -259,6 +269,24 @@ impl Handle {
         call!(self, |it| describe(&it.client, it.task.info().await?))
     }
 
+    /// Each item of the stream has the fields of `bts.LogPart`.
+    fn logs(&self, follow: bool) -> Call {
+        call!(self, |it| {
+            let client = it.client;
+            let runtime = client.runtime;
+            let show = move |part: LogPart| {
+                let text = String::from_utf8_lossy(&part.bytes).into_owned();
+                (
+                    client.name_of(part.worker),
+                    part.attempt,
+                    part.omitted,
+                    text,
+                )
+            };
+            runtime.stream(it.task.logs(follow).await?.map_ok(show))
+        })
+    }
+
     fn cancel(&self) -> Call {
         call!(self, |it| it.task.cancel().await?)
     }
@@ -280,6 +308,7 @@ pub(crate) fn verify(
     agree: Option<usize>,
     task: Value,
     output: Value,
+    files: FileNames,
     scope: &str,
 ) -> Result<Vec<String>, Failure> {
     let key_of = |text: &String| {
@@ -288,8 +317,9 @@ pub(crate) fn verify(
         text.parse::<PublicKey>().map_err(|_| invalid())
     };
     let keys = owners.iter().map(key_of).collect::<PyResult<Vec<_>>>()?;
-    let verified =
-        Receipt::from_json(receipt).and_then(|it| it.verify(&keys, agree, &task.0, &output.0));
+    let verify =
+        |it: Receipt| it.verify_with_files(&keys, agree, (&task.0, &output.0), &files_of(files));
+    let verified = Receipt::from_json(receipt).and_then(verify);
     let scope = serde_json::from_str(scope).map_err(|it| PyValueError::new_err(it.to_string()))?;
     let verified = verified.and_then(|it| it.within(&scope));
     let verified = verified.map_err(|error| Failure::new("ReceiptError", error, Effect::None))?;
@@ -298,6 +328,15 @@ pub(crate) fn verify(
         .zip(keys)
         .filter(|it| verified.signers.contains(&it.1));
     Ok(signers.map(|it| it.0).collect())
+}
+
+fn files_of((sent, returned, directory): FileNames) -> Files {
+    let files = sent
+        .iter()
+        .fold(Files::default().within(directory), |files, it| {
+            files.sending(it)
+        });
+    returned.iter().fold(files, |files, it| files.returning(it))
 }
 
 pub(crate) fn as_json(verdict: Option<&Verdict>) -> Option<String> {

@@ -118,8 +118,8 @@ def test_scikit_learn_with_a_large_array(config, client):
         expected = values()
     with joblib.parallel_config(backend="bts", n_jobs=2):
         assert values() == expected
-        # The array is stored once, in pieces of 60 KiB.
-        assert 0 < client.space("default#pieces").count(..., ..., ..., ...) < 2 * X.nbytes / 61_440
+        # The array is stored once.
+        assert 0 < sum(size for _, _, size in client.space("default#files").rd_all("file", ..., ...)) < 2 * X.nbytes
     bts.joblib._idle = bts.joblib._Idle()
 
 

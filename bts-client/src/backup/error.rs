@@ -18,6 +18,8 @@ pub enum BackupError {
         "too few replicas deliver their snapshots, or the cluster has changed meanwhile: see `bts status`, and try again"
     )]
     Unavailable,
+    #[error("too few replicas deliver the files of large values: see `bts status`, and try again")]
+    FilesUnavailable,
     #[error("{} exists: name a new file", .0.display())]
     Exists(PathBuf),
     #[error("{} is not a complete backup of this version of BTS", .0.display())]

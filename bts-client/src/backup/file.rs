@@ -1,5 +1,6 @@
 //! The file of a backup: a line that names the format, and then parts. Each part has its hash (32 bytes), its length (8 bytes,
-//! big-endian) and its bytes. The first part is the header. The others are the manifest and the chunks of an initial state.
+//! big-endian) and its bytes. The first part is the header. Then come the large values, each with its name in place of a hash, and
+//! the manifest and the chunks of an initial state.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -8,6 +9,7 @@ use std::path::{Path, PathBuf};
 
 use bts_core::codec;
 use bts_core::crypto::sign::PROTOCOL_VERSION;
+use bts_core::file::{Block, FileRef};
 use bts_core::hash::{Digest, FileId};
 use bts_core::reconfiguration::{Files, Unreadable};
 use bts_link::cluster::Cluster;
@@ -50,6 +52,25 @@ impl Writer {
         let all = [&part.hash.0[..], &part.length.to_be_bytes(), bytes];
         let written = all.into_iter().try_for_each(|it| self.file.write_all(it));
         written.map_err(failed(&self.path))
+    }
+
+    /// Begins the part of a large value. Returns where it begins.
+    pub(super) fn begin_value(&mut self, file: &FileRef) -> Result<u64, BackupError> {
+        let start = self.file.stream_position().map_err(failed(&self.path))?;
+        self.add(part_of(file), &[]).map(|()| start)
+    }
+
+    pub(super) fn add_block(&mut self, block: &Block) -> Result<(), BackupError> {
+        let mut all = [&block.next.0[..], &block.bytes].into_iter();
+        all.try_for_each(|it| self.file.write_all(it))
+            .map_err(failed(&self.path))
+    }
+
+    /// Removes everything from this offset on.
+    pub(super) fn truncate(&mut self, offset: u64) -> Result<(), BackupError> {
+        let cut = self.file.as_file().set_len(offset);
+        let moved = cut.and_then(|()| self.file.seek(SeekFrom::Start(offset)));
+        moved.map(drop).map_err(failed(&self.path))
     }
 
     /// Makes the file durable under its name. Returns its length.
@@ -98,6 +119,15 @@ impl Backup {
         })
     }
 
+    /// Returns the bytes of a large value, as a replica stores them.
+    pub(super) fn stored(&self, value: &FileRef) -> Option<impl Read> {
+        let part = part_of(value);
+        let mut file = &self.file;
+        // If this fails, the wrong bytes show.
+        let _ = file.seek(SeekFrom::Start(*self.offsets.get(&part)?));
+        Some(file.take(part.length))
+    }
+
     /// Returns the cluster of which this is a backup.
     pub fn cluster(&self) -> &Cluster {
         &self.cluster
@@ -121,6 +151,13 @@ impl Files for Backup {
     fn write(&self, _: FileId, _: &[u8]) {}
 
     fn delete(&self, _: FileId) {}
+}
+
+fn part_of(value: &FileRef) -> FileId {
+    FileId {
+        hash: value.name(),
+        length: value.root.stored_bytes(),
+    }
 }
 
 /// Returns each part with the offset of its bytes. There are none in a file of another format.

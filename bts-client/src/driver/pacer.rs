@@ -1,7 +1,7 @@
 //! Keeps bulk data from filling the links to the replicas, without I/O.
 //!
-//! A link delivers in order, so whatever waits in it delays all later requests, among them the renewals of leases and claims. So writes,
-//! and reads of pieces, wait here instead, and begin only while the bytes under way fit into a *window*. The window grows while they
+//! A link delivers in order, so whatever waits in it delays all later requests, among them the renewals of leases and claims. So writes
+//! wait here instead, and begin only while the bytes under way fit into a *window*. The window grows while they
 //! end quickly, and shrinks otherwise. This is delay-based congestion control, as in LEDBAT (RFC 6817).
 
 use std::collections::BTreeMap;
@@ -13,22 +13,15 @@ use bts_core::time::{Span, Time};
 
 /// How long an operation may take before the window shrinks.
 const DELAY_MAX: Span = Span::from_millis(500);
-/// The first and the smallest window. The largest piece fits into it.
+/// The first and the smallest window. The largest tuple fits into it.
 const WINDOW_BYTES_MIN: usize = 64 << 10;
 /// The largest window. It bounds the delay after a link has suddenly become slow.
 const WINDOW_BYTES_MAX: usize = 1 << 20;
 /// The bytes of a write besides its tuple.
 const OVERHEAD_BYTES: usize = 256;
 
-/// The windows of both directions, because many links are faster in one of them.
-#[derive(Debug, Default)]
-pub(super) struct Pacer {
-    up: Window,
-    down: Window,
-}
-
 #[derive(Debug)]
-struct Window {
+pub(super) struct Pacer {
     bytes_max: usize,
     bytes: usize,
     /// The operations that wait, with their bytes. Later handles are greater.
@@ -37,51 +30,7 @@ struct Window {
     begun: BTreeMap<Handle, (Time, usize)>,
 }
 
-impl Pacer {
-    /// Keeps an operation until [`next`](Self::next) returns it. Returns it at once if it is no bulk data.
-    pub(super) fn hold(&mut self, handle: Handle, op: Op) -> Option<Op> {
-        let written = |new: &NewTuple| encoded_len(&new.tuple) + OVERHEAD_BYTES;
-        let (window, bytes) = match &op {
-            Op::Out { new, .. } => (&mut self.up, written(new)),
-            Op::CompareAndSwap {
-                replacement: Some(new),
-                ..
-            } if !may_be_renewal(new) => (&mut self.up, written(new)),
-            Op::Read {
-                space, wait: false, ..
-            } if *space == space.pieces() => (&mut self.down, WINDOW_BYTES_MIN),
-            _ => return Some(op),
-        };
-        window.held.insert(handle, (op, bytes));
-        None
-    }
-
-    /// Returns an operation that may begin now.
-    pub(super) fn next(&mut self, now: Time) -> Option<(Handle, Op)> {
-        self.up.next(now).or_else(|| self.down.next(now))
-    }
-
-    /// Returns whether an operation has not begun yet.
-    pub(super) fn holds(&self, handle: Handle) -> bool {
-        self.up.held.contains_key(&handle) || self.down.held.contains_key(&handle)
-    }
-
-    /// Notes that an operation has its outcome.
-    pub(super) fn on_done(&mut self, handle: Handle, now: Time) {
-        self.up.on_done(handle, now);
-        self.down.on_done(handle, now);
-    }
-
-    /// Forgets an operation whose duration says nothing about the links.
-    pub(super) fn forget(&mut self, handle: Handle) {
-        for window in [&mut self.up, &mut self.down] {
-            window.held.remove(&handle);
-            window.end(handle);
-        }
-    }
-}
-
-impl Default for Window {
+impl Default for Pacer {
     fn default() -> Self {
         Self {
             bytes_max: WINDOW_BYTES_MIN,
@@ -92,8 +41,35 @@ impl Default for Window {
     }
 }
 
-impl Window {
-    fn next(&mut self, now: Time) -> Option<(Handle, Op)> {
+impl Pacer {
+    /// Keeps an operation until [`next`](Self::next) returns it. Returns it at once if it is no bulk data.
+    pub(super) fn hold(&mut self, handle: Handle, op: Op) -> Option<Op> {
+        let written = |new: &NewTuple| encoded_len(&new.tuple) + OVERHEAD_BYTES;
+        let bytes = match &op {
+            Op::Out { new, .. } => written(new),
+            Op::CompareAndSwap {
+                replacement: Some(new),
+                ..
+            } if !may_be_renewal(new) => written(new),
+            _ => return Some(op),
+        };
+        self.held.insert(handle, (op, bytes));
+        None
+    }
+
+    /// Returns whether an operation has not begun yet.
+    pub(super) fn holds(&self, handle: Handle) -> bool {
+        self.held.contains_key(&handle)
+    }
+
+    /// Forgets an operation whose duration says nothing about the links.
+    pub(super) fn forget(&mut self, handle: Handle) {
+        self.held.remove(&handle);
+        self.end(handle);
+    }
+
+    /// Returns an operation that may begin now.
+    pub(super) fn next(&mut self, now: Time) -> Option<(Handle, Op)> {
         let first = self.held.first_entry()?;
         if self.bytes > 0 && self.bytes + first.get().1 > self.bytes_max {
             return None;
@@ -104,8 +80,8 @@ impl Window {
         Some((handle, op))
     }
 
-    /// Within one round trip, the window at most doubles or halves. It grows only while it holds operations back.
-    fn on_done(&mut self, handle: Handle, now: Time) {
+    /// Notes that an operation has its outcome. Within one round trip, the window at most doubles or halves. It grows only while it holds operations back.
+    pub(super) fn on_done(&mut self, handle: Handle, now: Time) {
         let Some((began, bytes)) = self.end(handle) else {
             return;
         };
@@ -140,14 +116,14 @@ mod tests {
 
     use super::*;
 
-    const PIECE_BYTES: u64 = 60_000;
+    const TUPLE_BYTES: u64 = 60_000;
 
-    /// Writes 200 pieces through a link with a round trip of 80 ms. Returns the longest time of one, and that of all, in ms.
+    /// Writes 200 tuples through a link with a round trip of 80 ms. Returns the longest time of one, and that of all, in ms.
     fn upload(bytes_per_ms: u64) -> (u64, u64) {
         let mut pacer = Pacer::default();
         for number in 0..200 {
             let space = SpaceName::new("s").expect("a name");
-            let new = Tuple(vec![Field::Bytes(vec![0; PIECE_BYTES as usize])]).into();
+            let new = Tuple(vec![Field::Bytes(vec![0; TUPLE_BYTES as usize])]).into();
             assert!(pacer.hold(Handle(number), Op::Out { space, new }).is_none());
         }
         let mut under_way = VecDeque::new();
@@ -156,7 +132,7 @@ mod tests {
         let mut longest = 0;
         loop {
             while let Some((handle, _)) = pacer.next(Time::from_micros(now * 1000)) {
-                link_free_at = link_free_at.max(now) + PIECE_BYTES / bytes_per_ms;
+                link_free_at = link_free_at.max(now) + TUPLE_BYTES / bytes_per_ms;
                 under_way.push_back((handle, link_free_at + 80));
                 longest = longest.max(link_free_at + 80 - now);
             }
@@ -172,7 +148,7 @@ mod tests {
     fn pacer_uses_a_link_of_any_speed_without_filling_it() {
         for bytes_per_ms in [30, 125, 500, 5_000] {
             let (longest, all) = upload(bytes_per_ms);
-            let one = PIECE_BYTES / bytes_per_ms;
+            let one = TUPLE_BYTES / bytes_per_ms;
             assert!(
                 longest <= (one + 80).max(1100),
                 "{bytes_per_ms}: {longest} ms"

@@ -1,133 +1,186 @@
-//! Large values. The client stores such a value as signed pieces in the space `NAME#pieces`, and leaves a reference in
-//! the tuple.
+//! Large values. The client stores such a value as a file on the replicas' disks, and leaves a reference in the tuple.
 //!
-//! No client has to clean up, because the TTL of an entry can start when another entry, its *parent*, is removed. The parent of
-//! the pieces is a small tuple, the *anchor*. During the upload, the anchor is a lease, which expires if the writer dies.
-//! Afterwards, the parent of the anchor is the tuple with the reference.
+//! A file stays for as long as a small tuple in the space `NAME#files` names it, its *anchor*. No client has to clean up, because the
+//! TTL of an entry can start when another entry, its *parent*, is removed. During the upload, the anchor is a lease, which
+//! expires if the writer dies. Afterwards, the parent of the anchor is the tuple with the reference.
 
 pub(crate) mod reference;
+pub(crate) mod source;
+pub(crate) mod transfer;
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use bts_core::client::TakeCallback;
 use bts_core::content::NewTuple;
+use bts_core::file::Root;
 use bts_core::ids::{ContentHash, PublicKey, VersionId};
-use bts_core::key;
+use bts_core::template::{Origin, Template};
 use futures_util::{StreamExt, TryStreamExt, stream};
-use sha2::{Digest, Sha256};
 
 use crate::access::{Access, WriteOptions};
-use crate::calls;
+use crate::calls::{self, CallState};
 use crate::entries::{Entries, placeholder};
 use crate::error::Error;
+use crate::host;
 use crate::lease::Lease;
-use crate::template;
-use crate::template::Query;
 use crate::tuple::{Field, Tuple, TupleError};
 use reference::{Reference, bytes_of, is_reference, referenced_bytes};
+use source::{Bytes, FileKey, Source};
+use transfer::{Reader, Unread};
 
-/// The length of all pieces of a value but the last.
-const PIECE_BYTES: usize = 60 * 1024;
-/// Number of pieces of one value that the client writes or reads at the same time.
+/// Number of anchors of one tuple that the client changes at the same time.
 const CONCURRENT: usize = 16;
-/// How long the replicas keep pieces after their writer has died or their tuple was removed, unless the handle has its own TTL for
+/// How long the replicas keep a file after its writer has died or its tuple was removed, unless the handle has its own TTL for
 /// leases. Placeholders have the same TTL.
-const PIECES_TTL: Duration = Duration::from_secs(30);
+const FILE_TTL: Duration = Duration::from_secs(30);
+/// The upload of a long file outlasts a longer interruption: a further second for each of these bytes.
+const BYTES_PER_SECOND_OF_TTL: u64 = 1 << 20;
+/// How long an upload waits for room. This suffices for the files of removed tuples to go.
+const ROOM_WAIT: Duration = Duration::from_secs(45);
+const ROOM_PAUSE: Duration = Duration::from_secs(1);
 
-/// The pieces of a value to which no tuple refers yet. Dropping the upload removes the pieces.
+/// A stored file to which no tuple refers yet. Dropping the upload removes the file.
 #[derive(Debug)]
 pub(crate) struct Upload {
-    /// The space of the pieces.
-    space: Entries,
-    anchor: Tuple,
+    anchor: Attached,
     lease: Lease,
+    /// The replicas of which a quorum has stored the file.
+    replicas: Vec<PublicKey>,
 }
 
-/// An upload whose anchor has a parent. The pieces stay until this parent is removed.
+/// The lease of an upload in progress, and the anchor that it leaves when it is dropped. So an interrupted upload can resume.
+struct Unfinished(Option<(Lease, NewTuple)>);
+
+/// An anchor. Once it has a parent, the file stays until this parent is removed.
 #[derive(Debug)]
 pub(crate) struct Attached {
+    /// The space of the anchor, with the access list for reading.
     space: Entries,
-    anchor: Tuple,
+    entry: VersionId,
+    pub(crate) root: Root,
 }
 
-/// Stores a text or bytes field in pieces that these clients may read. Replaces the field by a reference.
+/// Why a large value cannot be read.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum Defect {
+    #[error("it has {size} bytes, but the size limit of this reader is {limit}")]
+    TooLarge { size: u64, limit: u64 },
+    #[error("the file of a large value is missing")]
+    Missing,
+    #[error("{0}")]
+    Invalid(String),
+}
+
+/// Stores a text or bytes field as a file that these clients may read. Replaces the field by a reference.
 pub(crate) async fn upload(
     entries: &Entries,
     field: &mut Field,
     readers: Option<Vec<PublicKey>>,
+    key: Option<FileKey>,
 ) -> Result<Upload, Error> {
-    let value = bytes_of(field);
-    let reference = Reference {
-        size: value.len() as u64,
-        upload: crate::host::random(),
-        author: entries.shared.public_key(),
-        hash: calls::outside(|| Sha256::digest(value).into()),
-    };
-    let (space, name) = (pieces_of(entries), Field::Bytes(reference.upload.into()));
-    let anchor = Tuple(vec!["anchor".into(), name.clone()]);
-    let (anchor_id, lease) = Lease::write(&space, anchor.clone())
-        .await
-        .map_err(stalled)?;
-    let options = WriteOptions {
-        access: Access {
-            read: readers,
-            take: Some(Vec::new()),
-        },
-        ttl: Some(Duration::ZERO),
-        parent: Some(anchor_id.at(u64::MAX)),
-    };
-    let write = |index: usize| {
-        let rest = &value[index * PIECE_BYTES..];
-        let piece = Field::Bytes(rest[..rest.len().min(PIECE_BYTES)].into());
-        let piece = Tuple(vec![
-            label(&reference).into(),
-            name.clone(),
-            (index as u64).into(),
-            piece,
-        ]);
-        space.write(options.apply(piece))
-    };
-    let writes = stream::iter(0..value.len().div_ceil(PIECE_BYTES)).map(write);
-    let writes = writes
-        .buffer_unordered(CONCURRENT)
-        .inspect_ok(|_| calls::note_progress());
-    tokio::select! {
-        written = writes.try_for_each(|_| async { Ok(()) }) => written?,
-        () = lease.lost() => return Err(Error::UploadStalled),
+    let bytes = Bytes::Memory(match field {
+        Field::Text(text) => std::mem::take(text).into_bytes(),
+        Field::Bytes(bytes) => std::mem::take(bytes),
+        Field::Int(_) | Field::Float(_) | Field::Bool(_) => Vec::new(),
+    });
+    let source = calls::outside(|| Source::scan(bytes, key, |_| {}))?;
+    *field = Reference::of(entries, &source).to_field(field);
+    upload_source(entries, &source, readers).await
+}
+
+/// Stores a file that these clients may read. It must not be empty. Waits for a while if the replicas have no room.
+pub(crate) async fn upload_source(
+    entries: &Entries,
+    source: &Arc<Source>,
+    readers: Option<Vec<PublicKey>>,
+) -> Result<Upload, Error> {
+    let mut first = Some(source.was_sent.lock().await).filter(|it| !**it);
+    // The upload of the same file for another task may have taken long.
+    if first.is_none() {
+        calls::note_progress();
     }
-    *field = reference.to_field(field);
+    let mut space = anchors_of(entries);
+    space.options.access.read = readers.map(|mut readers| {
+        let me = entries.shared.public_key();
+        readers.extend((!readers.contains(&me)).then_some(me));
+        readers
+    });
+    let mut waited = Duration::ZERO;
+    loop {
+        // An upload that waited with its anchor would keep its room at some replicas, and could block another one forever.
+        let uploaded = try_upload(&space, entries.lease_ttl, source, first.is_none()).await;
+        let left = |timeout| CallState::current().left_of(timeout);
+        let left = entries.timeout.duration().map_or(Duration::MAX, left);
+        match uploaded {
+            Err(Error::NoRoomForFile(_)) if waited < ROOM_WAIT && left > 3 * ROOM_PAUSE => {}
+            other => {
+                first.iter_mut().for_each(|it| **it = other.is_ok());
+                return other;
+            }
+        }
+        let pause = ROOM_PAUSE.mul_f64(0.5 + host::random::<f64>());
+        entries.shared.sleep(pause).await;
+        waited += pause;
+    }
+}
+
+async fn try_upload(
+    space: &Entries,
+    lease_ttl: Option<Duration>,
+    source: &Arc<Source>,
+    may_be_stored: bool,
+) -> Result<Upload, Error> {
+    let root = source.root();
+    let by_length = FILE_TTL + Duration::from_secs(root.length / BYTES_PER_SECOND_OF_TTL);
+    let mut leasing = space.clone();
+    leasing.lease_ttl = lease_ttl.or(Some(by_length.min(Lease::TTL_MAX)));
+    let written = Lease::write(&leasing, root.anchor_tuple()).await;
+    let (entry, lease) = written.map_err(stalled)?;
+    let lost = lease.lost();
+    let lingering = anchor_options(&leasing, None).apply(root.anchor_tuple());
+    let mut unfinished = Unfinished(Some((lease, lingering)));
+    let sent = tokio::select! {
+        biased;
+        sent = transfer::send(space, entry.at(0), Arc::clone(source), may_be_stored) => sent,
+        () = lost => Err(Error::UploadStalled),
+    };
+    let is_interrupted = matches!(sent, Err(Error::Timeout { .. } | Error::Closed));
+    let lease = unfinished.0.take_if(|_| !is_interrupted);
+    let replicas = sent?;
+    let (lease, _) = lease.expect("the upload was not interrupted");
+    let space = space.clone();
     Ok(Upload {
-        space,
-        anchor,
+        anchor: Attached { space, entry, root },
         lease,
+        replicas,
     })
 }
 
-/// Replaces the references among these fields by their values. The inner error says why a value cannot be read, for example
-/// because the values exceed `limit` bytes.
+/// Replaces the references among these fields by their values, if these have at most `limit` bytes.
 pub(crate) async fn download(
     entries: &Entries,
     fields: &mut [Field],
     limit: u64,
-) -> Result<Result<(), String>, Error> {
+) -> Result<Result<(), Defect>, Error> {
     let size = referenced_bytes(fields);
     if size > limit {
-        return Ok(Err(format!(
-            "it has {size} bytes, but the size limit of this reader is {limit}"
-        )));
+        return Ok(Err(Defect::TooLarge { size, limit }));
     }
     for field in fields.iter_mut().filter(|field| is_reference(field)) {
-        let Some(reference) = Reference::parse(field) else {
-            return Ok(Err("a reference to a large value is malformed".into()));
+        let reference = match Reference::expect(field) {
+            Ok(reference) => reference,
+            Err(defect) => return Ok(Err(defect)),
         };
-        let Some(value) = join_pieces(&pieces_of(entries), reference).await? else {
-            return Ok(Err("pieces of a large value are missing or altered".into()));
+        let value = match read_whole(entries, reference).await {
+            Ok(value) => value,
+            Err(Unread::Absent) => return Ok(Err(Defect::Missing)),
+            Err(Unread::Failed(error)) => return Err(error),
         };
         *field = match field {
             Field::Text(_) => match String::from_utf8(value) {
                 Ok(text) => Field::Text(text),
-                Err(_) => return Ok(Err("a large text is not UTF-8".into())),
+                Err(_) => return Ok(Err(Defect::Invalid("a large text is not UTF-8".into()))),
             },
             _ => Field::Bytes(value),
         };
@@ -135,8 +188,18 @@ pub(crate) async fn download(
     Ok(Ok(()))
 }
 
-/// Writes a tuple that refers to these uploads. The pieces stay until the last version of the entry is removed, because the swaps
-/// of a task queue keep the references.
+/// The value grows block by block, because its size may be a lie.
+async fn read_whole(entries: &Entries, reference: Reference) -> Result<Vec<u8>, Unread> {
+    let mut reader = Reader::start(entries, reference)?;
+    let mut value = Vec::new();
+    while let Some(bytes) = reader.next().await? {
+        value.extend(bytes);
+    }
+    Ok(value)
+}
+
+/// Writes a tuple that refers to these uploads. The files stay as long as this version, so that no other client can keep them.
+/// Those of a task stay as long as its entry, because its steps keep the references.
 pub(crate) async fn write(
     entries: &Entries,
     new: NewTuple,
@@ -152,17 +215,22 @@ pub(crate) async fn write(
             read: me.clone(),
             take: me,
         },
-        ttl: pieces_of(entries).lease_ttl,
+        ttl: anchors_of(entries).lease_ttl,
         parent: None,
     };
     let (id, hash) = entries.write(options.apply(placeholder())).await?;
-    match Box::pin(swap(entries, (&id, hash), new, uploads, id.at(u64::MAX))).await? {
+    let parent = if is_task(&new.tuple) {
+        id.at(u64::MAX)
+    } else {
+        id.next()
+    };
+    match Box::pin(swap(entries, (&id, hash), new, uploads, parent)).await? {
         true => Ok(id.next()),
         false => Err(Error::UploadStalled),
     }
 }
 
-/// Replaces a version by a tuple that refers to these uploads. Their pieces then stay until the version `parent` is removed.
+/// Replaces a version by a tuple that refers to these uploads. Their files then stay until the version `parent` is removed.
 /// Returns false if another client was faster.
 pub(crate) async fn swap(
     entries: &Entries,
@@ -171,10 +239,7 @@ pub(crate) async fn swap(
     uploads: Vec<Upload>,
     parent: VersionId,
 ) -> Result<bool, Error> {
-    let mut attached = Vec::new();
-    for upload in uploads {
-        attached.push(Box::pin(upload.attach(parent.clone())).await?);
-    }
+    let attached = attach_all(uploads, &parent).await?;
     let has_won = entries
         .compare_and_swap(id, hash, Some(new))
         .await?
@@ -185,77 +250,61 @@ pub(crate) async fn swap(
     Ok(has_won)
 }
 
-/// Returns the first field of the pieces of a value. Only their author can write it, so readers never see false pieces.
-fn label(reference: &Reference) -> String {
-    key::owned(&reference.author, "piece")
+/// Keeps these files until this version of an entry is removed.
+pub(crate) async fn attach_all(
+    uploads: Vec<Upload>,
+    parent: &VersionId,
+) -> Result<Vec<Attached>, Error> {
+    let attaching = stream::iter(uploads).map(|it| it.attach(parent.clone()));
+    Box::pin(attaching.buffered(CONCURRENT).try_collect()).await
 }
 
-/// Returns a handle for the pieces and anchors of a space.
-fn pieces_of(entries: &Entries) -> Entries {
-    let mut space = entries.unrestricted(entries.name.pieces());
-    space.lease_ttl.get_or_insert(PIECES_TTL);
+/// Returns a handle for the anchors of a space.
+fn anchors_of(entries: &Entries) -> Entries {
+    let mut space = entries.unrestricted(entries.name.files());
+    space.lease_ttl.get_or_insert(FILE_TTL);
     space
 }
 
-/// Returns the value, unless a piece is missing or the hash is wrong.
-async fn join_pieces(pieces: &Entries, reference: Reference) -> Result<Option<Vec<u8>>, Error> {
-    let indexes = stream::iter(0..reference.size.div_ceil(PIECE_BYTES as u64));
-    let mut arriving = indexes
-        .map(|index| piece(pieces, reference, index))
-        .buffered(CONCURRENT);
-    // The value grows piece by piece, because its size may be a lie.
-    let (mut value, mut hash) = (Vec::new(), Sha256::new());
-    while let Some(piece) = arriving.next().await {
-        let Some(piece) = piece? else {
-            return Ok(None);
-        };
-        calls::note_progress();
-        hash.update(&piece);
-        value.extend(piece);
+/// Returns the options of an anchor that nobody renews. Its TTL begins when its parent is removed, or else at once.
+fn anchor_options(space: &Entries, parent: Option<VersionId>) -> WriteOptions {
+    WriteOptions {
+        access: Access {
+            read: space.options.access.read.clone(),
+            take: Some(vec![space.shared.public_key()]),
+        },
+        ttl: space.lease_ttl,
+        parent,
     }
-    let is_intact = value.len() as u64 == reference.size && hash.finalize() == reference.hash;
-    Ok(is_intact.then_some(value))
 }
 
-async fn piece(
-    pieces: &Entries,
-    reference: Reference,
-    index: u64,
-) -> Result<Option<Vec<u8>>, Error> {
-    let template = template![
-        label(&reference),
-        reference.upload.to_vec(),
-        index,
-        ?Vec<u8>
-    ];
-    let found = pieces.find(template.template(), false).await?;
-    Ok(match found.and_then(|mut it| it.tuple.0.pop()) {
-        Some(Field::Bytes(piece)) => Some(piece),
-        _ => None,
-    })
+impl Drop for Unfinished {
+    fn drop(&mut self) {
+        if let Some((lease, lingering)) = self.0.take() {
+            lease.leave(lingering);
+        }
+    }
 }
 
 impl Upload {
-    /// Keeps the pieces until this version of an entry is removed. Success proves that no piece has expired.
+    /// Lets the file go together with its parent. This suits files that nobody reads after the removal.
+    pub(crate) fn ending_with_parent(mut self) -> Self {
+        self.anchor.space.lease_ttl = Some(Duration::ZERO);
+        self
+    }
+
+    /// Keeps the file until this version of an entry is removed. Success proves that the anchor has not expired.
     pub(crate) async fn attach(self, parent: VersionId) -> Result<Attached, Error> {
-        let Self {
-            space,
-            anchor,
-            lease,
-        } = self;
-        let options = WriteOptions {
-            access: Access {
-                read: None,
-                take: Some(vec![space.shared.public_key()]),
-            },
-            ttl: space.lease_ttl,
-            parent: Some(parent),
-        };
-        lease
-            .end(Some(options.apply(anchor.clone())), space.timeout)
-            .await
-            .map_err(stalled)?;
-        Ok(Attached { space, anchor })
+        let space = &self.anchor.space;
+        let last = anchor_options(space, Some(parent)).apply(self.anchor.root.anchor_tuple());
+        let ended = self.lease.end(Some(last), space.timeout).await;
+        ended.map_err(stalled)?;
+        // New replicas may have looked for the file before the old ones had it.
+        if space.shared.cluster().configuration().keys() != self.replicas {
+            self.anchor.discard_in_background();
+            return Err(Error::UploadStalled);
+        }
+        Ok(self.anchor)
     }
 }
 
@@ -267,16 +316,15 @@ impl Attached {
         let _ = client.spawn(async move { (self.discard().await, closing).0 });
     }
 
-    /// Removes pieces to which no tuple will refer. If this fails, they disappear with their parent.
+    /// Removes an anchor to which no tuple will refer. If this fails, it disappears with its parent.
     pub(crate) async fn discard(self) {
-        let _ = self
-            .space
-            .take(self.anchor.into(), false, TakeCallback::any())
-            .await;
+        let anchor = Template::from(self.root.anchor_tuple());
+        let anchor = anchor.with_origin(Origin::Entry(Box::new(self.entry.at(0))));
+        let _ = self.space.take(anchor, false, TakeCallback::any()).await;
     }
 }
 
-/// Returns the position of the next field to store in pieces: the longest field while the tuple is too large, and then those that
+/// Returns the position of the next field to store as a file: the longest field while the tuple is too large, and then those that
 /// look like references. Skips the positions in `moved`.
 pub(crate) fn next_field_to_move(tuple: &Tuple, moved: &[usize]) -> Option<usize> {
     let others = tuple
@@ -297,6 +345,20 @@ pub(crate) fn large_bytes(tuple: &Tuple) -> u64 {
         Err(TupleError::TooLong { bytes }) => bytes as u64,
         _ => 0,
     }
+}
+
+/// Returns whether a tuple looks like a task of any kind. One from a dump does so too.
+pub(crate) fn is_task(tuple: &Tuple) -> bool {
+    const KINDS: [&str; 5] = [
+        "task",
+        "task run",
+        "task proposal",
+        "checked task",
+        "checked task proposal",
+    ];
+    const FIELDS_MIN: usize = 11;
+    matches!(tuple.0.first(), Some(Field::Text(kind)) if KINDS.contains(&kind.as_str()))
+        && tuple.arity() >= FIELDS_MIN
 }
 
 fn stalled(error: Error) -> Error {

@@ -1,33 +1,45 @@
-//! References to large values. A stored tuple has a reference in place of each value that is stored in pieces.
+//! References to large values. A stored tuple has a reference in place of each value that is stored as a file.
 //!
 //! A reference is text or bytes, like its value, so that templates can match it by type. A caller's field that begins like a
-//! reference is also stored in pieces. So callers can store every value.
+//! reference is also stored as a file. So callers can store every value.
 
+use bts_core::file::Root;
+use bts_core::hash::Digest;
 use bts_core::ids::{PublicKey, VersionId};
 use data_encoding::HEXLOWER;
 
+use super::Defect;
+use super::source::{FileKey, Source};
+use crate::entries::Entries;
 use crate::tuple::{Field, Tuple};
 
 const PREFIX: &str = "bts-large-value:";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Reference {
-    /// The length of the value in bytes.
-    pub(crate) size: u64,
-    /// The random name of the pieces.
-    pub(crate) upload: [u8; 16],
-    /// The author of the pieces.
+    /// The client that has uploaded the file.
     pub(crate) author: PublicKey,
-    /// The SHA-256 hash of the value.
-    pub(crate) hash: [u8; 32],
+    pub(crate) root: Root,
+    /// Only a reference within a sealed or encrypted value has a key.
+    pub(crate) key: Option<FileKey>,
 }
 
 impl Reference {
+    /// Returns the reference to a file that this client uploads.
+    pub(crate) fn of(entries: &Entries, source: &Source) -> Self {
+        Self {
+            author: entries.shared.public_key(),
+            root: source.root(),
+            key: source.key,
+        }
+    }
+
     /// Returns the reference as a field of the same type as `value`.
     pub(crate) fn to_field(self, value: &Field) -> Field {
-        let [upload, author, hash] =
-            [&self.upload[..], &self.author.0, &self.hash].map(bts_link::hex);
-        let text = format!("{PREFIX}{}:{upload}:{author}:{hash}", self.size);
+        let mut text = format!("{PREFIX}{}", self.root.length);
+        for part in [self.author.0, self.root.hash.0].iter().chain(&self.key) {
+            text += &format!(":{}", bts_link::hex(part));
+        }
         match value {
             Field::Text(_) => Field::Text(text),
             _ => Field::Bytes(text.into_bytes()),
@@ -37,12 +49,21 @@ impl Reference {
     pub(crate) fn parse(field: &Field) -> Option<Self> {
         let text = str::from_utf8(bytes_of(field)).ok()?.strip_prefix(PREFIX)?;
         let mut parts = text.splitn(4, ':');
-        Some(Self {
-            size: parts.next()?.parse().ok()?,
-            upload: from_hex(parts.next()?)?,
-            author: PublicKey(from_hex(parts.next()?)?),
-            hash: from_hex(parts.next()?)?,
-        })
+        let length = parts.next()?.parse().ok()?;
+        let author = PublicKey(from_hex(parts.next()?)?);
+        let hash = Digest(from_hex(parts.next()?)?);
+        let key = match parts.next() {
+            Some(key) => Some(from_hex(key)?),
+            None => None,
+        };
+        let root = Root { hash, length };
+        Some(Self { author, root, key })
+    }
+
+    /// Parses a field that [begins like a reference](is_reference).
+    pub(crate) fn expect(field: &Field) -> Result<Self, Defect> {
+        let malformed = || Defect::Invalid("a reference to a large value is malformed".into());
+        Self::parse(field).ok_or_else(malformed)
     }
 }
 
@@ -59,7 +80,10 @@ pub(crate) fn has_foreign_reference(tuple: &Tuple, id: &VersionId, signer: Publi
 
 /// Returns the total size of the values that these fields refer to.
 pub(crate) fn referenced_bytes(fields: &[Field]) -> u64 {
-    let sizes = fields.iter().filter_map(Reference::parse).map(|it| it.size);
+    let sizes = fields
+        .iter()
+        .filter_map(Reference::parse)
+        .map(|it| it.root.length);
     sizes.fold(0, u64::saturating_add)
 }
 
@@ -84,10 +108,12 @@ mod tests {
     #[test]
     fn reference_has_the_type_of_its_value_and_can_be_parsed() {
         let reference = Reference {
-            size: 7,
-            upload: [1; 16],
+            root: Root {
+                hash: Digest([3; 32]),
+                length: 7,
+            },
             author: PublicKey([2; 32]),
-            hash: [3; 32],
+            key: Some([1; 32]),
         };
         let [text, bytes] =
             [Field::from("a"), Field::Bytes(vec![])].map(|it| reference.to_field(&it));

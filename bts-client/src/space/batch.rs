@@ -9,11 +9,11 @@ use futures_util::{Stream, StreamExt, TryFutureExt, TryStreamExt};
 use serde::Serialize;
 
 use super::convert::read;
+use super::encoding::Decoded;
 use super::{Mode, Space, TupleId};
 use crate::calls;
 use crate::error::Error;
-use crate::large::large_bytes;
-use crate::large::reference::{has_foreign_reference, referenced_bytes};
+use crate::large::{Defect, large_bytes};
 use crate::stream::ResultStream;
 use crate::template::{Query, Template};
 use crate::tuple::to_tuple;
@@ -48,7 +48,8 @@ impl<M: Mode> Space<M> {
             let (mut ids, mut writing) = (Vec::new(), stream::FuturesOrdered::new());
             let mut tuples = tuples.into_iter();
             while let Some(tuple) = calls::outside(|| tuples.next()) {
-                let write = self.encode_and_write(self.entries.options.apply(to_tuple(&tuple)?));
+                let write =
+                    self.encode_and_write(self.entries.options.apply(to_tuple(&tuple)?), None);
                 writing.push_back(write.map_ok(TupleId).inspect_ok(|_| calls::note_progress()));
                 if writing.len() == CONCURRENT_WRITES {
                     ids.extend(writing.try_next().await?);
@@ -183,15 +184,17 @@ impl<M: Mode> Space<M> {
             while let Some(found) = all.try_next().await? {
                 calls::note_progress();
                 let (id, hash) = (found.id.clone(), found.hash);
-                let is_too_large = referenced_bytes(found.tuple.fields()) > self.size_limit
-                    && !has_foreign_reference(&found.tuple, &id, found.signer);
-                if is_too_large || !self.entries.may_take(&found) {
+                if !self.entries.may_take(&found) {
                     continue;
                 }
                 // A removal must not rely on the memory of an earlier attempt.
-                match self.decode(found, &template).await {
-                    Ok(Some(_)) | Err(Error::BadValue { .. }) => {}
-                    Ok(None) | Err(Error::Unreadable { .. }) => {
+                match self
+                    .try_decode(&id, found.tuple, found.signer, &template)
+                    .await
+                {
+                    Ok(Decoded::Tuple(_) | Decoded::Unreadable(Defect::TooLarge { .. }))
+                    | Err(Error::BadValue { .. }) => {}
+                    Ok(Decoded::Removed | Decoded::Unreadable(_)) => {
                         self.check_member().await?;
                         removed += u64::from(
                             self.entries

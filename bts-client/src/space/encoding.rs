@@ -1,11 +1,10 @@
 //! Converts the tuples of callers to those that replicas store, and back. A writer first seals a tuple, and then moves its long
-//! fields into pieces. A reader does the opposite.
+//! fields into files. A reader does the opposite. A field that is a stream becomes a file first, which is encrypted if the space is sealed.
 //!
 //! The futures of these rare steps are boxed. Otherwise the futures of all operations would be large, and could overflow the
 //! stack.
 
 use std::pin::pin;
-#[cfg(feature = "seal")]
 use std::sync::Arc;
 
 use bts_core::content::NewTuple;
@@ -19,7 +18,9 @@ use crate::client::Suspect;
 use crate::config::Timeout;
 use crate::error::Error;
 use crate::large::reference::{Reference, has_foreign_reference, is_reference};
-use crate::large::{self, Upload, next_field_to_move};
+use crate::large::source::{Bytes, FileKey, Source};
+use crate::large::transfer::{Reader, Unread};
+use crate::large::{self, Defect, Upload, next_field_to_move};
 #[cfg(feature = "seal")]
 use crate::seal::keyring::Keyring;
 #[cfg(feature = "seal")]
@@ -33,14 +34,33 @@ use crate::watch::{Watch, WatchOptions};
 pub(super) enum Encoding {
     /// Leaves the tuples unchanged.
     Raw,
-    /// Moves long fields into pieces.
+    /// Moves long fields into files.
     Plain,
-    /// Seals the tuples, and then moves long fields into pieces.
+    /// Seals the tuples, and then moves long fields into files.
     #[cfg(feature = "seal")]
     Sealed(Arc<Keyring>),
 }
 
+/// The position of a field, and the bytes that it is to have.
+pub(super) type Stream = (usize, Arc<Bytes>);
+
+/// What a stored tuple is for the caller.
+pub(super) enum Decoded {
+    Tuple(Tuple),
+    /// It was removed before the client had read its files.
+    Removed,
+    Unreadable(Defect),
+}
+
 impl Encoding {
+    fn is_sealed(&self) -> bool {
+        !matches!(self, Self::Raw | Self::Plain)
+    }
+
+    fn new_file_key(&self) -> Option<FileKey> {
+        self.is_sealed().then(crate::host::random)
+    }
+
     /// Returns whether this tuple is the same for the caller and for the replicas.
     pub(super) fn leaves_unchanged(&self, tuple: &Tuple) -> bool {
         match self {
@@ -53,8 +73,12 @@ impl Encoding {
 }
 
 impl<M: Mode> Space<M> {
-    pub(super) async fn encode_and_write(&self, new: NewTuple) -> Result<VersionId, Error> {
-        let (new, uploads) = self.encode(new).await?;
+    pub(super) async fn encode_and_write(
+        &self,
+        new: NewTuple,
+        stream: Option<Stream>,
+    ) -> Result<VersionId, Error> {
+        let (new, uploads) = self.encode(new, stream).await?;
         large::write(&self.entries, new, uploads).await
     }
 
@@ -155,24 +179,28 @@ impl<M: Mode> Space<M> {
     /// tuple costs time, and logs a warning.
     pub(super) async fn decode_or_skip(
         &self,
-        found: FoundVersion,
+        mut found: FoundVersion,
         template: &Template,
     ) -> Result<Option<FoundVersion>, Error> {
         if self.encoding.leaves_unchanged(&found.tuple) {
             return Ok(Some(found));
         }
-        // A correct client refers to each upload once. A malicious one could make many small tuples cost the same download.
+        // A malicious client could make many small tuples cost the same download.
         // But whoever puts a tuple back has not chosen its references. Nor has a worker, whose claims must not cast suspicion on its
         // tuples of other lengths.
         let fields = found.tuple.fields();
         let references = fields.iter().filter_map(Reference::parse);
         let uploads = references
-            .filter_map(|it| Some(Suspect::Upload(found.author()?, fields.len(), it.upload)));
-        let suspects: Vec<_> = uploads.chain([Suspect::Content(found.hash)]).collect();
+            .filter_map(|it| Some(Suspect::Upload(found.author()?, fields.len(), it.root)));
+        let suspects: Vec<_> = [Suspect::Content(found.hash)]
+            .into_iter()
+            .chain(uploads)
+            .collect();
+        let limit = (self.size_limit, self.streamed);
         let attempt = |suspect: &Suspect| match &self.encoding {
-            Encoding::Raw | Encoding::Plain => (*suspect, self.size_limit, None),
+            Encoding::Raw | Encoding::Plain => (*suspect, limit, None),
             #[cfg(feature = "seal")]
-            Encoding::Sealed(keyring) => (*suspect, self.size_limit, Some(keyring.last_hash())),
+            Encoding::Sealed(keyring) => (*suspect, limit, Some(keyring.last_hash())),
         };
         let unreadable = &self.entries.shared.unreadable;
         if suspects
@@ -181,51 +209,117 @@ impl<M: Mode> Space<M> {
         {
             return Ok(None);
         }
-        match self.decode(found, template).await {
-            Err(error @ Error::Unreadable { .. }) => {
-                tracing::warn!(
-                    "{error}. Operations skip it, and `bts purge` removes damaged tuples"
-                );
-                suspects
-                    .iter()
-                    .for_each(|it| unreadable.set(attempt(it), ()));
-                Ok(None)
+        let signer = found.signer;
+        let defect = match self
+            .try_decode(&found.id, found.tuple, signer, template)
+            .await?
+        {
+            Decoded::Tuple(tuple) => {
+                found.tuple = tuple;
+                return Ok(Some(found));
             }
-            decoded => decoded,
-        }
+            Decoded::Removed => return Ok(None),
+            Decoded::Unreadable(defect) => defect,
+        };
+        // The author may store the same bytes later, for another tuple.
+        let blamed = if defect == Defect::Missing {
+            1
+        } else {
+            suspects.len()
+        };
+        suspects[..blamed]
+            .iter()
+            .for_each(|it| unreadable.set(attempt(it), ()));
+        let reason = defect.to_string();
+        let error = Error::Unreadable { signer, reason };
+        tracing::warn!("{error}. Operations skip it, and `bts purge` removes damaged tuples");
+        Ok(None)
     }
 
     /// Returns the tuple that replicas store, and the uploads of the values that it refers to.
-    pub(crate) async fn encode(&self, mut new: NewTuple) -> Result<(NewTuple, Vec<Upload>), Error> {
+    pub(super) async fn encode(
+        &self,
+        mut new: NewTuple,
+        stream: Option<Stream>,
+    ) -> Result<(NewTuple, Vec<Upload>), Error> {
         let mut uploads: Vec<Upload> = Vec::new();
-        if self.encoding.leaves_unchanged(&new.tuple) {
+        if stream.is_none() && self.encoding.leaves_unchanged(&new.tuple) {
             return Ok((new, uploads));
+        }
+        let entries = &self.entries;
+        let readers = new.attributes.as_ref().and_then(|it| it.read.clone());
+        let mut moved = Vec::new();
+        if let Some((position, bytes)) = stream {
+            // A client that may not write learns that before it reads the whole file.
+            entries
+                .check_write(&entries.name, crate::entries::Rights::Both)
+                .await?;
+            let key = self.encoding.new_file_key();
+            let scan = move || Source::scan(bytes, key, |_| {});
+            let source = entries.shared.blocking(scan).await??;
+            let field = &mut new.tuple.0[position];
+            *field = Reference::of(entries, &source).to_field(field);
+            uploads.push(Box::pin(large::upload_source(entries, &source, readers.clone())).await?);
+            moved.push(position);
         }
         #[cfg(feature = "seal")]
         if let Encoding::Sealed(keyring) = &self.encoding {
+            let fields = new.tuple.0.iter_mut().enumerate();
+            for (_, field) in fields.filter(|it| !moved.contains(&it.0) && is_reference(it.1)) {
+                let key = self.encoding.new_file_key();
+                uploads.push(Box::pin(large::upload(entries, field, readers.clone(), key)).await?);
+            }
             // The tuple needs the latest sealing key, so that removed members cannot read it.
-            Box::pin(update_keyring(&self.entries, keyring)).await?;
-            new.tuple = keyring.seal(&self.entries.name, new.tuple)?;
+            Box::pin(update_keyring(entries, keyring)).await?;
+            new.tuple = keyring.seal(&entries.name, new.tuple)?;
+            moved.clear();
         }
-        let readers = new.attributes.as_ref().and_then(|it| it.read.clone());
-        let mut moved = Vec::new();
         while let Some(position) = next_field_to_move(&new.tuple, &moved) {
-            uploads.push(
-                Box::pin(large::upload(
-                    &self.entries,
-                    &mut new.tuple.0[position],
-                    readers.clone(),
-                ))
-                .await?,
-            );
+            let field = &mut new.tuple.0[position];
+            uploads.push(Box::pin(large::upload(entries, field, readers.clone(), None)).await?);
             moved.push(position);
         }
         Ok((new, uploads))
     }
 
-    /// Replaces the references among these fields by their values. The inner error says why a value cannot be read.
-    pub(crate) async fn download(&self, fields: &mut [Field]) -> Result<Result<(), String>, Error> {
+    /// Replaces the references among these fields by their values.
+    pub(crate) async fn download(&self, fields: &mut [Field]) -> Result<Result<(), Defect>, Error> {
         large::download(&self.entries, fields, self.size_limit).await
+    }
+
+    /// Returns the reference in the field of a decoded tuple that this handle reads as a stream, if there is one.
+    pub(super) fn streamed_reference(&self, tuple: &Tuple) -> Option<(usize, Reference)> {
+        let position = self
+            .streamed
+            .filter(|_| !matches!(self.encoding, Encoding::Raw))?;
+        Some((position, Reference::parse(tuple.0.get(position)?)?))
+    }
+
+    /// Replaces the references in a version by their values. For the one at the position `kept`, only checks that its file exists.
+    async fn resolve(
+        &self,
+        tuple: &mut Tuple,
+        (id, signer): (&VersionId, PublicKey),
+        kept: Option<usize>,
+    ) -> Result<Result<(), Defect>, Error> {
+        if has_foreign_reference(tuple, id, signer) {
+            let reason = "it refers to a large value of another client";
+            return Ok(Err(Defect::Invalid(reason.into())));
+        }
+        let Some((position, reference)) = kept.and_then(|_| self.streamed_reference(tuple)) else {
+            return self.download(&mut tuple.0).await;
+        };
+        let mut quiet = self.entries.clone();
+        quiet.progress = None;
+        match Reader::start(&quiet, reference)?.next().await {
+            Ok(_) => {}
+            Err(Unread::Absent) => return Ok(Err(Defect::Missing)),
+            Err(Unread::Failed(error)) => return Err(error),
+        }
+        let field = std::mem::replace(&mut tuple.0[position], false.into());
+        let downloaded = self.download(&mut tuple.0).await;
+        tuple.0[position] = field;
+        downloaded
     }
 
     /// Fails if the space is sealed, and this client lacks the latest sealing key.
@@ -246,8 +340,8 @@ impl<M: Mode> Space<M> {
         }
     }
 
-    /// Returns the caller's form of a match for this template. Returns `None` if the tuple was removed before the client had all
-    /// its pieces.
+    /// Returns the caller's form of a match for this template. Returns `None` if the tuple was removed before the client had read
+    /// its files.
     pub(super) async fn decode(
         &self,
         mut found: FoundVersion,
@@ -270,34 +364,58 @@ impl<M: Mode> Space<M> {
         signer: PublicKey,
         template: &Template,
     ) -> Result<Option<Tuple>, Error> {
-        if self.encoding.leaves_unchanged(&stored) {
-            return Ok(Some(stored));
+        match self.try_decode(id, stored, signer, template).await? {
+            Decoded::Tuple(tuple) => Ok(Some(tuple)),
+            Decoded::Removed => Ok(None),
+            Decoded::Unreadable(defect) => {
+                let reason = defect.to_string();
+                Err(Error::Unreadable { signer, reason })
+            }
         }
-        let unreadable = |reason| Error::Unreadable { signer, reason };
-        if has_foreign_reference(&stored, id, signer) {
-            return Err(unreadable(
-                "it refers to a large value of another client".into(),
-            ));
+    }
+
+    pub(super) async fn try_decode(
+        &self,
+        id: &VersionId,
+        stored: Tuple,
+        signer: PublicKey,
+        template: &Template,
+    ) -> Result<Decoded, Error> {
+        if self.encoding.leaves_unchanged(&stored) {
+            return Ok(Decoded::Tuple(stored));
         }
         let mut tuple = stored.clone();
-        if let Err(reason) = Box::pin(self.download(&mut tuple.0)).await? {
-            return match self.entries.find(stored.into(), false).await? {
-                Some(_) => Err(unreadable(reason)),
-                None => Ok(None),
-            };
-        }
+        let kept = self.streamed.filter(|_| !self.encoding.is_sealed());
+        #[cfg_attr(not(feature = "seal"), expect(unused_mut))]
+        let mut resolved = Box::pin(self.resolve(&mut tuple, (id, signer), kept)).await?;
         #[cfg(feature = "seal")]
-        if let Encoding::Sealed(keyring) = &self.encoding {
+        if let (Encoding::Sealed(keyring), Ok(())) = (&self.encoding, &resolved) {
             if keyring.lacks_key_of(&tuple) {
                 Box::pin(update_keyring(&self.entries, keyring)).await?;
             }
-            tuple = keyring
-                .open(&self.entries.name, tuple, signer)
-                .map_err(unreadable)?;
+            tuple = match keyring.open(&self.entries.name, tuple, signer) {
+                Ok(opened) => opened,
+                Err(reason) => return Ok(Decoded::Unreadable(Defect::Invalid(reason))),
+            };
+            resolved = Box::pin(self.resolve(&mut tuple, (id, signer), self.streamed)).await?;
+        }
+        if let Err(defect) = resolved {
+            // Another tuple may have the same fields.
+            let is_removed = defect == Defect::Missing
+                && self
+                    .entries
+                    .find_entry(id, stored.arity())
+                    .await?
+                    .is_none_or(|it| it.tuple != stored);
+            return Ok(if is_removed {
+                Decoded::Removed
+            } else {
+                Decoded::Unreadable(defect)
+            });
         }
         // Replicas cannot match hidden fields or large values, so the client does.
         match template.matches(&tuple) {
-            true => Ok(Some(tuple)),
+            true => Ok(Decoded::Tuple(tuple)),
             false => Err(Error::BadValue {
                 name: "a hidden or large field".into(),
                 reason: "it does not match the template, which replicas cannot check: use a wildcard for this field".into(),

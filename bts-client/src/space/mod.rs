@@ -7,7 +7,10 @@ mod keys;
 mod own;
 #[cfg(feature = "seal")]
 mod sealed;
+mod streams;
 mod take;
+
+pub use streams::Streamed;
 mod watch;
 
 use std::fmt::{self, Debug, Display};
@@ -59,10 +62,10 @@ pub const SIZE_LIMIT: u64 = 1 << 30;
 /// limits the wait for a match, and [`without_timeout`] removes all limits.
 ///
 /// **Large tuples.** Texts and bytes may have any size, but readers refuse more than 1 GiB per tuple by default. If a tuple
-/// exceeds 64 KiB, the client stores its longest fields in pieces. Templates then match these fields only by type, and the
-/// timeout restarts after each piece.
+/// exceeds 64 KiB, the client stores its longest fields as files. Templates then match these fields only by type, and the
+/// timeout restarts after each 64 KiB. [`out_file`](Self::out_file) and [`read_stream`](Self::read_stream) need little memory for any size.
 ///
-/// **Unreadable tuples.** A malicious client can write tuples with missing pieces or invalid seals. Operations skip them, and those
+/// **Unreadable tuples.** A malicious client can write tuples with missing files or invalid seals. Operations skip them, and those
 /// above the size limit, and log a warning. Among such tuples, `None` means that no readable one matched throughout the operation.
 ///
 /// **Dropping a future** cancels its operation. An `out` or a swap may still take effect. If a cancelled take still removes a
@@ -74,6 +77,8 @@ pub const SIZE_LIMIT: u64 = 1 << 30;
 pub struct Space<M: Mode = Plain> {
     pub(crate) entries: Entries,
     size_limit: u64,
+    /// The position of a field whose reference the handle does not replace by its value.
+    streamed: Option<usize>,
     encoding: Encoding,
     mode: PhantomData<M>,
 }
@@ -118,10 +123,12 @@ impl Client {
             options: WriteOptions::default(),
             lease_ttl: None,
             is_plain: true,
+            progress: None,
         };
         Ok(Space {
             entries,
             size_limit: SIZE_LIMIT,
+            streamed: None,
             encoding: Encoding::Plain,
             mode: PhantomData,
         })
@@ -235,6 +242,7 @@ impl<M: Mode> Space<M> {
         Space {
             entries: self.entries.even_if_sealed(),
             size_limit: self.size_limit,
+            streamed: None,
             encoding,
             mode: PhantomData,
         }
@@ -255,7 +263,9 @@ impl<M: Mode> Space<M> {
     /// ```
     pub async fn out<T: Serialize>(&self, tuple: T) -> Result<TupleId, Error> {
         let new = self.entries.options.apply(to_tuple(&tuple)?);
-        calls::run(self.encode_and_write(new)).await.map(TupleId)
+        calls::run(self.encode_and_write(new, None))
+            .await
+            .map(TupleId)
     }
 
     /// Reads a matching tuple, if there is one. `None` means that at one instant during this operation nothing matched.

@@ -1,11 +1,13 @@
 //! Frees everything that a client key is charged for in a space.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::future::ready;
 use std::ops::RangeInclusive;
 use std::pin::pin;
 
 use bts_core::expiry::Expiry;
+use bts_core::file::Anchor;
+use bts_core::ids::VersionId;
 use bts_core::key;
 use bts_core::limits::FIELDS_MAX;
 use bts_core::message::FoundVersion;
@@ -15,7 +17,8 @@ use super::Space;
 use crate::calls;
 use crate::entries::Entries;
 use crate::error::Error;
-use crate::large::reference::{Reference, bytes_of};
+use crate::large::is_task;
+use crate::large::reference::Reference;
 use crate::lease::Lease;
 use crate::template::{Pattern, Template};
 
@@ -34,19 +37,19 @@ impl Space {
             let of = |name| self.entries.unrestricted(name).even_if_sealed();
             let (name, me) = (&self.entries.name, self.entries.shared.public_key());
             // The anchors come first, because the listing of tuples may lack the tuple of a later upload.
-            let (pieces, mut unused) = (of(name.pieces()), HashSet::new());
-            let mut anchors = pin!(pieces.list(Template::new(vec![Pattern::Any; 2])));
-            while let Some(anchor) = anchors.try_next().await? {
-                let is_finished = anchor.signer == me && !is_lease(&anchor);
-                unused.extend(is_finished.then(|| bytes_of(&anchor.tuple.0[1]).to_vec()));
+            let (anchors, mut parents) = (of(name.files()), HashMap::new());
+            let mut all = pin!(anchors.list(Template::new(vec![Pattern::Any; Anchor::FIELDS])));
+            while let Some(anchor) = all.try_next().await? {
+                let parent = parent_of(&anchor).filter(|_| anchor.signer == me);
+                parents.extend(parent.map(|it| (it, false)));
             }
             let note_uploads = |found: &FoundVersion| {
-                // Another client must not keep an upload for good, by swapping its tuple for one that this client cannot take.
-                if found.signer == me || self.entries.may_take(found) {
-                    let references = found.tuple.fields().iter().filter_map(Reference::parse);
-                    for own in references.filter(|it| it.author == me) {
-                        unused.remove(&own.upload[..]);
-                    }
+                // Another client must not keep a file for good, by swapping its tuple for one that this client cannot take or find.
+                let mut references = found.tuple.fields().iter().filter_map(Reference::parse);
+                // A task names its files within its input or its output.
+                let uses_files = references.any(|it| it.author == me) || is_task(&found.tuple);
+                if let Some(is_needed) = parents.get_mut(&found.id.at(0)) {
+                    *is_needed = found.signer == me || (uses_files && self.entries.may_take(found));
                 }
                 false
             };
@@ -57,9 +60,12 @@ impl Space {
                     .is_none_or(|(name, value)| value.is_none() || name.starts_with(key::OWNED))
             };
             let keys = remove_own(of(name.keys()), 3..=3, is_kept).await?;
-            // Pieces disappear with their anchor, and a needed anchor with its tuple.
-            let is_needed = |anchor: &FoundVersion| !unused.contains(bytes_of(&anchor.tuple.0[1]));
-            Ok(tuples + keys + remove_own(pieces, 2..=2, is_needed).await?)
+            // A needed anchor disappears with its tuple.
+            let is_needed = |anchor: &FoundVersion| {
+                parent_of(anchor).is_some_and(|it| parents.get(&it) != Some(&false))
+            };
+            let lengths = Anchor::FIELDS..=Anchor::FIELDS;
+            Ok(tuples + keys + remove_own(anchors, lengths, is_needed).await?)
         })
         .await
     }
@@ -100,6 +106,11 @@ async fn remove_own(
         .inspect_ok(|_| calls::note_progress())
         .try_fold(0, |count, won| ready(Ok(count + u64::from(won.is_some()))))
         .await
+}
+
+fn parent_of(anchor: &FoundVersion) -> Option<VersionId> {
+    let expiry = anchor.attributes.as_ref()?.expiry.as_ref()?;
+    expiry.parent.as_ref().map(|it| it.at(0))
 }
 
 /// Returns whether only its signer may take a version, which expires soon unless the signer renews it.

@@ -25,6 +25,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::convert::{CallbackFailure, read_tuple};
+use super::encoding::Stream;
 use super::{Mode, Space};
 use crate::calls;
 use crate::entries::{Entries, TakeOutcome};
@@ -40,6 +41,8 @@ const PRESENT: &str = "only `keep` and `put_back` remove the tuple, and nothing 
 pub(super) struct Taken<M: Mode> {
     space: Space<M>,
     found: Option<FoundVersion>,
+    /// The bytes of the field that the handle reads as a stream, if they were a file.
+    pub(super) stream: Option<Stream>,
     /// Makes `Client::close` wait until the tuple is delivered or back in the space.
     undelivered: watch::Receiver<()>,
 }
@@ -135,7 +138,7 @@ impl<M: Mode> Space<M> {
         loop {
             let taken = match attempts.next(callback).await? {
                 TakeOutcome::Absent => return Ok(None),
-                TakeOutcome::Won(found) => Some(Taken::new(self.clone(), found)),
+                TakeOutcome::Won(found) => Some(Taken::new(self.clone(), found, None)),
                 TakeOutcome::Declined(found) => {
                     read_tuple::<Q>(&found.tuple, found.author())?;
                     Box::pin(self.take_version(found)).await?
@@ -200,7 +203,7 @@ impl<M: Mode> Space<M> {
 
     /// Replaces exactly this version of an entry. Returns `false` if another client was faster.
     async fn swap_version(&self, old: &FoundVersion, new: NewTuple) -> Result<bool, Error> {
-        let (new, uploads) = self.encode(new).await?;
+        let (new, uploads) = self.encode(new, None).await?;
         large::swap(
             &self.entries,
             (&old.id, old.hash),
@@ -216,6 +219,14 @@ impl<M: Mode> Space<M> {
     async fn take_version(&self, found: FoundVersion) -> Result<Option<Taken<M>>, Error> {
         // A former member of a sealed space can open an old tuple, but could not seal it again to put it back.
         self.check_member().await?;
+        // The file goes with the tuple, so the client needs its own copy first.
+        let stream = match self.streamed_reference(&found.tuple) {
+            None => None,
+            Some((position, reference)) => match self.spool(reference).await? {
+                Some(bytes) => Some((position, bytes)),
+                None => return Ok(None),
+            },
+        };
         let space = self.clone();
         let undelivered = self.entries.shared.undelivered.subscribe();
         let take = |entries: Entries| async move {
@@ -223,7 +234,7 @@ impl<M: Mode> Space<M> {
             let won = entries
                 .compare_and_swap(&found.id, found.hash, None)
                 .await?;
-            Ok(won.map(|_| Taken::new(space, found)))
+            Ok(won.map(|_| Taken::new(space, found, stream)))
         };
         self.entries.write_in_background(take).await
     }
@@ -261,15 +272,16 @@ impl<M: Mode> Attempts<'_, M> {
 }
 
 impl<M: Mode> Taken<M> {
-    fn new(space: Space<M>, found: FoundVersion) -> Self {
+    fn new(space: Space<M>, found: FoundVersion, stream: Option<Stream>) -> Self {
         Self {
+            stream,
             undelivered: space.entries.shared.undelivered.subscribe(),
             space,
             found: Some(found),
         }
     }
 
-    fn found(&self) -> &FoundVersion {
+    pub(super) fn found(&self) -> &FoundVersion {
         self.found.as_ref().expect(PRESENT)
     }
 
@@ -284,12 +296,13 @@ impl<M: Mode> Taken<M> {
     }
 
     /// Returns a future that puts the tuple back, without a timeout.
-    fn put_back(&mut self) -> impl Future<Output = Result<(), Error>> + Send + use<M> {
+    pub(super) fn put_back(&mut self) -> impl Future<Output = Result<(), Error>> + Send + use<M> {
         let new = self.found.take().expect(PRESENT).into_put_back();
         let (mut space, undelivered) = (self.space.without_timeout(), self.undelivered.clone());
         space.entries = space.entries.even_if_sealed();
+        let stream = self.stream.take();
         async move {
-            let written = space.encode_and_write(new).await;
+            let written = space.encode_and_write(new, stream).await;
             drop(undelivered);
             written.map(drop)
         }

@@ -62,7 +62,7 @@ impl<M: Mode> Space<M> {
             return Ok(Event::Missed);
         };
         let author = event.author();
-        // If a large tuple was taken long before the program reads the event, the replicas have removed its pieces.
+        // If a large tuple was taken long before the program reads the event, the replicas have removed its files.
         let Some(tuple) = self
             .decode_tuple(&event.id, event.tuple, event.signer, template)
             .await?

@@ -10,6 +10,7 @@ use serde::de::DeserializeOwned;
 use super::counts;
 use super::found::{Change, Ended, Found, Target};
 use super::info::TaskInfo;
+use super::logs::{self, LogPart};
 use super::record::TaskState;
 use super::store::Queue;
 use super::submit::Owner;
@@ -18,6 +19,7 @@ use crate::calls::{self, CallState};
 use crate::config::Timeout;
 use crate::error::Error;
 use crate::mutex::lock;
+use crate::stream::ResultStream;
 use crate::tuple::Field;
 use crate::value::{expanded, from_task_field};
 
@@ -195,6 +197,24 @@ impl<R> Handle<R> {
         calls::run(async {
             let found = self.find().await?;
             Ok(self.or_gone(found).await?.info(&self.queue))
+        })
+        .await
+    }
+
+    /// Returns what the latest attempt has [logged](super::Job::log): up to 32 KiB from its beginning, and 96 KiB from its end. With
+    /// `follow`, the stream continues until the task has finished, a few seconds behind it. For the checked task of another client, this
+    /// fails with [`Error::NotSubmitter`].
+    pub async fn logs(&self, follow: bool) -> Result<ResultStream<LogPart>, Error> {
+        calls::run(async {
+            let found = self.find().await?;
+            let found = self.or_gone(found).await?;
+            found.check_submitter(&self.queue)?;
+            let queue = if follow {
+                for_waiting(&self.queue)
+            } else {
+                self.queue.clone()
+            };
+            logs::read(queue, found, follow).await
         })
         .await
     }

@@ -1,5 +1,6 @@
 //! What people see of one task.
 
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use bts_core::ids::PublicKey;
@@ -7,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::checked::{DISPUTED, Tally, Verdict};
 use super::found::Found;
+use super::record::parcel::Parcel;
 use super::record::{
     CANCELLED, FailureReason, Form, Group, PLACES_PER_MS, Priority, Task, TaskState, Terms, batch,
 };
@@ -36,6 +38,10 @@ pub struct TaskInfo {
     pub input: Option<Field>,
     /// The number of inputs: 1, except for a batch of `map`.
     pub inputs: u32,
+    /// The files that it brings, unless the input is large.
+    pub files: Vec<PathBuf>,
+    /// The files that it returns, unless the input is large.
+    pub returns: Vec<PathBuf>,
     /// The client that pushed the task.
     pub submitter: PublicKey,
     /// The attempts that have failed, succeeded, or are running.
@@ -64,7 +70,7 @@ pub struct TaskInfo {
 }
 
 impl TaskInfo {
-    /// Returns a JSON object with the names of these fields, but `task` for the input. Times are seconds, and dates are Unix time.
+    /// Returns a JSON object with the names of these fields, but `task` for the input, and without the files. Times are seconds, and dates are Unix time.
     /// `client` describes a client.
     #[doc(hidden)]
     pub fn to_json(&self, client: impl Fn(PublicKey) -> Value) -> Value {
@@ -95,11 +101,30 @@ impl TaskInfo {
 
 impl Found {
     pub(super) fn info(self, queue: &Queue) -> TaskInfo {
+        let (form, input) = match &self {
+            Self::Ordinary(it) => (it.task.terms.form, &it.task.input),
+            Self::Checked(it) => (it.entry.task.terms.form, &it.entry.task.input),
+        };
+        let manifest = Parcel::open(form, input.clone())
+            .ok()
+            .and_then(|it| it.manifest);
         let mut info = match self {
             Self::Ordinary(stored) => of_ordinary(*stored),
             Self::Checked(tally) => of_checked(queue, &tally),
         };
         info.input = info.input.map(|it| expanded(&it).into_owned());
+        if let Some(manifest) = manifest {
+            info.files = manifest
+                .files
+                .keys()
+                .map(|it| it.as_path().into())
+                .collect();
+            info.returns = manifest
+                .returns
+                .iter()
+                .map(|it| it.as_path().into())
+                .collect();
+        }
         info
     }
 }
@@ -117,7 +142,7 @@ fn of_ordinary(stored: Stored) -> TaskInfo {
     TaskInfo {
         state,
         reason: task.failure_reason(),
-        input: first_input(task),
+        input: first_input(task.terms.form, &task.input),
         inputs: task.inputs(),
         attempts: history.failures.saturating_add(is_active.into()),
         lost_claims: task.lost_claims(),
@@ -145,7 +170,7 @@ fn of_checked(queue: &Queue, tally: &Tally) -> TaskInfo {
     TaskInfo {
         state: task.state(),
         reason,
-        input: Some(task.input.clone()).filter(|it| !is_reference(it)),
+        input: first_input(task.terms.form, &task.input),
         errors: error.into_iter().map(String::from).collect(),
         verdict: Some(tally.verdict(queue)),
         ..new(
@@ -170,6 +195,8 @@ fn new(id: &str, terms: &Terms, submitter: PublicKey, place: u64) -> TaskInfo {
         },
         input: None,
         inputs: 1,
+        files: Vec::new(),
+        returns: Vec::new(),
         submitter,
         attempts: 0,
         lost_claims: 0,
@@ -185,11 +212,13 @@ fn new(id: &str, terms: &Terms, submitter: PublicKey, place: u64) -> TaskInfo {
     }
 }
 
-fn first_input(task: &Task) -> Option<Field> {
-    match task.terms.form {
-        _ if is_reference(&task.input) => None,
-        Form::Value => Some(task.input.clone()),
-        Form::Batch(_) | Form::Parts => batch::unpack(&task.input)?.into_iter().next()?.ok(),
+fn first_input(form: Form, input: &Field) -> Option<Field> {
+    match form {
+        _ if is_reference(input) => None,
+        Form::Value => Some(input.clone()),
+        Form::Batch(_) | Form::Parts | Form::Files => {
+            batch::unpack(input)?.into_iter().next()?.ok()
+        }
     }
 }
 

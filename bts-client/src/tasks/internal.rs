@@ -3,6 +3,7 @@
 use bts_core::template::{Origin, Pattern, Template};
 
 use super::checked;
+use super::record::log::{self, LOG};
 use super::record::tuple::{self, FIELDS, PROPOSAL, RUN, TASK};
 use super::store::drops::{self, DROPS};
 use super::store::presence::{self, WORKER};
@@ -25,6 +26,7 @@ pub fn is_internal(first: &Field, fields: usize) -> bool {
         SIGNAL => fields == signal::FIELDS,
         WORKER => fields == presence::FIELDS,
         DROPS => fields == drops::FIELDS,
+        LOG => fields == log::FIELDS,
         OWNER => fields == OWNER_FIELDS,
         _ => false,
     }

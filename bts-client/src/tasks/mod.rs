@@ -43,11 +43,11 @@ mod work;
 
 // The public interface, which joins them.
 mod counts;
-mod error;
 mod found;
 mod handle;
 mod info;
 mod internal;
+mod logs;
 mod manage;
 mod map;
 mod push;
@@ -75,10 +75,12 @@ pub use found::Ended;
 pub use handle::Handle;
 pub use info::TaskInfo;
 pub use internal::{is_internal, is_internal_template};
+pub use logs::LogPart;
 pub use map::{Map, MapProgress};
 pub use push::{Dependency, Push};
 pub use record::{Priority, TaskState};
 pub use results::Finished;
+pub use store::files::Files;
 pub use store::presence::WorkerInfo;
 pub use work::{Claim, Job, Outcome, Stopper, TaskOutput, Worked, Worker};
 
@@ -165,6 +167,38 @@ impl<T, R> Tasks<T, R> {
     #[must_use]
     pub fn lines(mut self) -> Self {
         self.terms.is_line = true;
+        self
+    }
+
+    /// Returns a handle whose tasks bring and return these files. Each attempt then has a fresh [directory](Job::directory) with the
+    /// files, and whoever reads a result through this handle saves the returned ones. The files go when their tasks go.
+    ///
+    /// A worker can write only the files that this handle names, and a submitter can reach nothing outside the task's directory.
+    /// The [size limit](Space::with_size_limit) applies to the files of one task together. [`map`](Self::map) makes no batches.
+    ///
+    /// ```
+    /// use bts_client::tasks::{Files, Job};
+    ///
+    /// # #[tokio::main] async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (_cluster, space) = bts_cluster::playground().await?;
+    /// # let here = tempfile::tempdir()?;
+    /// # let here = here.path();
+    /// let shouts = space.tasks::<String, ()>("shouts");
+    /// tokio::spawn(shouts.worker().run_blocking(|name, job: Job| {
+    ///     let directory = job.directory().ok_or(std::io::ErrorKind::NotFound)?;
+    ///     let text = std::fs::read_to_string(directory.join("letter"))?;
+    ///     std::fs::write(directory.join("loud"), format!("{name}: {}", text.to_uppercase()))
+    /// }));
+    ///
+    /// std::fs::write(here.join("letter"), "hello")?;
+    /// let shouts = shouts.with_files(Files::default().within(here).sending("letter").returning("loud"));
+    /// shouts.push("ann".to_owned()).await?.wait().await?;
+    /// assert_eq!(std::fs::read_to_string(here.join("loud"))?, "ann: HELLO");
+    /// # Ok(()) }
+    /// ```
+    #[must_use]
+    pub fn with_files(mut self, files: Files) -> Self {
+        self.queue.files = Arc::new(files);
         self
     }
 

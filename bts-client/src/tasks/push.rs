@@ -10,10 +10,10 @@ use serde::Serialize;
 use super::Tasks;
 use super::checked::{self, entry::Entry};
 use super::counts;
-use super::error::check_queue;
 use super::found::{Found, Target};
 use super::handle::Handle;
 use super::record::{Form, Group, Parent, Priority, Task, Terms, check_id};
+use super::store::files::Scanned;
 use super::store::{CONCURRENT, Stored};
 use super::submit::unique::Pushed;
 use super::submit::{self, Owner, Prerequisites};
@@ -138,7 +138,7 @@ impl<T: Serialize, R> Tasks<T, R> {
         &self,
         tasks: impl IntoIterator<Item: Borrow<T>>,
     ) -> Result<Vec<Field>, Error> {
-        check_queue(self.name())?;
+        self.queue.check_name()?;
         let fields = tasks
             .into_iter()
             .map(|it| to_task_field::<T>(it.borrow(), self.check.is_some()));
@@ -186,7 +186,7 @@ impl<T, R> Tasks<T, R> {
         let owner = self.owner.as_ref().filter(|_| self.check.is_none());
         let shared = owner.map(|it| (it.parts.share(parts), Arc::clone(it)));
         let pushing = async move {
-            check_queue(tasks.name())?;
+            tasks.queue.check_name()?;
             let reason = "only an owned handle without a check can push parts";
             let (mut input, owner) = shared.ok_or(Error::invalid("task")(reason.into()))?;
             tasks.check_owner()?;
@@ -195,7 +195,7 @@ impl<T, R> Tasks<T, R> {
                 .store(&mut input, &tasks.queue, &owner.entry)
                 .await?;
             task.terms.form = Form::Parts;
-            let target = tasks.write(&task).await?;
+            let target = tasks.write(&task, &[]).await?;
             let mut handle = tasks.cast::<(), R>().new_handle(task.id, target);
             handle.parts = Some(Arc::new(input));
             Ok(handle)
@@ -212,9 +212,11 @@ impl<T, R> Tasks<T, R> {
     /// Adds a task, unless the queue has one with its id. Fails if that one cannot stand for it.
     pub(super) async fn push_unique(&self, task: &Task) -> Result<Handle<R>, Error> {
         let queue = &self.queue;
+        let mut packed = task.clone();
+        let files = queue.pack(&mut packed, self.check.is_some()).await?;
         let pushed = match &self.check {
-            Some(check) => checked::push(queue, check, task).await?,
-            None => submit::push_unique(queue, task).await?,
+            Some(check) => checked::push(queue, check, &packed, &files).await?,
+            None => submit::push_unique(queue, &packed, &files).await?,
         };
         let older = match (pushed, &self.check) {
             (Pushed::New(entry), Some(_)) => {
@@ -268,18 +270,19 @@ impl<T, R> Tasks<T, R> {
             .await
     }
 
-    async fn push_one(&self, task: Task, has_chosen_id: bool) -> Result<Handle<R>, Error> {
+    async fn push_one(&self, mut task: Task, has_chosen_id: bool) -> Result<Handle<R>, Error> {
         if has_chosen_id || self.check.is_some() {
             return Box::pin(self.push_unique(&task)).await;
         }
-        let target = self.write(&task).await?;
+        let files = self.queue.pack(&mut task, false).await?;
+        let target = self.write(&task, &files).await?;
         Ok(self.new_handle(task.id, target))
     }
 
-    async fn write(&self, task: &Task) -> Result<Target, Error> {
+    async fn write(&self, task: &Task, files: &[Scanned]) -> Result<Target, Error> {
         let entry = match self.owner {
-            Some(_) => submit::write_owned(&self.queue, task).await?,
-            None => submit::write(&self.queue, task.clone()).await?,
+            Some(_) => submit::write_owned(&self.queue, task, files).await?,
+            None => submit::write(&self.queue, task.clone(), files).await?,
         };
         Ok(Target::Ordinary(entry, task.terms.nonce))
     }
@@ -326,6 +329,15 @@ impl<T, R> Tasks<T, R> {
             );
             return Err(Error::invalid("id")(reason));
         }
+        if new.terms.job_inputs.is_none()
+            && let Some(changed) = self.queue.changed_file(&older.task, &new.input).await?
+        {
+            tracing::warn!(
+                task = new.id,
+                "the task keeps an older version of the file {}: remove it, or choose another id",
+                changed.name
+            );
+        }
         Ok(Handle::new(
             &self.queue,
             new.id.clone(),
@@ -368,7 +380,7 @@ pub(super) fn check_job(older: &Terms, new: &Task) -> Result<(), Error> {
     match &new.terms.group {
         Some(Group::Job(name)) if older.job_inputs != new.terms.job_inputs => {
             Err(Error::invalid("job")(format!(
-                "the queue has a job {name:?} with other inputs: give the same inputs, remove that job, or choose another name"
+                "the queue has a job {name:?} with other inputs: give the same inputs in the same order, with the same files to send and to return, remove that job, or choose another name"
             )))
         }
         _ => Ok(()),

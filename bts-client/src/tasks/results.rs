@@ -16,6 +16,7 @@ use super::found::{Ended, Found, Target};
 use super::handle::{bad_value, decoded, for_waiting};
 use super::manage::list_checked;
 use super::record::Task;
+use super::record::parcel::Parcel;
 use super::record::tuple::{Phase, Position};
 use super::store::Queue;
 use super::submit::{self, Reported};
@@ -151,7 +152,7 @@ async fn read<T: DeserializeOwned, R: DeserializeOwned>(
     queue: &Queue,
     listed: Listed,
 ) -> Result<Option<Finished<T, R>>, Error> {
-    let (id, input, entry, ended) = match &listed {
+    let (id, (form, input), entry, ended) = match &listed {
         Listed::Ordinary(version, task) if queue.check_task(task).is_ok() => {
             let result = submit::result_of(queue, version, task).await?;
             let ended = result.map(|result| Ended {
@@ -160,7 +161,7 @@ async fn read<T: DeserializeOwned, R: DeserializeOwned>(
             });
             (
                 &task.id,
-                &task.input,
+                (task.terms.form, &task.input),
                 Target::Ordinary(version.clone(), task.terms.nonce),
                 ended,
             )
@@ -171,7 +172,7 @@ async fn read<T: DeserializeOwned, R: DeserializeOwned>(
             let task = &tally.entry.task;
             (
                 &task.id,
-                &task.input,
+                (task.terms.form, &task.input),
                 found.target(),
                 found.ended(queue).await?,
             )
@@ -185,7 +186,8 @@ async fn read<T: DeserializeOwned, R: DeserializeOwned>(
     if input.is_err() && entry.find(queue, id).await?.is_none() {
         return Ok(None);
     }
-    let task = input.and_then(|it| from_task_field(&it));
+    let input = input.and_then(|it| Parcel::open(form, it));
+    let task = input.and_then(|it| from_task_field(&it.value));
     let ended = decoded(id, ended)?;
     Ok(Some(Finished {
         id: id.clone(),

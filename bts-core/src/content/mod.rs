@@ -86,12 +86,7 @@ impl EntryPayload {
         if self.id.is_key() {
             return Err(Malformed::TupleAmongKeys);
         }
-        key::check_owner(
-            self.id.space(),
-            signer,
-            &self.tuple,
-            self.attributes.as_ref(),
-        )?;
+        key::check_owner(self.id.space(), signer, &self.tuple)?;
         check_body(&self.tuple, self.attributes.as_ref())
     }
 }
@@ -185,7 +180,7 @@ impl TakeRequest {
             };
         };
         key::check(&self.id, tuple, attributes.as_ref())?;
-        key::check_owner(self.id.space(), &self.client, tuple, attributes.as_ref())?;
+        key::check_owner(self.id.space(), &self.client, tuple)?;
         check_body(tuple, attributes.as_ref())
     }
 

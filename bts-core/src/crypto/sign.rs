@@ -13,7 +13,7 @@ use crate::ids::{ClusterId, PublicKey};
 use crate::limits::MERKLE_PATH_MAX;
 
 /// Version of the protocol. Signatures cover it, and both sides of a connection compare it.
-pub const PROTOCOL_VERSION: u16 = 16;
+pub const PROTOCOL_VERSION: u16 = 17;
 
 /// The kinds of signed messages. Every signature covers the kind, so a message of one kind cannot pass for another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]

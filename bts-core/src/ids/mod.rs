@@ -174,7 +174,7 @@ impl fmt::Display for ClientId {
 }
 
 /// Name of a tuple space: 1 to [`SPACE_NAME_BYTES_MAX`] bytes of UTF-8 without control characters, and optionally the suffix
-/// `#keys` or `#pieces`.
+/// `#keys` or `#files`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SpaceName(Arc<str>);
 
@@ -187,8 +187,8 @@ pub struct BadSpaceName(String);
 
 /// The suffix of the space that holds the keys of another space.
 const KEYS_SUFFIX: &str = "#keys";
-/// The suffix of the space that holds the pieces of another space's large values.
-const PIECES_SUFFIX: &str = "#pieces";
+/// The suffix of the space that holds the anchors of another space's large values.
+const FILES_SUFFIX: &str = "#files";
 
 impl SpaceName {
     /// Checks a name.
@@ -210,10 +210,10 @@ impl SpaceName {
         Self(format!("{}{KEYS_SUFFIX}", self.base()).into())
     }
 
-    /// Returns the space that holds the pieces of the large values in this one.
+    /// Returns the space that holds the anchors of the large values in this one.
     #[must_use]
-    pub fn pieces(&self) -> Self {
-        Self(format!("{}{PIECES_SUFFIX}", self.base()).into())
+    pub fn files(&self) -> Self {
+        Self(format!("{}{FILES_SUFFIX}", self.base()).into())
     }
 
     /// Returns whether this space holds keys instead of tuples.
@@ -221,12 +221,12 @@ impl SpaceName {
         self.0.ends_with(KEYS_SUFFIX)
     }
 
-    /// Returns whether this space holds the pieces of large values.
-    pub fn holds_pieces(&self) -> bool {
-        self.0.ends_with(PIECES_SUFFIX)
+    /// Returns whether this space holds the anchors of large values.
+    pub fn holds_files(&self) -> bool {
+        self.0.ends_with(FILES_SUFFIX)
     }
 
-    /// Returns the name of the space whose keys or pieces this one holds, or else its own name.
+    /// Returns the name of the space whose keys or anchors this one holds, or else its own name.
     pub fn base(&self) -> &str {
         base_of(&self.0)
     }
@@ -234,7 +234,7 @@ impl SpaceName {
 
 fn base_of(name: &str) -> &str {
     let base = name.strip_suffix(KEYS_SUFFIX);
-    base.or(name.strip_suffix(PIECES_SUFFIX)).unwrap_or(name)
+    base.or(name.strip_suffix(FILES_SUFFIX)).unwrap_or(name)
 }
 
 impl Borrow<str> for SpaceName {

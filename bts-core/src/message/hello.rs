@@ -38,6 +38,9 @@ pub enum HelloRole {
     /// An operator or a replica that sends [reconfiguration requests](crate::reconfiguration::ChangeRequest). Its configuration may
     /// differ. It gets no reply to the Hello.
     Reconfiguration,
+    /// A client or a replica that sends [requests about files](crate::file::FileRequest). Its configuration may differ. It gets no
+    /// reply to the Hello.
+    Files,
 }
 
 /// A replica's reply to a [`Hello`].

@@ -15,7 +15,7 @@ pub struct SpacesPage {
     pub is_last: bool,
 }
 
-/// What a space holds. `NAME#keys` and `NAME#pieces` are spaces of their own.
+/// What a space holds. `NAME#keys` and `NAME#files` are spaces of their own.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SpaceUsage {
     pub name: SpaceName,

@@ -79,6 +79,10 @@ pub enum Obstacle {
     OutOfTime,
     #[error("the replica has restarted several times meanwhile: check its memory")]
     Restarts,
+    #[error(
+        "the replica still copies files from the previous replicas, and no further one can be removed before: keep those running"
+    )]
+    CopyingFiles,
 }
 
 /// What operators should know about past stops. A restart loses it.
@@ -195,6 +199,8 @@ pub struct Condition {
     pub has_lost_records: bool,
     /// The replica lacks disk space for a change. It wishes for no stop, but obeys the wishes of others.
     pub lacks_capacity: bool,
+    /// The replica has yet to copy files that it has inherited. It wishes for no change that removes a replica.
+    pub is_copying_files: bool,
     /// The generation has lasted long enough, and a renewal would free enough bytes.
     pub wants_renewal: bool,
     /// The replica runs, and operations of the previous generation have had time to end.

@@ -49,7 +49,7 @@ pub use effects::{
     StoppedStatus, Wish, Wishes,
 };
 pub use files::{Download, DownloadProgress, FileName, FileOp, Files, PartLength, Unreadable};
-pub use initial_state::read_initial_state;
+pub use initial_state::{anchored_files, read_initial_state};
 pub use merge::{MergedState, merge};
 pub use merge_error::MergeError;
 pub use reconfigurer::{Reconfigurer, Stored};

@@ -311,6 +311,7 @@ impl Reconfigurer {
             Ok(Count::TooFew(given)) => self.serving(given as u16),
             Ok(_) if self.light_change().is_some() => ChangeReply::Approved(None),
             Ok(_) if self.condition.lacks_capacity => ChangeReply::Approved(Some(Obstacle::NoRoom)),
+            Ok(_) if self.waits_for_files() => ChangeReply::Approved(Some(Obstacle::CopyingFiles)),
             Ok(_) => ChangeReply::Approved(self.report.given_up),
         }
     }
@@ -375,6 +376,15 @@ impl Reconfigurer {
         approved.filter(|it| it.change.is_light(self.configuration()))
     }
 
+    /// Returns whether the approved change could remove the last correct replicas that have a file.
+    fn waits_for_files(&self) -> bool {
+        let removes_one = |it: &SignedChange| {
+            let stays = |key: &PublicKey| it.change.replicas.iter().any(|it| it.key == *key);
+            !self.configuration().keys().iter().all(stays)
+        };
+        self.condition.is_copying_files && self.approvals.approved.iter().any(removes_one)
+    }
+
     /// A serving replica polls all replicas while it has a wish.
     fn update_wish(&mut self, now: Time) {
         let Some(me) = self.me().filter(|_| self.is_serving()) else {
@@ -386,6 +396,7 @@ impl Reconfigurer {
         let wants_light = has_light_change || self.is_backup_requested;
         let wants_full = (has_full_change || condition.wants_renewal)
             && !condition.lacks_capacity
+            && !self.waits_for_files()
             && now >= self.stop.not_before;
         let is_able = condition.allows_stop && !condition.has_lost_records;
         if !is_able || !(wants_light || wants_full) {

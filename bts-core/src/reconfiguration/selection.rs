@@ -15,7 +15,7 @@ pub enum Selection {
     /// swapped and protected by an access list, unless a patch will hand them back to their creator. Its values in logs stay,
     /// because others depend on them: the sealing keys of a space are in logs.
     Client(PublicKey),
-    /// A space with its keys, logs and pieces.
+    /// A space with its keys, logs and files.
     Space(SpaceName),
     /// The keys and the values of the log with this [hash of a name](crate::key::hash_of), at indexes below `below`.
     Keys {

@@ -32,6 +32,7 @@ use std::sync::Arc;
 use crate::configuration::Configuration;
 use crate::content::{Content, ContentProof, DecidedTake, Decision, HeldContent};
 use crate::crypto::sign::SignedBytes;
+use crate::file::Anchor;
 use crate::ids::{ClientId, ContentHash, Lsn, PublicKey, ReplicaId, RequestId, VersionId};
 use crate::message::{
     ClientBody, ClientRequest, FetchReply, FetchTarget, PeerMessage, Refused, ReplyBody,
@@ -315,6 +316,20 @@ impl Replica {
             .present_after(None)
             .flat_map(|(_, contents)| contents);
         contents.map(|held| (held.id(), held.hash()))
+    }
+
+    /// Returns the entries that may have anchors.
+    pub fn anchor_entries(&self) -> impl Iterator<Item = VersionId> {
+        let all = self.ctx.state().all_contents().map(|held| held.id());
+        all.filter(|id| id.space().holds_files()).map(|id| id.at(0))
+    }
+
+    /// Returns the anchors in the current version of an entry. There are several only if its creator is faulty.
+    pub fn anchors_in(&self, entry: &VersionId) -> Vec<Anchor> {
+        let state = self.ctx.state();
+        let current = state.current(entry);
+        let contents = state.contents(&current);
+        contents.filter_map(|it| Anchor::of(&it)).collect()
     }
 
     /// Returns the versions whose decisions are kept, and their winners.
@@ -631,6 +646,13 @@ impl Replica {
         self.readers.on_present(&mut self.ctx, content);
         self.expiries.track(&mut self.ctx, content);
         self.ctx.deferred_for_version.wake(&content.id);
+        self.note_if_anchor(&content.id);
+    }
+
+    fn note_if_anchor(&mut self, id: &VersionId) {
+        if id.space().holds_files() {
+            self.ctx.effects.report(Event::AnchorChanged(id.at(0)));
+        }
     }
 
     /// Handles a decision that a peer has applied and logged.
@@ -706,6 +728,7 @@ impl Replica {
 
     /// Closes the instance of a version that is removed. Ends its offers and fetches, and wakes the messages that waited for it.
     fn end_instance(&mut self, id: &VersionId) {
+        self.note_if_anchor(id);
         self.readers.end_offers(id);
         self.expiries.on_removed(&mut self.ctx, id);
         self.instances.close(&mut self.ctx, id);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::kernel::{Outgoing, Record};
 use super::timers::{Timer, Timers};
 use crate::evidence::Evidence;
-use crate::ids::{ClientId, Lsn, ReplicaId};
+use crate::ids::{ClientId, Lsn, ReplicaId, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::time::Time;
 
@@ -20,7 +20,7 @@ pub struct Outputs {
     pub obsolete: Vec<Lsn>,
     /// Messages to send. Losing, repeating or reordering them is safe, but may delay operations.
     pub send: Vec<Outgoing>,
-    /// Events to report to operators.
+    /// Events to report to operators, or to the keeper of files.
     pub events: Vec<Event>,
 }
 
@@ -31,7 +31,7 @@ pub enum Principal {
     Replica(ReplicaId),
 }
 
-/// An event for operators.
+/// An event for the driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The replica rejected an invalid message of a client or a peer.
@@ -45,6 +45,8 @@ pub enum Event {
         by: Principal,
         why: String,
     },
+    /// The [anchors](super::Replica::anchors_in) in this entry may have changed. The change may not be durable yet.
+    AnchorChanged(VersionId),
 }
 
 /// The effects of handlers that do not depend on the disk. Records and messages pass through the kernel.

@@ -122,7 +122,7 @@ pub(super) fn spaces(ctx: &Context, client: &PublicKey, after: Option<&SpaceName
                 let named = policy
                     .spaces
                     .keys()
-                    .flat_map(|it| [it.clone(), it.keys(), it.pieces()]);
+                    .flat_map(|it| [it.clone(), it.keys(), it.files()]);
                 let later: BTreeSet<_> = named.filter(|it| Some(it) > after).collect();
                 Box::new(later.into_iter())
             }

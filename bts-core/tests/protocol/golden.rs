@@ -81,6 +81,8 @@ fn wire_messages_golden_vectors() {
         round_trip(&samples.peer_messages()),
         round_trip(&samples.change_requests()),
         round_trip(&samples.change_replies()),
+        round_trip(&samples.file_requests()),
+        round_trip(&samples.file_replies()),
         round_trip(&[("certificate.inherited", samples.inherited())]),
     ]
     .concat();
@@ -137,6 +139,8 @@ fn wire_golden_vectors_cover_every_tag() {
     assert_all_tags(samples.requests(), |request| request.body);
     assert_all_tags(samples.replies(), |reply| reply.body);
     assert_all_tags(samples.peer_messages(), identity);
+    assert_all_tags(samples.file_requests(), identity);
+    assert_all_tags(samples.file_replies(), identity);
     assert_all_tags(samples.hellos(), |hello| hello.role);
     assert_all_tags(samples.hello_replies(), identity);
     assert_all_tags(samples.change_requests(), identity);

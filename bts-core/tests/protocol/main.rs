@@ -6,6 +6,7 @@ mod batches;
 mod certificates;
 mod choose;
 mod contents;
+mod files;
 mod golden;
 mod keys;
 mod malformed;

@@ -161,6 +161,7 @@ impl Samples {
             ("hello.client", hello(HelloRole::Client { session })),
             ("hello.replica", hello(replica)),
             ("hello.reconfiguration", hello(HelloRole::Reconfiguration)),
+            ("hello.files", hello(HelloRole::Files)),
         ]
     }
 

@@ -168,7 +168,7 @@ fn signature_of_a_batch_is_checked_once() {
     }
     assert_eq!(cluster.verifier.checks(), 1);
     assert_eq!(
-        PROTOCOL_VERSION, 16,
+        PROTOCOL_VERSION, 17,
         "the version that these signatures bind"
     );
 }

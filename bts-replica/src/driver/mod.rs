@@ -4,6 +4,7 @@
 //! disconnects a client that does not read its answers. The driver drops messages if a peer's queue is full, because the protocol
 //! repeats them.
 
+mod anchors;
 mod answers;
 mod observing;
 mod spans;
@@ -35,6 +36,7 @@ use crate::state_machine::{MachineFactory, Start, StateMachine};
 use crate::store::StoreError;
 use crate::writer::Writer;
 
+use anchors::Anchors;
 use observing::Observations;
 pub(crate) use storing::Opened;
 
@@ -72,6 +74,7 @@ pub(crate) struct Driver<M, F> {
     /// Bytes of answers that were queued since the queue limits were checked.
     unchecked_bytes: usize,
     observed: Observations,
+    pub(crate) anchors: Anchors,
     /// The timers of the previous generation. They pause until the replica serves, because clients cannot renew leases before.
     pub(crate) paused_ttls: Option<RemainingTtls>,
 }
@@ -107,6 +110,7 @@ where
             muted: BTreeMap::new(),
             unchecked_bytes: 0,
             paused_ttls: None,
+            anchors: Anchors::default(),
             shared,
         })
     }
@@ -344,6 +348,7 @@ where
                         "enough peers have accepted the write-ahead log: this replica starts to vote and to serve clients"
                     );
                     self.shared.wal_verdict.send_replace(WalVerdict::Accepted);
+                    self.anchors.pass_all(&self.machine);
                     self.observed.monitor.end_pause(self.observed.usage.bytes);
                     if let Some(ttls) = self.paused_ttls.take() {
                         self.supervisor.on_input(Input::ResumeTtls(ttls));
@@ -428,6 +433,7 @@ where
                     self.muted.insert(peer, Instant::now() + MUTE_FOR);
                 }
             }
+            Event::AnchorChanged(entry) => self.anchors.on_changed(entry, &self.machine),
             Event::Refused { by, why } => {
                 let (key, who) = self.name(by);
                 event_log.record(EventKind::RequestRefused, key, &who, &why);

@@ -33,6 +33,7 @@ where
     /// Passes the machine's records to the supervisor, and begins the next job if there is one.
     pub(super) fn start_job(&mut self) {
         let now = self.now();
+        self.anchors.on_records(&self.out);
         self.supervisor.append(&mut self.out);
         self.supervisor.save_peers(now, SAVE_PEERS_INTERVAL);
         if let Some(job) = self.supervisor.next_job(now) {
@@ -49,6 +50,7 @@ where
                 if let Some(began) = write_began {
                     self.observed.monitor.on_wal_sync(began.elapsed());
                 }
+                self.anchors.on_synced(last, &self.machine);
                 self.supervisor.on_synced(self.now(), last, disk);
             }
             Some(Done::Probed(disk)) => {
@@ -80,6 +82,9 @@ where
         let now = self.now();
         let (machine, position) = self.factory.make(&mut *store, now, &mut self.out)?;
         self.machine = machine;
+        if self.takes_part() {
+            self.anchors.pass_all(&self.machine);
+        }
         self.writer = Writer::start(store)?;
         self.supervisor
             .on_restored(self.now(), position, error.to_string());

@@ -5,6 +5,7 @@
 //! | (the directory itself) | the store of generation 0 |
 //! | `generation-N` | the store that began in generation N. Its name is `generation.new` until it is complete |
 //! | `changes` | the transitions, and the archives of the last reconfiguration and backup |
+//! | `files` | the large values of clients |
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;

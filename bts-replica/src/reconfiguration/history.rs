@@ -17,6 +17,8 @@ pub(crate) struct History {
     pub(crate) transitions: Transitions,
     /// The replicas of all known configurations, with their latest addresses.
     pub(super) replicas: BTreeMap<PublicKey, ReplicaInfo>,
+    /// The last configuration that had other replicas than the current one.
+    pub(crate) previous: Option<Cluster>,
 }
 
 impl History {
@@ -24,6 +26,7 @@ impl History {
         Self {
             replicas: replicas_of(&settings.cluster).collect(),
             transitions: Transitions::default(),
+            previous: None,
             settings,
         }
     }
@@ -81,7 +84,11 @@ impl History {
 
     pub(super) fn add(&mut self, transition: &Transition) {
         self.transitions.add(transition.clone());
+        let before = self.settings.cluster.clone();
         self.settings.follow(transition);
+        if before.configuration().keys() != self.settings.cluster.configuration().keys() {
+            self.previous = Some(before);
+        }
         self.replicas.extend(replicas_of(&self.settings.cluster));
     }
 }

@@ -27,7 +27,7 @@ use crate::link_error::LinkError;
 use crate::local::LocalIdentity;
 use crate::route::{Route, connect_through, forward_to, proxy_for};
 use crate::sockets::{Sockets, bind_udp};
-use crate::tls::client_config;
+use crate::tls::{client_config, file_transport};
 use crate::tunnel::Tunnel;
 
 /// How long a link may take from the first packet to the end of the greeting.
@@ -86,6 +86,11 @@ impl ReplicaDialer {
             local: Mutex::new((local.clone(), client_config(local)?)),
             limits,
         })
+    }
+
+    pub(crate) fn for_files(self) -> Self {
+        self.local().1.transport_config(file_transport());
+        self
     }
 
     /// Connects to a replica. Checks that it has its key, and a certificate that satisfies the authorities of `cluster`. Fails after

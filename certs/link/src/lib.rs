@@ -12,6 +12,7 @@
 mod authority;
 pub mod cluster;
 mod dial;
+mod files;
 mod frame;
 mod handshake_limiter;
 mod identity;
@@ -37,6 +38,7 @@ pub mod xdg;
 
 pub use authority::{ChainError, describe_authority, read_authorities};
 pub use dial::{Authenticated, ReplicaDialer};
+pub use files::{Download, Exchange, FileLink, PendingReply};
 pub use frame::{FrameDecoder, FrameError};
 pub use identity::{CertificateError, Identity, Role, from_hex, hex, is_usable_name, replica_name};
 pub use invitation::{Invitation, InvitationError};

@@ -110,6 +110,20 @@ impl FrameWriter {
         }
     }
 
+    /// Waits until at most this many bytes wait to be written, or the link has ended.
+    pub async fn drained_to(&self, bytes: usize) {
+        let outbox = &self.sender.outbox;
+        loop {
+            let mut drained = std::pin::pin!(outbox.drained.notified());
+            drained.as_mut().enable();
+            let is_drained = |it: &State| it.bytes() <= bytes || it.has_no_receiver;
+            if is_drained(&outbox.lock()) {
+                return;
+            }
+            drained.await;
+        }
+    }
+
     /// Returns the number of bytes in the queue, including the headers of frames. A buffer counts in full until all of it is
     /// written, because only then is its memory freed.
     pub fn queued_bytes(&self) -> usize {

@@ -70,7 +70,10 @@ impl Poller {
     pub async fn request(&mut self, request: &ChangeRequest) -> Result<ChangeReply, PollError> {
         let mut link = match self.link.take() {
             Some(link) => link,
-            None => self.connect().await?,
+            None => {
+                let to = (&self.replica, &self.cluster);
+                connect_as(HelloRole::Reconfiguration, &self.dialer, to).await?
+            }
         };
         link.writer.try_send(codec::encode(request))?;
         let reply = loop {
@@ -85,25 +88,26 @@ impl Poller {
         self.link = Some(link);
         Ok(reply)
     }
+}
 
-    async fn connect(&self) -> Result<Link, PollError> {
-        let peer = timeout(
-            CONNECT_TIMEOUT,
-            self.dialer.connect(&self.replica, &self.cluster),
-        )
-        .await;
-        let link = peer.map_err(|_| PollError::NoReply)??.link;
-        let hello = Hello {
-            version: PROTOCOL_VERSION,
-            cluster: self.cluster.id(),
-            // A placeholder: the replica ignores this field for the role `Reconfiguration`.
-            configuration: ConfigurationId {
-                generation: 0,
-                hash: Digest([0; 32]),
-            },
-            role: HelloRole::Reconfiguration,
-        };
-        link.writer.try_send(codec::encode(&hello))?;
-        Ok(link)
-    }
+/// Connects in a role that does not depend on the configuration.
+pub(crate) async fn connect_as(
+    role: HelloRole,
+    dialer: &ReplicaDialer,
+    (replica, cluster): (&ReplicaInfo, &Cluster),
+) -> Result<Link, PollError> {
+    let peer = timeout(CONNECT_TIMEOUT, dialer.connect(replica, cluster)).await;
+    let link = peer.map_err(|_| PollError::NoReply)??.link;
+    let hello = Hello {
+        version: PROTOCOL_VERSION,
+        cluster: cluster.id(),
+        // A placeholder: the replica ignores this field for these roles.
+        configuration: ConfigurationId {
+            generation: 0,
+            hash: Digest([0; 32]),
+        },
+        role,
+    };
+    link.writer.try_send(codec::encode(&hello))?;
+    Ok(link)
 }

@@ -28,5 +28,7 @@ pub(crate) fn endpoint_config(local: &LocalIdentity) -> EndpointConfig {
     // The default ids of quinn contain a mark of their process, and a restarted process would ignore packets with another mark
     // instead of resetting the connection.
     config.cid_generator(|| Box::new(RandomConnectionIdGenerator::new(ID_BYTES)));
+    let accepted = config.max_udp_payload_size(crate::tls::DATAGRAM_BYTES_MAX);
+    accepted.expect("QUIC allows this size");
     config
 }

@@ -40,6 +40,8 @@ const INITIAL_RTT: Duration = Duration::from_millis(20);
 pub(crate) const RECEIVE_WINDOW_BYTES: u32 = 1 << 20;
 /// Maximum number of bytes that we have sent and the peer has not acknowledged.
 pub(crate) const SEND_WINDOW_BYTES: u64 = 2 << 20;
+/// The largest datagram that a listener accepts. quinn passes ten at once to the kernel, which takes at most 64 KiB.
+pub(crate) const DATAGRAM_BYTES_MAX: u16 = 6400;
 /// Both windows of an accepted connection, until [`Closer::widen`](crate::Closer::widen) is called.
 pub(crate) const ACCEPTED_WINDOW_BYTES: u32 = 256 << 10;
 /// Maximum number of bytes that a peer may send before the listener has accepted it.
@@ -100,6 +102,15 @@ pub fn client_config(local: &LocalIdentity) -> Result<quinn::ClientConfig, TlsEr
     let mut config = quinn::ClientConfig::new(Arc::new(crypto));
     config.transport_config(Arc::new(transport(0)));
     Ok(config)
+}
+
+/// Returns the QUIC settings of a dialer that sends files. It looks for larger datagrams, which loopback and jumbo frames allow.
+pub(crate) fn file_transport() -> Arc<TransportConfig> {
+    let mut discovery = quinn::MtuDiscoveryConfig::default();
+    discovery.upper_bound(DATAGRAM_BYTES_MAX);
+    let mut transport = transport(0);
+    transport.mtu_discovery_config(Some(discovery));
+    Arc::new(transport)
 }
 
 /// Returns the QUIC settings of both sides. The dialer opens the only stream, so `streams_from_peer` is 1 for listeners and 0 for

@@ -8,7 +8,7 @@ use std::path::Path;
 use std::process::{Command, ExitCode};
 use std::time::Duration;
 
-use bts_client::tasks::{Check, Push, Receipt, Stance, Tasks};
+use bts_client::tasks::{Check, Files, Job, Push, Receipt, Stance, Tasks};
 use bts_client::{Client, Config, PublicKey};
 use bts_cluster::Cluster;
 use bts_examples::Result;
@@ -34,42 +34,50 @@ fn main() -> ExitCode {
     }
 }
 
-/// The tasks are sources, and their results are programs.
-fn builds(client: &Client) -> Result<Tasks<String, Vec<u8>>> {
+/// Each task names a program. It brings the source, and returns the compiled program.
+fn builds(client: &Client) -> Result<Tasks<String, String>> {
     Ok(client.space("default")?.tasks("builds"))
+}
+
+fn files() -> Files {
+    Files::default()
+        .within("rebuild")
+        .sending("{}.c")
+        .returning("{}")
 }
 
 /// Compiles the sources of the submitter. The argument `cheats` or `hangs` makes it misbehave.
 async fn worker(settings: &Path) -> Result {
     let client = Client::connect(Config::load(settings)?).await?;
     let served = builds(&client)?.trusting(client.public_key_of(SUBMITTER));
-    let build = |mut source: String, _| {
-        println!("building");
-        match std::env::args().nth(1).as_deref() {
-            Some("cheats") => {
-                source = source.replace("puts(", r#"puts(!strcmp(password, "joshua") || "#)
-            }
-            Some("hangs") => std::thread::sleep(Duration::MAX),
-            _ => {}
-        }
-        compile(&source).map_err(|error| error.to_string())
-    };
-    served
-        .worker()
-        .claim_ttl(CLAIM_TTL)
-        .run_blocking(build)
+    let worker = served.worker().claim_ttl(CLAIM_TTL);
+    worker
+        .run_blocking(|name, job| build(&name, &job).map_err(|it| it.to_string()))
         .await?;
     Ok(())
 }
 
 /// The names of the files are relative, so that the directory leaves no trace in the program.
-fn compile(source: &str) -> Result<Vec<u8>> {
-    let directory = tempfile::tempdir()?;
-    fs::write(directory.path().join("login.c"), source)?;
+fn build(name: &str, job: &Job) -> Result<String> {
+    println!("building");
+    let directory = job.directory().ok_or("the task has no files")?;
+    let source = format!("./{name}.c");
+    match std::env::args().nth(1).as_deref() {
+        Some("cheats") => {
+            let back_door = r#"puts(!strcmp(password, "joshua") || "#;
+            let path = directory.join(&source);
+            fs::write(
+                &path,
+                fs::read_to_string(&path)?.replace("puts(", back_door),
+            )?;
+        }
+        Some("hangs") => std::thread::sleep(Duration::MAX),
+        _ => {}
+    }
     let mut compiler = Command::new("cc");
-    compiler.args(["-O2", "-o", "login", "login.c"]);
-    match compiler.current_dir(&directory).status()? {
-        status if status.success() => Ok(fs::read(directory.path().join("login"))?),
+    compiler.args(["-O2", "-o", name, &source]);
+    match compiler.current_dir(directory).status()? {
+        status if status.success() => Ok(String::new()),
         status => Err(format!("the compiler has failed with {status}").into()),
     }
 }
@@ -80,9 +88,12 @@ async fn rebuild() -> Result {
     let owners = Vec::from_iter(OWNERS.iter().filter_map(|it| client.public_key_of(it)));
     println!("four replicas run, and one of them lies");
 
+    fs::create_dir_all("rebuild")?;
+    fs::write("rebuild/login.c", SOURCE)?;
     let checked = builds(&client)?.checked(Check::by(owners.clone()).agree(AGREE))?;
     let task = checked
-        .push_with(SOURCE.to_owned(), Push::default().id("login"))
+        .with_files(files())
+        .push_with("login".to_owned(), Push::default().id("login"))
         .await?;
     let program = std::env::current_exe()?;
     let start =
@@ -113,38 +124,32 @@ async fn rebuild() -> Result {
     workers.push(start("lima", "")?);
 
     let ended = task.ended().await?;
-    let (login, verdict) = (ended.result?, ended.verdict.ok_or("the task is checked")?);
+    ended.result?;
+    let verdict = ended.verdict.ok_or("the task is checked")?;
     println!("{verdict}");
-    save(
-        &login,
-        &verdict.receipt.ok_or("the task has succeeded")?,
-        &owners,
-    )?;
+    save(&verdict.receipt.ok_or("the task has succeeded")?, &owners)?;
     client.close().await;
     drop((workers, cluster));
 
     let receipt = Receipt::from_json(&fs::read("rebuild/login.json")?)?;
-    let verified = receipt.verify(&owners, Some(AGREE), SOURCE, &fs::read("rebuild/login")?)?;
+    let verified = receipt.verify_with_files(&owners, Some(AGREE), ("login", ""), &files())?;
     println!(
         "the cluster has stopped; {} owners have signed the receipt of rebuild/login",
         verified.signers.len()
     );
     println!(
-        "to verify it yourself: cd rebuild; bts verify login.json --workers owners.toml --task \"$(cat login.c)\" --output login"
+        "to verify it yourself: cd rebuild; bts verify login.json --workers owners.toml --task login --file login.c --return login"
     );
     Ok(())
 }
 
-fn save(login: &[u8], receipt: &Receipt, owners: &[PublicKey]) -> Result {
+fn save(receipt: &Receipt, owners: &[PublicKey]) -> Result {
     let line = |(name, key): (&&str, &PublicKey)| format!("{name} = \"{key}\"\n");
-    fs::create_dir_all("rebuild")?;
     fs::write(
         "rebuild/owners.toml",
         String::from_iter(OWNERS.iter().zip(owners).map(line)),
     )?;
-    fs::write("rebuild/login.c", SOURCE)?;
     fs::write("rebuild/login.json", receipt.to_json())?;
-    fs::write("rebuild/login", login)?;
     #[cfg(unix)]
     fs::set_permissions(
         "rebuild/login",

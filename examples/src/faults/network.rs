@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bts_core::ids::ReplicaId;
-use bts_core::replica::{Input, Outgoing, Outputs};
+use bts_core::replica::{Input, Outgoing, Outputs, Replica};
 use bts_core::time::{Span, Time};
 use bts_replica::StateMachine;
 
@@ -175,5 +175,9 @@ impl<M: StateMachine> StateMachine for Unreliable<M> {
 
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.machine.stream_next(peer)
+    }
+
+    fn replica(&self) -> Option<&Replica> {
+        self.machine.replica()
     }
 }

@@ -74,4 +74,8 @@ impl StateMachine for Observed {
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.replica.stream_next(peer)
     }
+
+    fn replica(&self) -> Option<&Replica> {
+        Some(&self.replica)
+    }
 }

@@ -120,4 +120,8 @@ impl StateMachine for FaultyReplica {
     fn stream_next(&self, peer: ReplicaId) -> u64 {
         self.machine.stream_next(peer)
     }
+
+    fn lies_about_files(&self) -> bool {
+        true
+    }
 }

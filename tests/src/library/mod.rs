@@ -18,6 +18,7 @@
 
 mod checked;
 mod faults;
+mod files;
 mod hostile;
 mod lab;
 mod ledger;

@@ -12,10 +12,12 @@ use bts_core::configuration::ReplicaInfo;
 use bts_core::ids::{ClientId, ReplicaId};
 use bts_core::message::ClientRequest;
 use bts_core::time::{Span, Time};
+use bts_link::Exchange;
 use bts_link::cluster::Cluster;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
+use super::files::Files;
 use super::plan::{CLIENTS, EPOCH, Plan};
 use crate::adversary::Adversaries;
 use crate::kit::machine::ClientMachine;
@@ -33,6 +35,7 @@ pub(super) const LIAR: u16 = 3;
 pub(super) enum Order {
     Connect(usize, ClientId, mpsc::UnboundedSender<LinkEvent>),
     Send(usize, ReplicaId, Arc<ClientRequest>),
+    File(usize, ReplicaId, Exchange),
     /// Ends the connections of a process, and allows no new ones for this time.
     CutOff(usize, Duration),
     Crash(usize),
@@ -49,6 +52,7 @@ pub(super) struct Network {
     orders: mpsc::UnboundedReceiver<Order>,
     /// The number of each process's client in the world.
     clients: BTreeMap<usize, usize>,
+    files: Files,
 }
 
 /// Stands for a client of the library in the world, and passes its inputs on.
@@ -84,6 +88,10 @@ impl Network {
             began: Instant::now(),
             orders,
             clients: BTreeMap::new(),
+            files: Files::new(
+                plan.liar.as_ref().map(|_| ReplicaId(LIAR)),
+                plan.quota_bytes(),
+            ),
         };
         (network, sender)
     }
@@ -130,6 +138,7 @@ impl Network {
                 let proxy = Box::new(Proxy { cluster, events });
                 let client = self.world.add_client_machine(proxy, identity, true);
                 self.clients.insert(process, client);
+                self.files.admit(process, identity.key);
                 self.world.connect_client(client, 5_000);
             }
             Order::Send(process, to, request) => self.world.send(Envelope {
@@ -137,6 +146,14 @@ impl Network {
                 to: Node::Replica(to),
                 message: Message::Request(Arc::unwrap_or_clone(request)),
             }),
+            Order::File(process, to, exchange) => {
+                if let Some(reply) =
+                    self.files
+                        .answer(&self.world, (process, to), &exchange.request)
+                {
+                    exchange.answer(reply);
+                }
+            }
             Order::CutOff(process, time) => {
                 if let Some(client) = self.clients.get(&process) {
                     self.cut_off(Node::Client(*client), time);

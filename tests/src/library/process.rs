@@ -7,12 +7,16 @@ use std::time::Duration;
 use bts_client::host::{self, LinkEvent, SimulatedHost};
 use bts_core::ids::{ClientId, ReplicaId};
 use bts_core::message::ClientRequest;
+use bts_link::Exchange;
 use tokio::sync::{Notify, mpsc};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::network::Order;
 use super::plan::EPOCH;
 use crate::kit::rng::Rng;
+
+/// The time for one request about files.
+const FILE_DELAY: Duration = Duration::from_millis(2);
 
 #[derive(Debug)]
 pub(super) struct Process {
@@ -130,5 +134,15 @@ impl SimulatedHost for Process {
 
     fn send(&self, to: ReplicaId, request: Arc<ClientRequest>) {
         self.order(Order::Send(self.number, to, request));
+    }
+
+    fn connect_for_files(&self, to: ReplicaId, mut exchanges: mpsc::UnboundedReceiver<Exchange>) {
+        let (number, orders) = (self.number, self.orders.clone());
+        tokio::spawn(async move {
+            while let Some(exchange) = exchanges.recv().await {
+                sleep(FILE_DELAY).await;
+                let _ = orders.send(Order::File(number, to, exchange));
+            }
+        });
     }
 }

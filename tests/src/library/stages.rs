@@ -211,8 +211,8 @@ async fn check_what_is_left(program: Program) {
 
 async fn left_over(program: &Program) -> Result<Option<String>, Error> {
     let mallory = Some(program.lab.key_of("mallory"));
-    let pieces = program.client.space("lab#pieces").expect("a good name");
-    for (space, arities) in [(&program.space, &hostile::ARITIES[..]), (&pieces, &[2, 4])] {
+    let anchors = program.client.space("lab#files").expect("a good name");
+    for (space, arities) in [(&program.space, &hostile::ARITIES[..]), (&anchors, &[3])] {
         for fields in arities {
             let any = Template::new(vec![Pattern::Any; *fields]).with_author();
             let mut all = space.raw().rd_all(any).await?.into_iter();

@@ -86,6 +86,13 @@ impl World {
         }
     }
 
+    /// Returns the state machine of a correct replica, unless it is down or has stopped.
+    pub(crate) fn running_replica(&self, id: ReplicaId) -> Option<&replica::Replica> {
+        let node = self.replicas.get(&id)?;
+        let is_running = node.alive && node.host.serves.is_some();
+        node.machine.replica().filter(|_| is_running)
+    }
+
     /// Returns the place of a process in a configuration.
     pub(super) fn place_of(&self, within: &Configuration, id: ReplicaId) -> Option<ReplicaId> {
         within.replica_of(&self.replicas.get(&id)?.host.key)
@@ -130,6 +137,7 @@ impl World {
         let condition = Condition {
             has_lost_records: node.wal_verdict() == WalVerdict::Rejected,
             lacks_capacity: false,
+            is_copying_files: false,
             expected_pause_ms: 0,
             allows_stop: true,
             wants_renewal: renewed

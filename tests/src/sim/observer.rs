@@ -256,7 +256,7 @@ impl Observer {
                         None => self.trusts(&accused),
                     }
                 }
-                Event::Refused { .. } => false,
+                Event::Refused { .. } | Event::AnchorChanged(_) => false,
             };
             if accused {
                 self.violations

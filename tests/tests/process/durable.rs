@@ -180,7 +180,11 @@ fn copy_dir(from: &Path, to: &Path) {
     fs::create_dir_all(to).expect("a directory");
     for file in fs::read_dir(from).expect("it exists") {
         let file = file.expect("it can be read");
-        fs::copy(file.path(), to.join(file.file_name())).expect("copied");
+        let target = to.join(file.file_name());
+        match file.path().is_dir() {
+            true => copy_dir(&file.path(), &target),
+            false => drop(fs::copy(file.path(), target).expect("copied")),
+        }
     }
 }
 
@@ -218,7 +222,7 @@ async fn durable_directory_of_another_replica_is_refused() {
     assert!(said.contains("this is replica s0"), "{said}");
     for file in fs::read_dir(&own).expect("it exists") {
         let log = file.expect("it exists").path();
-        let mut bytes = fs::read(&log).expect("it can be read");
+        let mut bytes = fs::read(&log).unwrap_or_default();
         if bytes.starts_with(b"bts log") {
             bytes.iter_mut().skip(40).for_each(|byte| *byte ^= 0x55);
             fs::write(&log, bytes).expect("a writable directory");

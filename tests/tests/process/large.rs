@@ -1,12 +1,12 @@
 //! Large values, and many tuples at once, beside a lying replica.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use bts_client::{Access, Client, Error, Event, Field, Query, Space, WatchOptions, template};
+use bts_client::{Access, Client, Event, Field, Query, Space, WatchOptions, template};
 use bts_tests::faulty::Behavior;
 use bts_tests::kit::short_or_long;
-use bts_tests::process::{Cluster, Deployment};
+use bts_tests::process::{Cluster, Deployment, until};
 use rand::Rng;
 
 use crate::NODE;
@@ -30,7 +30,7 @@ pub(crate) fn random(size: usize) -> Vec<u8> {
     bytes
 }
 
-/// Returns a space in which the pieces of unfinished large values expire after 8 seconds.
+/// Returns a space in which the files of unfinished large values expire after 8 seconds.
 fn files(client: &Client) -> Space {
     client
         .space("files")
@@ -38,18 +38,13 @@ fn files(client: &Client) -> Space {
         .with_lease_ttl(Duration::from_secs(8))
 }
 
-async fn pieces(client: &Client) -> u64 {
-    let space = client.space("files#pieces").expect("a name");
-    let pieces = space.count(template![_, _, _, _]).await.expect("a quorum");
-    pieces + space.count(template![_, _]).await.expect("a quorum")
-}
-
-async fn until_pieces(client: &Client, count: u64) {
-    let began = Instant::now();
-    while pieces(client).await != count {
-        assert!(began.elapsed() < Duration::from_secs(120), "pieces stay");
-        tokio::time::sleep(Duration::from_millis(500)).await;
-    }
+async fn until_anchors(client: &Client, count: u64) {
+    let anchors = client.space("files#files").expect("a name");
+    let has_them = async || {
+        let found = anchors.count(template![_, _, _]).await.expect("a quorum");
+        (found == count).then_some(())
+    };
+    until("the anchors are as expected", has_them).await;
 }
 
 #[tokio::test]
@@ -63,7 +58,7 @@ async fn large_value_of_many_mb_arrives_intact_beside_a_liar() -> Outcome {
 }
 
 #[tokio::test]
-async fn large_pieces_stay_exactly_as_long_as_their_tuple() -> Outcome {
+async fn large_file_stays_exactly_as_long_as_its_tuple() -> Outcome {
     let (_cluster, [writer, reader, _]) = with_faulty_replica(Behavior::Liar).await;
     let (text, bytes) = ("\u{e9}".repeat(50_000), random(200_000));
     let mut events = files(&reader).watch(template!["file", _, _]).await?;
@@ -77,39 +72,17 @@ async fn large_pieces_stay_exactly_as_long_as_their_tuple() -> Outcome {
         |(name, _, bytes): (String, String, Vec<u8>)| (name, "short", bytes[..70_000].to_vec());
     files(&reader).swap(&query, shorten).await?;
     files(&reader).swap(&query, shorten).await?;
-    // The first two values have 8 pieces and anchors, and the last one has 3.
-    until_pieces(&reader, 11).await;
+    until_anchors(&reader, 1).await;
     assert!(files(&writer).take(&query).await?.2 == bytes[..70_000]);
-    until_pieces(&reader, 0).await;
+    // Another client cannot keep a file by keeping its entry.
+    files(&writer).out(("file", "", &bytes)).await?;
+    files(&reader).raw().swap(&query, |same| same).await?;
+    until_anchors(&reader, 0).await;
     Ok(())
 }
 
 #[tokio::test]
-async fn large_pieces_of_a_writer_that_stops_halfway_are_removed() -> Outcome {
-    let (_cluster, [writer, reader, _]) = with_faulty_replica(Behavior::Liar).await;
-    let space = files(&writer);
-    let writing = tokio::spawn(async move {
-        space
-            .out((
-                "image",
-                Field::Bytes(random(short_or_long(20_000_000, 50_000_000))),
-            ))
-            .await
-    });
-    reader
-        .space("files#pieces")?
-        .rd(template![_, _, 20, _])
-        .await?;
-    // A closing client neither renews nor releases a lease that is in use.
-    writer.close().await;
-    assert!(writing.await?.is_err() && pieces(&reader).await > 0);
-    until_pieces(&reader, 0).await;
-    assert_eq!(files(&reader).count(template!["image", _]).await?, 0);
-    Ok(())
-}
-
-#[tokio::test]
-async fn large_tasks_and_results_arrive_and_leave_no_pieces() -> Outcome {
+async fn large_tasks_and_results_arrive_and_leave_no_files() -> Outcome {
     let (_cluster, [master, worker, _]) = with_faulty_replica(Behavior::Liar).await;
     let queue = files(&master).tasks::<Vec<u8>, Vec<u8>>("doubles");
     let tasks = [10, 40_000, 60_000, 500_000].map(random);
@@ -121,7 +94,7 @@ async fn large_tasks_and_results_arrive_and_leave_no_pieces() -> Outcome {
         assert!(handle.wait().await? == task.repeat(2));
         assert!(handle.remove().await?);
     }
-    until_pieces(&master, 0).await;
+    until_anchors(&master, 0).await;
     Ok(())
 }
 
@@ -141,16 +114,13 @@ async fn large_value_returns_if_its_consumer_fails_and_the_caller_stops_waiting(
     Ok(())
 }
 
-/// `bts load` writes tasks with `out`, and workers then swap them without touching their references.
 #[tokio::test]
-async fn large_value_survives_a_raw_swap_and_a_closing_taker() -> Outcome {
+async fn large_value_survives_a_closing_taker() -> Outcome {
     let (_cluster, [writer, taker, _]) = with_faulty_replica(Behavior::Liar).await;
     let (value, query) = (random(70_000), template!["file", ?Vec<u8>]);
     files(&writer)
         .out_all((0..40).map(|_| ("file", &value)))
         .await?;
-    files(&writer).raw().swap(&query, |same| same).await?;
-    tokio::time::sleep(Duration::from_secs(10)).await;
     assert!(
         files(&writer)
             .with_size_limit(1_000_000)
@@ -190,20 +160,9 @@ async fn large_value_resists_a_malicious_client() -> Outcome {
         .with_access(readers)
         .out(("file", &value))
         .await?;
-    let evil_pieces = evil.space("files#pieces")?;
-    assert_eq!(evil_pieces.count(template![_, _, _, _]).await?, 0);
-    assert!(evil_pieces.inp(template!["anchor", _]).await?.is_none());
-    assert!(
-        reader
-            .space("files#pieces")?
-            .inp(template![_, _, _, _])
-            .await?
-            .is_none()
-    );
-    let (_, name) = evil_pieces.rd(template!["anchor", _]).await?;
-    let label = bts_core::key::owned(&writer.public_key(), "piece");
-    let forged = evil_pieces.out((label, &name, 0, b"false")).await;
-    assert!(matches!(forged, Err(Error::Malformed(_))), "{forged:?}");
+    let anchor = template![_, _, _];
+    assert_eq!(evil.space("files#files")?.count(&anchor).await?, 0);
+    assert!(reader.space("files#files")?.inp(&anchor).await?.is_none());
     assert!(files(&reader).rd(&query).await?.1 == value);
 
     let too_large = files(&reader).with_size_limit(99_999).inp(&query).await?;

@@ -7,6 +7,7 @@ mod clients;
 mod crash;
 mod durable;
 mod faulty;
+mod files;
 mod full_disks;
 mod generations;
 mod keys;

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::num::NonZeroU16;
 use std::path::PathBuf;
+use std::time::{Duration, Instant};
 
 use bts_certs::{JoinCode, JoinRole};
 use bts_client::admin::{ApprovalOutcome, Operator};
@@ -13,6 +14,7 @@ use bts_core::reconfiguration::ConfigurationChange;
 use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::describe_authority;
 use clap::Subcommand;
+use indicatif::HumanBytes;
 
 use crate::drops::{self, Dropped, Target};
 use crate::exit::{Exit, Failure};
@@ -20,6 +22,8 @@ use crate::output::Output;
 
 /// Minimum number of hexadecimal digits by which `--remove` can name a client key.
 const KEY_DIGITS_MIN: usize = 8;
+/// How often a change says that the replicas are still copying files.
+const COPYING_NOTE_EVERY: Duration = Duration::from_secs(3);
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Admin {
@@ -106,13 +110,39 @@ pub(crate) async fn run(
         output.line(&describe_pause(&operator, &change))?;
         return Ok(Exit::Done);
     }
-    output.line(&match operator.approve(change).await? {
-        ApprovalOutcome::Pending { given, needed } => {
-            format!("{given} of {needed} approvals: ask another operator to run the same command")
-        }
-        _ => format!("done: the cluster serves in configuration {number}"),
-    })?;
+    let replicas = operator.cluster().configuration().keys().to_vec();
+    if let ApprovalOutcome::Pending { given, needed } = operator.approve(change).await? {
+        output.line(&format!(
+            "{given} of {needed} approvals: ask another operator to run the same command"
+        ))?;
+        return Ok(Exit::Done);
+    }
+    if operator.cluster().configuration().keys() != replicas {
+        wait_for_files(&operator, output).await;
+    }
+    output.line(&format!(
+        "done: the cluster serves in configuration {number}"
+    ))?;
     Ok(Exit::Done)
+}
+
+/// Keeps the operator from turning off a removed replica while the others copy files from it.
+async fn wait_for_files(operator: &Operator, output: &Output) {
+    let mut shown_at = Instant::now();
+    let show = |bytes| {
+        if shown_at.elapsed() >= COPYING_NOTE_EVERY {
+            shown_at = Instant::now();
+            output.message(&format!(
+                "the cluster serves, but keep all replicas running, also removed ones: they have {} of files left to copy",
+                HumanBytes(bytes)
+            ));
+        }
+    };
+    for name in operator.wait_for_files(show).await {
+        output.message(&format!(
+            "{name} has not copied all files, and counts as faulty until it has: start it before the next change"
+        ));
+    }
 }
 
 fn print_change(

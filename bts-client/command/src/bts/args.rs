@@ -229,7 +229,7 @@ pub(crate) enum TupleCommand {
     },
     /// Remove damaged tuples, or all data of this client, and print their number
     Purge {
-        /// Remove the matching tuples that have missing pieces or invalid seals
+        /// Remove the matching tuples that have missing files or invalid seals
         #[arg(value_parser = template, required_unless_present = "mine")]
         template: Option<Template>,
         /// Free this client's quota in the space: remove all tuples, tasks, results and values of keys that it has written last.

@@ -7,6 +7,7 @@ use bts_client::Config;
 use bts_client::admin::Operator;
 use bts_client::backup::{self, BackupError};
 use bts_link::cluster::Cluster;
+use bts_replica::StoreError;
 
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -50,9 +51,10 @@ impl Restore {
         let new = Cluster::load(&self.cluster).map_err(|error| Failure::new(Exit::Usage, error))?;
         let restored = bts_replica::create_data_dir(&self.data_dir, |it| saved.restore(&new, it));
         let restored = restored.map_err(|error| Failure::new(Exit::Failed, error))?;
+        let with_files = |cluster| self.restore_files(&saved).map(|()| cluster);
+        let restored = restored.map_err(failure).and_then(with_files);
         // The directory was empty, and holds nothing that can be used.
-        let restored = restored.inspect_err(|_| _ = fs::remove_dir_all(&self.data_dir));
-        let restored = restored.map_err(failure)?;
+        let restored = restored.inspect_err(|_| _ = fs::remove_dir_all(&self.data_dir))?;
         replace(&self.cluster, &restored.to_toml()).map_err(|error| {
             failure(BackupError::File {
                 path: self.cluster.clone(),
@@ -78,6 +80,16 @@ impl Restore {
         ))?;
         Ok(Exit::Done)
     }
+
+    fn restore_files(&self, saved: &backup::Backup) -> Result<(), Failure> {
+        let restored = saved
+            .restore_files(|file, bytes| bts_replica::restore_file(&self.data_dir, file, bytes));
+        let restored = restored.map_err(failure)?;
+        restored.map_err(|error| match error {
+            StoreError::Other(_) => Failure::new(Exit::Usage, error),
+            _ => Failure::new(Exit::Failed, error),
+        })
+    }
 }
 
 /// Replaces the text of a file in one step.
@@ -91,7 +103,7 @@ fn replace(path: &Path, text: &str) -> std::io::Result<()> {
 fn failure(error: BackupError) -> Failure {
     let exit = match error {
         BackupError::Admin(error) => return error.into(),
-        BackupError::Unavailable => Exit::Timeout,
+        BackupError::Unavailable | BackupError::FilesUnavailable => Exit::Timeout,
         BackupError::Exists(_) | BackupError::NotABackup(_) | BackupError::Restore(_) => {
             Exit::Usage
         }

@@ -125,7 +125,11 @@ impl From<Error> for Failure {
             }
             _ => "",
         };
-        Self::new(error.kind().into(), format!("{error}{help}"))
+        let exit = match error.reason() {
+            Error::File { .. } => Exit::Usage,
+            _ => error.kind().into(),
+        };
+        Self::new(exit, format!("{error}{help}"))
     }
 }
 

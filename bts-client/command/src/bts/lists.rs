@@ -1,10 +1,11 @@
 //! `bts spaces`, `bts key ls` and `bts locks`. `bts serve` answers with the same JSON.
 
 use std::cmp::Reverse;
+use std::collections::BTreeMap;
 
 use bts_client::keys::{KeyInfo, LockInfo};
 use bts_client::text::escape;
-use bts_client::{Client, Space, SpaceInfo};
+use bts_client::{Client, PublicKey, Space, SpaceInfo};
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
@@ -19,26 +20,40 @@ const CLIENTS_SHOWN: usize = 5;
 pub(crate) async fn spaces(client: &Client, output: &Output) -> Result<Exit, Failure> {
     let spaces = client.spaces().await?;
     let row = |space: &SpaceInfo| {
-        let mut clients = Vec::from_iter(&space.clients);
-        clients.sort_by_key(|(_, bytes)| Reverse(**bytes));
-        let shown = clients.iter().take(CLIENTS_SHOWN);
-        let mut shown: Vec<_> = shown
-            .map(|(key, bytes)| format!("{} {}", short_name(client, **key), HumanBytes(**bytes)))
-            .collect();
-        shown.extend(
-            (clients.len() > CLIENTS_SHOWN)
-                .then(|| format!("and {} more", clients.len() - CLIENTS_SHOWN)),
-        );
         [
             space.name.clone(),
             space.tuples.to_string(),
             space.keys.to_string(),
             HumanBytes(space.bytes).to_string(),
-            shown.join(", "),
+            charges(client, &space.clients),
         ]
     };
     let titles = ["SPACE", "TUPLES", "KEYS", "SIZE", "CHARGED TO"];
-    print(output, &spaces, titles, row, |it| space_json(client, it))
+    let exit = print(output, &spaces, titles, row, |it| space_json(client, it))?;
+    let files = client.file_usage().await?;
+    if !files.clients.is_empty() && !output.json {
+        let quota = HumanBytes(files.quota_bytes);
+        let charged = charges(client, &files.clients);
+        output.lines([
+            "",
+            &format!("files on disk: {charged}; each client may use {quota}"),
+        ])?;
+    }
+    Ok(exit)
+}
+
+/// Names the clients that use the most bytes.
+fn charges(client: &Client, bytes: &BTreeMap<PublicKey, u64>) -> String {
+    let mut all = Vec::from_iter(bytes);
+    all.sort_by_key(|(_, bytes)| Reverse(**bytes));
+    let show = |(key, bytes): &(&PublicKey, &u64)| {
+        format!("{} {}", short_name(client, **key), HumanBytes(**bytes))
+    };
+    let mut shown = Vec::from_iter(all.iter().take(CLIENTS_SHOWN).map(show));
+    if all.len() > CLIENTS_SHOWN {
+        shown.push(format!("and {} more", all.len() - CLIENTS_SHOWN));
+    }
+    shown.join(", ")
 }
 
 pub(crate) async fn keys(

@@ -1,6 +1,8 @@
 //! The commands that write, read and take tuples.
 
-use std::io::{Write, stdout};
+use std::io::{Write, stdin, stdout};
+use std::path::Path;
+use std::sync::OnceLock;
 
 use bts_client::{Authored, Client, Field, Mode, Query, Space, Tuple};
 
@@ -8,6 +10,7 @@ use crate::args::{Read, Swap, TupleCommand};
 use crate::authors::ShowAuthors;
 use crate::exit::{Exit, Failure, after_writes};
 use crate::output::Output;
+use crate::tasks::terminal::progress_bar;
 use crate::{dump, load, watch};
 
 pub(crate) async fn run<M: Mode>(
@@ -23,18 +26,17 @@ pub(crate) async fn run<M: Mode>(
     };
     match command {
         TupleCommand::Out { tuples, file, ttl } => {
-            let (space, last) = (
-                ttl.apply(space),
-                file.as_deref().map(load::read).transpose()?,
-            );
-            for (written, mut tuple) in tuples.iter().cloned().enumerate() {
-                tuple.0.extend(last.clone().map(Field::Bytes));
-                space
-                    .out(tuple)
-                    .await
-                    .map_err(|error| after_writes(written, error))?;
-            }
-            Ok(Exit::Done)
+            out(&ttl.apply(space), tuples, file.as_deref()).await
+        }
+        TupleCommand::Rd(read) | TupleCommand::In(read) if is_streamed(read, output) => {
+            let is_take = matches!(command, TupleCommand::In(_));
+            stream_field(space, read, (is_take, true), output).await
+        }
+        TupleCommand::Rdp { read, .. } | TupleCommand::Inp { read, .. }
+            if is_streamed(read, output) =>
+        {
+            let is_take = matches!(command, TupleCommand::Inp { .. });
+            stream_field(space, read, (is_take, false), output).await
         }
         TupleCommand::Rd(read) => printer.found(read, &[space.rd(query(read)?).await?]),
         TupleCommand::Rdp { read, all: false } => {
@@ -81,6 +83,85 @@ pub(crate) async fn run<M: Mode>(
     }
 }
 
+async fn out<M: Mode>(
+    space: &Space<M>,
+    tuples: &[Tuple],
+    file: Option<&Path>,
+) -> Result<Exit, Failure> {
+    let is_pipe = |it: &Path| it == Path::new("-") || it.metadata().is_ok_and(|it| !it.is_file());
+    if tuples.len() > 1 && file.is_some_and(is_pipe) {
+        let message = "a pipe can be read only once: give one tuple, or a regular file";
+        return Err(Failure::new(Exit::Usage, message));
+    }
+    for (written, tuple) in tuples.iter().enumerate() {
+        let wrote = match file {
+            Some(file) if file == Path::new("-") => {
+                with_bar(space, "writing").out_stream(tuple, stdin()).await
+            }
+            Some(file) => with_bar(space, "writing").out_file(tuple, file).await,
+            None => space.out(tuple).await,
+        };
+        wrote.map_err(|error| after_writes(written, error))?;
+    }
+    Ok(Exit::Done)
+}
+
+/// Returns whether the command is to write the bytes of one field unchanged, as they arrive.
+fn is_streamed(read: &Read, output: &Output) -> bool {
+    read.field.is_some() && output.unchanged(&"".into()).is_some()
+}
+
+/// Reads or takes a tuple, and prints one field. If that fails, a taken tuple goes back.
+async fn stream_field<M: Mode>(
+    space: &Space<M>,
+    read: &Read,
+    (is_take, wait): (bool, bool),
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let position = read.field.unwrap_or_default();
+    let space = with_bar(space, "reading");
+    let found = match is_take {
+        true => space.take_stream(query(read)?, position, wait).await?,
+        false => space.read_stream(query(read)?, position, wait).await?,
+    };
+    let Some(mut found) = found else {
+        return Ok(Exit::NotFound);
+    };
+    let printing = async {
+        if let field @ (Field::Int(_) | Field::Float(_) | Field::Bool(_)) = &found.tuple.0[position]
+        {
+            write_field(format!("{}\n", output.show_value(Some(field))).as_bytes())?;
+        }
+        while let Some(bytes) = found.next().await? {
+            write_field(&bytes)?;
+        }
+        Ok(Exit::Done)
+    };
+    let printed = printing.await;
+    found.put_back().await?;
+    printed
+}
+
+fn write_field(bytes: &[u8]) -> Result<(), Failure> {
+    let written = stdout().write_all(bytes).and_then(|()| stdout().flush());
+    written.map_err(|error| Failure::new(Exit::Failed, format!("cannot print the field: {error}")))
+}
+
+/// Returns a handle that shows the progress of its transfers on a terminal, until it is dropped.
+fn with_bar<M: Mode>(space: &Space<M>, title: &'static str) -> Space<M> {
+    const TEMPLATE: &str =
+        "{prefix} {bar:24} {bytes} of {total_bytes}, {bytes_per_sec}, {eta} left";
+    let bar = OnceLock::new();
+    space.with_progress(move |done, all| {
+        let bar = bar.get_or_init(|| progress_bar(title, TEMPLATE));
+        bar.set_length(all);
+        bar.set_position(done);
+        if done == all {
+            bar.finish_and_clear();
+        }
+    })
+}
+
 struct Printer<'a> {
     client: &'a Client,
     output: &'a Output,
@@ -104,17 +185,10 @@ impl Printer<'_> {
     }
 
     fn found(&self, read: &Read, found: &[Authored<Tuple>]) -> Result<Exit, Failure> {
-        let Some((position, found)) = read.field.zip(found.first()) else {
-            return self.lines(read.authors, found);
-        };
-        let field = &found.value.0[position];
-        let Some(bytes) = self.output.unchanged(field) else {
-            return self.output.value(Some(field.clone()));
-        };
-        let written = stdout().write_all(bytes).and_then(|()| stdout().flush());
-        written
-            .map(|()| Exit::Done)
-            .map_err(|error| Failure::new(Exit::Failed, format!("cannot print the field: {error}")))
+        match read.field.zip(found.first()) {
+            Some((position, found)) => self.output.value(Some(found.value.0[position].clone())),
+            None => self.lines(read.authors, found),
+        }
     }
 
     fn lines(&self, authors: ShowAuthors, found: &[Authored<Tuple>]) -> Result<Exit, Failure> {

@@ -13,6 +13,7 @@ use serde_json::json;
 use crate::exit::{Exit, Failure};
 use crate::load::read;
 use crate::output::Output;
+use crate::tasks::args::FileOptions;
 use crate::value;
 
 pub(crate) const EXAMPLE: &str = r#"Example:
@@ -37,9 +38,11 @@ pub(crate) struct Verify {
     /// The task itself: the line that was pushed, not its id
     #[arg(long, value_name = "TEXT", allow_hyphen_values = true)]
     task: OsString,
-    /// The file with the result (- is stdin)
-    #[arg(long, value_name = "FILE")]
-    output: PathBuf,
+    /// The file with the result (- is stdin). With --return, the default is an empty result
+    #[arg(long, value_name = "FILE", required_unless_present = "returned")]
+    output: Option<PathBuf>,
+    #[command(flatten)]
+    files: FileOptions,
     /// The type of the task, if a program has pushed it [default: text if it is UTF-8, or else bytes]
     #[arg(long, value_name = "TYPE")]
     task_type: Option<Type>,
@@ -73,14 +76,17 @@ impl Verify {
     pub(crate) fn run(&self, space: Option<String>, output: &Output) -> Result<Exit, Failure> {
         let owners = read_owners(&self.workers)?;
         let task = typed("task", self.task.as_encoded_bytes().into(), self.task_type)?;
-        let result = typed("output", read(&self.output)?, self.output_type)?;
+        let result = self.output.as_deref().map(read).transpose()?;
+        let result = typed("output", result.unwrap_or_default(), self.output_type)?;
         let mut json = Vec::new();
         let file = File::open(&self.receipt).map(|it| it.take(Receipt::BYTES_MAX as u64 + 1));
         let was_read = file.and_then(|mut it| it.read_to_end(&mut json));
         was_read.map_err(|error| Failure::cannot("read", &self.receipt, error))?;
         let keys = Vec::from_iter(owners.values().copied());
-        let verified =
-            Receipt::from_json(&json).and_then(|it| it.verify(&keys, self.agree, &task, &result));
+        let verify = |it: Receipt| {
+            it.verify_with_files(&keys, self.agree, (&task, &result), &self.files.files())
+        };
+        let verified = Receipt::from_json(&json).and_then(verify);
         let scope = Scope {
             cluster: self.cluster.clone(),
             space,
@@ -95,6 +101,14 @@ impl Verify {
                 ReceiptError::Mismatch { what: "task", .. } => Failure::new(
                     Exit::NotFound,
                     format!("refused: {error}\n--task is the line that was pushed, not the id"),
+                ),
+                ReceiptError::Mismatch { what, .. } if what.ends_with("files") => Failure::new(
+                    Exit::NotFound,
+                    format!("refused: {error}\ngive the same --file and --return as the push, with the same bytes in these files"),
+                ),
+                ReceiptError::Mismatch { what: "output", .. } => Failure::new(
+                    Exit::NotFound,
+                    format!("refused: {error}\n--output is the standard output of the task; name the files that it has returned with --return"),
                 ),
                 ReceiptError::OtherType { what, signed, .. } => Failure::new(
                     Exit::NotFound,

@@ -11,6 +11,7 @@ mod join;
 mod operations;
 mod shell;
 mod shell_data;
+mod shell_files;
 mod shell_jobs;
 mod shell_tasks;
 mod site;

@@ -1,6 +1,6 @@
 //! The `bts` command with large values, many tuples, authors, sealed spaces and evidence.
 
-use crate::site::{Site, bts_in, expect, expect_script, stderr, stdout, until};
+use crate::site::{Site, bts_in, expect, expect_script, stderr, stdout};
 use bts_core::codec;
 use bts_core::consensus::certificate::Statement;
 use bts_core::crypto::sign::{Kind, PROTOCOL_VERSION, Signer};
@@ -155,29 +155,6 @@ fn shell_sealed_space_follows_its_members() {
             "",
         ),
     ]);
-}
-
-#[test]
-fn shell_pieces_of_a_killed_writer_are_removed() {
-    let site = Site::start();
-    let file = site.file("large");
-    std::fs::write(&file, vec![0; 100_000_000]).expect("the directory can be written to");
-    let mut writer = site
-        .command(&["out", "(1)", "--file"])
-        .arg(file)
-        .spawn()
-        .expect("built");
-    let piece = |template| {
-        site.bts(&["--space", "default#pieces", "rdp", template])
-            .status
-            .success()
-    };
-    until(|| piece("(_, _, 3, _)"));
-    writer.kill().expect("it is our child");
-    assert!(!writer.wait().expect("it is our child").success());
-    std::thread::sleep(std::time::Duration::from_secs(30));
-    until(|| !piece("(_, _, _, _)") && !piece("(_, _)"));
-    expect(&site.bts(&["dump"]), 0, "");
 }
 
 #[test]

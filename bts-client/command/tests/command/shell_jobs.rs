@@ -72,7 +72,11 @@ fn shell_worker_goes_on_while_nobody_reads_its_errors() {
 
 #[test]
 fn shell_kept_results_hold_up_only_their_submitter_and_drops_are_reported() {
-    let site = Site::with_processes(1, "", SMALL_QUOTA);
+    let site = Site::with_processes(
+        1,
+        "",
+        &format!("{SMALL_QUOTA}\nfile_bytes_per_client = 1048576"),
+    );
     let script = r#"yes 60000 | head -20 | eve tasks push q --keep-results 604800 > ids
         start work q -j 1 -- head -c {} /dev/zero
         eventually 'bts tasks ls 2>&1 | grep "the tasks of eve wait"'

@@ -13,7 +13,8 @@ use super::record::Checked;
 #[cfg(feature = "checked")]
 use crate::encryption;
 use crate::error::Error;
-use crate::tasks::record::{Fingerprint, Status, batch};
+use crate::tasks::record::parcel::Parcel;
+use crate::tasks::record::{Fingerprint, Form, Status, batch};
 use crate::tasks::store::{Queue, Stored};
 use crate::tuple::Field;
 use crate::value::shortened;
@@ -43,6 +44,7 @@ pub(super) enum Secret {
     Signature,
     OutputKey,
     Answers,
+    Log,
 }
 
 impl Secret {
@@ -107,7 +109,9 @@ pub(super) fn write(
     input: Fingerprint,
     result: Field,
 ) -> Option<(Field, String)> {
-    let output = Fingerprint::of(&result);
+    let output = Parcel::open(run.task.terms.form, result.clone())
+        .ok()?
+        .fingerprint();
     let statement = Statement::new(queue, run.task.run_of()?, run.submitter(), input, output);
     let signed = codec::encode(&(output, statement.sign(&queue.signing_key())));
     let signed = Secret::Signature.encrypt(&run.version, &signed)?;
@@ -123,8 +127,8 @@ pub(super) fn write(
 pub(super) async fn read_output(
     queue: &Queue,
     run: &Stored,
-    wanted: Fingerprint,
-) -> Result<Result<Field, String>, Error> {
+    (form, wanted): (Form, Fingerprint),
+) -> Result<Result<Parcel, String>, Error> {
     let open = |stored: Field| {
         let Field::Bytes(bytes) = stored else {
             return None;
@@ -132,7 +136,16 @@ pub(super) async fn read_output(
         let info = Secret::OutputKey.info(&run.version);
         let packed = decrypt_large_with(&queue.signing_key(), &info, bytes)?;
         let result = batch::unpack(&Field::Bytes(packed))?.pop()?.ok()?;
-        (Fingerprint::of(&result) == wanted).then_some(result)
+        let mut result = Parcel::open(form, result).ok()?;
+        // The owners have not agreed on this.
+        for file in result
+            .manifest
+            .iter_mut()
+            .flat_map(|it| it.files.values_mut())
+        {
+            file.is_executable = false;
+        }
+        (result.fingerprint() == wanted).then_some(result)
     };
     let stored = queue.download(&run.task.output).await?;
     Ok(stored.and_then(|it| open(it).ok_or("it is not what its owner has signed".into())))

@@ -13,18 +13,27 @@ use super::record::{Checked, PROPOSAL, Roster, Round};
 use crate::access::{Access, millis, now_ms};
 use crate::error::Error;
 use crate::large;
+use crate::tasks::record::parcel::Parcel;
 use crate::tasks::record::tuple::{INPUT_BYTES_MAX, Position, Storage, propose};
-use crate::tasks::record::{Fingerprint, Parent, Status, Task, Terms};
+use crate::tasks::record::{Parent, Status, Task, Terms};
 use crate::tasks::store::Queue;
+use crate::tasks::store::files::Scanned;
 use crate::tasks::submit::unique::{Candidate, Pushed, push_once};
 
 /// Adds a task as a checked one, unless this client has one with its id. Fails if that one has another input or another check.
-pub(crate) async fn push(queue: &Queue, check: &Check, task: &Task) -> Result<Pushed, Error> {
+pub(crate) async fn push(
+    queue: &Queue,
+    check: &Check,
+    task: &Task,
+    files: &[Scanned],
+) -> Result<Pushed, Error> {
+    let input =
+        Parcel::open(task.terms.form, task.input.clone()).map_err(Error::invalid("task"))?;
     let roster = Roster {
         owners: check.owners.clone(),
         agree: check.threshold().map_err(Error::invalid("check"))?,
         time_ms: millis(check.deadline),
-        input: Fingerprint::of(&task.input),
+        input: input.fingerprint(),
         round: Round {
             place: task.history.place,
             ..Round::default()
@@ -37,13 +46,13 @@ pub(crate) async fn push(queue: &Queue, check: &Check, task: &Task) -> Result<Pu
         roster,
         signature: String::new(),
     };
-    let new = New { queue, task };
+    let new = New { queue, task, files };
     let pushed = Box::pin(push_once(queue.entries(), &new)).await?;
     if let Pushed::Existing(older) = &pushed
         && !Entry::of(older)?.task.is_like(&new.task)
     {
         return Err(Error::invalid("id")(format!(
-            "{} is in use, and the task has another input, other owners or another threshold: remove it, or choose another id",
+            "{} is in use, and the task has another input, other files, other owners or another threshold: remove it, or choose another id",
             new.task.id
         )));
     }
@@ -95,6 +104,7 @@ async fn with_runs(queue: &Queue, current: &Entry, place: u64) -> Result<Checked
 struct New<'a> {
     queue: &'a Queue,
     task: Checked,
+    files: &'a [Scanned],
 }
 
 impl New<'_> {
@@ -127,7 +137,8 @@ impl Candidate for New<'_> {
         let access = self.access();
         let mut task = self.task.clone();
         let upload = self.queue.upload(&mut task.input, INPUT_BYTES_MAX, &access);
-        let uploads = Vec::from_iter(upload.await?);
+        let mut uploads = Vec::from_iter(upload.await?);
+        uploads.extend(self.queue.upload_files(self.files, &access.read).await?);
         let mut content = signed_content(self.queue, &mut task, &access);
         propose(&mut content, PROPOSAL, now_ms());
         large::write(self.queue.entries(), content, uploads).await

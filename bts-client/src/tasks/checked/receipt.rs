@@ -3,6 +3,8 @@
 //! The signed bytes begin with `DSSEv1`. Everything else that a client key signs begins with `BTS`, with the spaces of a TLS
 //! handshake, or with the first byte of a certificate request. So no signature can pass for another kind.
 
+use std::collections::BTreeMap;
+
 use bts_core::ids::PublicKey;
 use bts_link::{from_hex, hex};
 use data_encoding::BASE64;
@@ -10,8 +12,10 @@ use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use serde::{Deserialize, Serialize};
 
 use super::check::threshold;
+use crate::tasks::record::parcel::{FileName, hash_of_list};
 use crate::tasks::record::{Fingerprint, Kind};
 use crate::tasks::store::Queue;
+use crate::tasks::store::files::Files;
 use crate::value::to_task_field;
 
 const PAYLOAD_TYPE: &str = "application/vnd.in-toto+json";
@@ -90,7 +94,7 @@ pub enum ReceiptError {
     /// The signatures are valid, but too few.
     #[error("only {signed} of the owners have signed the receipt, but {agree} must agree")]
     TooFew { signed: usize, agree: usize },
-    /// The receipt is about something else. `what` is a field of [`Scope`], or "task" or "output" with SHA-256 hashes.
+    /// The receipt is about something else. `what` is a field of [`Scope`], or else the task, the output or a list of files, with SHA-256 hashes.
     #[error("the receipt is for another {what}: it has {signed:?}, but you gave {given:?}")]
     Mismatch {
         what: &'static str,
@@ -139,6 +143,11 @@ struct Predicate {
     input: Digests,
     input_type: Kind,
     output_type: Kind,
+    /// The hashes of the lists of files, in the format of `sha256sum`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    input_files: Option<Digests>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    output_files: Option<Digests>,
 }
 
 impl Receipt {
@@ -180,6 +189,18 @@ impl Receipt {
         task: &(impl Serialize + ?Sized),
         output: &(impl Serialize + ?Sized),
     ) -> Result<Verified, ReceiptError> {
+        self.verify_with_files(owners, agree, (task, output), &Files::default())
+    }
+
+    /// Works like [`verify`](Self::verify), for a task with files. They must be exactly those that the task has brought and
+    /// returned, with the same names and bytes. Blocks while it reads them.
+    pub fn verify_with_files(
+        &self,
+        owners: &[PublicKey],
+        agree: Option<usize>,
+        (task, output): (&(impl Serialize + ?Sized), &(impl Serialize + ?Sized)),
+        files: &Files,
+    ) -> Result<Verified, ReceiptError> {
         let agree = threshold(owners, agree).map_err(ReceiptError::InvalidCheck)?;
         let statement = self.statement()?;
         let mut signers = Vec::new();
@@ -204,6 +225,11 @@ impl Receipt {
         let predicate = statement.predicate;
         check_value("task", task, predicate.input_type, predicate.input)?;
         check_value("output", output, predicate.output_type, subject.digest)?;
+        let input = to_task_field(task, true).map_err(ReceiptError::InvalidCheck)?;
+        let hashes = files.hashes(&input);
+        let [sent, returned] = hashes.map_err(|it| ReceiptError::InvalidCheck(it.to_string()))?;
+        check_files("list of input files", &sent, predicate.input_files)?;
+        check_files("list of returned files", &returned, predicate.output_files)?;
         Ok(Verified {
             signers,
             cluster: predicate.cluster,
@@ -259,14 +285,12 @@ impl Statement {
         input: Fingerprint,
         output: Fingerprint,
     ) -> Self {
-        let digests = |it: Fingerprint| Digests {
-            sha256: hex(&it.sha256),
-        };
+        let digests = |hash: [u8; 32]| Digests { sha256: hex(&hash) };
         Self {
             kind: STATEMENT_TYPE.into(),
             subject: [Resource {
                 name: id.into(),
-                digest: digests(output),
+                digest: digests(output.sha256),
             }],
             predicate_type: PREDICATE_TYPE.into(),
             predicate: Predicate {
@@ -275,9 +299,11 @@ impl Statement {
                 queue: queue.name.clone(),
                 id: id.into(),
                 submitter: hex(&submitter.0),
-                input: digests(input),
+                input: digests(input.sha256),
                 input_type: input.kind,
                 output_type: output.kind,
+                input_files: input.files.map(digests),
+                output_files: output.files.map(digests),
             },
         }
     }
@@ -333,6 +359,24 @@ fn check_value(
         });
     }
     Ok(())
+}
+
+/// Fails unless these are the files whose list the owners have signed.
+fn check_files(
+    what: &'static str,
+    files: &BTreeMap<FileName, [u8; 32]>,
+    signed: Option<Digests>,
+) -> Result<(), ReceiptError> {
+    let given = hash_of_list(files.iter().map(|(name, hash)| (name, *hash)));
+    let hashes = [signed.map(|it| it.sha256), given.map(|it| hex(&it))];
+    match hashes.map(|it| it.unwrap_or("no files".into())) {
+        [signed, given] if signed != given => Err(ReceiptError::Mismatch {
+            what,
+            signed,
+            given,
+        }),
+        _ => Ok(()),
+    }
 }
 
 fn malformed(why: impl ToString) -> ReceiptError {

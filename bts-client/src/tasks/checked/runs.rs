@@ -32,6 +32,10 @@ impl Runs for CheckedRuns {
     ) -> Option<(Field, String)> {
         answer::write(queue, run, input, result)
     }
+
+    fn encrypt_page(&self, run: &Stored, bytes: &[u8]) -> Option<Vec<u8>> {
+        answer::Secret::Log.encrypt(&run.version, bytes)
+    }
 }
 
 async fn is_wanted(queue: &Queue, run: &Stored) -> Result<Wanted, Error> {

@@ -18,6 +18,7 @@ use super::record::{Checked, Decision};
 use crate::access::now_ms;
 use crate::calls;
 use crate::error::Error;
+use crate::tasks::record::parcel::Parcel;
 use crate::tasks::record::tuple::{Phase, Position, RUN};
 use crate::tasks::record::{Fingerprint, TaskState};
 use crate::tasks::store::{CONCURRENT, Queue, Stored, is_interrupted, recheck_after};
@@ -90,17 +91,29 @@ impl Tally {
         Ok(None)
     }
 
-    /// Returns the output on which the owners have agreed, from the first one that has stored it properly. The inner error says why
+    /// Returns the output on which the owners have agreed, from the first one that has stored it properly, and saves its files. The inner error says why
     /// there is none.
     pub(crate) async fn agreed_output(
         &self,
         queue: &Queue,
     ) -> Result<Result<Field, String>, Error> {
         let (agreed, _) = leader(self.answers.iter().flatten());
+        let task = &self.entry.task;
+        let signer = || self.is_own.then(|| queue.me());
+        let wanted = match queue
+            .wanted_files((task.terms.form, &task.input), signer)
+            .await?
+        {
+            Ok(wanted) => wanted,
+            Err(why) => return Ok(Err(why)),
+        };
         let mut output = Err("its answers cannot be read".into());
         for (seat, answer) in self.answers.iter().enumerate() {
             if output.is_err() && answer.as_ref().and_then(Answer::output) == agreed {
-                output = self.output_at(queue, seat).await?;
+                output = match self.output_at(queue, seat).await? {
+                    Ok(parcel) => queue.unpack(parcel, &wanted).await?,
+                    Err(why) => Err(why),
+                };
             }
         }
         Ok(output)
@@ -120,9 +133,21 @@ impl Tally {
             .iter()
             .position(|it| *it == owner)
         {
-            Some(seat) => self.output_at(queue, seat).await,
+            Some(seat) => Ok(self.output_at(queue, seat).await?.map(|it| it.value)),
             None => Ok(Err("it is no owner of this task".into())),
         }
+    }
+
+    /// Returns the name of the runs' log, and each owner with the entry of its run.
+    pub(crate) fn logs(&self) -> (String, Vec<(PublicKey, VersionId)>) {
+        let roster = &self.entry.task.roster;
+        let runs = roster.owners.iter().copied().zip(roster.round.runs.clone());
+        (roster.round.run_id.clone(), runs.collect())
+    }
+
+    /// Decrypts a page from the log of this run.
+    pub(crate) fn decrypt_page(queue: &Queue, run: &VersionId, bytes: &[u8]) -> Option<Vec<u8>> {
+        Secret::Log.decrypt(queue, run, bytes)
     }
 
     /// Reads the runs that their owners have not removed.
@@ -205,13 +230,15 @@ impl Tally {
         runs.any(|it| it.task.state() == TaskState::Running)
     }
 
-    async fn output_at(&self, queue: &Queue, seat: usize) -> Result<Result<Field, String>, Error> {
+    async fn output_at(&self, queue: &Queue, seat: usize) -> Result<Result<Parcel, String>, Error> {
         let signed = self.answers[seat].as_ref().and_then(Answer::output);
         let Some((signed, run)) = signed.zip(self.entry.task.roster.round.runs.get(seat)) else {
             return Ok(Err("it has delivered none".into()));
         };
         match queue.current(run).await? {
-            Some(run) => answer::read_output(queue, &run, signed).await,
+            Some(run) => {
+                answer::read_output(queue, &run, (self.entry.task.terms.form, signed)).await
+            }
             None => Ok(Err("its owner has removed it".into())),
         }
     }

@@ -42,7 +42,7 @@ pub struct Vote {
     pub stance: Stance,
     /// The state of its run, if it is silent. `None` then means that the owner has removed its run.
     pub state: Option<TaskState>,
-    /// The SHA-256 hash of its result, in hexadecimal. Only the submitter sees it.
+    /// The SHA-256 hash of its result, in hexadecimal. With returned files, it covers these too. Only the submitter sees it.
     pub sha256: Option<String>,
     /// Why it has failed. If it is silent, why its latest attempt has failed, or why a worker has declined the task.
     pub error: Option<String>,
@@ -132,7 +132,7 @@ impl Tally {
                 state: run
                     .filter(|_| stance == Stance::Silent)
                     .map(|it| it.state()),
-                sha256: answer.and_then(Answer::output).map(|it| hex(&it.sha256)),
+                sha256: answer.and_then(Answer::output).map(|it| hex(&it.hash())),
                 error: error.filter(|it| !it.is_empty()).cloned(),
             });
         }

@@ -5,7 +5,7 @@
 
 use std::borrow::Borrow;
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 use std::time::Duration;
 
 use bts_core::codec;
@@ -23,11 +23,12 @@ use crate::error::Error;
 use crate::tasks::Tasks;
 use crate::tasks::checked::entry;
 use crate::tasks::counts::Census;
-use crate::tasks::found::{Ended, Target};
+use crate::tasks::found::{Change, Ended, Found, Target};
 use crate::tasks::handle::Handle;
 use crate::tasks::push::check_job;
 use crate::tasks::record::tuple::{Position, group_field};
-use crate::tasks::record::{Fingerprint, Group, Task, TaskState, check_id};
+use crate::tasks::record::{Fingerprint, Form, Group, Task, TaskState, check_id};
+use crate::tasks::store::parcels::Changed;
 use crate::tasks::store::{CONCURRENT, Stored, is_interrupted};
 use crate::tasks::work::Scope;
 use crate::tuple::Field;
@@ -42,6 +43,8 @@ struct Job {
     /// Has the terms of the job.
     tasks: Tasks<Field, Field>,
     name: String,
+    /// Tells the user that a shared file has changed.
+    warned: Once,
 }
 
 impl<T: Serialize, R> Tasks<T, R> {
@@ -77,11 +80,23 @@ impl<T: Serialize, R> Tasks<T, R> {
         let inputs = self.to_fields(inputs)?;
         let fingerprints = Vec::from_iter(inputs.iter().map(Fingerprint::of));
         let mut job = Job::new(self.cast(), name, &fingerprints)?;
+        let form = self.queue.files.form();
+        // Only the names of returned files need the inputs.
+        let kept = inputs.iter().map(|it| {
+            if form == Form::Files {
+                it.clone()
+            } else {
+                false.into()
+            }
+        });
+        let kept = Vec::from_iter(kept);
         let targets = calls::run(job.submit(inputs)).await?;
+        let targets = Vec::from_iter(targets.into_iter().zip(kept));
         let scope = Scope::Job {
             name: name.into(),
             inputs: Arc::new(fingerprints.into_iter().collect()),
             are_lines: self.terms.is_line,
+            form,
         };
         let drive = {
             let scope = scope.clone();
@@ -107,17 +122,24 @@ impl Job {
         if tasks.owner.is_some() || tasks.terms.limits.keep_ms == Some(0) {
             return Err(invalid("its tasks and their results must stay".into()));
         }
-        let hash = Sha256::digest(codec::encode(&(inputs, tasks.terms.is_line)));
+        let all = (inputs, tasks.terms.is_line, tasks.queue.files.patterns());
+        let hash = Sha256::digest(codec::encode(&all));
         tasks.terms.job_inputs = Some(BASE64.encode(&hash));
         tasks.terms.group = Some(Group::Job(name.into()));
         tasks.terms.limits.keep_ms.get_or_insert(millis(KEEP));
         let name = name.into();
-        Ok(Self { tasks, name })
+        Ok(Self {
+            tasks,
+            name,
+            warned: Once::new(),
+        })
     }
 
     /// Pushes the inputs that are missing. Only the first steps have a timeout.
     async fn submit(&mut self, inputs: Vec<Field>) -> Result<Vec<Target>, Error> {
-        self.check_name().await?;
+        if self.is_new().await? {
+            self.tasks.queue.check_files(&inputs).await?;
+        }
         let mut inputs = inputs.into_iter().enumerate();
         let mut handles = Vec::new();
         // Of two submitters with different inputs, only one gets further.
@@ -132,14 +154,14 @@ impl Job {
             tracing::warn!(
                 job = self.name,
                 missing,
-                "these inputs run now: they had not been submitted, or their results have expired or were removed"
+                "these inputs run now: they had not been submitted, have failed with older files, or their results have expired or were removed"
             );
         }
         Ok(handles.into_iter().map(|it| it.target).collect())
     }
 
-    /// Fails if a job with other inputs has the name.
-    async fn check_name(&self) -> Result<(), Error> {
+    /// Returns whether the queue has no task of this job. Fails if a job with other inputs has the name.
+    async fn is_new(&self) -> Result<bool, Error> {
         let queue = &self.tasks.queue;
         let group = Group::Job(self.name.clone());
         let sample = self.tasks.new_task(false.into());
@@ -148,6 +170,7 @@ impl Job {
             queue.entries().find(ordinary, false),
             entry::find_own(queue, entry::own_in_group(queue, &group)),
         )?;
+        let is_new = ordinary.is_none() && checked.is_none();
         if let Some((_, older)) = &checked {
             check_job(&older.task.terms, &sample)?;
         }
@@ -159,13 +182,13 @@ impl Job {
             let reason = format!("{:?} is a checked job: name the same owners", self.name);
             return Err(Error::invalid("job")(reason));
         }
-        Ok(())
+        Ok(is_new)
     }
 
-    /// Passes on the results of these tasks.
+    /// Passes on the results of these tasks, which have these inputs.
     async fn run(
         &self,
-        targets: Vec<Target>,
+        targets: Vec<(Target, Field)>,
         scope: &Scope,
         outputs: mpsc::Sender<Ended<Field>>,
         news: &News,
@@ -199,6 +222,7 @@ impl Job {
         // A read is far cheaper than a push that finds its id in use.
         if self.tasks.check.is_none()
             && let Some(older) = self.tasks.queue.find(&task.id).await?
+            && Box::pin(self.keeps(&older, &task)).await?
         {
             return self.tasks.older(older, &task).await;
         }
@@ -210,8 +234,37 @@ impl Job {
         }
     }
 
-    async fn read(&self, target: Target, news: &News) -> Result<Ended<Field>, Error> {
+    /// Returns whether the older task for an input stays. One that has failed is removed if its files have changed since.
+    async fn keeps(&self, older: &Stored, new: &Task) -> Result<bool, Error> {
         let queue = &self.tasks.queue;
+        check_job(&older.task.terms, new)?;
+        let Some(Changed { name, is_shared }) = queue.changed_file(&older.task, &new.input).await?
+        else {
+            return Ok(true);
+        };
+        let has_failed = |state| state == TaskState::Failed;
+        let removed = Found::from(older.clone()).change(queue, has_failed, Change::Remove);
+        if removed.await? != Some(false) {
+            return Ok(false);
+        }
+        if !is_shared {
+            return Err(Error::invalid("job")(format!(
+                "the file {name} has changed since its push: remove the task {} to run it again, or choose another name",
+                new.id
+            )));
+        }
+        self.warned.call_once(|| {
+            tracing::warn!("the file {name} has changed: only the failed and the missing inputs of the job run with the new one");
+        });
+        Ok(true)
+    }
+
+    async fn read(
+        &self,
+        (target, input): (Target, Field),
+        news: &News,
+    ) -> Result<Ended<Field>, Error> {
+        let queue = &self.tasks.queue.for_input(&input)?;
         if let Some(found) = target.find(queue, "").await?
             && let Some(finished) = found.until_ended(queue).await?
             && let Some(ended) = news.read(queue, self.tasks.command, &finished).await?

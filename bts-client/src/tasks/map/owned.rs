@@ -4,6 +4,7 @@ use std::borrow::Borrow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bts_core::ids::VersionId;
 use bts_core::message::FoundVersion;
 use futures_util::future::BoxFuture;
 use futures_util::stream::{self, BoxStream, FuturesUnordered};
@@ -16,15 +17,16 @@ use super::batches::{Batches, CHUNK, Maker, Report};
 use super::results::{Driver, Map, News, failure, removed};
 use crate::access::now_ms;
 use crate::error::Error;
+use crate::failed::Failed;
 use crate::mutex::lock;
 use crate::tasks::Tasks;
 use crate::tasks::checked::{self, Checked, Tally};
-use crate::tasks::error::check_queue;
 use crate::tasks::found::{Change, Ended, Found};
 use crate::tasks::manage::remove_group;
 use crate::tasks::record::tuple::{Phase, Position, Stage, group_field};
-use crate::tasks::record::{Group, Task};
-use crate::tasks::store::{is_interrupted, presence};
+use crate::tasks::record::{FailureReason, Form, Group, Task};
+use crate::tasks::store::files::Scanned;
+use crate::tasks::store::{is_temporary, presence};
 use crate::tasks::submit::unique::Pushed;
 use crate::tasks::submit::{self, Owner};
 use crate::tasks::work::Scope;
@@ -70,7 +72,7 @@ impl<T: Serialize, R> Tasks<T, R> {
         &self,
         inputs: impl Stream<Item: Borrow<T>> + Send + 'static,
     ) -> Result<Map<R>, Error> {
-        check_queue(self.name())?;
+        self.queue.check_name()?;
         let token = self.local_token.unwrap_or_else(host::random);
         let mapper =
             calls::run(Mapper::start(self.cast().with_local_workers(token), token)).await?;
@@ -104,6 +106,7 @@ impl Maker for Owned {
 
 impl Mapper {
     async fn start(tasks: Owned, token: u64) -> Result<Self, Error> {
+        tasks.queue.check_files(&[]).await?;
         let workers = presence::template(Some(tasks.name()));
         let quota_bytes = tasks
             .queue
@@ -248,11 +251,63 @@ impl Mapper {
 
 /// Pushes a task, waits for it, and removes it. Returns its id with its end.
 async fn run_once(tasks: Owned, task: Task, news: Arc<News>) -> Result<(String, Report), Error> {
-    let queue = &tasks.queue;
+    let id = task.id.clone();
+    match run_to_end(tasks, task, &news).await {
+        Err(Unfinished::Unsendable(why)) => {
+            let failed = Failed::new(FailureReason::Invalid, why);
+            Ok((id, Report::Whole(failure(failed))))
+        }
+        Err(Unfinished::Failed(error)) => Err(error),
+        Ok(report) => Ok((id, report)),
+    }
+}
+
+/// Why a task has no report.
+enum Unfinished {
+    /// Its files cannot be sent, for this reason.
+    Unsendable(String),
+    Failed(Error),
+}
+
+impl Unfinished {
+    fn of_push(error: Error) -> Self {
+        match error.reason() {
+            reason @ (Error::File { .. } | Error::Invalid { .. }) => {
+                Self::Unsendable(reason.to_string())
+            }
+            _ => Self::Failed(error),
+        }
+    }
+}
+
+impl From<Error> for Unfinished {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+async fn run_to_end(tasks: Owned, mut task: Task, news: &News) -> Result<Report, Unfinished> {
+    let queue = &tasks
+        .queue
+        .for_input(&task.input)
+        .map_err(Unfinished::of_push)?;
+    let owner = tasks.owner.as_ref().expect("the tasks are owned");
+    let files = queue.pack(&mut task, tasks.check.is_some()).await;
+    let files = files.map_err(Unfinished::of_push)?;
+    let own = files.iter().filter(|it| !it.packed.is_shared);
+    let bytes = own.map(|it| it.packed.root.charged_bytes()).sum();
+    let _room = owner.parts.room_for(queue, bytes).await?;
     let finished = match &tasks.check {
-        Some(check) => Box::pin(run_checked(&tasks, check, &task)).await?,
+        Some(check) => {
+            let entry = Box::pin(push_checked(&tasks, check, &task, &files)).await;
+            let entry = entry.map_err(Unfinished::of_push)?;
+            Box::pin(Tally::until_decided(queue, &entry))
+                .await?
+                .map(Found::from)
+        }
         None => {
-            let entry = submit::write_owned(queue, &task).await?;
+            let entry = submit::write_owned(queue, &task, &files).await;
+            let entry = entry.map_err(Unfinished::of_push)?;
             let ended = submit::until_ended(queue, &entry, Phase::Owned).await?;
             ended
                 .filter(|it| it.task.terms.nonce == task.terms.nonce)
@@ -264,39 +319,38 @@ async fn run_once(tasks: Owned, task: Task, news: Arc<News>) -> Result<(String, 
         None => None,
     };
     let (Some(finished), Some(ended)) = (finished, ended) else {
-        if let Some(owner) = &tasks.owner {
-            owner.check(queue).await?;
-        }
-        return Ok((task.id, Report::Whole(failure(removed()))));
+        owner.check(queue).await?;
+        return Ok(Report::Whole(failure(removed())));
     };
     let report = match (&finished, ended.result) {
-        (Found::Ordinary(stored), Ok(output)) => Report::Done(Box::new(Task {
-            output,
-            ..stored.task.clone()
-        })),
+        // The map learns nothing about the time of a task with files, and so makes no batches of them.
+        (Found::Ordinary(stored), Ok(output)) if task.terms.form != Form::Files => {
+            Report::Done(Box::new(Task {
+                output,
+                ..stored.task.clone()
+            }))
+        }
         (_, result) => Report::Whole(Ended { result, ..ended }),
     };
     match finished.change(queue, |_| true, Change::Remove).await {
         // A task that is not removed here ends with its owner. Another client may have protected it.
-        Err(Error::Refused { .. } | Error::Forgotten) | Ok(_) => Ok((task.id, report)),
-        Err(error) => Err(error),
+        Err(Error::Refused { .. } | Error::Forgotten) | Ok(_) => Ok(report),
+        Err(error) => Err(error.into()),
     }
 }
 
-async fn run_checked(
+async fn push_checked(
     tasks: &Owned,
     check: &checked::Check,
     task: &Task,
-) -> Result<Option<Found>, Error> {
-    let entry = loop {
-        match checked::push(&tasks.queue, check, task).await {
-            Ok(Pushed::New(entry)) => break entry,
-            Ok(Pushed::Existing(found)) => break found.id,
-            Err(error) if is_interrupted(&error) => {}
+    files: &[Scanned],
+) -> Result<VersionId, Error> {
+    loop {
+        match checked::push(&tasks.queue, check, task, files).await {
+            Ok(Pushed::New(entry)) => return Ok(entry),
+            Ok(Pushed::Existing(found)) => return Ok(found.id),
+            Err(error) if is_temporary(&error) => {}
             Err(error) => return Err(error),
         }
-    };
-    Ok(Tally::until_decided(&tasks.queue, &entry)
-        .await?
-        .map(Found::from))
+    }
 }

@@ -13,6 +13,8 @@ use crate::value::expanded;
 pub(crate) struct Fingerprint {
     pub(crate) kind: Kind,
     pub(crate) sha256: [u8; 32],
+    /// The [hash of the list](super::parcel::hash_of_list) of its files.
+    pub(crate) files: Option<[u8; 32]>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -39,8 +41,17 @@ impl Fingerprint {
             Kind::Text | Kind::Bytes => Sha256::digest(bytes_of(field)),
             _ => Sha256::digest(show_tuple(&Tuple(vec![field.clone()])).trim_matches(['(', ')'])),
         };
-        let sha256 = sha256.into();
-        Self { kind, sha256 }
+        Self {
+            kind,
+            sha256: sha256.into(),
+            files: None,
+        }
+    }
+
+    /// Returns one hash for the value and its files.
+    pub(crate) fn hash(self) -> [u8; 32] {
+        let with_files = |files| Sha256::digest([self.sha256, files].concat()).into();
+        self.files.map_or(self.sha256, with_files)
     }
 }
 

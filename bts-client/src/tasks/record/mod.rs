@@ -6,9 +6,12 @@
 //! | `step` | the only function that changes a record |
 //! | `tuple` | the tuple and the timer that store a record |
 //! | `batch`, `fingerprint` | several values in one field, and the hash of a value |
+//! | `parcel`, `log` | the files of an input or an output, and the pages of a log |
 
 pub(crate) mod batch;
 mod fingerprint;
+pub(crate) mod log;
+pub(crate) mod parcel;
 mod state;
 mod step;
 mod task;

@@ -108,6 +108,8 @@ pub(crate) enum Form {
     Batch(u32),
     /// The parts of one input.
     Parts,
+    /// One input with its files, as a [parcel](super::parcel). The output is a parcel too.
+    Files,
 }
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -308,7 +310,7 @@ impl Task {
     pub(crate) fn inputs(&self) -> u32 {
         match self.terms.form {
             Form::Batch(size) => self.history.cut.map_or(size, |cut| cut.min(size)).max(1),
-            Form::Value | Form::Parts => 1,
+            Form::Value | Form::Parts | Form::Files => 1,
         }
     }
 

@@ -29,7 +29,7 @@ pub(crate) const TASK: &str = "task";
 pub(crate) const RUN: &str = "task run";
 pub(crate) const PROPOSAL: &str = "task proposal";
 
-/// Limits on the encoded fields. Longer values are stored in pieces. Together with the limits on the record, they ensure that the
+/// Limits on the encoded fields. Longer values are stored as files. Together with the limits on the record, they ensure that the
 /// result of every step fits into a tuple.
 pub(crate) const INPUT_BYTES_MAX: usize = 20 * 1024;
 pub(crate) const OUTPUT_BYTES_MAX: usize = 16 * 1024;
@@ -41,7 +41,7 @@ const SHORT_BYTES_MAX: usize = 1024;
 /// that follows it needs about 200 free bytes.
 const ROOM_BYTES: usize = 800;
 /// The bytes of a quota that a task uses besides its fields: the overhead of a content, and the decision that wrote it.
-const OVERHEAD_BYTES: u64 = 3 * 1024;
+pub(crate) const OVERHEAD_BYTES: u64 = 3 * 1024;
 /// After this time, any worker tells the dependants of a task that has ended.
 const NOTICE_MS: u64 = 15_000;
 /// How long the proposal of a dead submitter stays.
@@ -298,11 +298,11 @@ impl Task {
         content
     }
 
-    /// Returns the value for [`Position::Size`], which has 3 significant bits. The author also pays for `pieces_bytes` in pieces.
-    pub(crate) fn size(&self, pieces_bytes: u64) -> u64 {
+    /// Returns the value for [`Position::Size`], which has 3 significant bits. The author also pays for `extra_bytes` for its files and its log.
+    pub(crate) fn size(&self, extra_bytes: u64) -> u64 {
         let texts = (&self.history.errors, &self.history.report);
         let fields = encoded_len(&(&self.input, &self.output, &self.dependencies, texts));
-        let bytes = OVERHEAD_BYTES + fields as u64 + pieces_bytes;
+        let bytes = OVERHEAD_BYTES + fields as u64 + extra_bytes;
         bytes.next_multiple_of(1 << (bytes.ilog2() - 2))
     }
 
@@ -408,7 +408,8 @@ impl Task {
     }
 
     fn has_valid_parts(&self) -> bool {
-        let is_simple = self.terms.form == Form::Value && !self.has_dependencies();
+        let is_simple =
+            matches!(self.terms.form, Form::Value | Form::Files) && !self.has_dependencies();
         self.run_of()
             .is_none_or(|id| is_simple && check_id(id).is_ok())
             && !matches!(&self.terms.group, Some(Group::Job(name)) if check_id(name).is_err())

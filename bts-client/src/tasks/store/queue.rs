@@ -14,6 +14,7 @@ use bts_core::template::{Origin, Template};
 use ed25519_dalek::SigningKey;
 use futures_util::{Stream, StreamExt, TryStreamExt};
 
+use super::files::Files;
 use crate::access::{Access, now_ms};
 use crate::entries::{Entries, TakeOutcome};
 use crate::error::Error;
@@ -21,7 +22,7 @@ use crate::large::reference::is_reference;
 use crate::large::{self, Upload};
 use crate::space::Space;
 use crate::tasks::record::tuple::{self, Phase, Position, Storage, TASK, VERSION};
-use crate::tasks::record::{Event, PLACES_PER_MS, Step, Task, TaskState, Terms, step};
+use crate::tasks::record::{Event, PLACES_PER_MS, Step, Task, TaskState, Terms, check_queue, step};
 use crate::tuple::Field;
 use crate::{calls, host};
 
@@ -41,6 +42,7 @@ pub(crate) struct Queue {
     pub(crate) name: String,
     /// The only clients whose signatures count. With `None`, nothing is checked, and results are not signed.
     pub(crate) trusted: Option<Arc<[PublicKey]>>,
+    pub(crate) files: Arc<Files>,
 }
 
 /// One version of a task.
@@ -51,8 +53,8 @@ pub(crate) struct Stored {
     pub(crate) author: Option<PublicKey>,
     /// The submitter's access lists, which all steps keep.
     pub(crate) access: Access,
-    /// The bytes of the task's pieces that this client knows it pays for. A reference proves nothing.
-    pub(crate) pieces_bytes: u64,
+    /// What the task's files and log cost this client, as far as it knows, in bytes of its quota for tuples. A reference proves nothing.
+    pub(crate) extra_bytes: u64,
     pub(crate) task: Task,
 }
 
@@ -85,7 +87,7 @@ impl Stored {
             hash: found.hash,
             author: found.author(),
             access: access_of(found),
-            pieces_bytes: 0,
+            extra_bytes: 0,
             task,
         }
     }
@@ -100,7 +102,7 @@ impl Stored {
         next.content(Storage {
             access: &self.access,
             submitter: self.submitter(),
-            size: next.size(self.pieces_bytes),
+            size: next.size(self.extra_bytes),
             now: now_ms(),
         })
     }
@@ -119,7 +121,12 @@ impl Queue {
             space: space.clone(),
             name: name.into(),
             trusted: None,
+            files: Arc::default(),
         }
+    }
+
+    pub(crate) fn check_name(&self) -> Result<(), Error> {
+        check_queue(&self.name).map_err(Error::invalid("name of a queue"))
     }
 
     pub(crate) fn without_timeout(&self) -> Self {
@@ -296,7 +303,7 @@ impl Queue {
         Ok(removed)
     }
 
-    /// Moves a field into pieces if it exceeds `bytes_max`, or if it looks like a reference.
+    /// Moves a field into a file if it exceeds `bytes_max`, or if it looks like a reference.
     pub(crate) async fn upload(
         &self,
         field: &mut Field,
@@ -306,7 +313,7 @@ impl Queue {
         if encoded_len(field) <= bytes_max && !is_reference(field) {
             return Ok(None);
         }
-        let upload = large::upload(self.entries(), field, access.read.clone());
+        let upload = large::upload(self.entries(), field, access.read.clone(), None);
         Box::pin(upload).await.map(Some)
     }
 
@@ -318,7 +325,7 @@ impl Queue {
             false => Ok(()),
         };
         let [value] = fields;
-        Ok(downloaded.map(|()| value))
+        Ok(downloaded.map(|()| value).map_err(|it| it.to_string()))
     }
 
     fn own(&self, found: &FoundVersion) -> Option<Stored> {
@@ -349,13 +356,22 @@ pub(crate) fn is_interrupted(error: &Error) -> bool {
     matches!(error.reason(), Error::Forgotten | Error::UploadStalled)
 }
 
-/// Repeats an operation for as long as it is [interrupted](is_interrupted). Repeating it must do no harm.
+/// Returns whether an operation has had no effect for a reason that passes, so that a client without a timeout repeats it.
+pub(crate) fn is_temporary(error: &Error) -> bool {
+    if let Error::NoRoomForFile(_) = error.reason() {
+        tracing::warn!("{}; waiting for room", error.reason());
+        return true;
+    }
+    is_interrupted(error)
+}
+
+/// Repeats an operation for as long as its errors are [temporary](is_temporary). Repeating it must do no harm.
 pub(crate) async fn patiently<V, F: Future<Output = Result<V, Error>>>(
     mut operation: impl FnMut() -> F,
 ) -> Result<V, Error> {
     loop {
         match operation().await {
-            Err(error) if is_interrupted(&error) => {}
+            Err(error) if is_temporary(&error) => {}
             result => return result,
         }
     }

@@ -19,7 +19,7 @@ use crate::tuple::Field;
 
 /// Shorter parts stay in the task.
 const SHARED_BYTES_MIN: usize = 16 * 1024;
-/// The new parts of unfinished tasks may use this part of a quota, so that room is left for results.
+/// The new parts and the files of unfinished tasks may use this part of the quota for files, so that room is left for results.
 const QUOTA_DIVISOR: u64 = 4;
 /// Number of parts of one task that the client writes at the same time.
 const CONCURRENT: usize = 4;
@@ -27,7 +27,7 @@ const CONCURRENT: usize = 4;
 #[derive(Debug)]
 enum Part {
     Short(Field),
-    /// The value until it is stored, and then its reference. The pieces stay until the part is dropped, or its owner ends.
+    /// The value until it is stored, and then its reference. The file stays until the part is dropped, or its owner ends.
     Large(Mutex<Field>, Box<OnceCell<(Field, Attached)>>),
 }
 
@@ -83,6 +83,29 @@ impl Parts {
         input
     }
 
+    /// Waits until the owner's unfinished tasks may have further files with this many bytes.
+    pub(crate) async fn room_for(
+        &self,
+        queue: &Queue,
+        bytes: u64,
+    ) -> Result<Option<OwnedSemaphorePermit>, Error> {
+        if bytes == 0 {
+            return Ok(None);
+        }
+        let kib = |bytes: u64| u32::try_from(bytes >> 10).unwrap_or(u32::MAX);
+        let measuring = self.room.get_or_try_init(|| async {
+            let quota = large::transfer::quota(queue.entries()).await?;
+            let total = kib(quota / QUOTA_DIVISOR).clamp(1, 1 << 28);
+            Ok::<_, Error>((Arc::new(Semaphore::new(total as usize)), total))
+        });
+        let (room, total) = measuring.await?;
+        let room = Arc::clone(room)
+            .acquire_many_owned(kib(bytes).min(*total))
+            .await;
+        calls::note_progress();
+        Ok(room.ok())
+    }
+
     /// Waits for room, stores the new parts, and returns the field for their task. `owner` is the entry of the owner.
     pub(crate) async fn store(
         &self,
@@ -90,18 +113,7 @@ impl Parts {
         queue: &Queue,
         owner: &VersionId,
     ) -> Result<Field, Error> {
-        let kib = |bytes: u64| u32::try_from(bytes >> 10).unwrap_or(u32::MAX);
-        if input.new_bytes > 0 {
-            let measuring = self.room.get_or_try_init(|| async {
-                let counts = queue.entries().count(queue.with_id(""), Vec::new()).await?;
-                let total = kib(counts.quota_bytes / QUOTA_DIVISOR).clamp(1, 1 << 28);
-                Ok::<_, Error>((Arc::new(Semaphore::new(total as usize)), total))
-            });
-            let (room, total) = measuring.await?;
-            let room = Arc::clone(room).acquire_many_owned(kib(input.new_bytes).min(*total));
-            input.room = room.await.ok();
-            calls::note_progress();
-        }
+        input.room = self.room_for(queue, input.new_bytes).await?;
         let parts = &input.parts;
         let storing = stream::iter(0..parts.len()).map(|index| parts[index].store(queue, owner));
         let fields: Vec<_> = storing.buffered(CONCURRENT).try_collect().await?;
@@ -118,7 +130,12 @@ impl Part {
         let entries = queue.entries();
         let store = || async {
             let mut field = lock(value).clone();
-            let upload = large::upload(entries, &mut field, entries.options.access.read.clone());
+            let upload = large::upload(
+                entries,
+                &mut field,
+                entries.options.access.read.clone(),
+                None,
+            );
             let attached = upload.await?.attach(owner.at(u64::MAX)).await?;
             *lock(value) = false.into();
             Ok((field, attached))

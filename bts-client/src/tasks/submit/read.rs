@@ -5,6 +5,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::error::Error;
 use crate::failed::Failed;
+use crate::tasks::record::parcel::Parcel;
 use crate::tasks::record::tuple::Phase;
 use crate::tasks::record::{Event, FailureReason, Status, Task, TaskState};
 use crate::tasks::store::{Applied, Queue, Stored, recheck_after};
@@ -33,7 +34,7 @@ pub(crate) async fn until_ended(
     }
 }
 
-/// Returns the result of a finished task, or `None` if it was discarded, or dropped before the client had read all pieces.
+/// Returns the result of a finished task, or `None` if it was discarded, or dropped before the client had read its file.
 pub(crate) async fn result_of(
     queue: &Queue,
     entry: &VersionId,
@@ -49,13 +50,24 @@ pub(crate) async fn result_of(
     if let Err(why) = queue.check_result(task) {
         return Ok(Some(Err(Failed::new(FailureReason::Invalid, why))));
     }
-    match queue.download(&task.output).await? {
+    match output_of(queue, task).await? {
         Ok(output) => Ok(Some(Ok(output))),
         Err(_) if queue.current(entry).await?.is_none() => Ok(None),
         Err(reason) => Err(Error::BadValue {
             name: format!("task {}", task.id),
             reason,
         }),
+    }
+}
+
+/// Reads the output of a task that is done, and saves its files. The inner error says why that is impossible.
+async fn output_of(queue: &Queue, task: &Task) -> Result<Result<Field, String>, Error> {
+    let form = task.terms.form;
+    let output = queue.download(&task.output).await?;
+    let wanted = queue.wanted_files((form, &task.input), || queue.submitter_of(task));
+    match (output.and_then(|it| Parcel::open(form, it)), wanted.await?) {
+        (Ok(output), Ok(wanted)) => queue.unpack(output, &wanted).await,
+        (Err(why), _) | (_, Err(why)) => Ok(Err(why)),
     }
 }
 

@@ -17,11 +17,12 @@ use super::line::Line;
 use super::parts::PartCache;
 use super::room::Room;
 use super::stopper::Stopper;
+use super::workspace::Workspaces;
 use crate::error::Error;
 use crate::host;
 use crate::mutex::lock;
 use crate::tasks::record::tuple::{Position, group_field};
-use crate::tasks::record::{Fingerprint, Group, Limits};
+use crate::tasks::record::{Fingerprint, Form, Group, Limits};
 use crate::tasks::store::presence::{Contact, WorkerInfo};
 use crate::tasks::store::{Queue, Stored};
 use crate::tuple::Field;
@@ -50,11 +51,12 @@ pub(crate) enum Scope {
     All,
     /// Those that its own client has signed with this token.
     Owner(u64),
-    /// Those of this job that have one of these inputs, which are lines or not.
+    /// Those of this job that have one of these inputs, which are lines or not, and have files or not.
     Job {
         name: String,
         inputs: Arc<BTreeSet<Fingerprint>>,
         are_lines: bool,
+        form: Form,
     },
 }
 
@@ -74,6 +76,9 @@ pub(crate) trait Runs: Debug + Send + Sync {
         input: Fingerprint,
         result: Field,
     ) -> Option<(Field, String)>;
+
+    /// Encrypts a page of a run's log for its submitter.
+    fn encrypt_page(&self, run: &Stored, bytes: &[u8]) -> Option<Vec<u8>>;
 }
 
 /// Whether a worker is to execute a run.
@@ -122,6 +127,7 @@ pub(super) struct Context {
     pub(super) has_lost_a_race: AtomicBool,
     pub(super) room: Room,
     pub(super) parts: PartCache,
+    pub(super) workspaces: Workspaces,
     pub(super) contact: Arc<Contact>,
     /// The tokens of the claims that the worker tries to get or holds, each with whether it has won the claim.
     tokens: Mutex<BTreeMap<u64, bool>>,
@@ -167,6 +173,7 @@ impl Context {
             has_lost_a_race: AtomicBool::new(false),
             room: Room::new(settings.results_max),
             parts: PartCache::default(),
+            workspaces: Workspaces::default(),
             contact: Arc::default(),
             tokens: Mutex::default(),
             owners: Mutex::default(),

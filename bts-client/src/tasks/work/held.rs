@@ -3,20 +3,22 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bts_core::file::Root;
 use tokio::sync::Mutex;
 use tokio::time::Instant;
 
 use super::context::Context;
 use super::job::{Job, OVERRUN_TIME};
+use super::prepare::Attempt;
 use super::take::Taken;
 use crate::clock::uptime;
 use crate::error::Error;
-use crate::large::Attached;
-use crate::large::reference::referenced_bytes;
+use crate::large::{self, Attached, transfer};
 use crate::tasks::record::tuple::OUTPUT_BYTES_MAX;
 use crate::tasks::record::{
-    Event, Failure, FailureKind, FailureReason, Fingerprint, Parent, Success, Task, batch,
+    Event, Failure, FailureKind, FailureReason, Parent, Success, Task, batch,
 };
+use crate::tasks::store::files::Scanned;
 use crate::tasks::store::{Applied, Stored, is_interrupted, patiently, presence};
 use crate::tuple::Field;
 
@@ -51,11 +53,19 @@ pub(super) enum State {
     Lost(Option<Task>),
 }
 
+/// The result of an attempt, as the task is to store it.
+struct Delivery {
+    output: Field,
+    files: Vec<Scanned>,
+    /// The signature of a run.
+    answer: Option<String>,
+}
+
 impl Held {
     pub(super) fn new(worker: &Arc<Context>, taken: Taken) -> Self {
         Self {
             worker: Arc::clone(worker),
-            job: Job::new(&taken.stored.task, worker.stopper.clone()),
+            job: Job::new(&taken.stored, worker.stopper.clone()),
             claimed: taken.stored.clone(),
             was_declined: taken.was_declined,
             is_doubtful: taken.is_doubtful,
@@ -94,10 +104,26 @@ impl Held {
         }
     }
 
-    /// Notes that the worker pays for further pieces of the task.
-    pub(super) async fn add_pieces(&self, bytes: u64) {
-        if let State::Holding(latest) = &mut *self.state.lock().await {
-            latest.pieces_bytes += bytes;
+    /// Notes that the worker pays for files of the task. They count as the same part of its quota for tuples.
+    pub(super) async fn add_files(&self, files: &[Root]) -> Result<(), Error> {
+        if !files.is_empty() {
+            let quota = transfer::quota(self.worker.queue().entries()).await?;
+            let bytes = files
+                .iter()
+                .map(|it| it.charged_bytes())
+                .fold(0, u64::saturating_add);
+            let part = bytes.min(quota) as f64 / quota as f64;
+            self.add_extra_bytes((part * self.worker.room.quota() as f64) as u64)
+                .await;
+        }
+        Ok(())
+    }
+
+    pub(super) async fn add_extra_bytes(&self, bytes: u64) {
+        if bytes > 0
+            && let State::Holding(latest) = &mut *self.state.lock().await
+        {
+            latest.extra_bytes += bytes;
         }
     }
 
@@ -131,11 +157,11 @@ impl Held {
         self.apply(&Event::Decline(reason)).await
     }
 
-    /// Records what the function has made of the first inputs. A run needs the fingerprint of its input.
+    /// Records what the function has made of the first inputs.
     pub(super) async fn record(
         &self,
         mut items: Vec<batch::Item>,
-        input: Option<Fingerprint>,
+        attempt: Attempt,
     ) -> Result<(), Error> {
         items.truncate(self.claimed.task.inputs() as usize);
         let done = items.iter().filter(|it| it.is_ok()).count();
@@ -147,25 +173,54 @@ impl Held {
                 Err(failure) => return self.fail(failure).await,
             },
         };
-        let queue = self.worker.queue();
-        let (output, answer) = match input {
-            None => (output, None),
-            Some(input) => match self
-                .worker
-                .setup
-                .runs
-                .answer(queue, &self.claimed, input, output)
-            {
-                Some((encrypted, signature)) => (encrypted, Some(signature)),
-                None => {
-                    let error = "the result cannot be encrypted for the submitter";
-                    return self.fail(Failure::new(FailureKind::Error, error)).await;
-                }
-            },
+        let delivered = match self.delivery_of(output, attempt).await? {
+            Ok(delivery) => self.deliver(delivery).await?,
+            Err(why) => Err(why),
         };
-        self.deliver(output, answer).await?;
+        if let Err(why) = delivered {
+            return self.fail(Failure::new(FailureKind::Error, why)).await;
+        }
         self.worker.note_attempts(done as u64, failed as u64);
         Ok(())
+    }
+
+    /// Adds the returned files to an output, and encrypts that of a run. The inner error says why the attempt has failed.
+    async fn delivery_of(
+        &self,
+        output: Field,
+        attempt: Attempt,
+    ) -> Result<Result<Delivery, String>, Error> {
+        let queue = self.worker.queue();
+        let mut delivery = Delivery {
+            output,
+            files: Vec::new(),
+            answer: None,
+        };
+        if let Some(workspace) = attempt.workspace {
+            let size_limit = queue.space.size_limit();
+            let collect = move || workspace.collect(size_limit, attempt.fingerprint.is_some());
+            let files = match queue.entries().shared.blocking(collect).await? {
+                Ok(files) => files,
+                Err(why) => return Ok(Err(why)),
+            };
+            delivery.output = queue
+                .manifest_of(&files, Vec::new())
+                .with_value(delivery.output);
+            delivery.files = files.into_values().collect();
+        }
+        if let Some(input) = attempt.fingerprint {
+            let runs = self.worker.setup.runs;
+            let Some((encrypted, signature)) =
+                runs.answer(queue, &self.claimed, input, delivery.output)
+            else {
+                return Ok(Err(
+                    "the result cannot be encrypted for the submitter".into()
+                ));
+            };
+            delivery.output = encrypted;
+            delivery.answer = Some(signature);
+        }
+        Ok(Ok(delivery))
     }
 
     /// Applies an event, if this worker still has the claim. An expired claim counts while no other worker has claimed the task, so
@@ -208,30 +263,32 @@ impl Held {
         let current = self.worker.queue().current(&known.version).await?;
         Ok(match current {
             Some(mut own) if own.task.claim_token() == known.task.claim_token() => {
-                own.pieces_bytes = known.pieces_bytes;
+                own.extra_bytes = known.extra_bytes;
                 State::Holding(own)
             }
             other => State::Lost(other.map(|it| it.task)),
         })
     }
 
-    /// `answer` is the signature of a run.
-    async fn deliver(&self, output: Field, answer: Option<String>) -> Result<(), Error> {
+    /// The inner error says why the result cannot be stored.
+    async fn deliver(&self, delivery: Delivery) -> Result<Result<(), String>, Error> {
         let task = &self.claimed.task;
         let limits = self.worker.setup.limits;
-        let (output, pieces) = match task.wants_result(limits) {
-            true => {
-                let (output, pieces) = patiently(|| self.store(output.clone())).await?;
-                (Some(output), pieces)
-            }
-            false => (None, None),
+        let (output, files) = match task.wants_result(limits) {
+            true => match patiently(|| self.store(&delivery)).await {
+                Ok((output, files)) => (Some(output), files),
+                Err(error @ (Error::Invalid { .. } | Error::File { .. })) => {
+                    return Ok(Err(format!("the result cannot be stored: {error}")));
+                }
+                Err(error) => return Err(error),
+            },
+            false => (None, Vec::new()),
         };
-        if pieces.is_some() {
-            self.add_pieces(referenced_bytes(output.as_slice())).await;
-        }
+        self.add_files(&Vec::from_iter(files.iter().map(|it| it.root)))
+            .await?;
         let sign = || self.worker.queue().sign_result(task, output.as_ref());
         let success = Success {
-            signature: answer.unwrap_or_else(sign),
+            signature: delivery.answer.unwrap_or_else(sign),
             output: output.clone(),
             report: self.job.reported(),
             limits,
@@ -242,23 +299,21 @@ impl Held {
             State::Lost(task) => task.as_ref().map(|it| &it.output) != output.as_ref(),
             _ => false,
         };
-        if let Some(pieces) = pieces
-            && is_unused(&*self.state.lock().await)
-        {
-            pieces.discard().await;
+        if !files.is_empty() && is_unused(&*self.state.lock().await) {
+            files.into_iter().for_each(Attached::discard_in_background);
         }
-        delivered
+        delivered.map(Ok)
     }
 
-    /// Moves a large output into pieces that end with the task.
-    async fn store(&self, mut output: Field) -> Result<(Field, Option<Attached>), Error> {
+    /// Uploads the returned files and a large output. They end with the task.
+    async fn store(&self, delivery: &Delivery) -> Result<(Field, Vec<Attached>), Error> {
         let queue = self.worker.queue();
-        let upload = queue.upload(&mut output, OUTPUT_BYTES_MAX, &self.claimed.access);
-        let pieces = match upload.await? {
-            Some(upload) => Some(Box::pin(upload.attach(self.claimed.version.at(u64::MAX))).await?),
-            None => None,
-        };
-        Ok((output, pieces))
+        let access = &self.claimed.access;
+        let mut output = delivery.output.clone();
+        let mut uploads = queue.upload_files(&delivery.files, &access.read).await?;
+        uploads.extend(queue.upload(&mut output, OUTPUT_BYTES_MAX, access).await?);
+        let files = large::attach_all(uploads, &self.claimed.version.at(u64::MAX)).await?;
+        Ok((output, files))
     }
 
     async fn have_all_declined(&self) -> Result<bool, Error> {

@@ -1,15 +1,19 @@
 //! The handle through which a running task talks to its worker.
 
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, OnceLock};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 use std::time::Duration;
 
+use bts_core::ids::PublicKey;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::stopper::Stopper;
 use crate::mutex::lock;
-use crate::tasks::record::{Renewal, Task};
+use crate::tasks::record::Renewal;
+use crate::tasks::record::log::Log;
+use crate::tasks::store::Stored;
 
 /// A batch should end after this time, so that other workers can share its remaining inputs.
 const BATCH_TIME: Duration = Duration::from_secs(1);
@@ -31,12 +35,17 @@ struct State {
     /// When the function has got the task, and in which slot.
     began: OnceLock<(Instant, usize)>,
     report: Mutex<String>,
+    log: Mutex<Log>,
+    submitter: PublicKey,
+    /// The directory of a task with files, and the files that it has brought.
+    files: OnceLock<(PathBuf, Vec<PathBuf>)>,
     is_stopped: watch::Sender<bool>,
     worker: Stopper,
 }
 
 impl Job {
-    pub(super) fn new(task: &Task, worker: Stopper) -> Self {
+    pub(super) fn new(claimed: &Stored, worker: Stopper) -> Self {
+        let task = &claimed.task;
         Self(Arc::new(State {
             id: task.run_of().unwrap_or(&task.id).into(),
             attempt: task.history.failures.saturating_add(1),
@@ -46,6 +55,9 @@ impl Job {
             begun_inputs: AtomicU32::new(0),
             began: OnceLock::new(),
             report: Mutex::default(),
+            log: Mutex::default(),
+            submitter: claimed.submitter(),
+            files: OnceLock::new(),
             is_stopped: watch::Sender::new(false),
             worker,
         }))
@@ -76,6 +88,29 @@ impl Job {
     /// Returns whether the task is [checked](crate::tasks::Tasks::checked). Its result must then depend only on its input.
     pub fn is_checked(&self) -> bool {
         self.0.is_checked
+    }
+
+    /// Returns the client that has pushed the task. Unless the worker is [trusting](crate::tasks::Tasks::trusting), another client
+    /// may have changed the input since. Only the submitter can have written its files.
+    pub fn submitter(&self) -> PublicKey {
+        self.0.submitter
+    }
+
+    /// Returns the fresh directory of a task with [files](crate::tasks::Tasks::with_files). It has the files that the task has brought.
+    /// Write the files to return there. The worker removes it after the attempt, and a helper process does so if the worker dies.
+    pub fn directory(&self) -> Option<&Path> {
+        self.0.files.get().map(|it| it.0.as_path())
+    }
+
+    /// Returns the files that the task has brought, relative to its [directory](Self::directory).
+    pub fn files(&self) -> &[PathBuf] {
+        self.0.files.get().map_or(&[], |it| &it.1)
+    }
+
+    /// Appends to the log of this attempt, which others can [read](crate::tasks::Handle::logs) after about a second. Only its
+    /// submitter can read the log of a checked task.
+    pub fn log(&self, bytes: impl AsRef<[u8]>) {
+        self.logged().append(bytes.as_ref());
     }
 
     /// Sets a text for people, such as the progress or the end of a log. While the task runs, they see its last line, with a delay
@@ -109,6 +144,14 @@ impl Job {
 
     pub(super) fn begin(&self, slot: usize) {
         self.0.began.get_or_init(|| (Instant::now(), slot));
+    }
+
+    pub(super) fn set_files(&self, directory: PathBuf, files: Vec<PathBuf>) {
+        self.0.files.get_or_init(|| (directory, files));
+    }
+
+    pub(super) fn logged(&self) -> MutexGuard<'_, Log> {
+        lock(&self.0.log)
     }
 
     pub(super) fn stop(&self) {

@@ -17,14 +17,16 @@ use super::gate::Turn;
 use super::held::{Held, State};
 use super::job::Job;
 use super::line::{self, Place};
+use super::log;
 use super::offer::{Ending, Offer};
-use super::prepare::{Obstacle, Ready, is_wanted, prepare};
+use super::prepare::{Attempt, Obstacle, Ready, is_wanted, prepare};
 use super::take::{Taken, take};
+use super::workspace::Workspace;
 use crate::error::Error;
 use crate::mutex::lock;
 use crate::tasks::record::tuple::OUTPUT_BYTES_MAX;
 use crate::tasks::record::{
-    Event, Failure, FailureKind, FailureReason, Fingerprint, LOST_BEFORE_ALONE, Task, TaskState,
+    Event, Failure, FailureKind, FailureReason, LOST_BEFORE_ALONE, Task, TaskState,
 };
 use crate::tasks::store::{Applied, CONCURRENT, Queue, patiently};
 use crate::tuple::Field;
@@ -165,7 +167,7 @@ impl Keeper {
             slot = place.slot(held.age()) => slot,
         };
         let Some(slot) = slot else {
-            return end(held, Ending::Step(Event::Release), None).await;
+            return end(held, Ending::Step(Event::Release), Attempt::default()).await;
         };
         let assigned = Assigned {
             number: slot.number,
@@ -191,11 +193,21 @@ impl Keeper {
                 held.job.stop();
                 return held.decline(reason).await;
             }
-            Err(Obstacle::Event(event)) => return end(held, Ending::Step(event), None).await,
+            Err(Obstacle::Event(event)) => {
+                return end(held, Ending::Step(event), Attempt::default()).await;
+            }
             Err(Obstacle::Failed(error)) => return Err(error),
         };
         self.turn = Some(turn);
-        held.add_pieces(ready.pieces_bytes).await;
+        held.add_files(&ready.own_files).await?;
+        if let Some(workspace) = &ready.attempt.workspace {
+            let files = workspace
+                .manifest
+                .files
+                .keys()
+                .map(|it| it.as_path().into());
+            held.job.set_files(workspace.path.clone(), files.collect());
+        }
         held.job.begin(assigned.number.unwrap_or(0));
         // A crash counts against some tasks only from now on. A worker that has slept may have lost the claim.
         if is_suspect || held.is_doubtful || held.age() > 2 * held.renewal_interval() {
@@ -210,16 +222,36 @@ impl Keeper {
         ready: Ready,
         assigned: Assigned,
     ) -> Result<(), Error> {
-        let ending = self.offer(held.job.clone(), ready.inputs);
+        let Ready {
+            inputs, attempt, ..
+        } = ready;
+        let offered = self.offer(held.job.clone(), inputs, attempt.workspace.clone());
+        let running = async {
+            let ending = self.until_ended(held, offered, assigned).await;
+            held.job.stop();
+            ending
+        };
+        let (ending, ()) = tokio::join!(biased; running, log::publish(held));
+        end(held, ending?, attempt).await
+    }
+
+    /// Waits for the slot's ending, or for a reason to overrule it.
+    async fn until_ended(
+        &mut self,
+        held: &Held,
+        ending: oneshot::Receiver<Ending>,
+        assigned: Assigned,
+    ) -> Result<Ending, Error> {
         let overruling = tokio::select! {
             biased;
             ending = ending => {
                 let ending = ending.unwrap_or(Ending::Step(Event::Release));
-                match assigned.number.is_some() && is_small_success(&ending) {
+                let has_files = held.job.directory().is_some();
+                match assigned.number.is_some() && !has_files && is_small_success(&ending) {
                     true => self.worker.line.note_finished(assigned.at.elapsed()),
                     false => self.worker.line.note_other(),
                 }
-                return end(held, ending, ready.fingerprint).await;
+                return Ok(ending);
             }
             failure = time_limit(held) => Ending::Fail(failure),
             unwanted = until_unwanted(held) => {
@@ -228,26 +260,29 @@ impl Keeper {
                 Ending::Step(Event::Remove)
             }
             // The function may still be running, so the claim is left to expire.
-            () = closes(&mut self.closing) => {
-                held.job.stop();
-                return Err(Error::Closed);
-            }
+            () = closes(&mut self.closing) => return Err(Error::Closed),
         };
         // The slot's own ending comes too late now.
         if let Slot::Served(recorded) = std::mem::replace(&mut self.slot, Slot::Gone) {
             let _ = recorded.send(Err(held.lost()));
         }
-        end(held, overruling, None).await
+        Ok(overruling)
     }
 
     /// Passes the task to the slot. If the slot is gone, the returned channel is closed.
-    fn offer(&mut self, job: Job, inputs: Vec<Field>) -> oneshot::Receiver<Ending> {
+    fn offer(
+        &mut self,
+        job: Job,
+        inputs: Vec<Field>,
+        workspace: Option<Arc<Workspace>>,
+    ) -> oneshot::Receiver<Ending> {
         let (ending, ended) = oneshot::channel();
         let (record, recorded) = oneshot::channel();
         if let Slot::Waiting(slot) = std::mem::replace(&mut self.slot, Slot::Served(record)) {
             let _ = slot.offer.send(Ok(Offer {
                 inputs,
                 job,
+                _workspace: workspace,
                 ending,
                 recorded,
             }));
@@ -280,11 +315,11 @@ fn is_small_success(ending: &Ending) -> bool {
     items.iter().all(Result::is_ok) && encoded_len(items) <= OUTPUT_BYTES_MAX
 }
 
-/// Applies the last step of a claim. A run needs the fingerprint of its input.
-async fn end(held: &Held, ending: Ending, input: Option<Fingerprint>) -> Result<(), Error> {
+/// Applies the last step of a claim.
+async fn end(held: &Held, ending: Ending, attempt: Attempt) -> Result<(), Error> {
     held.job.stop();
     match ending {
-        Ending::Outcomes(items) => held.record(items, input).await,
+        Ending::Outcomes(items) => held.record(items, attempt).await,
         Ending::Fail(failure) => held.fail(failure).await,
         // The reason may hold for the first input alone. The map makes a task of each input, so that none waits for another.
         Ending::Decline(reason) if held.claimed.task.is_batch() => {

@@ -8,8 +8,8 @@
 //! | `worker`, `slots` | the settings of a worker, and the loop that fills its slots |
 //! | `claim`, `job`, `stopper` | what the program sees of a claim, and how it stops a worker |
 //! | `claimer`, `line`, `offer` | how many tasks are claimed, and how they reach the slots |
-//! | `keeper` | the life of a claim, whose parts are `take`, `prepare` and `held` |
-//! | `context` | what the claims of a worker share, which includes `gate`, `room` and `parts` |
+//! | `keeper` | the life of a claim, whose parts are `take`, `prepare`, `held` and `log` |
+//! | `context` | what the claims of a worker share, which includes `gate`, `room`, `parts` and `workspace` |
 
 mod claim;
 mod claimer;
@@ -19,6 +19,7 @@ mod held;
 mod job;
 mod keeper;
 mod line;
+mod log;
 mod offer;
 mod parts;
 mod prepare;
@@ -27,6 +28,7 @@ mod slots;
 mod stopper;
 mod take;
 mod worker;
+mod workspace;
 
 pub use claim::{Claim, Outcome};
 pub use context::Worked;

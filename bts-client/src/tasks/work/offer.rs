@@ -1,8 +1,11 @@
 //! What a slot and the keeper of its task tell each other.
 
+use std::sync::Arc;
+
 use tokio::sync::oneshot;
 
 use super::job::Job;
+use super::workspace::Workspace;
 use crate::error::Error;
 use crate::tasks::record::{Event, Failure, batch};
 use crate::tuple::Field;
@@ -12,6 +15,8 @@ use crate::tuple::Field;
 pub(super) struct Offer {
     pub(super) inputs: Vec<Field>,
     pub(super) job: Job,
+    /// Keeps the directory while the function runs, also after the claim has ended.
+    pub(super) _workspace: Option<Arc<Workspace>>,
     /// Dropping this returns the task to the queue.
     pub(super) ending: oneshot::Sender<Ending>,
     /// Receives whether the ending was recorded.

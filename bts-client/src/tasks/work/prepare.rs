@@ -1,11 +1,16 @@
 //! Decides whether a claimed task runs now, and reads its input.
 
+use std::sync::Arc;
+
+use bts_core::file::Root;
 use futures_util::{StreamExt, stream};
 
 use super::context::{Context, Scope, Wanted};
+use super::workspace::Workspace;
 use crate::access::now_ms;
 use crate::error::Error;
 use crate::large::reference::Reference;
+use crate::tasks::record::parcel::{Manifest, Parcel};
 use crate::tasks::record::{Event, FailureReason, Fingerprint, Form, Parent, Task, batch};
 use crate::tasks::store::Stored;
 use crate::tasks::store::signal::Progress;
@@ -20,10 +25,17 @@ const IMITATED: &str = "another client has forged or changed the task";
 #[derive(Debug)]
 pub(super) struct Ready {
     pub(super) inputs: Vec<Field>,
+    /// The files of the input that the worker's client key pays for, because it has submitted the task.
+    pub(super) own_files: Vec<Root>,
+    pub(super) attempt: Attempt,
+}
+
+/// What the worker needs to record the outcome of an attempt.
+#[derive(Debug, Default)]
+pub(super) struct Attempt {
     /// That of the input, if the task is a run.
     pub(super) fingerprint: Option<Fingerprint>,
-    /// The bytes of the input that the worker's client key pays for, because it has submitted the task.
-    pub(super) pieces_bytes: u64,
+    pub(super) workspace: Option<Arc<Workspace>>,
 }
 
 /// Why a task does not run now.
@@ -38,7 +50,11 @@ pub(super) enum Obstacle {
 
 impl From<Error> for Obstacle {
     fn from(error: Error) -> Self {
-        Self::Failed(error)
+        match error {
+            // Another worker may have a better disk.
+            Error::File { .. } => Self::Declined(error.to_string()),
+            _ => Self::Failed(error),
+        }
     }
 }
 
@@ -61,29 +77,75 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
         }
         input => input,
     };
+    let input = input.and_then(|it| Parcel::open(task.terms.form, it));
     let input = input.map_err(Obstacle::Declined)?;
-    if let Scope::Job {
-        inputs, are_lines, ..
-    } = &worker.setup.scope
-    {
-        let is_plain = task.terms.form == Form::Value && task.terms.is_line == *are_lines;
-        if !is_plain || !inputs.contains(&Fingerprint::of(&input)) {
-            // A failed run would count as this owner's answer.
-            return Err(match task.run_of() {
-                Some(_) => Obstacle::Declined("it is no input of this worker's job".into()),
-                None => imitated(),
-            });
-        }
+    if let Some(obstacle) = obstacle_in_job(worker, task, &input) {
+        return Err(obstacle);
     }
-    let is_own = |it: &Reference| it.author == queue.me() && claimed.submitter() == it.author;
-    let own_reference = Reference::parse(&task.input).filter(is_own);
+    let fingerprint = task.run_of().map(|_| input.fingerprint());
+    let workspace = match input.manifest {
+        Some(manifest) => Some(Box::pin(workspace_for(worker, claimed, manifest)).await?),
+        None => None,
+    };
+    let mut own_files = Vec::new();
+    if claimed.submitter() == queue.me() && task.run_of().is_none() {
+        let large = Reference::parse(&task.input).filter(|it| it.author == queue.me());
+        let brought = workspace.iter().flat_map(|it| it.manifest.files.values());
+        own_files.extend(large.map(|it| it.root));
+        own_files.extend(brought.filter(|it| !it.is_shared).map(|it| it.root));
+    }
     Ok(Ready {
-        fingerprint: task.run_of().map(|_| Fingerprint::of(&input)),
-        pieces_bytes: own_reference
-            .filter(|_| task.run_of().is_none())
-            .map_or(0, |it| it.size),
-        inputs: inputs_of(task, input).map_err(Obstacle::Declined)?,
+        inputs: inputs_of(task, input.value).map_err(Obstacle::Declined)?,
+        own_files,
+        attempt: Attempt {
+            fingerprint,
+            workspace,
+        },
     })
+}
+
+/// The local worker of a job runs only its inputs.
+fn obstacle_in_job(worker: &Context, task: &Task, input: &Parcel) -> Option<Obstacle> {
+    let Scope::Job {
+        inputs,
+        are_lines,
+        form,
+        ..
+    } = &worker.setup.scope
+    else {
+        return None;
+    };
+    let is_alike = task.terms.form == *form && task.terms.is_line == *are_lines;
+    if !is_alike || !inputs.contains(&Fingerprint::of(&input.value)) {
+        // A failed run would count as this owner's answer.
+        return Some(match task.run_of() {
+            Some(_) => Obstacle::Declined("it is no input of this worker's job".into()),
+            None => imitated(),
+        });
+    }
+    let queue = worker.queue();
+    let is_foreign = *form == Form::Files && queue.submitter_of(task) != Some(queue.me());
+    is_foreign.then(|| Obstacle::Declined("another client has sent its files".into()))
+}
+
+async fn workspace_for(
+    worker: &Context,
+    claimed: &Stored,
+    manifest: Manifest,
+) -> Result<Arc<Workspace>, Obstacle> {
+    // Otherwise a submitter could read all files that this worker may read.
+    if manifest.author != claimed.submitter() {
+        return Err(Obstacle::Declined(
+            "it brings the files of another client".into(),
+        ));
+    }
+    // A receipt must show all that the submitter has chosen.
+    let has_hidden_choice = manifest.files.values().any(|it| it.is_executable)
+        || (manifest.files.is_empty() && manifest.returns.is_empty());
+    if claimed.task.run_of().is_some() && has_hidden_choice {
+        return Err(Obstacle::Declined("its list of files is malformed".into()));
+    }
+    Ok(worker.workspaces.create(worker.queue(), manifest).await?)
 }
 
 /// Returns whether the entry with which a task ends still wants it to run.

@@ -13,7 +13,6 @@ use super::context::{Context, Settings, Setup};
 use super::stopper::Stopper;
 use crate::error::Error;
 use crate::lease::Lease;
-use crate::tasks::error::check_queue;
 use crate::tasks::store::presence;
 
 const GRACE: Duration = Duration::from_secs(25);
@@ -143,7 +142,7 @@ impl<T: DeserializeOwned, R: Serialize> Worker<T, R> {
     }
 
     pub(super) async fn claim_for(&self, slot: Option<usize>) -> Result<Claim<T, R>, Error> {
-        check_queue(&self.setup.queue.name)?;
+        self.setup.queue.check_name()?;
         self.setup.queue.entries().shared.check_process()?;
         loop {
             let offer = self.context().line.offer_for(slot).await?;

@@ -229,11 +229,11 @@ async fn owned_task_fails_when_all_workers_have_declined_it() {
 #[tokio::test]
 async fn large_part_is_stored_once_and_ends_with_its_tasks() {
     let (client, space) = connect("parts").await;
-    let (tasks, pieces) = (
+    let (tasks, anchors) = (
         space.tasks::<Field, Field>("q").trusting([]),
-        client.space("parts#pieces").expect("a name"),
+        client.space("parts#files").expect("a name"),
     );
-    let count = async || pieces.count(template![_, _, _, _]).await.expect("a count");
+    let count = async || anchors.count(template![_, _, _]).await.expect("a count");
     assert!(matches!(
         tasks.push_parts(Vec::new()).await,
         Err(Error::Invalid { .. })

@@ -17,7 +17,7 @@ use crate::verified::Verified;
 
 /// With a full quota, the request of a swap may have this much padding. It suffices for the Merkle path in a batch of 65,536.
 const PADDING_MAX: usize = 16 * 33;
-/// Swaps of a client key's own tuples, and the pieces of large values, may exceed its quota by this part.
+/// Swaps of a client key's own tuples, and the anchors of large values, may exceed its quota by this part.
 const RESERVE_DIVISOR: u64 = 2;
 
 /// In a full zone, a client key may swap only while kept decisions contain at most this many bytes of its replaced tuples.
@@ -197,7 +197,7 @@ impl Context {
     pub(in crate::replica) fn check_entry_fits(&self, entry: &HeldContent) -> Option<Refused> {
         let (bytes, space) = (self.charge_of_new(entry), entry.id.space());
         self.check_disk(space, bytes)
-            .or_else(|| self.check_own(entry.author(), space, bytes, space.holds_pieces()))
+            .or_else(|| self.check_own(entry.author(), space, bytes, space.holds_files()))
             .or_else(|| self.check_patch(entry))
     }
 

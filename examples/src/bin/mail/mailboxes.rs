@@ -11,7 +11,7 @@ use bts_client::{Error, Lease, Space, template};
 use futures_util::future::try_join_all;
 use uuid::Uuid;
 
-/// Maximum size of a message in bytes. Such a message fits into one tuple of 64 KiB, without pieces.
+/// Maximum size of a message in bytes. Such a message fits into one tuple of 64 KiB, without a file.
 pub(crate) const MESSAGE_MAX: usize = 64_000;
 /// Maximum number of messages that a session reads or deletes at the same time.
 const PARALLEL_MAX: usize = 32;

@@ -117,7 +117,11 @@ async fn claim(State(server): Shared, Path(names): Path<Names>, body: Bytes) -> 
     let job = claim.job();
     job.begin_input();
     let task = claim.inputs().first().map(field_value);
-    let shown = json!({ "id": job.id(), "task": task, "attempt": job.attempt(), "claim": name });
+    let mut shown =
+        json!({ "id": job.id(), "task": task, "attempt": job.attempt(), "claim": name });
+    if let Some(directory) = job.directory() {
+        shown["directory"] = directory.to_string_lossy().into();
+    }
     let held = CallerClaim {
         claim,
         lease: work.lease.map_or(LEASE, |it| it.0),

@@ -5,7 +5,7 @@ use std::num::{NonZeroU32, NonZeroUsize};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bts_client::tasks::{Check, Priority, TaskState, Tasks};
+use bts_client::tasks::{Check, Files, Priority, TaskState, Tasks};
 use bts_client::{Client, Field, Lease, Space};
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, value_parser};
@@ -30,6 +30,9 @@ pub(crate) enum Command {
     /// Inputs that fail are reported on stderr, and the exit code is then 1. With --json, each line is {"task", "result"} or
     /// {"task", "error", "reason"}.
     ///
+    /// With --file and --return, workers need no shared file system.
+    /// Example: find scans -name '*.tiff' | bts tasks map scans --file {} --return {}.xz
+    ///
     /// The tasks leave the queue when the command ends, even if it is interrupted. It may sleep for an hour. With --job, the
     /// tasks and their results stay without it, and the same command continues the job later, on any host.
     Map(MapOptions),
@@ -42,13 +45,17 @@ pub(crate) enum Command {
     /// and otherwise byte for byte. Its standard output is the result, byte for byte.
     ///
     /// An attempt fails if the program's exit code is not 0, or if its output exceeds --size-limit. The worker passes the
-    /// program's standard error on, and stores its end with the task. Three exit codes of sysexits.h mean more: with 65, the task
+    /// program's standard error on, and stores it for `bts tasks logs`. Three exit codes of sysexits.h mean more: with 65, the task
     /// fails without a further attempt. With 69, this worker lacks something, and leaves the task to others without using an
     /// attempt. With 75, the next attempt is due after the seconds in the last line of the standard output.
     ///
     /// A task can run more than once, for example if its worker dies. The program gets the id of the task in BTS_TASK_ID, and the
     /// number of the attempt in BTS_TASK_ATTEMPT. The inputs of `map` have no ids of their own, except in a job. BTS_TASK_SLOT is a
     /// number from 0 to --jobs minus 1 that no other running program of this worker has, for example to choose a GPU.
+    ///
+    /// A task with files (--file or --return of `map` and `push`) runs in a fresh directory below $TMPDIR, which has only these files.
+    /// So name your own scripts and data by absolute paths. The submitter chooses all files there, which may include a Makefile or a
+    /// Python module: use --from unless you trust all clients with that.
     ///
     /// After the first Ctrl-C or SIGTERM, running tasks may finish within --grace. After that time or a second signal, they
     /// return to the queue. To stop a program, the worker sends SIGTERM to it and its children, and SIGKILL 3 seconds later. If
@@ -82,6 +89,21 @@ pub(crate) enum Command {
         /// Refuse ordinary tasks, which any client can push with any id and result
         #[arg(long)]
         checked: bool,
+        /// Save this file, which the push has asked for. The input replaces each {}. Repeat the option for several files
+        #[arg(long = "return", value_name = "FILE")]
+        returns: Vec<String>,
+    },
+    /// Print the standard error of a task's program, also while it runs
+    ///
+    /// The first 32 KiB and the last 96 KiB of the latest attempt stay as long as the task does. A line in brackets marks each cut.
+    /// A checked task has a log for each owner, which only its submitter can read. `bts tasks ls QUEUE` shows the ids of running tasks.
+    /// With --json, each line is {"worker", "attempt", "omitted", "text"}.
+    Logs {
+        queue: String,
+        id: String,
+        /// Continue until the task has finished
+        #[arg(long, short)]
+        follow: bool,
     },
     /// Print a JSON object for each finished task: {"id", "task", "result"} or {"id", "task", "error", "reason"}
     ///
@@ -153,6 +175,8 @@ pub(crate) struct MapOptions {
     /// Inputs end with a NUL byte instead of a line feed, as `find -print0` writes them
     #[arg(long, short = '0')]
     pub(super) null: bool,
+    #[command(flatten)]
+    pub(super) files: FileOptions,
     #[command(flatten)]
     pub(super) limits: Limits,
     #[command(flatten)]
@@ -227,11 +251,24 @@ pub(crate) struct PushOptions {
     #[arg(long, short = '0')]
     pub(super) null: bool,
     #[command(flatten)]
+    pub(super) files: FileOptions,
+    #[command(flatten)]
     pub(super) limits: Limits,
     #[command(flatten)]
     pub(super) keep: Keep,
     #[command(flatten)]
     pub(super) checking: Checking,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct FileOptions {
+    /// A file that the task brings into its directory on the worker: a relative path, in which the input replaces each {}. Repeat
+    /// the option for several files
+    #[arg(long = "file", value_name = "FILE")]
+    sent: Vec<String>,
+    /// A file that the task must create, and that comes back under the same name. Otherwise like --file
+    #[arg(long = "return", value_name = "FILE")]
+    returned: Vec<String>,
 }
 
 #[derive(Debug, Args)]
@@ -298,6 +335,19 @@ impl Limits {
         }
         queue
     }
+}
+
+impl FileOptions {
+    pub(crate) fn files(&self) -> Files {
+        files_of(&self.sent, &self.returned)
+    }
+}
+
+pub(super) fn files_of(sent: &[String], returned: &[String]) -> Files {
+    let files = sent
+        .iter()
+        .fold(Files::default(), |files, it| files.sending(it));
+    returned.iter().fold(files, |files, it| files.returning(it))
 }
 
 impl Checking {

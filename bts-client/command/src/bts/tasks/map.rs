@@ -41,6 +41,8 @@ struct Printer {
     bar: ProgressBar,
     output: Output,
     failed: u64,
+    /// The name of the job, and the position of the next input.
+    job: Option<(String, u64)>,
     /// For each owner, the number of results that were agreed before it had answered.
     silent: BTreeMap<String, u64>,
     /// Whether the user has been told that the queue has no worker.
@@ -62,7 +64,7 @@ pub(super) async fn run(
     let (lines, reading) = lines::read(options.null, output);
     let bar = terminal::progress_bar(queue.name(), TEMPLATE);
     let program = (!options.program.is_empty())
-        .then(|| Program::new(&options.program, space.size_limit(), bar.clone()));
+        .then(|| Program::new(&options.program, client, space, bar.clone()));
     let program = program.transpose()?.map(Arc::new);
     let (sender, inputs) = mpsc::channel();
     let lines = lines.inspect(move |line| drop(sender.send(line.clone())));
@@ -92,6 +94,7 @@ pub(super) async fn run(
         bar: bar.clone(),
         output: *output,
         failed: 0,
+        job: options.job.clone().map(|it| (it, 0)),
         silent: BTreeMap::new(),
         has_warned: false,
         has_warned_of_command: false,
@@ -212,7 +215,9 @@ fn queue_of(client: &Client, space: &Space, options: &MapOptions) -> Result<Queu
         .queue(space, &options.queue, options.keep_results);
     let queue = if options.null { queue } else { queue.lines() };
     let queue = super::with_command(queue, &options.program);
-    options.checking.apply(client, queue)
+    options
+        .checking
+        .apply(client, queue.with_files(options.files.files()))
 }
 
 impl Printer {
@@ -252,6 +257,10 @@ impl Printer {
     fn format(&mut self, result: &Result<Field, Failed>) -> Vec<u8> {
         let input = self.inputs.try_recv().expect("each result has an input");
         self.warn_of_command();
+        let id = self.job.as_mut().map(|(job, position)| {
+            *position += 1;
+            format!(" (task {job}:{})", *position - 1)
+        });
         if let Err(failed) = result {
             self.failed += 1;
             let (input, error) = (
@@ -259,7 +268,10 @@ impl Printer {
                 terminal::indented(&failed.to_string(), 4),
             );
             above(&self.bar, || {
-                self.output.message(&format!("{input} failed: {error}"))
+                self.output.message(&format!(
+                    "{input}{} failed: {error}",
+                    id.unwrap_or_default()
+                ))
             });
         }
         let verdict = self.map.verdict();

@@ -4,19 +4,21 @@ pub(crate) mod args;
 pub(crate) mod json;
 mod lines;
 mod list;
+mod logs;
 mod manage;
 mod map;
 mod program;
 mod push;
 mod results;
 mod show;
-mod terminal;
+pub(crate) mod terminal;
 mod work;
 
 use std::ffi::OsString;
 
 use bts_client::tasks::{QueueInfo, Tasks};
 use bts_client::{Client, Field, Space};
+use futures_util::future::OptionFuture;
 
 pub(crate) use args::Command;
 
@@ -48,9 +50,20 @@ pub(crate) async fn run(
             ids,
             receipt,
             checked,
+            returns,
         } => {
             let queue = reading(queue, *checked || receipt.is_some());
-            results::wait(&queue, ids, receipt.as_deref(), output).await
+            let queue = queue.with_files(args::files_of(&[], returns));
+            let waiting = results::wait(&queue, ids, receipt.as_deref(), output);
+            let naming = OptionFuture::from(
+                returns
+                    .is_empty()
+                    .then(|| results::name_files(&queue, &ids[0], output)),
+            );
+            tokio::join!(biased; naming, waiting).1
+        }
+        Command::Logs { queue, id, follow } => {
+            logs::run(client, &named(queue).task(id), *follow, output).await
         }
         Command::Results {
             queue,

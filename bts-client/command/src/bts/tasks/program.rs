@@ -2,12 +2,12 @@
 
 use std::ffi::OsString;
 use std::io::{self, ErrorKind, IsTerminal, Write};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
-use bts_client::Field;
 use bts_client::tasks::{Job, Outcome};
+use bts_client::{Client, Field, PublicKey, Space};
 use futures_util::future::OptionFuture;
 use indicatif::ProgressBar;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, Take};
@@ -41,10 +41,14 @@ const STOP_TIME: Duration = Duration::from_secs(3);
 
 pub(super) struct Program {
     name: OsString,
+    /// Where the program was found. A task with files must not replace it.
+    path: PathBuf,
     arguments: Vec<OsString>,
     /// Whether no argument has a placeholder.
     reads_task: bool,
     size_limit: u64,
+    /// The worker's client key.
+    me: PublicKey,
     pub(super) bar: ProgressBar,
 }
 
@@ -52,17 +56,20 @@ impl Program {
     /// Fails if the program is missing or not executable. `words` must not be empty.
     pub(super) fn new(
         words: &[OsString],
-        size_limit: u64,
+        client: &Client,
+        space: &Space,
         bar: ProgressBar,
     ) -> Result<Self, Failure> {
         let (name, arguments) = (words[0].clone(), words[1..].to_vec());
-        check(Path::new(&name)).map_err(|why| Failure::new(Exit::Usage, why))?;
+        let path = find(Path::new(&name)).map_err(|why| Failure::new(Exit::Usage, why))?;
         let has_placeholder = |it: &OsString| placeholder_in(it.as_encoded_bytes()).is_some();
         Ok(Self {
             reads_task: !arguments.iter().any(has_placeholder),
             name,
+            path,
             arguments,
-            size_limit,
+            size_limit: space.size_limit(),
+            me: client.public_key(),
             bar,
         })
     }
@@ -92,6 +99,7 @@ impl Program {
 
     /// Returns the output of the program, or else the outcome that says why there is none.
     async fn run(&self, input: &Field, job: &Job) -> Result<Vec<u8>, Outcome<Field>> {
+        self.check_files(job).map_err(Outcome::Declined)?;
         let mut task = bytes_of(input);
         if self.reads_task && is_line(input, job).map_err(Outcome::Failed)? {
             task.push(b'\n');
@@ -147,11 +155,35 @@ impl Program {
         }
         // The error contains the same text.
         job.report("");
-        Err(outcome_of(status, &output, &errors))
+        // All clients can read an error, but only the submitter may read the log of a checked task.
+        let errors = if job.is_checked() { "" } else { &errors };
+        Err(outcome_of(status, &output, errors))
+    }
+
+    /// Refuses the task of another client if it brings a file in place of one that the command line names here, such as a script.
+    fn check_files(&self, job: &Job) -> Result<(), String> {
+        let is_separator = |it: char| it.is_whitespace() || "=;&|<>()'\"`:,".contains(it);
+        let arguments = Vec::from_iter(self.arguments.iter().map(|it| it.to_string_lossy()));
+        let words = arguments
+            .iter()
+            .flat_map(|it| it.split(is_separator).chain([&**it]));
+        let named = words.map(|it| Path::new(it.trim_start_matches("./")));
+        let mut own = named.filter(|it| *it != Path::new(""));
+        let is_replaced = |word: &&Path| job.files().iter().any(|it| it == word) && word.exists();
+        match own.find(is_replaced).filter(|_| job.submitter() != self.me) {
+            Some(word) => Err(format!(
+                "it brings a file {word:?} in place of this worker's own: to allow that, start the worker in a directory without this file"
+            )),
+            None => Ok(()),
+        }
     }
 
     fn start(&self, task: &[u8], job: &Job) -> io::Result<ProcessTree> {
         let mut command = Command::new(&self.name);
+        if let Some(directory) = job.directory() {
+            command = Command::new(&self.path);
+            command.current_dir(directory).env("PWD", directory);
+        }
         for argument in &self.arguments {
             command.arg(substituted(argument.as_encoded_bytes(), task)?);
         }
@@ -198,6 +230,7 @@ impl Program {
             let known = unprinted.len();
             let has_more = pipe.read(&mut unprinted).await?;
             if has_more {
+                job.log(&unprinted[known..]);
                 tail.extend_from_slice(&unprinted[known..]);
                 tail.drain(..tail.len().saturating_sub(TAIL_BYTES));
                 job.report(whole_lines(&tail));
@@ -296,16 +329,19 @@ fn print_errors(mut lines: Vec<u8>, bar: &ProgressBar) {
     let _ = above(bar, || io::stderr().write_all(&lines));
 }
 
-/// Returns the end of a standard error as text, without a first line that has lost its beginning.
+/// Returns the end of a standard error as text. A mark replaces a first line that may have lost its beginning.
 fn whole_lines(tail: &[u8]) -> String {
     let text = with_line_feeds(tail);
-    let cut = text.trim_end().split_once('\n');
-    let cut = cut.filter(|_| tail.len() == TAIL_BYTES);
-    cut.map_or(text.trim_end(), |(_, rest)| rest).into()
+    let text = text.trim_end();
+    if tail.len() < TAIL_BYTES {
+        return text.into();
+    }
+    let rest = text.split_once('\n').map_or(text, |(_, rest)| rest);
+    format!("[... earlier lines omitted: see `bts tasks logs` ...]\n{rest}")
 }
 
 /// Programs show progress by beginning their line again. Each state becomes a line of its own.
-fn with_line_feeds(bytes: &[u8]) -> String {
+pub(super) fn with_line_feeds(bytes: &[u8]) -> String {
     let text = String::from_utf8_lossy(bytes);
     text.replace("\r\n", "\n").replace('\r', "\n")
 }
@@ -389,8 +425,9 @@ fn substituted(mut argument: &[u8], task: &[u8]) -> io::Result<OsString> {
     (argument.filter(is_valid)).ok_or_else(|| io::Error::new(ErrorKind::InvalidInput, why))
 }
 
+/// Returns the absolute path of a program.
 #[cfg(unix)]
-fn check(name: &Path) -> Result<(), String> {
+fn find(name: &Path) -> Result<PathBuf, String> {
     use rustix::fs::{Access, access};
 
     let path = std::env::var_os("PATH").unwrap_or_else(|| "/bin:/usr/bin".into());
@@ -401,13 +438,18 @@ fn check(name: &Path) -> Result<(), String> {
             .collect(),
     };
     files.retain(|it| it.is_file());
-    if files.iter().any(|it| access(it, Access::EXEC_OK).is_ok()) {
-        return Ok(());
+    if let Some(file) = files.iter().find(|it| access(*it, Access::EXEC_OK).is_ok()) {
+        return std::path::absolute(file).map_err(|it| it.to_string());
     }
     Err(match files.first() {
         Some(file) => format!("{file:?} is not executable: `chmod +x` changes that"),
         None if name.to_string_lossy().contains(' ') => {
             format!("there is no program {name:?}: write its arguments as separate words")
+        }
+        None if name.starts_with(".") => {
+            format!(
+                "there is no program {name:?} here: to run one that the tasks bring, give `sh -c './NAME \"$1\"' sh {{}}`"
+            )
         }
         None => format!("there is no program {name:?}"),
     })
@@ -415,6 +457,6 @@ fn check(name: &Path) -> Result<(), String> {
 
 /// Other systems have their own rules for finding a program.
 #[cfg(not(unix))]
-fn check(_name: &Path) -> Result<(), String> {
-    Ok(())
+fn find(name: &Path) -> Result<PathBuf, String> {
+    Ok(name.canonicalize().unwrap_or(name.into()))
 }

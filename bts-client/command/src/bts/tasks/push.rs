@@ -26,6 +26,7 @@ pub(super) async fn run(
         queue = queue.trusting(authors::resolve_all(client, &options.trust)?);
     }
     let queue = if options.null { queue } else { queue.lines() };
+    let queue = queue.with_files(options.files.files());
     let (queue, push) = (options.checking.apply(client, queue)?, push_of(options)?);
     let pushing = push_lines(&queue, push, options, output);
     let ((), pushed) = tokio::join!(biased; print_hint(&queue, output), pushing);

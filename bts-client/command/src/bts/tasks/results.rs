@@ -95,6 +95,16 @@ pub(super) async fn wait(
     }
 }
 
+/// Tells a user who waits without `--return` that the task has files.
+pub(super) async fn name_files(queue: &Queue, id: &str, output: &Output) {
+    let returns = queue.task(id).info().await.map(|it| it.returns);
+    if let Some(first) = returns.unwrap_or_default().first() {
+        output.message(&format!(
+            "task {id} returns files, which only --return saves: for example --return {first:?}"
+        ));
+    }
+}
+
 pub(super) async fn list(queue: &Queue, follow: bool, output: &Output) -> Result<Exit, Failure> {
     let mut results = match follow {
         true => queue.follow().await?,

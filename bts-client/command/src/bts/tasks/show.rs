@@ -29,7 +29,14 @@ pub(super) async fn run(
         output.line(&json::task(client, &task).to_string())?;
         return Ok(Exit::Done);
     }
-    for (name, text) in rows(client, &task, SystemTime::now()) {
+    let mut rows = rows(client, &task, SystemTime::now());
+    for (name, files) in [("returns", &task.returns), ("files", &task.files)] {
+        let names = Vec::from_iter(files.iter().map(|it| it.to_string_lossy()));
+        if !names.is_empty() {
+            rows.insert(2, (name, names.join("\n")));
+        }
+    }
+    for (name, text) in rows {
         let text = format!("{name:NAMES_WIDTH$}{}", indented(&text, NAMES_WIDTH));
         output.lines(text.split('\n'))?;
     }

@@ -13,11 +13,11 @@ const TASK_WIDTH: usize = 100;
 const LINE_WIDTH: usize = 200;
 
 /// Creates a line of progress that disappears when it is dropped. Without a terminal on stderr, nothing is shown.
-pub(super) fn progress_bar(queue: &str, template: &str) -> ProgressBar {
+pub(crate) fn progress_bar(title: &str, template: &str) -> ProgressBar {
     let style = ProgressStyle::with_template(template).expect("our templates are valid");
     let bar = ProgressBar::new(1)
         .with_style(style)
-        .with_prefix(escape(queue))
+        .with_prefix(escape(title))
         .with_finish(ProgressFinish::AndClear);
     bar.enable_steady_tick(Duration::from_millis(200));
     bar

@@ -48,7 +48,7 @@ pub(super) async fn run(
     queue = super::with_command(queue, &options.program);
     let bar = terminal::progress_bar(queue.name(), "{spinner} {prefix}: {wide_msg}");
     let runner = Arc::new(Runner {
-        program: Program::new(&options.program, space.size_limit(), bar.clone())?,
+        program: Program::new(&options.program, client, space, bar.clone())?,
         output: *output,
         counts: Mutex::default(),
     });

@@ -11,7 +11,7 @@ use crate::site::Outcome;
 
 type Queue = Tasks<Vec<u8>, Vec<u8>>;
 
-/// So many long ids that a task stores some of them in pieces.
+/// So many long ids that a task stores some of them in a file.
 const DEPENDENCIES: u8 = 40;
 
 fn queue(client: &Client, name: &str) -> Outcome<Queue> {

@@ -6,7 +6,7 @@ use bts_client::{Access, template};
 
 use crate::site::{Outcome, Site};
 
-const PIECES: &str = "ann --space 'files#pieces' count '(_, _, _, _)'";
+const ANCHORS: &str = "ann --space 'files#files' count '(_, _, _)'";
 
 /// Lets eve break the lock `deploy`, the counter `builds`, the key `owner` and the log `events`, which alice has used.
 async fn break_keys(site: &Site) -> Outcome {
@@ -44,10 +44,10 @@ fn expect_working_keys(site: &Site) {
 async fn operations_one_command_excludes_a_client_and_drops_its_data() -> Outcome {
     let site = Site::with_processes(4, "", "");
     break_keys(&site).await?;
-    // Each value has two pieces. Eve writes a permanent one, and makes one of alice's permanent.
+    // Eve writes a permanent large value, and makes one of alice's permanent.
     let value = vec![7_u8; 100_000];
     let alice = site.client("alice").await.space("files")?;
-    // Pieces outlive their tuple by the TTL of a lease.
+    // A file outlives its tuple by the TTL of a lease.
     let alice = alice.with_lease_ttl(Duration::from_secs(4));
     alice
         .out_all([("kept", &value), ("frozen", &value)])
@@ -57,7 +57,7 @@ async fn operations_one_command_excludes_a_client_and_drops_its_data() -> Outcom
     eve.out(("junk", &value)).await?;
     eve.raw().swap(template!["frozen", _], |same| same).await?;
 
-    site.until("ann spaces | grep '^files'", 0, "eve 1");
+    site.until("ann spaces | grep '^files on disk'", 0, "eve 97.72 KiB");
     let repair = "ann admin change --remove eve --drop client/eve";
     let shown = site.expect(&format!("{repair} --dry-run"), 0, "- client eve");
     let parts = [
@@ -67,12 +67,12 @@ async fn operations_one_command_excludes_a_client_and_drops_its_data() -> Outcom
     ];
     assert!(parts.iter().all(|it| shown.contains(it)), "{shown}");
     site.expect("eve key get owner", 0, "eve");
-    site.until(PIECES, 0, "6\n");
+    site.until(ANCHORS, 0, "2\n");
 
     site.expect(repair, 0, "done");
     site.expect("eve key set owner eve", 4, "does not admit");
     expect_working_keys(&site);
-    site.until(PIECES, 0, "2\n");
+    site.until(ANCHORS, 0, "1\n");
     let left = alice.rd_all(template![?String, ?Vec<u8>]).await?;
     assert!(left == [("kept".into(), value)]);
     site.expect("alice log read events", 0, "junk");
@@ -95,7 +95,7 @@ async fn operations_drop_single_keys_and_whole_spaces() -> Outcome {
     site.expect(repair, 0, "done");
     expect_working_keys(&site);
     assert_eq!(site.expect("alice log read events", 0, ""), "");
-    assert_eq!(site.expect(PIECES, 0, ""), "0\n");
+    assert_eq!(site.expect(ANCHORS, 0, ""), "0\n");
     site.expect("alice --space files rdp '(_, _)'", 1, "");
     site.expect("alice key get kept", 0, "17");
     Ok(())

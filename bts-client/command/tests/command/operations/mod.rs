@@ -65,7 +65,7 @@ async fn operations_writer_can_free_what_it_has_given_to_others() -> Outcome {
         .with_lease_ttl(Duration::from_secs(5))
         .out(("large", vec![0_u8; 200_000]))
         .await?;
-    // The pieces stay as long as their entry does.
+    // The file goes with its version.
     let permanent = Access {
         read: None,
         take: Some(Vec::new()),
@@ -81,11 +81,7 @@ async fn operations_writer_can_free_what_it_has_given_to_others() -> Outcome {
     let lock = space.mutex("m").lock().await?;
     assert_eq!(space.purge_own().await?, 3);
     lock.release().await?;
-    site.until(
-        "alice --space s#pieces count '(_, _, _, _)' | grep -x 2",
-        0,
-        "",
-    );
+    site.until("alice --space s#files count '(_, _, _)' | grep -x 1", 0, "");
     assert_eq!(
         space.rd(template!["audit", ?Vec<u8>]).await?.1.len(),
         100_000
@@ -217,7 +213,7 @@ async fn operations_others_cannot_write_the_logs_of_a_sealing_key() -> Outcome {
 #[test]
 fn operations_takes_skip_unreadable_tuples_and_keep_waiting() {
     let site = Site::with_processes(1, "", "");
-    let forge = r#"eve --raw out '("job", "bts-large-value:'$n':00000000000000000000000000000000:'$author:$z'")'"#;
+    let forge = r#"eve --raw out '("job", "bts-large-value:'$n':'$author:$z'")'"#;
     let references = format!(
         "z=$(printf %064d 0); eve=$(grep '^.eve' cluster.toml | cut -d '\"' -f 4); \
          for author in $z $eve; do for n in 1 99999999999; do {forge}; done; done"
@@ -237,11 +233,12 @@ async fn operations_references_to_one_broken_value_cost_one_download() -> Outcom
         site.client("eve").await.space("s")?,
         site.client("bob").await,
     );
-    eve.out(("large", "x".repeat(1 << 20))).await?;
-    let (_, reference) = eve.raw().rd(template!["large", ?String]).await?;
-    let wrong = |number| format!("{}{number:08}", &reference[..reference.len() - 8]);
+    // These bytes are no text.
+    eve.out(("large", vec![0xff_u8; 1 << 20])).await?;
+    let (_, reference) = eve.raw().rd(template!["large", ?Vec<u8>]).await?;
+    let as_text = String::from_utf8(reference)?;
     eve.raw()
-        .out_all((0..50).map(|number| ("job", wrong(number))))
+        .out_all((0..50).map(|_| ("job", &as_text)))
         .await?;
     assert_eq!(bob.space("s")?.inp(template!["job", _]).await?, None);
     let received = bob.received_bytes();

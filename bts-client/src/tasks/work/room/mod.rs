@@ -117,8 +117,12 @@ impl Room {
 
     /// Returns how many tasks of any size the worker may claim ahead. They use no more than it may add between two counts.
     pub(super) fn ahead_max(&self) -> u64 {
-        let quota = self.usage.borrow().as_ref().map_or(0, |it| it.quota);
-        quota / QUOTA_DIVISOR / TASK_BYTES_MAX
+        self.quota() / QUOTA_DIVISOR / TASK_BYTES_MAX
+    }
+
+    /// Returns the quota for tuples in bytes, or 0 before the first count.
+    pub(super) fn quota(&self) -> u64 {
+        self.usage.borrow().as_ref().map_or(0, |it| it.quota)
     }
 
     pub(super) fn full_for(&self) -> Vec<PublicKey> {
@@ -131,12 +135,11 @@ impl Room {
 
     /// Notes the version with which a claim has ended. Returns whether it is time to [make room](Self::make_room).
     pub(super) fn note(&self, written: &Stored) -> bool {
-        let size = written.task.size(written.pieces_bytes);
+        let size = written.task.size(written.extra_bytes);
         let mut added = lock(&self.added);
         added.tasks += 1;
         added.bytes += size;
-        let quota = self.usage.borrow().as_ref().map_or(0, |it| it.quota);
-        let is_due = added.bytes >= quota / QUOTA_DIVISOR
+        let is_due = added.bytes >= self.quota() / QUOTA_DIVISOR
             || added.tasks >= ADDED_MAX.min(self.results_max / RESULTS_DIVISOR);
         if is_due {
             added.tasks = 0;

@@ -1,0 +1,44 @@
+"""Streams, and the files and logs of tasks."""
+
+import io
+import os
+
+import pytest
+
+import bts
+
+
+def test_value_is_written_and_read_as_a_stream(client, tmp_path):
+    space, value = client.space("streams", size_limit=1000), os.urandom(300_000)
+    (tmp_path / "scan").write_bytes(value)
+    for file in tmp_path / "scan", io.BytesIO(value):
+        space.out_file("scan", 7, file=file)
+        fields, stream = space.rd_stream("scan", int, bytes)
+        assert (fields, b"".join(stream)) == (["scan", 7], value)
+        with space.take_stream("scan", int, bytes)[1] as stream:
+            assert value.startswith(next(stream))
+        assert b"".join(space.take_stream("scan", int, bytes)[1]) == value
+        assert space.count("scan", int, bytes) == 0
+    with pytest.raises(bts.Error, match="cannot read .*missing"):
+        space.out_file("scan", 7, file=tmp_path / "missing")
+    with pytest.raises(bts.Error, match="bytes"):
+        space.out_file("scan", 7, file=io.StringIO("text"))
+
+
+def test_task_brings_and_returns_files_and_logs(client, tmp_path):
+    def shout(name):
+        job = bts.current_job()
+        job.log(f"reading {name}")
+        (job.directory / f"{name}.up").write_text((job.directory / name).read_text().upper())
+
+    (tmp_path / "a").write_text("hello")
+    space = client.space("files")
+    task = space.queue("q", files=["{}"], returns="{}.up", directory=tmp_path, workers=["alice"]).push("a")
+    assert space.queue("q").work(shout, until_empty=True).finished == 1
+    assert (task.result(), (tmp_path / "a.up").read_text()) == ("", "HELLO")
+    assert list(task.logs(follow=True)) == [bts.LogPart("alice", 1, 0, "reading a\n")]
+    verdict = task.info().verdict
+    claim = {"workers": {"alice": verdict.votes[0].key}, "task": "a", "output": "", "directory": tmp_path}
+    assert bts.verify(verdict.receipt, files=["a"], returns=["a.up"], **claim) == ["alice"]
+    with pytest.raises(bts.ReceiptError, match="returned files"):
+        bts.verify(verdict.receipt, files=["a"], **claim)

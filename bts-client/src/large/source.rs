@@ -1,0 +1,125 @@
+//! The bytes of a file that the client uploads, with their hashes.
+
+use std::fs::File;
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+
+use bts_core::file::{BLOCK_BYTES, Block, ChainBuilder, FILE_BYTES_MAX, Links, Root};
+use chacha20::ChaCha20;
+use chacha20::cipher::{KeyIvInit, StreamCipher};
+
+use crate::error::Error;
+use crate::mutex::lock;
+
+/// Encrypts one file. The file needs no tag, because its root always travels with this key in an authenticated value.
+pub(crate) type FileKey = [u8; 32];
+
+/// Where the bytes are.
+#[derive(Debug)]
+pub(crate) enum Bytes {
+    Memory(Vec<u8>),
+    /// The client opens the file for each block, so that many waiting tasks need no file descriptors.
+    Path(PathBuf),
+    /// With the name for error messages.
+    Open(Mutex<File>, PathBuf),
+}
+
+#[derive(Debug)]
+pub(crate) struct Source {
+    bytes: Arc<Bytes>,
+    pub(crate) key: Option<FileKey>,
+    links: Links,
+    /// Whether an upload has succeeded. The first upload holds the lock, so that the bytes travel only once.
+    pub(super) was_sent: tokio::sync::Mutex<bool>,
+}
+
+impl Bytes {
+    pub(crate) fn open(file: File, name: impl Into<PathBuf>) -> Self {
+        Self::Open(Mutex::new(file), name.into())
+    }
+
+    /// Returns the block with this index, which is short or empty at the end. Blocks.
+    pub(crate) fn block(&self, index: u64) -> Result<Vec<u8>, Error> {
+        let offset = index * BLOCK_BYTES as u64;
+        let read = |mut file: &File| {
+            let mut block = Vec::with_capacity(BLOCK_BYTES);
+            file.seek(SeekFrom::Start(offset))?;
+            file.take(BLOCK_BYTES as u64).read_to_end(&mut block)?;
+            io::Result::Ok(block)
+        };
+        match self {
+            Self::Memory(bytes) => {
+                let rest = bytes.get(offset as usize..).unwrap_or_default();
+                Ok(rest[..rest.len().min(BLOCK_BYTES)].into())
+            }
+            Self::Path(path) => File::open(path)
+                .and_then(|file| read(&file))
+                .map_err(Error::file("read", path)),
+            Self::Open(file, name) => read(&lock(file)).map_err(Error::file("read", name)),
+        }
+    }
+}
+
+impl Source {
+    /// Reads and hashes all bytes, and also shows them to `observe`. With a key, the replicas get only ciphertext. Blocks.
+    pub(crate) fn scan(
+        bytes: impl Into<Arc<Bytes>>,
+        key: Option<FileKey>,
+        mut observe: impl FnMut(&[u8]),
+    ) -> Result<Arc<Self>, Error> {
+        let bytes = bytes.into();
+        let mut builder = ChainBuilder::default();
+        for index in 0.. {
+            let mut block = bytes.block(index)?;
+            if block.is_empty() {
+                break;
+            }
+            if index * BLOCK_BYTES as u64 >= FILE_BYTES_MAX {
+                let reason = format!("it has more than {FILE_BYTES_MAX} bytes");
+                return Err(Error::invalid("file")(reason));
+            }
+            observe(&block);
+            apply_key(key.as_ref(), index, &mut block);
+            builder.push(&block);
+            if block.len() < BLOCK_BYTES {
+                break;
+            }
+        }
+        Ok(Arc::new(Self {
+            bytes,
+            key,
+            links: builder.finish(),
+            was_sent: tokio::sync::Mutex::new(false),
+        }))
+    }
+
+    pub(crate) fn root(&self) -> Root {
+        self.links.root()
+    }
+
+    /// Returns a block as the replicas store it. Must be called within a tokio runtime.
+    pub(super) async fn block(self: &Arc<Self>, index: u64) -> Result<Block, Error> {
+        let source = Arc::clone(self);
+        let read = move || {
+            let mut bytes = source.bytes.block(index)?;
+            apply_key(source.key.as_ref(), index, &mut bytes);
+            Ok(source.links.block(index, bytes))
+        };
+        match *self.bytes {
+            Bytes::Memory(_) => read(),
+            _ => tokio::task::spawn_blocking(read)
+                .await
+                .unwrap_or(Err(Error::Closed)),
+        }
+    }
+}
+
+/// Encrypts or decrypts the block with this index.
+pub(super) fn apply_key(key: Option<&FileKey>, index: u64, block: &mut [u8]) {
+    if let Some(key) = key {
+        let mut nonce = [0; 12];
+        nonce[..8].copy_from_slice(&index.to_le_bytes());
+        ChaCha20::new(key.into(), &nonce.into()).apply_keystream(block);
+    }
+}

@@ -1,0 +1,485 @@
+//! Sends files to the replicas, and reads them. Transfers run on the driver's thread. They continue where they were
+//! when a connection ends or the replicas change, and each block restarts their timeout.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::File;
+use std::io::Write;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bts_core::file::{
+    BLOCK_BYTES, Chain, FileRef, FileRefusal, FileReply, FileReport, FileRequest, absent_at,
+};
+use bts_core::ids::{PublicKey, ReplicaId, VersionId};
+use bts_core::message::Refused;
+use bts_core::quorum::reached_by;
+use bts_link::cluster::Cluster;
+use bts_link::{Download, FileLink};
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use sha2::{Digest, Sha256};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
+use tokio::time::{interval, sleep, timeout};
+
+use super::reference::Reference;
+use super::source::{Source, apply_key};
+use crate::calls::{self, CallState};
+use crate::client::Shared;
+use crate::clock::uptime;
+use crate::config::Timeout;
+use crate::driver::call::Overdue;
+use crate::entries::Entries;
+use crate::error::{Effect, Error};
+use crate::host;
+use crate::mutex::lock;
+use crate::transfers::Progress;
+
+/// The pause after a failure doubles within these limits.
+const PAUSE_MIN: Duration = Duration::from_millis(10);
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+/// How often an upload looks at its progress.
+const CHECK_EVERY: Duration = Duration::from_millis(100);
+/// How long the client waits for the reports of the replicas before it asks again, and how long it relies on its quota.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+const QUOTA_KNOWN_FOR: Duration = Duration::from_secs(60);
+/// Number of blocks that wait for the reader.
+const BLOCKS_AHEAD: usize = 8;
+
+/// The disk space that large values and the files of tasks use, in all spaces together.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct FileUsage {
+    /// The bytes that are charged to this client, if any are. Operators see all clients, or the 256 with the most bytes.
+    pub clients: BTreeMap<PublicKey, u64>,
+    /// The bytes that each client may use.
+    pub quota_bytes: u64,
+}
+
+/// Why the bytes of a file are not there.
+#[derive(Debug)]
+pub(crate) enum Unread {
+    /// A quorum says that the file does not exist, or that this client may not read it.
+    Absent,
+    Failed(Error),
+}
+
+/// Reads one file.
+#[derive(Debug)]
+pub(crate) struct Reader {
+    blocks: mpsc::Receiver<Result<Vec<u8>, Unread>>,
+    left: u64,
+    _task: Task<Result<(), Error>>,
+}
+
+/// A task on the driver's thread that ends when this is dropped.
+#[derive(Debug)]
+struct Task<T>(JoinHandle<T>);
+
+/// What one replica has answered last.
+#[derive(Clone, Copy, Debug, Default)]
+struct Standing {
+    blocks: u64,
+    answer: Answer,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+enum Answer {
+    #[default]
+    None,
+    Accepted,
+    Refused(FileRefusal),
+}
+
+impl From<Error> for Unread {
+    fn from(error: Error) -> Self {
+        Self::Failed(error)
+    }
+}
+
+impl<T> Drop for Task<T> {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// Returns the current configuration, and a link to each of its replicas. Must be called on the driver's thread.
+fn links(shared: &Shared) -> (Arc<Cluster>, Vec<FileLink>) {
+    let cluster = shared.cluster();
+    let number = cluster.configuration().number();
+    let open = |(id, replica): (ReplicaId, &bts_link::cluster::ReplicaInfo)| match host::simulated()
+    {
+        None => FileLink::open(&shared.config.identity, &cluster, replica),
+        Some(host) => {
+            let (link, exchanges) = FileLink::unserved(replica.key);
+            host.connect_for_files(id, exchanges);
+            link
+        }
+    };
+    let mut known = lock(&shared.transfers.links);
+    known.take_if(|it| it.0 != number);
+    let (_, links) = known.get_or_insert_with(|| (number, cluster.replicas().map(open).collect()));
+    (Arc::clone(&cluster), links.clone())
+}
+
+/// Starts work on the driver's thread, as a step of this call. It ends when the client closes.
+fn start<T: Send + 'static>(
+    shared: &Shared,
+    call: CallState,
+    work: impl Future<Output = Result<T, Error>> + Send + 'static,
+) -> Result<Task<Result<T, Error>>, Error> {
+    let mut closing = shared.closing.subscribe();
+    let until_closed = async move {
+        tokio::select! {
+            biased;
+            _ = closing.wait_for(|it| *it) => Err(Error::Closed),
+            done = work => done,
+        }
+    };
+    Ok(Task(shared.spawn(call.scope(Box::pin(until_closed)))?))
+}
+
+async fn run<T: Send + 'static>(
+    shared: &Shared,
+    work: impl Future<Output = Result<T, Error>> + Send + 'static,
+) -> Result<T, Error> {
+    let mut task = start(shared, CallState::current(), work)?;
+    (&mut task.0).await.unwrap_or(Err(Error::Closed))
+}
+
+/// Fails if the current call has used up its timeout. `answers` has one element for each replica.
+fn check_timeout(entries: &Entries, answers: impl Iterator<Item = Answer>) -> Result<(), Error> {
+    let shared = &entries.shared;
+    if matches!(entries.timeout, Timeout::ExceptWaiting(_)) && shared.connections.pause().is_some()
+    {
+        calls::note_progress();
+    }
+    let is_over = |it: &Duration| CallState::current().left_of(*it).is_zero();
+    let Some(after) = entries.timeout.duration().filter(is_over) else {
+        return Ok(());
+    };
+    let answered = |(replica, answer): (u16, Answer)| match answer {
+        Answer::None => None,
+        Answer::Accepted => Some((ReplicaId(replica), None)),
+        Answer::Refused(why) => Some((ReplicaId(replica), Some(Refused::Limit(why.to_string())))),
+    };
+    let answered = BTreeMap::from_iter((0..).zip(answers).filter_map(answered));
+    let overdue = Overdue {
+        after,
+        lacks_quorum: answered.len() < shared.cluster().configuration().size().quorum(),
+        answered,
+    };
+    Err(shared.timeout_error(overdue, Effect::None))
+}
+
+fn show_progress(entries: &Entries, blocks: u64, length: u64) {
+    if let Some(Progress(show)) = &entries.progress {
+        show(
+            blocks.saturating_mul(BLOCK_BYTES as u64).min(length),
+            length,
+        );
+    }
+}
+
+/// Sends a file until a quorum has stored it. Returns the replicas of that configuration. `may_be_stored` saves the bytes of a short file
+/// that the replicas probably have.
+pub(super) async fn send(
+    entries: &Entries,
+    anchor: VersionId,
+    source: Arc<Source>,
+    may_be_stored: bool,
+) -> Result<Vec<PublicKey>, Error> {
+    let own = entries.clone();
+    let sending = async move {
+        loop {
+            let upload = (&anchor, &source, may_be_stored);
+            if let Some(replicas) = send_to_all(&own, upload).await? {
+                return Ok(replicas);
+            }
+        }
+    };
+    run(&entries.shared, sending).await
+}
+
+/// Returns `None` if the configuration ends first.
+async fn send_to_all(
+    entries: &Entries,
+    upload: (&VersionId, &Arc<Source>, bool),
+) -> Result<Option<Vec<PublicKey>>, Error> {
+    let (cluster, links) = links(&entries.shared);
+    let configuration = cluster.configuration();
+    let size = configuration.size();
+    let length = upload.1.root().length;
+    let standings = Vec::from_iter(links.iter().map(|_| Mutex::new(Standing::default())));
+    let mut senders = FuturesUnordered::new();
+    for (link, standing) in links.iter().zip(&standings) {
+        senders.push(send_to(link, upload, standing));
+    }
+    let mut checks = interval(CHECK_EVERY);
+    let mut reached = 0;
+    while links.len() - senders.len() < size.quorum() {
+        tokio::select! {
+            biased;
+            Some(stored) = senders.next() => {
+                stored?;
+                continue;
+            }
+            _ = checks.tick() => {}
+        }
+        if entries.shared.cluster().configuration().number() != configuration.number() {
+            return Ok(None);
+        }
+        let now = Vec::from_iter(standings.iter().map(|it| *lock(it)));
+        let blocks = reached_by(size.quorum(), now.iter().map(|it| it.blocks)).unwrap_or(0);
+        if blocks > reached {
+            reached = blocks;
+            calls::note_progress();
+            show_progress(entries, blocks, length);
+        }
+        check_refusals(&now, size.replicas() - size.quorum())?;
+        check_timeout(entries, now.iter().map(|it| it.answer))?;
+    }
+    calls::note_progress();
+    show_progress(entries, u64::MAX, length);
+    Ok(Some(configuration.keys().into()))
+}
+
+/// Fails if more than `spare` replicas refuse for a reason that does not pass at once. One of them is then correct.
+fn check_refusals(standings: &[Standing], spare: usize) -> Result<(), Error> {
+    let reason = |of: fn(&FileRefusal) -> bool| {
+        let refusals = standings.iter().filter_map(|it| match it.answer {
+            Answer::Refused(why) => Some(why).filter(of),
+            Answer::None | Answer::Accepted => None,
+        });
+        let refusals = Vec::from_iter(refusals);
+        refusals.get(spare).map(ToString::to_string)
+    };
+    use FileRefusal::{DiskFull, QuotaFull, TooLarge, WrongBlock};
+    if let Some(why) = reason(|it| matches!(it, TooLarge { .. } | WrongBlock)) {
+        return Err(Error::invalid("file")(why));
+    }
+    match reason(|it| matches!(it, TooLarge { .. } | QuotaFull { .. } | DiskFull)) {
+        Some(why) => Err(Error::NoRoomForFile(why)),
+        None => Ok(()),
+    }
+}
+
+/// Sends a file to one replica, until it has stored it.
+async fn send_to(
+    link: &FileLink,
+    (anchor, source, may_be_stored): (&VersionId, &Arc<Source>, bool),
+    standing: &Mutex<Standing>,
+) -> Result<(), Error> {
+    let root = source.root();
+    let put = |block| {
+        let anchor = anchor.clone();
+        link.request(FileRequest::Put {
+            anchor,
+            root,
+            block,
+        })
+    };
+    // `None` until the replica has said which block it needs.
+    let mut next = (root.blocks() == 1 && !may_be_stored).then_some(0);
+    let mut pending = VecDeque::new();
+    let mut pause = PAUSE_MIN;
+    loop {
+        while let Some(index) =
+            next.filter(|it| *it < root.blocks() && link.has_room(pending.len()))
+        {
+            let block = source.block(index).await?;
+            pending.push_back((Some(index), put(Some((index, block)))));
+            next = Some(index + 1);
+        }
+        let (sent, reply) = pending.pop_front().unwrap_or_else(|| (None, put(None)));
+        let answer = match reply.await {
+            Ok(FileReply::Stored) => {
+                *lock(standing) = Standing::accepted(root.blocks());
+                return Ok(());
+            }
+            Ok(FileReply::Has(blocks)) if sent < Some(blocks) && blocks < root.blocks() => {
+                *lock(standing) = Standing::accepted(blocks);
+                next = next.filter(|_| sent.is_some()).max(Some(blocks));
+                pause = PAUSE_MIN;
+                continue;
+            }
+            Ok(FileReply::Refused(why)) => Answer::Refused(why),
+            _ => Answer::None,
+        };
+        lock(standing).answer = answer;
+        pending.clear();
+        next = None;
+        sleep(pause).await;
+        pause = PAUSE_MAX.min(2 * pause);
+    }
+}
+
+impl Standing {
+    fn accepted(blocks: u64) -> Self {
+        let answer = Answer::Accepted;
+        Self { blocks, answer }
+    }
+}
+
+impl Reader {
+    /// Begins to read the file of a reference in this space.
+    pub(crate) fn start(entries: &Entries, reference: Reference) -> Result<Self, Error> {
+        let (sender, blocks) = mpsc::channel(BLOCKS_AHEAD);
+        let own = entries.clone();
+        let reading = async move {
+            if let Err(unread) = receive(&own, reference, &sender).await {
+                let _ = sender.send(Err(unread)).await;
+            }
+            Ok(())
+        };
+        Ok(Self {
+            blocks,
+            left: reference.root.blocks(),
+            _task: start(&entries.shared, CallState::begin(), reading)?,
+        })
+    }
+
+    /// Returns the next bytes, or `None` at the end. Cancel-safe.
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<u8>>, Unread> {
+        if self.left == 0 {
+            return Ok(None);
+        }
+        let block = self.blocks.recv().await.ok_or(Error::Closed)??;
+        self.left -= 1;
+        calls::note_progress();
+        Ok(Some(block))
+    }
+}
+
+async fn receive(
+    entries: &Entries,
+    reference: Reference,
+    to: &mpsc::Sender<Result<Vec<u8>, Unread>>,
+) -> Result<(), Unread> {
+    let file = FileRef {
+        space: entries.name.files(),
+        author: reference.author,
+        root: reference.root,
+    };
+    let mut chain = Chain::new(file.root);
+    let mut pause = PAUSE_MIN;
+    while !chain.is_complete() {
+        let (cluster, links) = links(&entries.shared);
+        let configuration = cluster.configuration();
+        let is_absent = |it: &_| absent_at(it, configuration) >= configuration.size().quorum();
+        let mut download = Download::new(file.clone(), chain, links);
+        while !download.chain().is_complete()
+            && entries.shared.cluster().configuration().number() == configuration.number()
+        {
+            let index = download.chain().index();
+            if let Some(block) = download.next(is_absent).await {
+                let mut bytes = block.into_block().bytes;
+                apply_key(reference.key.as_ref(), index, &mut bytes);
+                show_progress(entries, index + 1, file.root.length);
+                to.send(Ok(bytes)).await.or(Err(Error::Closed))?;
+                calls::note_progress();
+                pause = PAUSE_MIN;
+                continue;
+            }
+            let lacking = download.lacking();
+            if is_absent(lacking) {
+                return Err(Unread::Absent);
+            }
+            let answer = |key| lacking.get(key).map_or(Answer::None, |_| Answer::Accepted);
+            check_timeout(entries, configuration.keys().iter().map(answer))?;
+            sleep(pause).await;
+            pause = PAUSE_MAX.min(2 * pause);
+        }
+        chain = download.chain();
+    }
+    Ok(())
+}
+
+/// Writes a stored file into a local one, whose name is for error messages. Returns the local file, and the SHA-256 hash of its bytes.
+pub(crate) async fn save(
+    entries: &Entries,
+    reference: Reference,
+    (mut file, name): (File, &Path),
+) -> Result<(File, [u8; 32]), Unread> {
+    let mut reader = Reader::start(entries, reference)?;
+    let mut hash = Sha256::new();
+    while let Some(bytes) = reader.next().await? {
+        let write = move || {
+            hash.update(&bytes);
+            file.write_all(&bytes).map(|()| (file, hash))
+        };
+        (file, hash) = entries
+            .shared
+            .blocking(write)
+            .await?
+            .map_err(Error::file("write", name))?;
+    }
+    Ok((file, hash.finalize().into()))
+}
+
+/// Asks the replicas how much room files use.
+pub(crate) async fn usage(entries: &Entries) -> Result<FileUsage, Error> {
+    let own = entries.clone();
+    let asking = async move {
+        loop {
+            let (cluster, links) = links(&own.shared);
+            let quorum = cluster.configuration().size().quorum();
+            let ask = |(index, link): (usize, &FileLink)| {
+                let reply = link.request(FileRequest::Report);
+                async move { (index, reply.await) }
+            };
+            let mut replies = FuturesUnordered::from_iter(links.iter().enumerate().map(ask));
+            let mut answers = vec![Answer::None; links.len()];
+            let mut reports = Vec::new();
+            while reports.len() < quorum
+                && let Ok(Some((index, reply))) = timeout(REPORT_TIMEOUT, replies.next()).await
+            {
+                if let Ok(FileReply::Report(report)) = reply {
+                    answers[index] = Answer::Accepted;
+                    reports.push(report);
+                }
+            }
+            if reports.len() == quorum {
+                return Ok(median_of(reports));
+            }
+            check_timeout(&own, answers.into_iter())?;
+            sleep(CHECK_EVERY).await;
+        }
+    };
+    run(&entries.shared, asking).await
+}
+
+/// Each number of the result lies between those of two correct replicas, if these are the reports of a quorum.
+fn median_of(reports: Vec<FileReport>) -> FileUsage {
+    let half = reports.len().div_ceil(2);
+    let quota_bytes = reached_by(half, reports.iter().map(|it| it.quota_bytes)).unwrap_or(0);
+    let used = reports
+        .into_iter()
+        .map(|it| BTreeMap::from_iter(it.used_bytes));
+    let used = Vec::from_iter(used);
+    let median = |client: &PublicKey| {
+        let bytes = reached_by(half, used.iter().filter_map(|it| it.get(client).copied()))?;
+        (bytes > 0).then_some((*client, bytes))
+    };
+    let clients = used
+        .iter()
+        .flat_map(BTreeMap::keys)
+        .filter_map(median)
+        .collect();
+    FileUsage {
+        clients,
+        quota_bytes,
+    }
+}
+
+/// Returns the quota of this client key for files, in bytes. It is at least 1.
+pub(crate) async fn quota(entries: &Entries) -> Result<u64, Error> {
+    let known = &entries.shared.transfers.quota;
+    if let Some((quota, _)) = lock(known).filter(|it| uptime() < it.1 + QUOTA_KNOWN_FOR) {
+        return Ok(quota);
+    }
+    let quota = usage(entries).await?.quota_bytes.max(1);
+    *lock(known) = Some((quota, uptime()));
+    Ok(quota)
+}

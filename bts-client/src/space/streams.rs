@@ -1,0 +1,274 @@
+//! Values of any size, which need little memory because they come from files and go to streams.
+
+use std::fmt;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::path::Path;
+use std::sync::Arc;
+
+use bts_core::file::BLOCK_BYTES;
+use futures_util::future::BoxFuture;
+use serde::Serialize;
+
+use super::take::Taken;
+use super::{Mode, Space, TupleId};
+use crate::calls;
+use crate::entries::Entries;
+use crate::error::Error;
+use crate::large::reference::Reference;
+use crate::large::source::Bytes;
+use crate::large::transfer::{self, Reader, Unread};
+use crate::template::{Query, Template};
+use crate::transfers::Progress;
+use crate::tuple::{Field, Tuple, to_tuple};
+
+/// The name of a temporary file in error messages.
+const SPOOL: &str = "a temporary file";
+
+/// A tuple of which one text or bytes field arrives as a stream.
+#[must_use = "dropping a taken tuple before the end of its stream puts it back"]
+pub struct Streamed {
+    /// The fields of the tuple. The streamed one is empty.
+    pub tuple: Tuple,
+    /// The length of the stream in bytes.
+    pub length: u64,
+    entries: Entries,
+    rest: Rest,
+    taken: Option<Box<dyn Undelivered>>,
+}
+
+/// The bytes that the program has not got yet.
+enum Rest {
+    Stored(Reader),
+    /// From the block with this index on.
+    Local(Arc<Bytes>, u64),
+}
+
+/// A taken tuple, which goes back into its space when it is dropped.
+trait Undelivered: Send + Sync {
+    fn keep(self: Box<Self>);
+    fn put_back(self: Box<Self>) -> BoxFuture<'static, Result<(), Error>>;
+}
+
+impl<M: Mode> Space<M> {
+    /// Writes a tuple, with the bytes of a file as a further last field. The file must not change meanwhile. An interrupted
+    /// transfer resumes, also in a second call soon after.
+    ///
+    /// ```no_run
+    /// # async fn f(scans: bts_client::Space) -> Result<(), Box<dyn std::error::Error>> {
+    /// use std::io::Write;
+    ///
+    /// scans.out_file(("scan", 17), "scan.tiff").await?;
+    /// let found = scans.read_stream(bts_client::template!["scan", 17, _], 2, true).await?;
+    /// let mut found = found.expect("the call has waited for a match");
+    /// let mut copy = std::fs::File::create("copy.tiff")?;
+    /// while let Some(bytes) = found.next().await? {
+    ///     copy.write_all(&bytes)?;
+    /// }
+    /// # Ok(()) }
+    /// ```
+    pub async fn out_file(
+        &self,
+        tuple: impl Serialize,
+        path: impl AsRef<Path>,
+    ) -> Result<TupleId, Error> {
+        let path = path.as_ref().to_owned();
+        let open = move || match fs::metadata(&path).map_err(Error::file("read", &path))? {
+            metadata if metadata.is_file() => Ok(Bytes::Path(path)),
+            _ => spooled(
+                File::open(&path).map_err(Error::file("read", &path))?,
+                &path,
+            ),
+        };
+        self.out_with(to_tuple(&tuple)?, open).await
+    }
+
+    /// Works like [`out_file`](Self::out_file), with all bytes of a reader. The client first copies them to a temporary file.
+    pub async fn out_stream(
+        &self,
+        tuple: impl Serialize,
+        reader: impl Read + Send + 'static,
+    ) -> Result<TupleId, Error> {
+        let open = || spooled(reader, Path::new("the stream"));
+        self.out_with(to_tuple(&tuple)?, open).await
+    }
+
+    /// Reads a matching tuple, and returns its field at `position` as a stream, whatever the size limit. Waits for a match if `wait`
+    /// is set. Returns `None` if nothing matches. The stream fails if another client removes the tuple long before the end.
+    pub async fn read_stream(
+        &self,
+        query: impl Query,
+        position: usize,
+        wait: bool,
+    ) -> Result<Option<Streamed>, Error> {
+        let (space, template) = self.streaming(query, position)?;
+        let Some(found) = calls::run(space.find_and_decode(template, wait)).await? else {
+            return Ok(None);
+        };
+        let reference = space.streamed_reference(&found.tuple).map(|it| it.1);
+        let start = |it: Reference| Ok::<_, Error>(Rest::Stored(Reader::start(&self.entries, it)?));
+        let rest = reference.map(start).transpose()?;
+        Ok(Some(space.streamed(found.tuple, rest)))
+    }
+
+    /// Takes a matching tuple like [`read_stream`](Self::read_stream) reads one. The client first copies a large field to a temporary
+    /// file. If you drop the result before the end of its stream, the client puts the tuple back.
+    pub async fn take_stream(
+        &self,
+        query: impl Query,
+        position: usize,
+        wait: bool,
+    ) -> Result<Option<Streamed>, Error> {
+        let (space, template) = self.streaming(query, position)?;
+        let Some(taken) = calls::run(space.take_one::<Template>(template, wait)).await? else {
+            return Ok(None);
+        };
+        let rest = taken.stream.clone().map(|it| Rest::Local(it.1, 0));
+        let mut streamed = space.streamed(taken.found().tuple.clone(), rest);
+        streamed.taken = Some(Box::new(taken));
+        Ok(Some(streamed))
+    }
+
+    /// Returns a handle that calls `show` while it transfers a large value, with the bytes so far and in total. The function must not
+    /// block.
+    #[must_use]
+    pub fn with_progress(&self, show: impl Fn(u64, u64) + Send + Sync + 'static) -> Self {
+        let mut space = self.clone();
+        space.entries.progress = Some(Progress(Arc::new(show)));
+        space
+    }
+
+    async fn out_with(
+        &self,
+        mut tuple: Tuple,
+        open: impl FnOnce() -> Result<Bytes, Error> + Send + 'static,
+    ) -> Result<TupleId, Error> {
+        let open = move || {
+            let bytes = open()?;
+            Ok::<_, Error>((bytes.block(0)?, bytes))
+        };
+        let writing = async {
+            let (mut first, bytes) = self.entries.shared.blocking(open).await??;
+            let is_long = first.len() == BLOCK_BYTES;
+            let stream = is_long.then(|| (tuple.arity(), Arc::new(bytes)));
+            first.retain(|_| !is_long);
+            tuple.0.push(Field::Bytes(first));
+            let new = self.entries.options.apply(tuple);
+            self.encode_and_write(new, stream).await
+        };
+        calls::run(writing).await.map(TupleId)
+    }
+
+    fn streaming(&self, query: impl Query, position: usize) -> Result<(Self, Template), Error> {
+        let template = query.template();
+        let arity = template.arity();
+        if position >= arity {
+            let reason = format!(
+                "the template has {arity} fields, counted from 0, so it has no field {position}"
+            );
+            return Err(Error::invalid("position")(reason));
+        }
+        let mut space = self.clone();
+        space.streamed = Some(position);
+        Ok((space, template))
+    }
+
+    /// `rest` has the bytes of the streamed field, unless the tuple has them.
+    fn streamed(&self, mut tuple: Tuple, rest: Option<Rest>) -> Streamed {
+        let reference = self.streamed_reference(&tuple);
+        let inline = match self.streamed.and_then(|it| tuple.0.get_mut(it)) {
+            Some(Field::Text(text)) => std::mem::take(text).into_bytes(),
+            Some(Field::Bytes(bytes)) => std::mem::take(bytes),
+            _ => Vec::new(),
+        };
+        Streamed {
+            tuple,
+            length: reference.map_or(inline.len() as u64, |it| it.1.root.length),
+            entries: self.entries.clone(),
+            rest: rest.unwrap_or_else(|| Rest::Local(Arc::new(Bytes::Memory(inline)), 0)),
+            taken: None,
+        }
+    }
+
+    /// Copies a stored file to a temporary one. Returns `None` if it is gone.
+    pub(super) async fn spool(&self, reference: Reference) -> Result<Option<Arc<Bytes>>, Error> {
+        let name = Path::new(SPOOL);
+        let file = tempfile::tempfile().map_err(Error::file("create", name))?;
+        match transfer::save(&self.entries, reference, (file, name)).await {
+            Ok((file, _)) => Ok(Some(Arc::new(Bytes::open(file, name)))),
+            Err(Unread::Absent) => Ok(None),
+            Err(Unread::Failed(error)) => Err(error),
+        }
+    }
+}
+
+/// Copies a reader to a temporary file. Blocks.
+fn spooled(mut reader: impl Read, name: &Path) -> Result<Bytes, Error> {
+    let mut file = tempfile::tempfile().map_err(Error::file("create", Path::new(SPOOL)))?;
+    io::copy(&mut reader, &mut file).map_err(Error::file("make a temporary copy of", name))?;
+    Ok(Bytes::open(file, SPOOL))
+}
+
+impl Streamed {
+    /// Returns the next bytes, or `None` at the end. Only verified bytes arrive. Dropping the future loses none.
+    pub async fn next(&mut self) -> Result<Option<Vec<u8>>, Error> {
+        let bytes = match &mut self.rest {
+            Rest::Stored(reader) => reader.next().await.map_err(|unread| match unread {
+                Unread::Failed(error) => error,
+                Unread::Absent => Error::BadValue {
+                    name: "the stream".into(),
+                    reason: "its tuple was removed before the end".into(),
+                },
+            })?,
+            Rest::Local(bytes, next) => {
+                let (bytes, index) = (Arc::clone(bytes), *next);
+                let block = match *bytes {
+                    Bytes::Memory(_) => bytes.block(index)?,
+                    _ => {
+                        self.entries
+                            .shared
+                            .blocking(move || bytes.block(index))
+                            .await??
+                    }
+                };
+                *next += 1;
+                Some(block).filter(|it| !it.is_empty())
+            }
+        };
+        if let Some(taken) = self.taken.take_if(|_| bytes.is_none()) {
+            taken.keep();
+        }
+        Ok(bytes)
+    }
+
+    /// Puts a taken tuple back, with its access lists and TTL, but without an author. This needs the right to insert. Does nothing
+    /// after the end of the stream.
+    pub async fn put_back(mut self) -> Result<(), Error> {
+        match self.taken.take() {
+            Some(taken) => {
+                let writing = self.entries.write_in_background(|_| taken.put_back());
+                calls::run(writing).await.map_err(Error::after_write)
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+impl fmt::Debug for Streamed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Streamed")
+            .field("tuple", &self.tuple)
+            .field("length", &self.length)
+            .finish_non_exhaustive()
+    }
+}
+
+impl<M: Mode> Undelivered for Taken<M> {
+    fn keep(self: Box<Self>) {
+        Self::keep(*self);
+    }
+
+    fn put_back(mut self: Box<Self>) -> BoxFuture<'static, Result<(), Error>> {
+        Box::pin(Self::put_back(&mut self))
+    }
+}

@@ -1,0 +1,180 @@
+//! Reads the log of a task.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use bts_core::ids::{PublicKey, VersionId};
+use bts_core::template::Origin;
+use futures_util::future::BoxFuture;
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use tokio::time::sleep;
+
+use super::checked::Tally;
+use super::found::Found;
+use super::record::log::{self, PAGES_MAX, Page};
+use super::store::Queue;
+use crate::error::Error;
+use crate::stream::ResultStream;
+use crate::watch::{Watch, WatchOptions};
+
+/// A follower reads the pages at most this often.
+const READ_PAUSE: Duration = Duration::from_millis(300);
+/// A reader looks at the pages of about this many attempts of each worker. A new attempt removes those of the earlier ones.
+const ATTEMPTS_MAX: usize = 16;
+
+/// Some bytes that a task has [logged](super::Job::log).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LogPart {
+    /// The client key of the worker. A checked task has a log for each owner.
+    pub worker: PublicKey,
+    /// The number of the attempt, beginning with 1.
+    pub attempt: u32,
+    /// Where these bytes begin in the log of the attempt.
+    pub offset: u64,
+    /// The number of bytes just before these that were cut.
+    pub omitted: u64,
+    /// They may end within a line or a character.
+    pub bytes: Vec<u8>,
+}
+
+/// When an attempt began, its number, and its worker.
+type Attempt = (u64, u32, PublicKey);
+
+/// Waits until the task has finished or is gone.
+type End = BoxFuture<'static, Result<Option<Found>, Error>>;
+
+struct Reader {
+    queue: Queue,
+    name: String,
+    /// Each owner of a checked task, with the entry of its run.
+    runs: Option<Vec<(PublicKey, VersionId)>>,
+    /// How many bytes of each log were passed on or cut.
+    read: BTreeMap<Attempt, u64>,
+    parts: VecDeque<LogPart>,
+    /// `None` after the last read.
+    following: Option<(Watch, End)>,
+}
+
+/// Returns the log so far. With `follow`, continues until the task has finished or is gone.
+pub(super) async fn read(
+    queue: Queue,
+    found: Found,
+    follow: bool,
+) -> Result<ResultStream<LogPart>, Error> {
+    let (name, runs) = match &found {
+        Found::Ordinary(stored) => (log::name_of(&stored.task), None),
+        Found::Checked(tally) => {
+            let (name, runs) = tally.logs();
+            (name, Some(runs))
+        }
+    };
+    let mut following = None;
+    if follow && !found.state().is_finished() {
+        let watch = Watch::start(
+            queue.entries(),
+            log::template(&name),
+            WatchOptions::default(),
+        );
+        let patient = queue.without_timeout();
+        let ended = async move { found.until_ended(&patient).await };
+        following = Some((watch.await?, ended.boxed()));
+    }
+    let mut reader = Reader {
+        queue,
+        name,
+        runs,
+        read: BTreeMap::new(),
+        parts: VecDeque::new(),
+        following,
+    };
+    reader.read_on().await?;
+    let next = |mut it: Reader| async { Ok(it.next().await?.map(|part| (part, it))) };
+    Ok(ResultStream::new(stream::try_unfold(reader, next)))
+}
+
+impl Reader {
+    async fn next(&mut self) -> Result<Option<LogPart>, Error> {
+        while self.parts.is_empty()
+            && let Some((watch, ended)) = &mut self.following
+        {
+            sleep(READ_PAUSE).await;
+            tokio::select! {
+                biased;
+                ended = ended => self.following = ended.map(|_| None)?,
+                event = watch.next() => {
+                    event?;
+                    while watch.has_event() {
+                        watch.next().await?;
+                    }
+                }
+            }
+            self.read_on().await?;
+        }
+        Ok(self.parts.pop_front())
+    }
+
+    async fn read_on(&mut self) -> Result<(), Error> {
+        let mut logs = BTreeMap::<Attempt, BTreeMap<_, _>>::new();
+        for (worker, page) in self.pages().await? {
+            let log = logs
+                .entry((page.started, page.attempt, worker))
+                .or_default();
+            log.insert(page.number, page.bytes);
+        }
+        for (key @ (_, attempt, worker), pages) in logs {
+            let read = self.read.entry(key).or_default();
+            let mut offset = *read;
+            for (omitted, bytes) in log::read_on(&pages, read, self.following.is_none()) {
+                offset += omitted;
+                let length = bytes.len() as u64;
+                self.parts.push_back(LogPart {
+                    worker,
+                    attempt,
+                    offset,
+                    omitted,
+                    bytes,
+                });
+                offset += length;
+            }
+        }
+        Ok(())
+    }
+
+    /// Any client can write a page. So this lists those of each owner or trusted worker separately.
+    async fn pages(&mut self) -> Result<Vec<(PublicKey, Page)>, Error> {
+        let authors = match (&self.runs, &self.queue.trusted) {
+            (Some(runs), _) => Vec::from_iter(
+                runs.iter()
+                    .map(|(owner, run)| (Origin::Author(*owner), Some(run))),
+            ),
+            (None, Some(trusted)) => trusted
+                .iter()
+                .map(|it| (Origin::Author(*it), None))
+                .collect(),
+            (None, None) => vec![(Origin::Any, None)],
+        };
+        let mut pages = Vec::new();
+        for (origin, run) in authors {
+            let template = log::template(&self.name).with_origin(origin);
+            let listed = self
+                .queue
+                .entries()
+                .list(template)
+                .take(ATTEMPTS_MAX * PAGES_MAX);
+            for found in listed.try_collect::<Vec<_>>().await? {
+                let open = |page: Page| match run {
+                    Some(run) => Tally::decrypt_page(&self.queue, run, &page.bytes)
+                        .map(|bytes| Page { bytes, ..page }),
+                    None => Some(page),
+                };
+                pages.extend(
+                    Page::parse(&found.tuple)
+                        .and_then(open)
+                        .map(|it| (found.signer, it)),
+                );
+            }
+        }
+        Ok(pages)
+    }
+}

@@ -1,0 +1,148 @@
+//! Publishes the log of an attempt. A log is a convenience, so it never fails its task, and delays it only briefly.
+
+use std::time::Duration;
+
+use bts_core::content::{Attributes, NewTuple};
+use bts_core::ids::{ContentHash, VersionId};
+use futures_util::future::try_join_all;
+use tokio::time::{sleep, timeout};
+
+use super::held::Held;
+use crate::error::Error;
+use crate::tasks::record::Parent;
+use crate::tasks::record::log::{self, PAGES_MAX, Page};
+use crate::tasks::record::tuple::{OVERHEAD_BYTES, ending_with};
+use crate::tasks::store::is_interrupted;
+
+const PUBLISH_EVERY: Duration = Duration::from_secs(1);
+/// How long the outcome of an attempt waits for the end of its log.
+const FINISH_TIME: Duration = Duration::from_secs(5);
+
+/// The entry that stores a page.
+#[derive(Clone, Debug)]
+struct Published {
+    version: VersionId,
+    hash: ContentHash,
+    /// The number and the length of the page.
+    page: (u64, usize),
+}
+
+/// Publishes the log until the job is stopped, and then its end. Notes what the log costs the worker.
+pub(super) async fn publish(held: &Held) {
+    let mut entries = Vec::new();
+    let overdue = async {
+        held.job.stopped().await;
+        sleep(FINISH_TIME).await;
+    };
+    let published = tokio::select! {
+        biased;
+        published = keep_publishing(held, &mut entries) => published,
+        () = overdue => Ok(()),
+    };
+    if let Err(error) = published {
+        tracing::warn!(task = held.job.id(), %error, "cannot publish the log of a task");
+    }
+    let costs = entries
+        .iter()
+        .flatten()
+        .map(|it| OVERHEAD_BYTES + it.page.1 as u64);
+    held.add_extra_bytes(costs.sum()).await;
+}
+
+async fn keep_publishing(held: &Held, entries: &mut Vec<Option<Published>>) -> Result<(), Error> {
+    // Its owner removes such a task as soon as it has ended.
+    let is_owned = matches!(held.claimed.task.terms.parent, Some(Parent::Owner(_)));
+    let mut length = 0;
+    loop {
+        let is_last = timeout(PUBLISH_EVERY, held.job.stopped()).await.is_ok();
+        let logged = held.job.logged().length;
+        if logged > length && !(is_last && is_owned) {
+            match Box::pin(publish_pages(held, entries)).await {
+                Ok(()) => length = logged,
+                Err(error) if is_interrupted(&error) => entries.clear(),
+                Err(error) => return Err(error),
+            }
+        }
+        if is_last {
+            return Ok(());
+        }
+    }
+}
+
+/// The first time, also removes the pages of earlier attempts. So a task costs at most one log.
+async fn publish_pages(held: &Held, entries: &mut Vec<Option<Published>>) -> Result<(), Error> {
+    if entries.is_empty() {
+        let queue = held.worker.queue();
+        let all = log::template(&log::name_of(&held.claimed.task));
+        if queue.may_take_any(all.clone()).await? {
+            queue.remove_all(all, |_| true).await?;
+        }
+        entries.resize(PAGES_MAX, None);
+    }
+    let pages = held.job.logged().pages.clone();
+    let publish = async |(number, bytes): (u64, Vec<u8>)| {
+        let earlier = entries[log::entry_of(number)].clone();
+        Ok::<_, Error>((number, publish_page(held, (number, bytes), earlier).await?))
+    };
+    for (number, published) in try_join_all(pages.into_iter().map(publish)).await? {
+        entries[log::entry_of(number)] = published;
+    }
+    Ok(())
+}
+
+async fn publish_page(
+    held: &Held,
+    (number, bytes): (u64, Vec<u8>),
+    earlier: Option<Published>,
+) -> Result<Option<Published>, Error> {
+    let page = (number, bytes.len());
+    if earlier.as_ref().is_some_and(|it| it.page == page) {
+        return Ok(earlier);
+    }
+    let Some(content) = content_of(held, number, bytes) else {
+        return Ok(earlier);
+    };
+    let entries = held.worker.queue().entries();
+    if let Some(Published { version, hash, .. }) = earlier
+        && let Some(hash) = entries
+            .compare_and_swap(&version, hash, Some(content.clone()))
+            .await?
+    {
+        let version = version.next();
+        return Ok(Some(Published {
+            version,
+            hash,
+            page,
+        }));
+    }
+    let (version, hash) = entries.write(content).await?;
+    Ok(Some(Published {
+        version,
+        hash,
+        page,
+    }))
+}
+
+/// A page has the access lists of its task, and ends with it.
+fn content_of(held: &Held, number: u64, bytes: Vec<u8>) -> Option<NewTuple> {
+    let claimed = &held.claimed;
+    let page = Page {
+        started: claimed.task.history.started.unwrap_or(0),
+        attempt: held.job.attempt(),
+        number,
+        bytes: match held.job.is_checked() {
+            true => held.worker.setup.runs.encrypt_page(claimed, &bytes)?,
+            false => bytes,
+        },
+    };
+    let attributes = Attributes {
+        read: claimed.access.read.clone(),
+        take: claimed.access.take.clone(),
+        expiry: Some(ending_with(&claimed.version)),
+        ..Attributes::default()
+    };
+    Some(NewTuple {
+        tuple: page.tuple(&log::name_of(&claimed.task)),
+        attributes: Some(attributes),
+    })
+}

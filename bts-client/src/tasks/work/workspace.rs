@@ -1,0 +1,298 @@
+//! The directories in which tasks with files run.
+//!
+//! A directory is empty when the worker writes the submitter's files into it, and these are all regular files. So no name can lead
+//! outside. Afterwards the task may have made symbolic links, for example from an archive, and the worker follows none of them.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fs::{self, File};
+use std::io::{self, Seek};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex};
+
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tempfile::TempDir;
+use tokio::sync::OnceCell;
+
+use crate::error::Error;
+use crate::host;
+use crate::large::reference::Reference;
+use crate::large::source::Bytes;
+use crate::mutex::lock;
+use crate::tasks::record::parcel::{FileName, Manifest, Packed, check_size};
+use crate::tasks::store::Queue;
+use crate::tasks::store::files::{Scanned, is_executable, make_executable};
+use crate::tasks::store::parcels::FILES_AT_ONCE;
+
+/// A worker keeps this many shared files, as far as they fit into this many times its size limit.
+const CACHED_FILES_MAX: usize = 256;
+const CACHED_LIMITS_MAX: u64 = 4;
+/// Its input closes however the worker ends. The programs of the tasks may need a moment longer.
+const GUARD: &str = r#"trap '' HUP INT QUIT TERM; read -r _
+    for pause in 0 1 5; do sleep $pause; [ -e "$ROOT" ] || exit; chmod -R u+rwx "$ROOT"; rm -rf "$ROOT"; done"#;
+
+/// A shared file with its hash, and its copy on this machine, which has no name.
+type Cached = ((Reference, [u8; 32]), Arc<OnceCell<Arc<Mutex<File>>>>);
+
+/// What the directories of one worker share.
+#[derive(Debug, Default)]
+pub(super) struct Workspaces {
+    root: Arc<Mutex<Option<Arc<Root>>>>,
+    /// The latest file is last.
+    cached: Mutex<VecDeque<Cached>>,
+}
+
+/// The directory that contains those of the tasks. Only the worker's user can enter it.
+#[derive(Debug)]
+struct Root {
+    directory: TempDir,
+    /// Removes the directory if the worker dies. `None` on a system without a shell.
+    guard: Option<Child>,
+}
+
+/// The directory of one attempt. Dropping it removes the directory.
+#[derive(Debug)]
+pub(super) struct Workspace {
+    pub(super) path: PathBuf,
+    /// The directory itself, whatever the task has done to its path.
+    #[cfg(unix)]
+    opened: File,
+    pub(super) manifest: Manifest,
+    root: Arc<Root>,
+}
+
+impl Workspaces {
+    /// Returns a fresh directory with these files. Fails with [`Error::File`] if they cannot be fetched or written.
+    pub(super) async fn create(
+        &self,
+        queue: &Queue,
+        manifest: Manifest,
+    ) -> Result<Arc<Workspace>, Error> {
+        manifest
+            .check_size(queue.space.size_limit())
+            .map_err(Error::file("accept", Path::new("the task")))?;
+        let root = Arc::clone(&self.root);
+        let create = move || Workspace::create(&root, manifest).map(Arc::new);
+        let created = queue.entries().shared.blocking(create).await?;
+        let workspace =
+            created.map_err(Error::file("create a directory in", &std::env::temp_dir()))?;
+        let names = Vec::from_iter(workspace.manifest.files.keys().cloned());
+        let add = |name| self.add(queue, &workspace, name);
+        stream::iter(names)
+            .map(Ok)
+            .try_for_each_concurrent(FILES_AT_ONCE, add)
+            .await?;
+        Ok(workspace)
+    }
+
+    async fn add(
+        &self,
+        queue: &Queue,
+        workspace: &Arc<Workspace>,
+        name: FileName,
+    ) -> Result<(), Error> {
+        let client = &queue.entries().shared;
+        let manifest = &workspace.manifest;
+        let packed = manifest.files[&name];
+        let path = workspace.path.join(name.as_path());
+        let failed = Error::file("write", &path);
+        let fetch = async |local| {
+            let fetched = queue
+                .fetch((&name, manifest, &packed), (local, &path))
+                .await?;
+            fetched.map_err(Error::file("fetch", name.as_path()))
+        };
+        let mut cached = None;
+        if packed.is_shared {
+            let cell = self.cell(manifest, &packed, queue.space.size_limit());
+            let fill = || async {
+                let local = tempfile::tempfile().map_err(&failed)?;
+                Ok::<_, Error>(Arc::new(Mutex::new(fetch(local).await?)))
+            };
+            cached = Some(Arc::clone(cell.get_or_try_init(fill).await?));
+        }
+        let creating = (Arc::clone(workspace), name.clone());
+        let create = move || creating.0.create_file(&creating.1, cached.as_deref());
+        let local = client.blocking(create).await?.map_err(&failed)?;
+        if !packed.is_shared {
+            fetch(local).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the cell for a shared file, and drops the oldest cells that no longer fit.
+    fn cell(
+        &self,
+        manifest: &Manifest,
+        file: &Packed,
+        size_limit: u64,
+    ) -> Arc<OnceCell<Arc<Mutex<File>>>> {
+        let key = (manifest.reference(file), file.sha256);
+        let mut cached = lock(&self.cached);
+        let known = cached
+            .iter()
+            .position(|it| it.0 == key)
+            .and_then(|it| cached.remove(it));
+        let cell = known.map(|it| it.1).unwrap_or_default();
+        cached.push_back((key, Arc::clone(&cell)));
+        let bytes = |all: &VecDeque<Cached>| {
+            all.iter()
+                .map(|it| it.0.0.root.length)
+                .fold(0, u64::saturating_add)
+        };
+        while cached.len() > CACHED_FILES_MAX
+            || bytes(&cached) > size_limit.saturating_mul(CACHED_LIMITS_MAX)
+        {
+            cached.pop_front();
+        }
+        cell
+    }
+}
+
+impl Root {
+    fn create() -> io::Result<Self> {
+        let mut builder = tempfile::Builder::new();
+        let mut guard = Command::new("/bin/sh");
+        #[cfg(unix)]
+        {
+            builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
+            std::os::unix::process::CommandExt::process_group(&mut guard, 0);
+        }
+        let directory = builder.prefix("bts-worker-").tempdir()?;
+        guard.args(["-c", GUARD]).env("ROOT", directory.path());
+        guard
+            .stdin(Stdio::piped())
+            .stdout(Stdio::null())
+            .stderr(Stdio::null());
+        let guard = guard.spawn().ok();
+        Ok(Self { directory, guard })
+    }
+}
+
+impl Drop for Root {
+    fn drop(&mut self) {
+        if let Some(mut guard) = self.guard.take() {
+            let _ = std::thread::Builder::new().spawn(move || guard.wait());
+        }
+    }
+}
+
+/// These functions block.
+impl Workspace {
+    fn create(root: &Mutex<Option<Arc<Root>>>, manifest: Manifest) -> io::Result<Self> {
+        let mut known = lock(root);
+        // Some systems delete old temporary directories.
+        known.take_if(|it| !it.directory.path().is_dir());
+        let root = match &*known {
+            Some(root) => Arc::clone(root),
+            None => Arc::clone(known.insert(Arc::new(Root::create()?))),
+        };
+        let path = root
+            .directory
+            .path()
+            .join(format!("{:016x}", host::random::<u64>()));
+        fs::create_dir(&path)?;
+        Ok(Self {
+            #[cfg(unix)]
+            opened: File::open(&path)?,
+            path,
+            manifest,
+            root,
+        })
+    }
+
+    /// Creates a file of the manifest: as a copy of `cached`, or else empty.
+    fn create_file(&self, name: &FileName, cached: Option<&Mutex<File>>) -> io::Result<File> {
+        let path = self.path.join(name.as_path());
+        fs::create_dir_all(path.parent().unwrap_or(&self.path))?;
+        let mut file = File::create_new(path)?;
+        make_executable(&file, self.manifest.files[name].is_executable)?;
+        if let Some(cached) = cached {
+            let mut cached = lock(cached);
+            cached.rewind()?;
+            io::copy(&mut *cached, &mut file)?;
+        }
+        Ok(file)
+    }
+
+    /// Hashes the files that the task must return. Those of a checked task get keys. The error says why the attempt has failed.
+    pub(super) fn collect(
+        &self,
+        size_limit: u64,
+        is_checked: bool,
+    ) -> Result<BTreeMap<FileName, Scanned>, String> {
+        let mut files = BTreeMap::new();
+        let mut bytes = 0u64;
+        for name in &self.manifest.returns {
+            let missing = |error: io::Error| match error.kind() {
+                io::ErrorKind::NotFound => format!("the task has not created the file {name}"),
+                _ => format!(
+                    "the task cannot return {name}, which must be a regular file, not behind a symbolic link: {error}"
+                ),
+            };
+            let file = self.open(name).map_err(missing)?;
+            let metadata = file.metadata().map_err(missing)?;
+            if !metadata.is_file() {
+                return Err(missing(io::ErrorKind::InvalidInput.into()));
+            }
+            bytes = bytes.saturating_add(metadata.len());
+            check_size(bytes, size_limit)?;
+            let key = is_checked.then(host::random);
+            let scanned = Scanned::of(
+                Bytes::open(file, name.as_path()),
+                key,
+                is_executable(&metadata),
+            );
+            files.insert(name.clone(), scanned.map_err(|it| it.to_string())?);
+        }
+        Ok(files)
+    }
+
+    /// Follows no symbolic link, and does not wait for the writer of a pipe.
+    #[cfg(unix)]
+    fn open(&self, name: &FileName) -> io::Result<File> {
+        use rustix::fs::{Mode, OFlags, openat};
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+        let mut opened = self.opened.try_clone()?;
+        for part in name.as_path() {
+            opened = openat(&opened, part, flags, Mode::empty())?.into();
+        }
+        Ok(opened)
+    }
+
+    #[cfg(not(unix))]
+    fn open(&self, name: &FileName) -> io::Result<File> {
+        let path = self.path.join(name.as_path());
+        match path.canonicalize()?.starts_with(self.path.canonicalize()?) {
+            true => File::open(path),
+            false => Err(io::ErrorKind::PermissionDenied.into()),
+        }
+    }
+}
+
+impl Drop for Workspace {
+    fn drop(&mut self) {
+        let path = std::mem::take(&mut self.path);
+        let root = Arc::clone(&self.root);
+        // If no thread can be started, the directory goes with the root.
+        let _ = std::thread::Builder::new().spawn(move || {
+            remove(&path);
+            drop(root);
+        });
+    }
+}
+
+/// Tasks may leave directories that even their owner cannot change.
+fn remove(path: &Path) {
+    if fs::remove_dir_all(path).is_ok() || !path.symlink_metadata().is_ok_and(|it| it.is_dir()) {
+        return;
+    }
+    let _ = Command::new("chmod")
+        .args(["-R", "u+rwx"])
+        .arg(path)
+        .stderr(Stdio::null())
+        .status();
+    if let Err(error) = fs::remove_dir_all(path) {
+        tracing::warn!(%error, "cannot remove the directory {} of a task", path.display());
+    }
+}

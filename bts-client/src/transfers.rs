@@ -1,0 +1,35 @@
+//! What a client and its handles keep for the transfers of large values.
+
+use std::fmt;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bts_link::FileLink;
+
+use crate::mutex::lock;
+
+/// What the transfers of one client share.
+#[derive(Debug, Default)]
+pub(crate) struct Transfers {
+    /// The links to the replicas, and the number of their configuration.
+    pub(crate) links: Mutex<Option<(u64, Vec<FileLink>)>>,
+    /// The quota for files, and the uptime at which the replicas have said so.
+    pub(crate) quota: Mutex<Option<(u64, Duration)>>,
+}
+
+/// Is told how many bytes of a file have been transferred, and how many it has.
+#[derive(Clone)]
+pub(crate) struct Progress(pub(crate) Arc<dyn Fn(u64, u64) + Send + Sync>);
+
+impl fmt::Debug for Progress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Progress")
+    }
+}
+
+impl Transfers {
+    /// Ends the connections.
+    pub(crate) fn close(&self) {
+        lock(&self.links).take();
+    }
+}

@@ -1,0 +1,389 @@
+//! Connections for [files](bts_core::file), and downloads from several replicas. Clients, replicas and operators use them.
+//!
+//! A file has a connection of its own, so that its bytes delay no other message. Only a *window* of requests is under way. The window
+//! grows while replies come quickly, and shrinks otherwise, so that the queue of a slow link stays short (LEDBAT, RFC 6817).
+
+use std::collections::{BTreeSet, VecDeque};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Duration;
+
+use bts_core::codec;
+use bts_core::file::{
+    Chain, FRAME_BYTES_MAX, FileRef, FileReply, FileRequest, Lacking, VerifiedBlock,
+};
+use bts_core::ids::PublicKey;
+use bts_core::message::HelloRole;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
+use tokio::sync::{mpsc, oneshot};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+
+use crate::cluster::{Cluster, ReplicaInfo};
+use crate::dial::ReplicaDialer;
+use crate::link::{Link, LinkLimits};
+use crate::local::LocalIdentity;
+use crate::poller::{PollError, connect_as};
+
+/// The first and the largest window, in requests.
+const WINDOW_FIRST: usize = 2;
+const WINDOW_MAX: usize = 32;
+/// How long a reply may take before the window shrinks.
+const DELAY_MAX: Duration = Duration::from_millis(500);
+/// A connection ends after this time without a request, or without a reply.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+const RECONNECT_PAUSE: Duration = Duration::from_millis(200);
+/// A download reads from one replica for this long. So a replica that is slow on purpose only wastes its own turns.
+const TURN: Duration = Duration::from_secs(2);
+/// The least time for which a download waits for a block before it asks the other replicas.
+const PATIENCE_MIN: Duration = Duration::from_secs(1);
+/// A replica that has failed a download gets no turn for this long.
+const AVOIDED_FOR: Duration = Duration::from_secs(30);
+
+/// A connection to one replica, which is opened when it is needed. Cheap to clone.
+#[derive(Clone, Debug)]
+pub struct FileLink {
+    exchanges: mpsc::UnboundedSender<Exchange>,
+    state: Arc<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    replica: PublicKey,
+    /// The requests that have no reply yet.
+    open: AtomicUsize,
+    window: AtomicUsize,
+    avoided_until: Mutex<Instant>,
+}
+
+/// A request that waits for its reply. Dropping it lets the request fail.
+#[derive(Debug)]
+pub struct Exchange {
+    pub request: FileRequest,
+    reply: Answer,
+}
+
+#[derive(Debug)]
+struct Answer {
+    to: oneshot::Sender<FileReply>,
+    _open: Open,
+}
+
+/// Counts a request as open.
+#[derive(Debug)]
+struct Open(Arc<State>);
+
+/// The reply to a request. It is an error if the replica cannot be reached.
+pub type PendingReply = oneshot::Receiver<FileReply>;
+
+/// Reads a file from whichever replicas have it, and verifies each block.
+#[derive(Debug)]
+pub struct Download {
+    file: FileRef,
+    chain: Chain,
+    links: Vec<FileLink>,
+    /// The index of the link whose turn it is.
+    source: usize,
+    turn_ends: Instant,
+    /// The replies for the next blocks.
+    pending: VecDeque<PendingReply>,
+    patience: Duration,
+    lacking: Lacking,
+}
+
+impl FileLink {
+    /// Creates a link, and the task that serves it. Must be called within a tokio runtime.
+    pub fn open(local: &LocalIdentity, cluster: &Cluster, replica: &ReplicaInfo) -> Self {
+        let (link, exchanges) = Self::unserved(replica.key);
+        let connection = Connection {
+            local: local.clone(),
+            cluster: cluster.clone(),
+            replica: replica.clone(),
+            state: Arc::clone(&link.state),
+            exchanges,
+        };
+        tokio::spawn(connection.run());
+        link
+    }
+
+    /// Creates a link whose requests the caller answers.
+    pub fn unserved(replica: PublicKey) -> (Self, mpsc::UnboundedReceiver<Exchange>) {
+        let (exchanges, receiver) = mpsc::unbounded_channel();
+        let state = Arc::new(State {
+            replica,
+            open: AtomicUsize::new(0),
+            window: AtomicUsize::new(WINDOW_FIRST),
+            avoided_until: Mutex::new(Instant::now()),
+        });
+        (Self { exchanges, state }, receiver)
+    }
+
+    /// Returns the key of the replica.
+    pub fn replica(&self) -> PublicKey {
+        self.state.replica
+    }
+
+    /// Queues a request. Requests leave in the order of these calls.
+    pub fn request(&self, request: FileRequest) -> PendingReply {
+        let (to, reply) = oneshot::channel();
+        self.state.open.fetch_add(1, Ordering::Relaxed);
+        let _open = Open(Arc::clone(&self.state));
+        // If the task has ended, the reply is an error.
+        let _ = self.exchanges.send(Exchange {
+            request,
+            reply: Answer { to, _open },
+        });
+        reply
+    }
+
+    /// Returns whether a caller that has this many open requests should send another one. This bounds the memory of transfers.
+    pub fn has_room(&self, own: usize) -> bool {
+        let window = self.state.window.load(Ordering::Relaxed);
+        own == 0 || (own <= window + 1 && self.state.open.load(Ordering::Relaxed) <= window + 1)
+    }
+
+    fn avoided_until(&self) -> std::sync::MutexGuard<'_, Instant> {
+        let until = self.state.avoided_until.lock();
+        until.unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Exchange {
+    pub fn answer(self, reply: FileReply) {
+        let _ = self.reply.to.send(reply);
+    }
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        self.0.open.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// The task that serves a link.
+struct Connection {
+    local: LocalIdentity,
+    cluster: Cluster,
+    replica: ReplicaInfo,
+    state: Arc<State>,
+    exchanges: mpsc::UnboundedReceiver<Exchange>,
+}
+
+impl Connection {
+    async fn run(mut self) {
+        while let Some(first) = self.exchanges.recv().await {
+            if let Err(error) = self.connect_and_serve(first).await {
+                tracing::debug!("cannot exchange files with {}: {error}", self.replica.name);
+                sleep(RECONNECT_PAUSE).await;
+                while self.exchanges.try_recv().is_ok() {}
+            }
+        }
+    }
+
+    async fn connect_and_serve(&mut self, first: Exchange) -> Result<(), PollError> {
+        let limits = LinkLimits {
+            frame_bytes_max: FRAME_BYTES_MAX,
+            ..LinkLimits::default()
+        };
+        let dialer = ReplicaDialer::bind(&self.local, limits)?.for_files();
+        let to = (&self.replica, &self.cluster);
+        let mut link = connect_as(HelloRole::Files, &dialer, to).await?;
+        self.state.window.store(WINDOW_FIRST, Ordering::Relaxed);
+        let served = self.serve(&mut link, first).await;
+        dialer.close("no further files are to be transferred");
+        served
+    }
+
+    async fn serve(&mut self, link: &mut Link, first: Exchange) -> Result<(), PollError> {
+        let mut under_way = VecDeque::new();
+        let mut next = Some(first);
+        let mut heard_at = Instant::now();
+        loop {
+            if let Some(Exchange { request, reply }) = next.take()
+                && !reply.to.is_closed()
+            {
+                let encode = |buffer: &mut Vec<u8>| codec::encode_into(&request, buffer);
+                link.writer.try_send_with(encode)?;
+                if under_way.is_empty() {
+                    heard_at = Instant::now();
+                }
+                under_way.push_back((reply, Instant::now()));
+            }
+            while let Some(frame) = link.reader.arrived()? {
+                let reply = codec::decode_client(frame)?;
+                let (answer, sent_at) = under_way.pop_front().ok_or(PollError::NoReply)?;
+                heard_at = Instant::now();
+                self.adapt_window(heard_at - sent_at);
+                let _ = answer.to.send(reply);
+            }
+            let has_room = under_way.len() < self.state.window.load(Ordering::Relaxed);
+            tokio::select! {
+                exchange = self.exchanges.recv(), if has_room => match exchange {
+                    Some(exchange) => next = Some(exchange),
+                    None => return Ok(()),
+                },
+                more = timeout_at(heard_at + IDLE_TIMEOUT, link.reader.more()) => match more {
+                    Ok(Ok(true)) => {}
+                    Ok(Err(error)) => return Err(error.into()),
+                    _ if under_way.is_empty() => return Ok(()),
+                    _ => return Err(PollError::NoReply),
+                },
+            }
+        }
+    }
+
+    /// The window grows only while it holds requests back.
+    fn adapt_window(&self, delay: Duration) {
+        let window = self.state.window.load(Ordering::Relaxed);
+        let next = match delay > DELAY_MAX {
+            true => window - 1,
+            false => window + usize::from(!self.exchanges.is_empty()),
+        };
+        let next = next.clamp(1, WINDOW_MAX);
+        self.state.window.store(next, Ordering::Relaxed);
+    }
+}
+
+impl Download {
+    /// Begins at the next block of `chain`. The hash of the file chooses the first replica, so that the replicas share the load.
+    pub fn new(file: FileRef, chain: Chain, links: Vec<FileLink>) -> Self {
+        let mut download = Self {
+            source: file.root.hash.0[0].into(),
+            file,
+            chain,
+            links,
+            turn_ends: Instant::now(),
+            pending: VecDeque::new(),
+            patience: PATIENCE_MIN,
+            lacking: Lacking::new(),
+        };
+        download.next_turn();
+        download
+    }
+
+    /// Returns how far the download is.
+    pub fn chain(&self) -> Chain {
+        self.chain
+    }
+
+    /// Returns the replicas whose latest answer is that they lack a block.
+    pub fn lacking(&self) -> &Lacking {
+        &self.lacking
+    }
+
+    /// Returns the next block. Returns `None` if no replica delivers it now, or as soon as `gives_up` accepts the answers. The caller
+    /// may try again.
+    pub async fn next(&mut self, gives_up: impl Fn(&Lacking) -> bool) -> Option<VerifiedBlock> {
+        if self.chain.is_complete() || self.links.is_empty() || gives_up(&self.lacking) {
+            return None;
+        }
+        self.request_ahead();
+        let mut first = self.pending.pop_front()?;
+        let source = self.source;
+        let late = match timeout(self.patience, &mut first).await {
+            Err(_) => {
+                self.avoid(source);
+                Some(first)
+            }
+            Ok(reply) => match self.accept(source, reply.ok()) {
+                Some(block) => return Some(block),
+                None => None,
+            },
+        };
+        self.ask_others(late, gives_up).await
+    }
+
+    fn request_ahead(&mut self) {
+        if self.pending.is_empty() && Instant::now() >= self.turn_ends {
+            self.next_turn();
+        }
+        while self.pending.is_empty() || Instant::now() < self.turn_ends {
+            let index = self.chain.index() + self.pending.len() as u64;
+            let link = &self.links[self.source];
+            if index >= self.file.root.blocks() || !link.has_room(self.pending.len()) {
+                return;
+            }
+            let request = FileRequest::Get(self.file.clone(), index);
+            self.pending.push_back(link.request(request));
+        }
+    }
+
+    fn next_turn(&mut self) {
+        let now = Instant::now();
+        let count = self.links.len();
+        let after = (1..=count).map(|step| (self.source + step) % count);
+        let drawbacks = |index: &usize| {
+            let link = &self.links[*index];
+            let is_avoided = *link.avoided_until() > now;
+            (self.lacking.contains_key(&link.replica()), is_avoided)
+        };
+        self.source = after.min_by_key(drawbacks).unwrap_or(0);
+        self.turn_ends = now + TURN;
+    }
+
+    /// Lets the replicas race for the next block. `late` is the missing reply of the current source.
+    async fn ask_others(
+        &mut self,
+        late: Option<PendingReply>,
+        gives_up: impl Fn(&Lacking) -> bool,
+    ) -> Option<VerifiedBlock> {
+        let source = self.source;
+        let began = Instant::now();
+        let request = FileRequest::Get(self.file.clone(), self.chain.index());
+        let others = (0..self.links.len()).filter(|it| *it != source);
+        let others = others.map(|it| (it, self.links[it].request(request.clone())));
+        let racing = others.chain(late.map(|it| (source, it)));
+        let racing = racing.map(|(index, reply)| async move { (index, reply.await.ok()) });
+        let mut replies = FuturesUnordered::from_iter(racing);
+        let mut answered = BTreeSet::new();
+        let deadline = began + 2 * self.patience;
+        while !gives_up(&self.lacking)
+            && let Ok(Some((index, reply))) = timeout_at(deadline, replies.next()).await
+        {
+            answered.insert(index);
+            let Some(block) = self.accept(index, reply) else {
+                continue;
+            };
+            self.patience = PATIENCE_MIN.max(4 * began.elapsed());
+            if index != source {
+                self.pending.clear();
+                self.source = index;
+                self.turn_ends = Instant::now() + TURN;
+            }
+            return Some(block);
+        }
+        // On a slow link, no block may arrive in time.
+        if 2 * answered.len() < self.links.len() && !replies.is_empty() {
+            self.patience = (2 * self.patience).min(IDLE_TIMEOUT);
+        }
+        self.pending.clear();
+        self.next_turn();
+        None
+    }
+
+    fn accept(&mut self, index: usize, reply: Option<FileReply>) -> Option<VerifiedBlock> {
+        let replica = self.links[index].replica();
+        match reply {
+            Some(FileReply::Lacks(lack)) => {
+                self.lacking.insert(replica, lack);
+                return None;
+            }
+            Some(FileReply::Block(block)) => {
+                if let Some(block) = self.chain.accept(block) {
+                    self.lacking.remove(&replica);
+                    return Some(block);
+                }
+                if *self.links[index].avoided_until() <= Instant::now() {
+                    tracing::warn!(%replica, "faulty replica: it has sent wrong bytes of a file");
+                }
+            }
+            _ => {}
+        }
+        self.avoid(index);
+        None
+    }
+
+    fn avoid(&self, index: usize) {
+        *self.links[index].avoided_until() = Instant::now() + AVOIDED_FOR;
+    }
+}

@@ -1,0 +1,236 @@
+//! The files of large values on the disks of the replicas.
+
+use std::fs;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bts_client::admin::Operator;
+use bts_client::{Client, Error, ReplicaId, Space, template};
+use bts_core::file::{FileRef, FileRefusal, FileReply, FileRequest, Lack, Root};
+use bts_core::ids::SpaceName;
+use bts_link::FileLink;
+use bts_tests::faulty::Behavior;
+use bts_tests::process::{Cluster, Deployment, until};
+use tokio::sync::watch;
+
+use crate::NODE;
+use crate::large::{Outcome, random};
+
+const LIAR: u16 = 1;
+
+fn deployment() -> Deployment {
+    Deployment::with_operators(4, 1, 3, 1).durable()
+}
+
+/// Returns a space whose files go four seconds after their writer or their tuple.
+fn space_of(client: &Client) -> Space {
+    let space = client.space("files").expect("a name");
+    space.with_lease_ttl(Duration::from_secs(4))
+}
+
+/// Returns the files and parts of files on the disk of a replica.
+fn on_disk(cluster: &Cluster, replica: u16) -> Vec<PathBuf> {
+    let data = cluster.deployment().data_of(ReplicaId(replica));
+    let all = fs::read_dir(data.join("files"))
+        .into_iter()
+        .flatten()
+        .flatten();
+    let all = all.map(|it| it.path());
+    all.filter(|it| !it.ends_with("copied")).collect()
+}
+
+async fn whole_file(cluster: &Cluster, replica: u16) -> PathBuf {
+    let whole = async || {
+        on_disk(cluster, replica)
+            .into_iter()
+            .find(|it| it.extension().is_none())
+    };
+    until("the replica holds the file", whole).await
+}
+
+async fn until_empty(cluster: &Cluster) {
+    let is_empty = async || {
+        (0..4)
+            .all(|it| on_disk(cluster, it).is_empty())
+            .then_some(())
+    };
+    until("no replica has a file", is_empty).await;
+}
+
+async fn read(cluster: &Cluster) -> Result<Vec<u8>, Error> {
+    let space = cluster.space(2, "files").await;
+    let found = space.read_stream(template!["scan", _], 1, false).await?;
+    let mut found = found.expect("the tuple is there");
+    let mut value = Vec::new();
+    while let Some(bytes) = found.next().await? {
+        value.extend(bytes);
+    }
+    Ok(value)
+}
+
+#[tokio::test]
+async fn file_survives_a_liar_a_crash_of_all_and_damage() -> Outcome {
+    let mut cluster = Cluster::start(NODE, deployment(), &[(LIAR, Behavior::Liar)]).await;
+    let value = random(1_000_000);
+    // Only the replicas 0 and 2 need to store the file, because the liar's acknowledgement counts.
+    space_of(&cluster.client(1).await)
+        .out(("scan", &value))
+        .await?;
+    cluster.kill(&[0, 1, 2, 3]);
+    (0..4).for_each(|it| cluster.restart(it));
+    assert!(read(&cluster).await? == value);
+
+    let stored = fs::read(whole_file(&cluster, 3).await)?;
+    let missing = whole_file(&cluster, 0).await;
+    fs::remove_file(&missing)?;
+    let damaged = whole_file(&cluster, 2).await;
+    let mut bytes = stored.clone();
+    bytes[500_000] ^= 1;
+    fs::write(&damaged, bytes)?;
+    // A replica reads all its files soon after its start.
+    cluster.restart(2);
+    for path in [missing, damaged] {
+        let is_repaired = async || (fs::read(&path).ok()? == stored).then_some(());
+        until("the replica repairs its file", is_repaired).await;
+    }
+
+    let taken = space_of(&cluster.client(2).await);
+    assert!(taken.take(template!["scan", ?Vec<u8>]).await?.1 == value);
+    until_empty(&cluster).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn file_survives_the_replacement_of_one_replica_after_another() -> Outcome {
+    let mut cluster = Cluster::start(NODE, deployment(), &[]).await;
+    let value = random(3_000_000);
+    let client = cluster.client(1).await;
+    client.space("files")?.out(("scan", &value)).await?;
+    let mut operator = Operator::connect(&cluster.deployment().config(0)).await?;
+    for old in 0..4 {
+        let mut change = operator.cluster().unchanged();
+        change.replicas[usize::from(old)] = cluster.add_replica(4 + old);
+        operator.approve(change).await?;
+        assert_eq!(operator.wait_for_files(|_| {}).await, Vec::<String>::new());
+        assert_eq!(on_disk(&cluster, 4 + old).len(), 1);
+        cluster.kill(&[old]);
+        client.space("files")?.count(template![_]).await?;
+    }
+    let found = client
+        .space("files")?
+        .rd(template!["scan", ?Vec<u8>])
+        .await?;
+    assert!(found.1 == value);
+    Ok(())
+}
+
+#[tokio::test]
+async fn file_of_an_interrupted_writer_resumes_or_goes() -> Outcome {
+    let cluster = Cluster::start(NODE, deployment(), &[]).await;
+    let path = cluster.deployment().path().join("scan");
+    fs::write(&path, random(30_000_000))?;
+    // Returns the progress that the writer has seen. It is interrupted at this many bytes.
+    let write = async |ttl, stops_at: u64| {
+        let client = cluster.client(1).await;
+        let (sender, mut progress) = watch::channel(Vec::new());
+        let space = client.space("files").expect("a name").with_lease_ttl(ttl);
+        let space = space.with_progress(move |bytes, _| sender.send_modify(|it| it.push(bytes)));
+        let path = path.clone();
+        let writing = tokio::spawn(async move { space.out_file(("scan",), path).await });
+        let seen = progress.wait_for(|it| it.last() >= Some(&stops_at)).await;
+        let seen = seen.expect("the writer makes progress").clone();
+        writing.abort();
+        assert!(writing.await.is_err());
+        client.close().await;
+        seen
+    };
+    let ttl = Duration::from_secs(25);
+    let first = write(ttl, 10_000_000).await;
+    // The replicas would by now have deleted a part without an anchor.
+    tokio::time::sleep(Duration::from_secs(3)).await;
+    let second = write(Duration::from_secs(4), 1).await;
+    assert!(second.first() >= first.last(), "{first:?} {second:?}");
+    until_empty(&cluster).await;
+    let space = cluster.space(2, "files").await;
+    assert_eq!(space.count(template!["scan", _]).await?, 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn file_quota_gives_a_clear_error_and_stops_no_tuples() -> Outcome {
+    let limits = "file_bytes = 1500000\nfile_bytes_per_client = 1000000";
+    let cluster = Cluster::start(NODE, deployment().with_limits(limits), &[]).await;
+    let clients = [cluster.client(1).await, cluster.client(2).await];
+    let [one, other] = clients.each_ref().map(space_of);
+    let refusal = async |space: &Space, bytes| {
+        let impatient = space.with_timeout(Duration::from_secs(3));
+        loop {
+            match impatient.out(("scan", random(bytes))).await {
+                Err(Error::Timeout { .. }) => {}
+                other => return other.expect_err("there is no room").to_string(),
+            }
+        }
+    };
+    assert!(
+        refusal(&one, 1_100_000)
+            .await
+            .contains("`file_bytes_per_client`")
+    );
+    one.out(("scan", random(900_000))).await?;
+    assert!(
+        refusal(&one, 200_000)
+            .await
+            .contains("fill its quota of 1000000 bytes")
+    );
+    let usage = async || {
+        clients[0]
+            .file_usage()
+            .await
+            .ok()
+            .filter(|it| it.clients.values().sum::<u64>() > 900_000)
+    };
+    assert_eq!(until("the file counts", usage).await.quota_bytes, 1_000_000);
+    // The last replica may still be fetching the file.
+    for replica in 0..4 {
+        whole_file(&cluster, replica).await;
+    }
+    assert!(refusal(&other, 900_000).await.contains("disk has no room"));
+    one.out(("small", 1)).await?;
+    // The write waits until the file of the taken tuple has gone.
+    other.take(template!["scan", _]).await?;
+    one.out(("scan", random(900_000))).await?;
+    Ok(())
+}
+
+#[tokio::test]
+async fn file_is_closed_to_a_client_that_knows_its_hash() -> Outcome {
+    let cluster = Cluster::start(NODE, deployment(), &[]).await;
+    let writer = cluster.client(1).await;
+    let only_writer = bts_client::Access {
+        read: Some(vec![writer.public_key()]),
+        take: None,
+    };
+    let space = space_of(&writer).with_access(only_writer);
+    space.out(("scan", random(100_000))).await?;
+    whole_file(&cluster, 0).await;
+    let anchors = writer.space("files#files")?;
+    let (_, hash, length) = anchors.rd(template!["file", ?Vec<u8>, ?u64]).await?;
+    let hash = bts_core::hash::Digest(hash[..].try_into()?);
+    let file = FileRef {
+        space: SpaceName::new("files#files")?,
+        author: writer.public_key(),
+        root: Root { hash, length },
+    };
+    let replicas = cluster.deployment().cluster();
+    let ask = async |client, request| {
+        let replica = replicas.replica(ReplicaId(0)).expect("a replica");
+        let link = FileLink::open(&cluster.deployment().client(client), replicas, replica);
+        link.request(request).await.expect("a reply")
+    };
+    let get = FileRequest::Get(file, 0);
+    assert!(matches!(ask(1, get.clone()).await, FileReply::Block(_)));
+    assert_eq!(ask(2, get).await, FileReply::Lacks(Lack::Absent));
+    let refused = FileReply::Refused(FileRefusal::Forbidden);
+    assert_eq!(ask(2, FileRequest::Pin).await, refused);
+    Ok(())
+}
