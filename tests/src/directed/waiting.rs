@@ -162,19 +162,21 @@ fn late_empty_answer_does_not_erase_a_new_match() {
     for waiting in [take(template("x *"), true), read(template("x *"), true)] {
         let mut c = Cluster::new(4, 1, &[]);
         let [writer, reader] = c.clients();
-        let answers = c.world.hold(|f| f.is("found"));
-        let new_matches = c.world.hold(|f| f.is("new_match"));
+        let mut held = Vec::new();
+        for from in (0..4).map(replica) {
+            for kind in ["new_match", "found"] {
+                held.push(c.world.hold(move |f| f.from == from && f.is(kind)));
+            }
+        }
         let handle = c.start(reader, waiting);
         c.run_ms(20);
-        c.isolate(2);
-        c.isolate(3);
-        c.start(writer, out(tuple("x 1")));
+        c.out(writer, tuple("x 1"));
         c.run_ms(20);
-        c.world.release(new_matches);
-        c.run_ms(20);
-        c.world.release(answers);
-        c.run_ms(20);
-        c.heal();
+        // Each empty answer erases the report of its replica before the next report arrives.
+        for messages in held {
+            c.world.release(messages);
+            c.world.run_for(10);
+        }
         c.run_ms(SOON_MS);
         assert!(!c.is_open(handle), "the client has forgotten the match");
         c.check_history();
