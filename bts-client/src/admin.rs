@@ -33,14 +33,14 @@ use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::toml_file::{FileError, TomlFile};
 use bts_link::{FileLink, LinkError, LocalIdentity, Poller, Role};
 use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::config::{Config, OPERATION_TIMEOUT};
 use crate::driver::connection::printable;
 use crate::error::ErrorKind;
+use crate::transfers::ask_all;
 use crate::transitions::{Follower, Shown};
 
 /// Pause between two requests to a replica.
@@ -420,20 +420,20 @@ impl Operator {
     pub async fn wait_for_files(&self, mut show: impl FnMut(u64)) -> Vec<String> {
         let links = self.file_links();
         let needed = self.cluster.configuration().size().all_but_f();
-        let (mut least, mut progress_at) = (u64::MAX, Instant::now());
+        let mut left_before = u64::MAX;
+        let mut progress_at = Instant::now();
         loop {
-            let ask =
-                |link: &FileLink| timeout(FILES_REPLY_TIMEOUT, link.request(FileRequest::Report));
-            let mut replies = FuturesUnordered::from_iter(links.iter().map(|link| {
-                let reply = ask(link);
-                async move { (link.replica(), reply.await) }
-            }));
+            let mut replies = ask_all(&links, &FileRequest::Report);
+            let deadline = Instant::now() + FILES_REPLY_TIMEOUT;
             let mut reports = BTreeMap::new();
             let mut is_starting = false;
-            while let Some((replica, reply)) = replies.next().await {
+            while let Ok(Some((position, reply))) = timeout_at(deadline, replies.next()).await {
                 match reply {
-                    Ok(Ok(FileReply::Report(report))) => drop(reports.insert(replica, report)),
-                    reply => is_starting |= matches!(reply, Ok(Ok(_))),
+                    Some(FileReply::Report(report)) => {
+                        drop(reports.insert(links[position].replica(), report))
+                    }
+                    Some(_) => is_starting = true,
+                    None => {}
                 }
                 if reports.values().filter(|it| !it.has_files).count() >= needed {
                     return Vec::new();
@@ -443,8 +443,9 @@ impl Operator {
                 .values()
                 .map(|it| it.uncopied_bytes)
                 .fold(0, u64::saturating_add);
-            if left != least {
-                (least, progress_at) = (left, Instant::now());
+            if left != left_before {
+                left_before = left;
+                progress_at = Instant::now();
             }
             reports.retain(|_, it| it.uncopied_bytes == 0);
             let may_go_on = (left > 0 || is_starting) && progress_at.elapsed() < FILES_STALL_TIME;

@@ -9,13 +9,13 @@ use bts_core::file::{Chain, FileRef, FileReply, FileRequest, Lack, Lacking};
 use bts_core::ids::PublicKey;
 use bts_link::{Download, FileLink};
 use futures_util::StreamExt;
-use futures_util::stream::FuturesUnordered;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::error::BackupError;
 use super::file::Writer;
 use crate::admin::Operator;
 use crate::mutex::lock;
+use crate::transfers::ask_all;
 
 /// A pin lasts for a minute.
 const RENEW_EVERY: Duration = Duration::from_secs(10);
@@ -67,16 +67,12 @@ impl Pins {
 
     /// Renews the pins, and returns their numbers.
     async fn ask(&self) -> Pinned {
-        let ask = |link: &FileLink| {
-            let (replica, reply) = (link.replica(), link.request(FileRequest::Pin));
-            async move { (replica, reply.await) }
-        };
-        let mut replies = FuturesUnordered::from_iter(self.links.iter().map(ask));
+        let mut replies = ask_all(&self.links, &FileRequest::Pin);
         let mut pinned = BTreeMap::new();
         let mut patience = REPLY_TIMEOUT;
-        while let Ok(Some((replica, reply))) = timeout(patience, replies.next()).await {
-            if let Ok(FileReply::Pinned(number)) = reply {
-                pinned.insert(replica, number);
+        while let Ok(Some((position, reply))) = timeout(patience, replies.next()).await {
+            if let Some(FileReply::Pinned(number)) = reply {
+                pinned.insert(self.links[position].replica(), number);
             }
             if pinned.len() >= self.needed {
                 patience = STRAGGLER_TIMEOUT;

@@ -34,7 +34,7 @@ use crate::entries::Entries;
 use crate::error::{Effect, Error};
 use crate::host;
 use crate::mutex::lock;
-use crate::transfers::Progress;
+use crate::transfers::{Progress, ask_all};
 
 /// The pause after a failure doubles within these limits.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -425,17 +425,13 @@ pub(crate) async fn usage(entries: &Entries) -> Result<FileUsage, Error> {
         loop {
             let (cluster, links) = links(&own.shared);
             let quorum = cluster.configuration().size().quorum();
-            let ask = |(index, link): (usize, &FileLink)| {
-                let reply = link.request(FileRequest::Report);
-                async move { (index, reply.await) }
-            };
-            let mut replies = FuturesUnordered::from_iter(links.iter().enumerate().map(ask));
+            let mut replies = ask_all(&links, &FileRequest::Report);
             let mut answers = vec![Answer::None; links.len()];
             let mut reports = Vec::new();
             while reports.len() < quorum
                 && let Ok(Some((index, reply))) = timeout(REPORT_TIMEOUT, replies.next()).await
             {
-                if let Ok(FileReply::Report(report)) = reply {
+                if let Some(FileReply::Report(report)) = reply {
                     answers[index] = Answer::Accepted;
                     reports.push(report);
                 }

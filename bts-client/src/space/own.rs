@@ -37,7 +37,8 @@ impl Space {
             let of = |name| self.entries.unrestricted(name).even_if_sealed();
             let (name, me) = (&self.entries.name, self.entries.shared.public_key());
             // The anchors come first, because the listing of tuples may lack the tuple of a later upload.
-            let (anchors, mut parents) = (of(name.files()), HashMap::new());
+            let anchors = of(name.files());
+            let mut parents = HashMap::new();
             let mut all = pin!(anchors.list(Template::new(vec![Pattern::Any; Anchor::FIELDS])));
             while let Some(anchor) = all.try_next().await? {
                 let parent = parent_of(&anchor).filter(|_| anchor.signer == me);

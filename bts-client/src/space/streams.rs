@@ -221,7 +221,8 @@ impl Streamed {
                 },
             })?,
             Rest::Local(bytes, next) => {
-                let (bytes, index) = (Arc::clone(bytes), *next);
+                let bytes = Arc::clone(bytes);
+                let index = *next;
                 let block = match *bytes {
                     Bytes::Memory(_) => bytes.block(index)?,
                     _ => {
