@@ -467,7 +467,7 @@ impl LinkState {
     pub(crate) fn of(error: &LinkError) -> Self {
         match error {
             LinkError::ClosedByPeer(reason) => Self::RefusesUs(reason.clone()),
-            LinkError::Greeting => Self::RefusesUs(error.to_string()),
+            LinkError::Greeting | LinkError::Versions { .. } => Self::RefusesUs(error.to_string()),
             LinkError::Handshake(_)
             | LinkError::Certificate(_)
             | LinkError::Chain(_)

@@ -19,8 +19,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::Duration;
 
-use bts_core::codec;
-use bts_core::crypto::sign::PROTOCOL_VERSION;
+use bts_core::codec::{self, DATA_VERSION};
 use bts_core::evidence::{Equivocation, Evidence};
 use bts_core::ids::PublicKey;
 use bts_link::cluster::Cluster;
@@ -52,9 +51,9 @@ pub enum EvidenceError {
     /// A line cannot be decoded.
     #[error("line {line} is not evidence, or is damaged")]
     Malformed { line: usize },
-    /// The statements were signed for another version of the protocol.
+    /// Another release has written the line.
     #[error(
-        "line {line} is evidence for protocol version {version}: check it with that version of BTS"
+        "line {line} has data version {version}, but this program reads version {DATA_VERSION}: check it with the release of BTS that wrote it"
     )]
     OtherVersion { line: usize, version: u16 },
     /// A signature is invalid, or the statements do not conflict.
@@ -105,7 +104,7 @@ impl VerifiedEvidence {
                 .split_once(':')
                 .ok_or(EvidenceError::Malformed { line })?;
             let version = version.parse().or(Err(EvidenceError::Malformed { line }))?;
-            if version != PROTOCOL_VERSION {
+            if version != DATA_VERSION {
                 return Err(EvidenceError::OtherVersion { line, version });
             }
             let bytes = HEXLOWER.decode(hex.as_bytes()).ok();
@@ -123,11 +122,11 @@ impl VerifiedEvidence {
         }
     }
 
-    /// Returns a comment that describes the evidence, and a line with the protocol version and both signed statements.
+    /// Returns a comment that describes the evidence, and a line with the version of its format and both signed statements.
     pub fn to_text(&self) -> String {
         let hex = bts_link::hex(&codec::encode(&self.evidence));
         format!(
-            "# {}\n{PROTOCOL_VERSION}:{hex}\n",
+            "# {}\n{DATA_VERSION}:{hex}\n",
             self.to_string().replace('\n', " ")
         )
     }

@@ -8,11 +8,12 @@ use bts_core::time::Time;
 use crate::reconfiguration::{DataDir, History};
 use crate::settings::Settings;
 use crate::state_machine::options;
-use crate::store::{DiskStore, StateAtOpen, Store, StoreError, Totals};
+use crate::store::{DiskStore, StateAtOpen, Store, StoreError, Totals, check_version};
 
 /// Verifies the store in a data directory without changing its write-ahead log, and describes its contents. If `settings` is given,
 /// also replays the log as at startup, except during a change of the configuration or on standby. The replica must not be running.
 pub(crate) fn check(dir: &Path, settings: Option<&Settings>) -> Result<String, StoreError> {
+    check_version(dir)?;
     let data_dir = DataDir(dir.to_owned());
     let stored = data_dir.stored()?;
     let restore = |settings: &Settings| History::restore(settings.clone(), &data_dir, &stored);

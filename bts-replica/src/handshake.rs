@@ -4,7 +4,6 @@
 //! in its role, and whether both sides have the same configuration. The driver then checks that a peer has lost no part of its
 //! write-ahead log.
 
-use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::{ClientId, ClusterId, Incarnation, Lsn, PublicKey, ReplicaId};
 use bts_core::message::{Hello, HelloReply, HelloRole};
 use bts_core::peer_wals::{ReportedWal, WalLoss};
@@ -25,8 +24,6 @@ pub(crate) enum Admitted {
 /// Why a connection is refused. The text is sent to the other side.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HelloError {
-    #[error("you use version {0} of the protocol, and this replica version {PROTOCOL_VERSION}")]
-    Version(u16),
     #[error("this replica belongs to another cluster: compare `id` in the cluster files")]
     Cluster,
     #[error(
@@ -135,7 +132,6 @@ impl Handshake {
     /// Returns the Hello for a peer.
     pub(crate) fn hello(&self, positions: WalPositions) -> Hello {
         Hello {
-            version: PROTOCOL_VERSION,
             cluster: self.cluster.id(),
             configuration: self.cluster.configuration().id(),
             role: HelloRole::Replica {
@@ -151,7 +147,6 @@ impl Handshake {
     /// Returns the reply that admits the other side.
     pub(crate) fn ack(&self, positions: WalPositions) -> HelloReply {
         HelloReply::Ack {
-            version: PROTOCOL_VERSION,
             replica: self.id,
             incarnation: self.incarnation,
             stream_next: positions.stream_next,
@@ -174,9 +169,6 @@ impl Handshake {
                 Err(HelloError::RefusedUs(CHANGING.into()))
             }
             HelloReply::Ended(transition) => Err(HelloError::Ended(transition)),
-            HelloReply::Ack { version, .. } if version != PROTOCOL_VERSION => {
-                Err(HelloError::Version(version))
-            }
             HelloReply::Ack { replica, .. } if replica != peer => {
                 Err(HelloError::WrongReplica(peer, replica))
             }
@@ -220,11 +212,8 @@ impl Handshake {
     }
 }
 
-/// Checks the parts of a Hello that must fit in every role.
+/// Checks the part of a Hello that must fit in every role.
 pub(crate) fn check_cluster(hello: &Hello, cluster: ClusterId) -> Result<(), HelloError> {
-    if hello.version != PROTOCOL_VERSION {
-        return Err(HelloError::Version(hello.version));
-    }
     if hello.cluster != cluster {
         return Err(HelloError::Cluster);
     }

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use bts_core::codec::DATA_VERSION;
 use bts_core::reconfiguration::RestoreError;
 
 use crate::admin::AdminError;
@@ -22,8 +23,14 @@ pub enum BackupError {
     FilesUnavailable,
     #[error("{} exists: name a new file", .0.display())]
     Exists(PathBuf),
-    #[error("{} is not a complete backup of this version of BTS", .0.display())]
+    #[error("{} is not a complete backup", .0.display())]
     NotABackup(PathBuf),
+    #[error(
+        "{} has data version {version}, but this program reads version {DATA_VERSION}. Nothing was changed. Use the release \
+         of BTS that wrote it, or the next one",
+        path.display()
+    )]
+    OtherVersion { path: PathBuf, version: u16 },
     #[error("cannot access {}: {error}", path.display())]
     File { path: PathBuf, error: io::Error },
     #[error("{0}")]

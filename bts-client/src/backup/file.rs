@@ -4,11 +4,10 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
-use bts_core::codec;
-use bts_core::crypto::sign::PROTOCOL_VERSION;
+use bts_core::codec::{self, DATA_VERSION};
 use bts_core::file::{Block, FileRef};
 use bts_core::hash::{Digest, FileId};
 use bts_core::reconfiguration::{Files, Unreadable};
@@ -21,9 +20,9 @@ use super::error::BackupError;
 /// When the backup was made, in milliseconds since 1970, and the cluster file whose genesis names the state.
 type Header = (u64, String);
 
-fn first_line() -> String {
-    format!("BTS backup {PROTOCOL_VERSION}\n")
-}
+/// The first line of a backup of any version begins so. The version follows.
+const TITLE: &str = "BTS backup ";
+const FIRST_LINE_BYTES_MAX: u64 = 32;
 
 /// Writes a backup. Only its owner may read the file, which gets its name when it is complete.
 pub(super) struct Writer {
@@ -37,8 +36,7 @@ impl Writer {
             return Err(BackupError::Exists(path.into()));
         }
         let mut file = NamedTempFile::new_in(directory_of(path)).map_err(failed(path))?;
-        file.write_all(first_line().as_bytes())
-            .map_err(failed(path))?;
+        writeln!(file, "{TITLE}{DATA_VERSION}").map_err(failed(path))?;
         let path = path.into();
         Ok(Self { file, path })
     }
@@ -102,6 +100,12 @@ impl Backup {
     pub fn open(path: &Path) -> Result<Self, BackupError> {
         let file = File::open(path).map_err(failed(path))?;
         let invalid = || BackupError::NotABackup(path.into());
+        let version = read_version(&file).map_err(failed(path))?;
+        let version = version.ok_or_else(invalid)?;
+        if version != DATA_VERSION {
+            let path = path.into();
+            return Err(BackupError::OtherVersion { path, version });
+        }
         let parts = match list_parts(&file) {
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Err(invalid()),
             parts => parts.map_err(failed(path))?,
@@ -160,12 +164,22 @@ fn part_of(value: &FileRef) -> FileId {
     }
 }
 
-/// Returns each part with the offset of its bytes. There are none in a file of another format.
+/// Reads the first line, and returns the version that it names. Returns `None` if the file is no backup.
+fn read_version(mut file: &File) -> io::Result<Option<u16>> {
+    let mut line = Vec::new();
+    BufReader::new(file.take(FIRST_LINE_BYTES_MAX)).read_until(b'\n', &mut line)?;
+    file.seek(SeekFrom::Start(line.len() as u64))?;
+    let line = String::from_utf8_lossy(&line);
+    let number = line
+        .strip_prefix(TITLE)
+        .and_then(|it| it.strip_suffix('\n'));
+    Ok(number.and_then(|it| it.parse().ok()))
+}
+
+/// Returns each part from the current position on, with the offset of its bytes.
 fn list_parts(mut file: &File) -> io::Result<Vec<(FileId, u64)>> {
     let (end, mut parts) = (file.metadata()?.len(), Vec::new());
-    let mut line = vec![0; first_line().len()];
-    file.read_exact(&mut line)?;
-    while line == first_line().as_bytes() && file.stream_position()? < end {
+    while file.stream_position()? < end {
         let (mut hash, mut length) = (Digest([0; 32]), [0; 8]);
         file.read_exact(&mut hash.0)?;
         file.read_exact(&mut length)?;

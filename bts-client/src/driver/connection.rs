@@ -5,7 +5,6 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bts_core::codec;
-use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::{ClientId, PublicKey, ReplicaId, Session};
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
 use bts_core::message::{Hello, HelloReply, HelloRole, Reply};
@@ -130,7 +129,6 @@ impl Connections {
                 replica,
                 info: info.clone(),
                 hello: Hello {
-                    version: PROTOCOL_VERSION,
                     cluster: cluster.id(),
                     configuration: cluster.configuration().id(),
                     role: HelloRole::Client { session },
@@ -287,15 +285,8 @@ impl Connection {
     async fn check_hello_reply(&self, reply: HelloReply) -> Result<(), LinkState> {
         let untrusted = |what: String| Err(LinkState::NotTrusted(what));
         match reply {
-            HelloReply::Ack {
-                version, replica, ..
-            } => match (version, replica) {
-                (PROTOCOL_VERSION, replica) if replica == self.replica => Ok(()),
-                (PROTOCOL_VERSION, other) => untrusted(format!("it claims to be {other}")),
-                (other, _) => untrusted(format!(
-                    "it uses version {other} of the protocol, and this client version {PROTOCOL_VERSION}"
-                )),
-            },
+            HelloReply::Ack { replica, .. } if replica == self.replica => Ok(()),
+            HelloReply::Ack { replica, .. } => untrusted(format!("it claims to be {replica}")),
             HelloReply::Refused(reason) | HelloReply::WalRejected(reason) => {
                 Err(LinkState::RefusesUs(printable(&reason)))
             }

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 use bts_certs::PrivateKey;
 use bts_client::{Client, Config, Error, LinkState, ReplicaAnswers, template};
 use bts_core::codec;
-use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::{ClusterId, Incarnation, Lsn, PublicKey, ReplicaId};
 use bts_core::message::{Hello, HelloReply, HelloRole};
 use bts_link::cluster::{Cluster, ReplicaInfo};
@@ -211,7 +210,6 @@ async fn answer(replica: ReplicaId, behavior: Behavior, mut link: bts_link::Link
     assert_eq!(hello.cluster, ClusterId([7; 32]));
     assert!(matches!(hello.role, HelloRole::Client { .. }));
     let ack = |replica| HelloReply::Ack {
-        version: PROTOCOL_VERSION,
         replica,
         incarnation: Incarnation(1),
         stream_next: 0,

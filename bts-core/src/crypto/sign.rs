@@ -12,10 +12,9 @@ use crate::hash::{Digest, Domain, Hasher};
 use crate::ids::{ClusterId, PublicKey};
 use crate::limits::MERKLE_PATH_MAX;
 
-/// Version of the protocol. Signatures cover it, and both sides of a connection compare it.
-pub const PROTOCOL_VERSION: u16 = 17;
-
 /// The kinds of signed messages. Every signature covers the kind, so a message of one kind cannot pass for another.
+///
+/// No signature covers a version, so that stored ones stay valid. A payload with another layout or meaning needs a new kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[repr(u8)]
 pub enum Kind {
@@ -71,7 +70,6 @@ impl SigningContext {
         };
         Hasher::new(Domain::Leaf)
             .part(&[kind as u8])
-            .number(u64::from(PROTOCOL_VERSION))
             .part(&self.cluster.0)
             .part(&configuration)
             .part(&signer.0)

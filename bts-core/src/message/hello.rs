@@ -9,7 +9,6 @@ use crate::ids::{ClusterId, Incarnation, Lsn, ReplicaId, Session};
 /// The first frame on a connection, from the side that opened it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hello {
-    pub version: u16,
     pub cluster: ClusterId,
     /// The sender's configuration.
     pub configuration: ConfigurationId,
@@ -48,7 +47,6 @@ pub enum HelloRole {
 pub enum HelloReply {
     /// The replica accepts the connection.
     Ack {
-        version: u16,
         replica: ReplicaId,
         incarnation: Incarnation,
         /// The record at which the receiver is to continue its stream of decisions.

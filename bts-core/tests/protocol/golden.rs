@@ -1,5 +1,5 @@
-//! Tests the wire format byte by byte. `golden.txt` contains one message of every kind, signed with publicly known keys. Released
-//! lines never change (docs/wire.md).
+//! Tests the wire format byte by byte. `golden.txt` contains one message and one stored record of every kind, signed with publicly
+//! known keys. Released lines never change (docs/compatibility.md).
 
 use std::collections::BTreeSet;
 use std::convert::identity;
@@ -83,6 +83,7 @@ fn wire_messages_golden_vectors() {
         round_trip(&samples.change_replies()),
         round_trip(&samples.file_requests()),
         round_trip(&samples.file_replies()),
+        round_trip(&samples.records()),
         round_trip(&[("certificate.inherited", samples.inherited())]),
     ]
     .concat();
@@ -145,6 +146,7 @@ fn wire_golden_vectors_cover_every_tag() {
     assert_all_tags(samples.hello_replies(), identity);
     assert_all_tags(samples.change_requests(), identity);
     assert_all_tags(samples.change_replies(), identity);
+    assert_all_tags(samples.records(), identity);
 }
 
 #[test]

@@ -6,7 +6,7 @@ use bts_core::consensus::certificate::{
 };
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{Attributes, Content, Decision, EntryPayload, TakeRequest};
-use bts_core::crypto::sign::{Kind, PROTOCOL_VERSION, SignedBytes};
+use bts_core::crypto::sign::{Kind, SignedBytes};
 use bts_core::hash::Digest;
 use bts_core::ids::{
     AbsenceCheckId, Ballot, ClientId, ContentHash, Incarnation, Lsn, ReplicaId, RequestId, Session,
@@ -18,7 +18,9 @@ use bts_core::message::{
     Proposal, ReadMode, ReadRequest, Refused, Reply, ReplyBody, ReportedWaiter, Since,
     StatusReport, TakeMessage, VersionStatus,
 };
+use bts_core::replica::Record;
 use bts_core::template::{Pattern, Template};
+use bts_core::tombstones::CreatorSession;
 use bts_core::tuple::{FieldType, Tuple};
 use bts_core::verified::Verified;
 use bts_test_signing::{CLUSTER, Keys, statement};
@@ -141,10 +143,42 @@ impl Samples {
         Template::new(patterns)
     }
 
+    /// Returns the records of write-ahead logs and snapshots.
+    pub(crate) fn records(&self) -> Vec<Named<Record>> {
+        let (entry, take) = (self.entry.signed(), self.take.signed());
+        let (key, session) = (self.cluster.key(3), Session(7));
+        let creator = CreatorSession {
+            space: self.id().space().clone(),
+            creator: key,
+            session,
+        };
+        let prepare = Record::PrepareVote(self.id(), Ballot(2), self.take.hash());
+        let settled = Record::Settled(ClientId { key, session }, TakeNumber(4));
+        vec![
+            ("record.entry", Record::Entry(entry.clone(), Some(key))),
+            ("record.first-vote", Record::FirstVote(take.clone())),
+            (
+                "record.promise",
+                Record::Promise(self.promise(), vec![take.clone()]),
+            ),
+            ("record.prepare-vote", prepare),
+            (
+                "record.commit-vote",
+                Record::CommitVote(self.prepared(), take.clone()),
+            ),
+            ("record.decided", Record::Decided(self.decision())),
+            (
+                "record.collected",
+                Record::Collected(creator, vec![(1, 300)]),
+            ),
+            ("record.settled", settled),
+            ("record.expired", Record::Expired(self.id(), self.hash())),
+        ]
+    }
+
     pub(crate) fn hellos(&self) -> Vec<Named<Hello>> {
         let context = self.cluster.configuration.signing_context();
         let hello = |role| Hello {
-            version: PROTOCOL_VERSION,
             cluster: context.cluster,
             configuration: self.cluster.configuration.id(),
             role,
@@ -167,7 +201,6 @@ impl Samples {
 
     pub(crate) fn hello_replies(&self) -> Vec<Named<HelloReply>> {
         let ack = HelloReply::Ack {
-            version: PROTOCOL_VERSION,
             replica: ReplicaId(3),
             incarnation: Incarnation(0xfeed),
             stream_next: 1,

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bts_core::codec;
 use bts_core::configuration::{Configuration, Policy};
 use bts_core::consensus::certificate::{SignedVote, Statement, VoteBatch, VoteKind};
-use bts_core::crypto::sign::{BatchSignature, Kind, PROTOCOL_VERSION};
+use bts_core::crypto::sign::{BatchSignature, Kind};
 use bts_core::ids::{ClusterId, PublicKey, ReplicaId};
 use bts_core::invalid::InvalidMessage;
 use bts_core::verified::Verifier;
@@ -167,8 +167,4 @@ fn signature_of_a_batch_is_checked_once() {
         assert!(cluster.verifier.vote(vote).is_ok());
     }
     assert_eq!(cluster.verifier.checks(), 1);
-    assert_eq!(
-        PROTOCOL_VERSION, 17,
-        "the version that these signatures bind"
-    );
 }

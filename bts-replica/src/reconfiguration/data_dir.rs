@@ -6,6 +6,7 @@
 //! | `generation-N` | the store that began in generation N. Its name is `generation.new` until it is complete |
 //! | `changes` | the transitions, and the archives of the last reconfiguration and backup |
 //! | `files` | the large values of clients |
+//! | `version` | the version of all this data |
 
 use std::cell::{OnceCell, RefCell};
 use std::collections::BTreeSet;

@@ -3,6 +3,7 @@
 use std::io;
 use std::path::PathBuf;
 
+use bts_core::codec::DATA_VERSION;
 use bts_core::ids::Lsn;
 use bts_core::replica::Unreplayable;
 
@@ -32,15 +33,15 @@ pub enum StoreError {
         /// The replica that tried to open it.
         ours: String,
     },
-    /// Another version of the program wrote the store.
+    /// Another release has written the data directory.
     #[error(
-        "{path} has the format {found:?}, but this program needs {known:?}. Nothing was changed. Start the \
-         version of bts-replica that wrote the file"
+        "{path} has {found}, but this program reads version {DATA_VERSION}. Nothing was changed. Use the release of \
+         BTS that wrote it, or the next one"
     )]
     Version {
         path: PathBuf,
+        /// What the directory says about its version.
         found: String,
-        known: &'static str,
     },
     /// A part of the store is missing or was changed.
     #[error(

@@ -8,10 +8,8 @@ use bts_core::ids::{ClusterId, Incarnation, Lsn, PublicKey, ReplicaId};
 use bts_core::peer_wals::Peers;
 use serde::{Deserialize, Serialize};
 
-/// The first bytes of each file. Increase the number when the layout of the log or the meaning of a record changes.
-pub(super) const FORMAT: &str = "bts log 14";
-/// The prefix that all versions of `FORMAT` share.
-pub(super) const ANY_FORMAT: &str = "bts log ";
+/// The first bytes of each file. The data directory has the version (`locked_dir.rs`).
+pub(super) const FORMAT: &str = "bts log";
 
 /// Maximum length of a segment, unless its first batch is longer. A compaction also begins a new file at this length.
 pub(super) const SEGMENT_BYTES: u64 = if cfg!(test) { 32 << 10 } else { 8 << 20 };

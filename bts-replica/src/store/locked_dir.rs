@@ -1,10 +1,11 @@
-//! The directory of a store: its lock, and the file `closed`, which shows that the replica stopped normally.
+//! The directory of a store: its lock, and the file `closed`, which shows that the replica stopped normally. A data directory also
+//! has the file `version`, which says how to read everything else in it.
 
 use std::fs::{self, File, TryLockError};
 use std::io::{self, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
-use bts_core::codec;
+use bts_core::codec::{self, DATA_VERSION};
 use serde::{Deserialize, Serialize};
 
 use super::StoreError;
@@ -13,6 +14,7 @@ use super::format::FrameHash;
 use super::frame::digest;
 
 const PROCESS_LOCK: &str = "process.lock";
+const VERSION: &str = "version";
 
 /// A directory that this process has locked.
 #[derive(Debug)]
@@ -59,9 +61,17 @@ impl LockedDir {
     }
 
     /// Creates a data directory if necessary, and keeps other replicas out of it. This lock is separate from that of a store,
-    /// because a replica has no open store during a change of the configuration.
+    /// because a replica has no open store during a change of the configuration. Writes nothing into a directory of another version.
     pub(crate) fn for_process(path: &Path) -> Result<Self, StoreError> {
         create(path).map_err(io_error(path, "create the directory"))?;
+        check_version(path)?;
+        let version = path.join(VERSION);
+        if !version.exists() {
+            let written = write_whole(&version, format!("{DATA_VERSION}\n").as_bytes());
+            written
+                .and_then(|()| sync_dir(path))
+                .map_err(io_error(&version, "write"))?;
+        }
         Self::lock_file(path, path.join(PROCESS_LOCK))
     }
 
@@ -131,19 +141,7 @@ impl LockedDir {
     pub(super) fn set_closed(&self, closed: Option<&Closed>) -> Result<(), StoreError> {
         let path = self.closed_path();
         let done = match closed {
-            Some(closed) => {
-                let new = self.path.join("closed.new");
-                let written = File::create(&new).and_then(|mut file| {
-                    file.write_all(&closed.encode())?;
-                    file.sync_all()
-                });
-                let done = written.and_then(|()| fs::rename(&new, &path));
-                if done.is_err() {
-                    // It does no harm if the file stays.
-                    let _ = fs::remove_file(&new);
-                }
-                done
-            }
+            Some(closed) => write_whole(&path, &closed.encode()),
             None => match fs::remove_file(&path) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
                 _ => Ok(()),
@@ -163,6 +161,26 @@ impl LockedDir {
     }
 }
 
+/// Fails if a data directory has data of another version. Only reads.
+pub(crate) fn check_version(dir: &Path) -> Result<(), StoreError> {
+    let file = dir.join(VERSION);
+    let found = match fs::read(&file) {
+        Ok(text) => match String::from_utf8_lossy(&text).trim().parse::<u16>() {
+            Ok(DATA_VERSION) => return Ok(()),
+            Ok(other) => format!("data version {other}"),
+            Err(_) => format!("no number in its file `{VERSION}`"),
+        },
+        Err(error) if error.kind() != io::ErrorKind::NotFound => {
+            return Err(io_error(&file, "read")(error));
+        }
+        // The version is durable before the first lock is made.
+        Err(_) if dir.join(PROCESS_LOCK).exists() => format!("data without a file `{VERSION}`"),
+        Err(_) => return Ok(()),
+    };
+    let path = dir.to_owned();
+    Err(StoreError::Version { path, found })
+}
+
 /// Returns a function that converts an I/O error of a file.
 pub(crate) fn io_error(
     path: &Path,
@@ -179,6 +197,21 @@ pub(crate) fn io_error(
             source,
         }
     }
+}
+
+/// Writes a file that is either whole or missing after a crash.
+fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    let new = path.with_extension("new");
+    let written = File::create(&new).and_then(|mut file| {
+        file.write_all(bytes)?;
+        file.sync_all()
+    });
+    let done = written.and_then(|()| fs::rename(&new, path));
+    if done.is_err() {
+        // It does no harm if the file stays.
+        let _ = fs::remove_file(&new);
+    }
+    done
 }
 
 fn create(path: &Path) -> io::Result<()> {

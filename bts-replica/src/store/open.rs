@@ -11,8 +11,7 @@ use super::StoreError;
 use super::compression::History;
 use super::directory::OpenMode;
 use super::format::{
-    self, ANY_FORMAT, CompleteFile, FORMAT, Kind, MetadataUpdate, SegmentId, State, StoreIdentity,
-    Tail,
+    self, CompleteFile, Kind, MetadataUpdate, SegmentId, State, StoreIdentity, Tail,
 };
 use super::frame::{
     self, Binding, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, Frame, FrameReader, Salt,
@@ -21,9 +20,6 @@ use super::segments::{PAGE_BYTES, RECYCLED_PREFIX, WalDir};
 
 /// The name of a new log while it is incomplete.
 const UNFINISHED: &str = "log.new";
-/// The file that an older version of the program used, and the name of its format.
-const OLD_FILE: &str = "store.redb";
-const OLD_FORMAT: &str = "bts store 1";
 
 /// The result of examining a log.
 #[derive(Debug)]
@@ -88,13 +84,6 @@ impl RecordSummary {
 /// Examines the log. Returns `None` if there is none.
 pub(super) fn examine(wal_dir: &WalDir) -> Result<Option<Examined>, StoreError> {
     let names = wal_dir.dir.names().map_err(wal_dir.error("", "list"))?;
-    if names.iter().any(|name| name == OLD_FILE) {
-        return Err(StoreError::Version {
-            path: wal_dir.path.join(OLD_FILE),
-            found: OLD_FORMAT.into(),
-            known: FORMAT,
-        });
-    }
     let files: Vec<SegmentId> = names
         .iter()
         .filter_map(|name| SegmentId::of_name(name))
@@ -152,7 +141,6 @@ fn is_of_log(name: &str) -> bool {
 /// Returns the segment whose first batch has the highest number. Ignores files that do not begin with an intact batch.
 fn newest(wal_dir: &WalDir, files: &[SegmentId]) -> Result<Option<NewestFile>, StoreError> {
     let mut newest: Option<NewestFile> = None;
-    let mut other_version = None;
     for file in files.iter().filter(|file| file.kind == Kind::Segment) {
         let mut reader = wal_dir.reader(*file, Salt::default())?;
         let read_error = wal_dir.error(file, "read");
@@ -160,11 +148,6 @@ fn newest(wal_dir: &WalDir, files: &[SegmentId]) -> Result<Option<NewestFile>, S
             continue;
         };
         let Some(salt) = frame::salt_of(&header) else {
-            let text = String::from_utf8_lossy(&header);
-            let text = text.split('\0').next().unwrap_or_default();
-            if text.starts_with(ANY_FORMAT) && text != FORMAT {
-                other_version = Some((file, text.to_owned()));
-            }
             continue;
         };
         reader.set_salt(salt);
@@ -180,14 +163,7 @@ fn newest(wal_dir: &WalDir, files: &[SegmentId]) -> Result<Option<NewestFile>, S
             });
         }
     }
-    match (&newest, other_version) {
-        (None, Some((file, found))) => Err(StoreError::Version {
-            path: wal_dir.path.join(file.to_string()),
-            found,
-            known: FORMAT,
-        }),
-        _ => Ok(newest),
-    }
+    Ok(newest)
 }
 
 /// Reads all batches of a file. The result contains the state after the last one.

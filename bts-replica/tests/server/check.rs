@@ -11,9 +11,8 @@ use bts_replica::Durability;
 fn log_file(data: &Path) -> std::path::PathBuf {
     let files = fs::read_dir(data).expect("it is there");
     let files = files.map(|file| file.expect("it is there").path());
-    let starts = |file: &std::path::PathBuf| {
-        fs::read(file).is_ok_and(|bytes| bytes.starts_with(b"bts log 14"))
-    };
+    let starts =
+        |file: &std::path::PathBuf| fs::read(file).is_ok_and(|bytes| bytes.starts_with(b"bts log"));
     files.into_iter().find(starts).expect("a log")
 }
 

@@ -28,11 +28,6 @@ async fn handshake_refused_client_is_told_why() {
     let fixture = Fixture::new(4);
     let _running: Vec<Running> = (0..3).map(|index| fixture.start(index)).collect();
     let hello = fixture.client_hello(1);
-    let version = Hello {
-        version: 99,
-        ..hello.clone()
-    };
-    refused(&fixture, "w1", &version, "version 99").await;
     let cluster = Hello {
         cluster: ClusterId([0; 32]),
         ..hello.clone()

@@ -3,8 +3,8 @@
 //! The dialer tries UDP, TCP and a proxy in this order, and the addresses of a host name. The attempts overlap, as in Happy Eyeballs
 //! (RFC 8305), and the first that completes its handshake wins.
 //!
-//! After the TLS handshake, the dialer sends a greeting of four bytes. If the listener accepts the dialer, it sends the same bytes
-//! back. Otherwise it closes the connection with the reason.
+//! After the TLS handshake, the dialer sends its greeting (`greeting.rs`). If the listener accepts the dialer, it sends its own.
+//! Otherwise it closes the connection with the reason.
 
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
@@ -21,6 +21,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::authority;
 use crate::cluster::{Cluster, ReplicaInfo};
+use crate::greeting::{MAGIC, Versions};
 use crate::identity::{Identity, Role};
 use crate::link::{Closer, Link, LinkLimits};
 use crate::link_error::LinkError;
@@ -38,8 +39,6 @@ const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 const SECOND_CHANCE: Duration = Duration::from_millis(100);
 /// The server name for TLS, which replicas ignore.
 const SERVER_NAME: &str = "bts";
-/// The greeting: name and version of the link protocol.
-pub(crate) const GREETING: [u8; 4] = *b"BTS\x01";
 
 /// An authenticated link.
 #[derive(Debug)]
@@ -330,7 +329,7 @@ fn alternating(addresses: impl IntoIterator<Item = SocketAddr>) -> Vec<SocketAdd
 /// Returns the error of a connection on which the greeting failed. If the connection is still open, closes it.
 pub(crate) fn failed_greeting(closer: &Closer) -> LinkError {
     closer.ended().unwrap_or_else(|| {
-        closer.close("you use another version of the connection protocol");
+        closer.close("you do not speak the protocol of this release of BTS");
         LinkError::Greeting
     })
 }
@@ -347,13 +346,33 @@ pub(crate) async fn open_stream(
     Ok((send, recv))
 }
 
-async fn greet(closer: &Closer) -> Result<(SendStream, RecvStream), LinkError> {
-    let (send, mut recv) = open_stream(closer, &GREETING).await?;
-    let mut answer = [0; GREETING.len()];
-    match recv.read_exact(&mut answer).await {
-        Ok(()) if answer == GREETING => Ok((send, recv)),
-        _ => Err(failed_greeting(closer)),
+/// Reads the next four bytes of a greeting.
+pub(crate) async fn read_word(
+    closer: &Closer,
+    recv: &mut RecvStream,
+) -> Result<[u8; 4], LinkError> {
+    let mut word = [0; 4];
+    let read = recv.read_exact(&mut word).await;
+    read.map_err(|_| failed_greeting(closer))?;
+    Ok(word)
+}
+
+/// Fails unless the two sides of a link have a version in common.
+pub(crate) fn check_versions(dialer: Versions, listener: Versions) -> Result<(), LinkError> {
+    match dialer.common(listener) {
+        Some(_) => Ok(()),
+        None => Err(LinkError::Versions { listener, dialer }),
     }
+}
+
+async fn greet(closer: &Closer) -> Result<(SendStream, RecvStream), LinkError> {
+    let (send, mut recv) = open_stream(closer, &Versions::OURS.greeting()).await?;
+    if read_word(closer, &mut recv).await? != MAGIC {
+        return Err(failed_greeting(closer));
+    }
+    let theirs = Versions::decode(read_word(closer, &mut recv).await?);
+    check_versions(Versions::OURS, theirs)?;
+    Ok((send, recv))
 }
 
 #[cfg(test)]

@@ -7,6 +7,7 @@ use quinn::{ConnectError, ConnectionError, VarInt};
 
 use crate::authority::ChainError;
 use crate::frame::FrameError;
+use crate::greeting::Versions;
 use crate::identity::CertificateError;
 use crate::printable::printable;
 use crate::tls::TlsError;
@@ -56,8 +57,16 @@ pub enum LinkError {
         "the invitation is mistyped, or is for another cluster, or the replicas have changed: ask for a new one"
     )]
     NotInvited,
-    #[error("the peer uses another version of the connection protocol")]
+    #[error("the peer does not speak the protocol of BTS")]
     Greeting,
+    /// The two sides have no version of the protocol in common.
+    #[error(
+        "the replica speaks {listener} of the protocol, and the program that connects {dialer}: upgrade the older one"
+    )]
+    Versions {
+        listener: Versions,
+        dialer: Versions,
+    },
     #[error("the peer sent an invalid frame: {0}")]
     Frame(#[from] FrameError),
     #[error("the peer closed the connection: {0}")]

@@ -11,16 +11,19 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
-use quinn::{Endpoint, Incoming, RecvStream, SendStream, ServerConfig};
+use quinn::{Endpoint, Incoming, ServerConfig};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::dial::{Authenticated, CONNECT_TIMEOUT, GREETING, Handshaken, failed_greeting};
+use crate::dial::{
+    Authenticated, CONNECT_TIMEOUT, Handshaken, check_versions, failed_greeting, read_word,
+};
+use crate::greeting::{MAGIC, Versions};
 use crate::handshake_limiter::{Admission, HandshakeLimiter, HandshakeSlot};
 use crate::invitation::{self, Offer};
-use crate::link::{Closer, Link, LinkLimits};
+use crate::link::{Link, LinkLimits};
 use crate::link_error::LinkError;
 use crate::local::LocalIdentity;
 use crate::members::Members;
@@ -286,19 +289,23 @@ impl AcceptLoop {
 
     async fn answer_greeting(&self, peer: Handshaken) -> Result<Arrival, LinkError> {
         let closer = peer.closer;
-        let (greeting, mut send, recv) = read_greeting(&closer).await?;
+        let accepted = closer.connection.accept_bi().await;
+        let (mut send, mut recv) = accepted.map_err(|error| closer.why(error))?;
+        let greeting = read_word(&closer, &mut recv).await?;
         let terms = Arc::clone(&self.terms.borrow());
         if greeting == invitation::GREETING {
             terms.offer.serve(&closer, send, recv).await?;
             return Ok(Arrival::Newcomer);
         }
-        if greeting != GREETING {
+        if greeting != MAGIC {
             return Err(failed_greeting(&closer));
         }
+        let theirs = Versions::decode(read_word(&closer, &mut recv).await?);
+        check_versions(theirs, Versions::OURS)?;
         let identity = terms.members.admit(peer.holder, &peer.chain)?;
         let window = ACCEPTED_WINDOW_BYTES.into();
         closer.connection.set_receive_window(window);
-        let written = send.write_all(&GREETING).await;
+        let written = send.write_all(&Versions::OURS.greeting()).await;
         written.map_err(|_| failed_greeting(&closer))?;
         let link = Link::new(closer, (send, recv), self.limits);
         Ok(Arrival::Member(Box::new(Authenticated { identity, link })))
@@ -316,16 +323,6 @@ impl Refusals {
             tracing::trace!(%remote, refused_total, "refused a connection: {error}");
         }
     }
-}
-
-/// Accepts the stream that the dialer opens, and reads its first bytes.
-async fn read_greeting(closer: &Closer) -> Result<([u8; 4], SendStream, RecvStream), LinkError> {
-    let accepted = closer.connection.accept_bi().await;
-    let (send, mut recv) = accepted.map_err(|error| closer.why(error))?;
-    let mut greeting = [0; GREETING.len()];
-    let read = recv.read_exact(&mut greeting).await;
-    read.map_err(|_| failed_greeting(closer))?;
-    Ok((greeting, send, recv))
 }
 
 /// Returns how many TCP connections a listener accepts. The other half of the process's files is left for its store.

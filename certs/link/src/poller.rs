@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use bts_core::codec::{self, DecodeError};
 use bts_core::configuration::ConfigurationId;
-use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::hash::Digest;
 use bts_core::limits::CHANGE_REPLY_BYTES_MAX;
 use bts_core::message::{Hello, HelloRole};
@@ -99,7 +98,6 @@ pub(crate) async fn connect_as(
     let peer = timeout(CONNECT_TIMEOUT, dialer.connect(replica, cluster)).await;
     let link = peer.map_err(|_| PollError::NoReply)??.link;
     let hello = Hello {
-        version: PROTOCOL_VERSION,
         cluster: cluster.id(),
         // A placeholder: the replica ignores this field for these roles.
         configuration: ConfigurationId {

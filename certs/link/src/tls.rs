@@ -28,7 +28,7 @@ use crate::authority::provider;
 use crate::identity::Identity;
 use crate::local::LocalIdentity;
 
-/// The application protocol (ALPN). Another version of the link protocol needs another name.
+/// The application protocol (ALPN). It stays the same, because the greeting names the versions.
 const ALPN: &[u8] = b"bts/1";
 /// A connection ends after this time without a packet.
 const IDLE_TIMEOUT_MS: u32 = 10_000;

@@ -7,11 +7,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bts_core::codec;
-use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::{Incarnation, Lsn};
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
 use bts_core::message::{Hello, HelloReply, HelloRole};
-use bts_link::{client_config, server_config};
+use bts_link::{Versions, client_config, server_config};
 use bts_replica::{RunError, Settings};
 use quinn::{Connection, Endpoint, RecvStream, SendStream};
 use rand::RngExt;
@@ -19,8 +18,6 @@ use tokio::time::{sleep, timeout};
 
 use super::behavior::Behavior;
 
-/// The first bytes on a link, in both directions.
-const GREETING: [u8; 4] = *b"BTS\x01";
 /// Pause before the replica connects to a peer again.
 const PAUSE: Duration = Duration::from_millis(500);
 /// Time between two portions of noise.
@@ -110,14 +107,16 @@ impl Source {
 
     async fn welcome(&self, connection: &Connection) -> Option<(SendStream, RecvStream)> {
         let (mut send, mut receive) = connection.accept_bi().await.ok()?;
-        receive.read_exact(&mut GREETING.clone()).await.ok()?;
-        send.write_all(&GREETING).await.ok()?;
+        receive
+            .read_exact(&mut Versions::OURS.greeting())
+            .await
+            .ok()?;
+        send.write_all(&Versions::OURS.greeting()).await.ok()?;
         let mut length = [0; 4];
         receive.read_exact(&mut length).await.ok()?;
         let mut hello = vec![0; (u32::from_le_bytes(length) as usize).min(4096)];
         receive.read_exact(&mut hello).await.ok()?;
         let welcome = HelloReply::Ack {
-            version: PROTOCOL_VERSION,
             replica: self.settings.id()?,
             incarnation: self.incarnation,
             stream_next: 0,
@@ -151,12 +150,14 @@ impl Source {
     ) -> Option<(Connection, SendStream, RecvStream)> {
         let connection = endpoint.connect(address, name).ok()?.await.ok()?;
         let (mut send, mut receive) = connection.open_bi().await.ok()?;
-        send.write_all(&GREETING).await.ok()?;
-        receive.read_exact(&mut GREETING.clone()).await.ok()?;
+        send.write_all(&Versions::OURS.greeting()).await.ok()?;
+        receive
+            .read_exact(&mut Versions::OURS.greeting())
+            .await
+            .ok()?;
         let configuration = self.settings.cluster.configuration();
         let context = configuration.signing_context();
         let hello = Hello {
-            version: PROTOCOL_VERSION,
             cluster: context.cluster,
             configuration: configuration.id(),
             role: HelloRole::Replica {

@@ -203,7 +203,6 @@ fn hellos() -> Seeds {
         run: 5,
     };
     let hello = |role| Hello {
-        version: 1,
         cluster: ClusterId([1; 32]),
         configuration: ConfigurationId {
             generation: 0,
@@ -212,7 +211,6 @@ fn hellos() -> Seeds {
         role,
     };
     let welcome = HelloReply::Ack {
-        version: 1,
         replica: ReplicaId(0),
         incarnation: Incarnation(5),
         stream_next: 70_000,

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::content::NewTuple;
-use bts_core::crypto::sign::{PROTOCOL_VERSION, SignedBytes, Signer};
+use bts_core::crypto::sign::{SignedBytes, Signer};
 use bts_core::ids::{ClientId, ContentHash, ReplicaId, RequestId, Session, SpaceName, VersionId};
 use bts_core::limits::CLIENT_FRAME_BYTES_MAX;
 use bts_core::message::{ClientBody, Hello, HelloReply, HelloRole, Reply, ReplyBody};
@@ -258,7 +258,6 @@ impl ScriptedClient {
     fn hello(&self) -> Hello {
         let context = self.configuration().signing_context();
         Hello {
-            version: PROTOCOL_VERSION,
             cluster: context.cluster,
             configuration: self.configuration().id(),
             role: HelloRole::Client {

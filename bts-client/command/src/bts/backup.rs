@@ -104,9 +104,10 @@ fn failure(error: BackupError) -> Failure {
     let exit = match error {
         BackupError::Admin(error) => return error.into(),
         BackupError::Unavailable | BackupError::FilesUnavailable => Exit::Timeout,
-        BackupError::Exists(_) | BackupError::NotABackup(_) | BackupError::Restore(_) => {
-            Exit::Usage
-        }
+        BackupError::Exists(_)
+        | BackupError::NotABackup(_)
+        | BackupError::OtherVersion { .. }
+        | BackupError::Restore(_) => Exit::Usage,
         _ => Exit::Failed,
     };
     Failure::new(exit, error)

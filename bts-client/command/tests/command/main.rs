@@ -7,6 +7,7 @@ mod authority;
 mod backup;
 mod bench;
 mod command;
+mod frozen;
 mod join;
 mod operations;
 mod shell;

@@ -3,7 +3,7 @@
 use crate::site::{Site, bts_in, expect, expect_script, stderr, stdout};
 use bts_core::codec;
 use bts_core::consensus::certificate::Statement;
-use bts_core::crypto::sign::{Kind, PROTOCOL_VERSION, Signer};
+use bts_core::crypto::sign::{Kind, Signer};
 use bts_core::evidence::Evidence;
 use bts_core::hash::Digest;
 use bts_core::ids::{Ballot, SpaceName, TakeHash};
@@ -191,7 +191,7 @@ fn two_votes(site: &Site, signer: &str, takes: [u8; 2]) -> String {
         let (ballot, hash) = (Ballot::ZERO, TakeHash(Digest([take; 32])));
         signer.sign(Kind::First, codec::encode(&Statement { id, ballot, hash }))
     };
-    format!("{PROTOCOL_VERSION}:")
+    format!("{}:", codec::DATA_VERSION)
         + &bts_link::hex(&codec::encode(&Evidence {
             configuration: context.configuration,
             kind: Kind::First,

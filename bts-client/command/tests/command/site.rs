@@ -32,6 +32,17 @@ impl Site {
         }
     }
 
+    /// Unpacks the files of a cluster from a `.tar.gz` file, but starts no replica.
+    pub(crate) fn unpack(archive: &Path) -> Self {
+        let site = Self {
+            threads: None,
+            processes: None,
+            directory: tempfile::tempdir().expect("disk space"),
+        };
+        site.expect(&format!("tar -xzf '{}'", archive.display()), 0, "");
+        site
+    }
+
     /// Starts four replicas on threads, for the clients `alice` and `bob`.
     pub(crate) fn start() -> Self {
         let mut site = Self::create(in_memory(4, &["alice", "bob"]));

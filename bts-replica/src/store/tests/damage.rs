@@ -87,7 +87,7 @@ fn read(dir: &Path) -> Option<Vec<u64>> {
 
 fn refused(error: &StoreError) -> Option<Vec<u64>> {
     match error {
-        StoreError::Damaged { .. } | StoreError::Version { .. } => None,
+        StoreError::Damaged { .. } => None,
         other => panic!("an unexpected kind of error: {other}"),
     }
 }
@@ -219,23 +219,4 @@ fn damage_of_a_closed_file_from_another_run_is_noticed() {
     assert!(error.contains("docs/storage.md"), "{error}");
     let dir = restore(&new, Some(b"something else"));
     assert_eq!(read(dir.path()), None, "`closed` was altered");
-}
-
-/// Files of another version are reported as such, not as damage, and are not changed.
-#[test]
-fn files_of_another_version_are_not_reported_as_damage() {
-    let dir = directory();
-    fs::write(dir.path().join("store.redb"), "redb").expect("written");
-    let error = open(dir.path()).expect_err("an old store").to_string();
-    assert!(error.contains("\"bts store 1\""), "{error}");
-    assert!(error.contains("\"bts log 14\""), "{error}");
-    let dir = directory();
-    drop(open(dir.path()).expect("a new store"));
-    let mut changed = files(dir.path());
-    let bytes = changed.values_mut().next().expect("a file");
-    bytes[..10].copy_from_slice(b"bts log 9\0");
-    let dir = restore(&changed, None);
-    let error = open(dir.path()).expect_err("an older one").to_string();
-    assert!(error.contains("\"bts log 9\""), "{error}");
-    assert_eq!(files(dir.path()), changed);
 }

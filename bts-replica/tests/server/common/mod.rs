@@ -12,7 +12,6 @@ use bts_certs::directory::load_identity;
 use bts_client::{Client, Config};
 use bts_cluster::create_files;
 use bts_core::codec;
-use bts_core::crypto::sign::PROTOCOL_VERSION;
 use bts_core::ids::{Incarnation, Lsn, ReplicaId, RequestId, Session, TakeNumber};
 use bts_core::invalid::InvalidMessage;
 use bts_core::limits::PEER_FRAME_BYTES_MAX;
@@ -170,7 +169,6 @@ impl Fixture {
     pub(crate) fn hello(&self, role: HelloRole) -> Hello {
         let context = self.cluster.configuration().signing_context();
         Hello {
-            version: PROTOCOL_VERSION,
             cluster: context.cluster,
             configuration: self.cluster.configuration().id(),
             role,
@@ -351,8 +349,10 @@ pub(crate) async fn raw_hello(
         .await
         .expect("a connection");
     let (mut send, mut recv) = connection.open_bi().await.expect("a stream");
-    send.write_all(b"BTS\x01").await.expect("greeted");
-    recv.read_exact(&mut [0; 4]).await.expect("greeted back");
+    send.write_all(&bts_link::Versions::OURS.greeting())
+        .await
+        .expect("greeted");
+    recv.read_exact(&mut [0; 8]).await.expect("greeted back");
     let hello = codec::encode(&fixture.client_hello(1));
     let length = u32::try_from(hello.len()).expect("a Hello is short");
     let bytes = [&length.to_le_bytes(), hello.as_slice(), then].concat();

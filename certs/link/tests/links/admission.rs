@@ -152,14 +152,38 @@ async fn admission_other_greeting_is_refused_and_told() {
     let (mut send, _recv) = connection.open_bi().await.expect("one stream is allowed");
     send.write_all(b"GET ").await.expect("it is written");
     let error = within(connection.closed()).await.to_string();
-    assert!(
-        error.contains("version of the connection protocol"),
-        "{error}"
-    );
+    assert!(error.contains("do not speak the protocol"), "{error}");
     eventually("the refusal is counted", || listener.refused_total() == 1).await;
 
     // The failure does not affect others.
     connect(&mut listener).await;
+}
+
+#[tokio::test]
+async fn admission_needs_one_version_in_common() {
+    let (_listener, address) = listen();
+    let ours = bts_link::Versions::OURS;
+    for (oldest, newest, is_accepted) in [
+        (ours.newest, ours.newest + 1, true),
+        (1, ours.oldest, true),
+        (ours.newest + 1, ours.newest + 2, false),
+        (1, ours.oldest - 1, false),
+        (ours.newest + 1, ours.oldest - 1, false),
+    ] {
+        let theirs = bts_link::Versions { oldest, newest };
+        let connection = raw_authenticated(&client(), address).await;
+        let (mut send, mut recv) = connection.open_bi().await.expect("one stream is allowed");
+        send.write_all(&theirs.greeting())
+            .await
+            .expect("it is written");
+        let answer = within(recv.read_exact(&mut [0; 8])).await;
+        assert_eq!(answer.is_ok(), is_accepted, "{theirs}");
+        if !is_accepted {
+            let error = within(connection.closed()).await.to_string();
+            let both = format!("{ours} of the protocol, and the program that connects {theirs}");
+            assert!(error.contains(&both), "{error}");
+        }
+    }
 }
 
 #[tokio::test]

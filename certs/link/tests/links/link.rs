@@ -360,12 +360,15 @@ async fn raw_pair() -> (Link, Raw, Listener) {
 async fn greeted(local: &bts_link::LocalIdentity, address: SocketAddr) -> Raw {
     let connection = raw_authenticated(local, address).await;
     let (mut send, mut recv) = connection.open_bi().await.expect("one stream is allowed");
-    send.write_all(b"BTS\x01").await.expect("it is written");
-    let mut greeting = [0; 4];
+    // This is the greeting of release 0.1.0.
+    send.write_all(b"BTS\x02\x00\x12\x00\x12")
+        .await
+        .expect("it is written");
+    let mut greeting = [0; 8];
     recv.read_exact(&mut greeting)
         .await
         .expect("the greeting is answered");
-    assert_eq!(&greeting, b"BTS\x01");
+    assert_eq!(greeting, bts_link::Versions::OURS.greeting());
     Raw {
         connection,
         send,
