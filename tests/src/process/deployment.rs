@@ -117,7 +117,9 @@ impl Deployment {
         self.with_settings("limits", lines)
     }
 
-    fn with_settings(self, section: &str, lines: &str) -> Self {
+    /// Adds these lines to a section of the settings of all replicas.
+    #[must_use]
+    pub(crate) fn with_settings(self, section: &str, lines: &str) -> Self {
         let replicas = self.cluster.replicas().count() as u32;
         bts_cluster::append_settings(self.path(), replicas, &format!("[{section}]\n{lines}"))
             .expect("a writable directory");

@@ -1,7 +1,7 @@
 //! The worker of the task farm. It runs in a process of its own.
 
 use std::path::Path;
-use std::process::ExitCode;
+use std::process::{Command, ExitCode};
 use std::time::{Duration, SystemTime};
 
 use bts_client::tasks::{Job, TaskState, Tasks};
@@ -21,7 +21,7 @@ pub(crate) const QUEUE: &str = "squares";
 pub(crate) type Squares = Tasks<Task, Answer>;
 
 /// The environment variable with the TTL of claims, in milliseconds.
-pub(crate) const CLAIM_TTL: &str = "BTS_FARM_CLAIM_TTL_MS";
+const CLAIM_TTL: &str = "BTS_FARM_CLAIM_TTL_MS";
 /// If this environment variable is set, the worker writes [`STUCK`] when it has task 0, and finishes this task only after [`GO`].
 /// After [`END`], it stops, and writes [`REFUSED`] with the number of claims that it has lost.
 pub(crate) const HESITATES: &str = "BTS_FARM_HESITATES";
@@ -48,6 +48,26 @@ pub(crate) struct Answer {
     pub(crate) was_early: bool,
     /// The process id of the worker. It distinguishes two results of one task.
     process: u32,
+}
+
+impl Task {
+    /// Returns a task that succeeds at once.
+    pub(crate) fn plain(number: u64) -> Self {
+        Self {
+            number,
+            failures: 0,
+            not_before: SystemTime::now(),
+            after: Vec::new(),
+        }
+    }
+}
+
+/// Returns the command that runs a worker. `program` must be `bts-tests`.
+pub(crate) fn command(program: &Path, claim_ttl: Duration) -> Command {
+    let mut command = Command::new(program);
+    command.arg("worker");
+    command.env(CLAIM_TTL, claim_ttl.as_millis().to_string());
+    command
 }
 
 /// Runs a worker of the farm.

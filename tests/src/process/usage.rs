@@ -16,11 +16,19 @@ pub(crate) fn memory(pid: u32) -> Memory {
     memory_of(pid).unwrap_or_default()
 }
 
-/// Returns the size of all files in a directory.
+/// Returns the size of all files in and below a directory.
 pub(crate) fn disk_kib(directory: &Path) -> u64 {
+    bytes_in(directory) / 1024
+}
+
+fn bytes_in(directory: &Path) -> u64 {
     let files = fs::read_dir(directory).into_iter().flatten().flatten();
-    let files = files.filter_map(|file| file.metadata().ok());
-    files.map(|file| file.len()).sum::<u64>() / 1024
+    let bytes = |file: fs::DirEntry| match file.metadata() {
+        Ok(metadata) if metadata.is_dir() => bytes_in(&file.path()),
+        Ok(metadata) => metadata.len(),
+        Err(_) => 0,
+    };
+    files.map(bytes).sum()
 }
 
 pub(crate) fn mib(kib: u64) -> f64 {

@@ -8,6 +8,7 @@ mod crash;
 mod farm;
 pub mod live;
 mod load;
+mod mixed;
 mod soak;
 mod unread;
 
@@ -32,6 +33,7 @@ pub enum LongRun {
     Crash(crash::Crash),
     Farm(farm::Farm),
     Live(live::Live),
+    Mixed(mixed::Mixed),
     Soak(soak::Soak),
     Unread(unread::Unread),
 }
@@ -46,6 +48,7 @@ impl LongRun {
             Self::Crash(it) => run(it, program).await,
             Self::Farm(it) => run(it, program).await,
             Self::Live(it) => run(it, program).await,
+            Self::Mixed(it) => run(it, program).await,
             Self::Soak(it) => run(it, program).await,
             Self::Unread(it) => run(it, program).await,
         }

@@ -48,6 +48,12 @@ fn live_entries_survive_a_restart() {
 }
 
 #[test]
+fn mixed_work_goes_on_while_replicas_and_workers_fail() {
+    let shown = run("mixed --seconds 3");
+    assert!(shown.contains("5 faults and repairs"), "{shown}");
+}
+
+#[test]
 fn soak_leaves_nothing_behind() {
     run("soak --seconds 1");
 }

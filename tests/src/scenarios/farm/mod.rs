@@ -6,7 +6,7 @@ mod producer;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::process::Command;
+use std::time::Duration;
 
 use bts_certs::deployment::settings_path;
 use bts_client::tasks::{Failed, Finished};
@@ -18,7 +18,7 @@ use tokio::time::timeout;
 use super::{Result, Scenario};
 use crate::faulty::Behavior;
 use crate::process::farm_worker::{
-    Answer, CLAIM_TTL, END, GO, HESITATES, QUEUE, REFUSED, STALL, STUCK, Squares, Task, space,
+    self, Answer, END, GO, HESITATES, QUEUE, REFUSED, STALL, STUCK, Squares, Task, space,
 };
 use crate::process::{Cluster, Deployment, TIMEOUT, positive};
 use producer::{ATTEMPTS, Kind};
@@ -155,11 +155,10 @@ impl Scenario for Farm {
 
 impl Farm {
     fn start_worker(&self, cluster: &Cluster, number: usize) -> Result<Process> {
-        let mut command = Command::new(cluster.program());
-        command.arg("worker");
-        command.env(CLAIM_TTL, (1000 * self.claim_ttl).to_string());
-        command.envs((number == 0).then_some((HESITATES, "")));
         let client = format!("c{}", PRODUCERS + number);
+        let claim_ttl = Duration::from_secs(self.claim_ttl);
+        let mut command = farm_worker::command(cluster.program(), claim_ttl);
+        command.envs((number == 0).then_some((HESITATES, "")));
         let settings = settings_path(cluster.deployment().path(), &client);
         Ok(Process::start(command, &settings)?)
     }

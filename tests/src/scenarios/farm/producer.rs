@@ -1,7 +1,7 @@
 //! Pushes the tasks of the farm. The number of a task determines its kind.
 
 use std::ops::Range;
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use bts_client::tasks::Push;
 use futures_util::{StreamExt, TryStreamExt, stream};
@@ -121,10 +121,8 @@ async fn push_one(
 
 fn task(number: u64) -> Task {
     Task {
-        number,
         failures: Kind::of(number).failures(),
-        not_before: SystemTime::now(),
-        after: Vec::new(),
+        ..Task::plain(number)
     }
 }
 
