@@ -348,7 +348,7 @@ pub(crate) fn large_bytes(tuple: &Tuple) -> u64 {
 }
 
 /// Returns whether a tuple looks like a task of any kind. One from a dump does so too.
-pub(crate) fn is_task(tuple: &Tuple) -> bool {
+fn is_task(tuple: &Tuple) -> bool {
     const KINDS: [&str; 5] = [
         "task",
         "task run",

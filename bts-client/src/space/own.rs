@@ -17,8 +17,6 @@ use super::Space;
 use crate::calls;
 use crate::entries::Entries;
 use crate::error::Error;
-use crate::large::is_task;
-use crate::large::reference::Reference;
 use crate::lease::Lease;
 use crate::template::{Pattern, Template};
 
@@ -28,7 +26,8 @@ const REMOVALS_AT_ONCE: usize = 64;
 
 impl Space {
     /// Removes all tuples, tasks, results and large values that this client key has written last, and deletes the values of such
-    /// keys. Permanent data stays, and so do locks and other leases, on which running processes may rely. Returns the number of removed items.
+    /// keys. Tasks that others have written since lose this client's files. Permanent data stays, and so do locks and other leases,
+    /// on which running processes may rely. Returns the number of removed items.
     ///
     /// Use this if [`Client::spaces`](crate::Client::spaces) shows that the space fills the client's quota. The call needs the rights
     /// to read and to take, and reads the whole space.
@@ -45,12 +44,9 @@ impl Space {
                 parents.extend(parent.map(|it| (it, false)));
             }
             let note_uploads = |found: &FoundVersion| {
-                // Another client must not keep a file for good, by swapping its tuple for one that this client cannot take or find.
-                let mut references = found.tuple.fields().iter().filter_map(Reference::parse);
-                // A task names its files within its input or its output.
-                let uses_files = references.any(|it| it.author == me) || is_task(&found.tuple);
+                // Only this client's own data keeps a file. Otherwise another client could keep it for good, by a swap.
                 if let Some(is_needed) = parents.get_mut(&found.id.at(0)) {
-                    *is_needed = found.signer == me || (uses_files && self.entries.may_take(found));
+                    *is_needed = found.signer == me;
                 }
                 false
             };

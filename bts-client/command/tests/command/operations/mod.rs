@@ -91,6 +91,27 @@ async fn operations_writer_can_free_what_it_has_given_to_others() -> Outcome {
     Ok(())
 }
 
+/// The files of a task end with its entry, which any client that may take it can keep.
+#[test]
+fn operations_writer_can_free_the_files_of_tasks_that_others_keep() {
+    let site = Site::with_processes(1, "", "");
+    let taken = |fields: std::ops::Range<usize>| {
+        String::from_iter(fields.map(|it| format!(", {{\"taken\": {it}}}")))
+    };
+    let task = format!(r#"["task"{}]"#, ", null".repeat(14));
+    for kept in [
+        format!(r#"["task"{}]"#, ", 0".repeat(10)),
+        format!(r#"["task", 2{}]"#, taken(2..15)),
+        format!(r#"["task run"{}]"#, taken(1..15)),
+    ] {
+        site.expect("seq 9 > in; echo x | alice tasks push q --file in", 0, "");
+        site.expect(&format!("eve --raw swapp '{task}' '{kept}'"), 0, "");
+        site.expect("alice purge --mine", 0, "1\n");
+        site.expect("alice --space default#files count '(_, _, _)'", 0, "0\n");
+        site.expect("eve purge --mine", 0, "1\n");
+    }
+}
+
 #[tokio::test]
 async fn operations_junk_spaces_hide_no_other_space() -> Outcome {
     let site = Site::with_processes(4, "", "");
