@@ -1,6 +1,10 @@
 # shellcheck shell=bash
 # Functions for the test scripts of this directory.
 
+# The published crates.
+# shellcheck disable=SC2034
+CRATES=(bts-core bts-link bts-certs bts-replica bts-client bts-cluster bts-bench bts-command)
+
 fail() {
     echo "FAILED: $*" >&2
     exit 1
@@ -24,4 +28,14 @@ eventually() {
 # Succeeds if the command (`bts` with its options) shows four replicas that are up to date.
 all_up_to_date() {
     [[ $("$@" status | grep -c ' ok  *up to date') == 4 ]]
+}
+
+# Prints a loopback address that keeps concurrent runs apart.
+random_loopback() {
+    echo "127.$((RANDOM % 250 + 1)).$((RANDOM % 250)).1"
+}
+
+# Runs a command in its own namespaces. All its processes, mounts and networks end with it.
+isolated() {
+    timeout --signal=KILL 600 unshare --mount --net --pid --fork --kill-child --mount-proc "$@"
 }

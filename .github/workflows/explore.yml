@@ -21,6 +21,8 @@ jobs:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
+          fetch-depth: 0 # the test of upgrades builds the last release
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install --yes iproute2 postfix procps
       - run: rustup toolchain install nightly --profile minimal && cargo install --locked cargo-fuzz
       - run: bash .ci/explore

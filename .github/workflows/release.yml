@@ -1,0 +1,32 @@
+# Builds and tests the files of a release for a tag such as v0.1.0. A maintainer downloads and publishes them (CONTRIBUTING.md).
+name: Release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: read
+
+jobs:
+  release:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    # The programs need a C library at least as new as that of this image. The tests create namespaces.
+    container:
+      image: rust:1-bookworm
+      options: --privileged --init
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - name: Compare the tag with the version
+        run: grep -qxF "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
+      - run: apt-get update && DEBIAN_FRONTEND=noninteractive apt-get install --yes debootstrap dpkg-dev iproute2 python3-venv python3-yaml
+      - run: .ci/release
+      - run: .ci/release-test
+      - uses: actions/upload-artifact@v4
+        with:
+          name: bts-${{ github.ref_name }}
+          path: target/release-files
