@@ -167,7 +167,7 @@ impl Settings {
             connections: ConnectionLimits::default(),
             ballot_timeout: Span::from_millis(200),
             reservation: Span::from_millis(50),
-            // A renewal restarts the timers of TTLs, which may then run for `CLOCK_SKEW_MAX`.
+            // A replica that restarts during a renewal restarts the timers of TTLs, which may then run for `CLOCK_SKEW_MAX`.
             generation: Duration::from_micros(CLOCK_SKEW_MAX.times(2).as_micros()),
         };
         content.limits.apply(file, &mut settings)?;

@@ -1,5 +1,5 @@
 //! Backups. A backup is the state of a cluster at one instant, on which the replicas have agreed. [`save`] fetches
-//! and merges their snapshots, and `bts restore` turns the result into the state with which a new cluster begins.
+//! and merges their snapshots, and `bts restore` turns the result into the state with which the cluster starts again.
 //!
 //! `save` blocks the calling thread while it accesses files. `docs/operations.md` has the procedure.
 
@@ -76,7 +76,7 @@ impl Backup {
         Ok(Ok(()))
     }
 
-    /// Writes the initial state of a new cluster to `target`, and returns its cluster file. `new` says which replicas and which
+    /// Writes the initial state of the restored cluster to `target`, and returns its cluster file. `new` says which replicas and which
     /// policy it has. `bts_replica::create_data_dir` provides a target.
     pub fn restore(&self, new: &Cluster, target: &dyn Files) -> Result<Cluster, BackupError> {
         if now_ms().saturating_add(CLOCK_SKEW_MS) < self.made_at_ms {

@@ -27,7 +27,7 @@ pub struct KeyInfo {
     pub name: String,
     /// The number of changes so far.
     pub version: u64,
-    /// The client that set the value. A restored value has none.
+    /// The client that set the value.
     pub author: Option<PublicKey>,
 }
 

@@ -12,7 +12,7 @@ pub struct Hello {
     pub cluster: ClusterId,
     /// The sender's configuration.
     pub configuration: ConfigurationId,
-    /// The sender's role. It must match the sender's certificate.
+    /// The sender's role. It must match the role of its key in the cluster file.
     pub role: HelloRole,
 }
 

@@ -8,7 +8,7 @@
 //! | The replicas agree on one change and one initial state, or on giving up. | `agreement.rs`, `attempt.rs`, `bounded_merge.rs` |
 //! | The new replicas fetch this state, and start. | `files.rs`, `source.rs` |
 //! | For a light change or a backup, the replicas only agree, and keep serving. | `light.rs` |
-//! | An operator merges snapshots into a backup, and begins a new cluster with it. | `backup.rs`, `restore.rs` |
+//! | An operator merges snapshots into a backup, and starts the cluster again from it. | `backup.rs`, `restore.rs` |
 //!
 //! [`Reconfigurer`] is the state machine that takes these steps. It runs beside the [`Replica`](crate::replica::Replica), which
 //! knows little about changes: after a full one, the driver stops the old `Replica`, and starts a new one.

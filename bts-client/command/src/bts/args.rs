@@ -130,7 +130,7 @@ pub(crate) enum Command {
     Verify(verify::Verify),
     /// Save all data of the cluster, as of one instant, in a new file. Only for operators
     Backup(Backup),
-    /// Prepare a new cluster that begins with the data of a backup. Needs no running cluster
+    /// Prepare a cluster to start again from a backup. Needs no running cluster
     Restore(Restore),
     /// Show the state of each replica. Operators of the cluster see more than other clients
     ///
@@ -232,8 +232,8 @@ pub(crate) enum TupleCommand {
         /// Remove the matching tuples that have missing files or invalid seals
         #[arg(value_parser = template, required_unless_present = "mine")]
         template: Option<Template>,
-        /// Free this client's quota in the space: remove all tuples, tasks, results and values of keys that it has written last.
-        /// Locks and permanent data stay
+        /// Free this client's quota in the space: remove all tuples, tasks, results and values of keys that it has written last,
+        /// and its files in all other tasks. Locks and permanent data stay
         #[arg(long, conflicts_with = "template")]
         mine: bool,
     },

@@ -11,7 +11,7 @@ use crate::output::Output;
 #[derive(Clone, Copy, Debug, clap::Args)]
 pub(crate) struct ShowAuthors {
     /// Also print the client that wrote the tuple or value: its name in the cluster file, or else its public key. Data that
-    /// was put back or restored has no author
+    /// was put back has no author
     #[arg(long)]
     author: bool,
 }

@@ -22,7 +22,7 @@ pub(crate) struct Backup {
 pub(crate) struct Restore {
     /// A file that `bts backup` has created
     file: PathBuf,
-    /// The cluster file with the replicas and the policy of the new cluster. It is rewritten
+    /// The cluster file with the replicas and the policy of the restored cluster. It is rewritten
     #[arg(long, value_name = "FILE")]
     cluster: PathBuf,
     /// The data directory to create, for one of the replicas. The others fetch the data from it
@@ -71,7 +71,7 @@ impl Restore {
             .filter(|(name, key)| new.names.get(*name) != Some(key))
         {
             output.message(&format!(
-                "the new cluster lacks the old key of {name}, which authors and access lists still name"
+                "the restored cluster lacks the old key of {name}, which authors and access lists still name"
             ));
         }
         let (cluster, data_dir) = (self.cluster.display(), self.data_dir.display());

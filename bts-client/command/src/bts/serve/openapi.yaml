@@ -516,7 +516,7 @@ components:
           schema:
             type: object
     Found:
-      description: The tuple and its author. Both are null if nothing matched at one instant during the request. A tuple that was put back or restored has no author.
+      description: The tuple and its author. Both are null if nothing matched at one instant during the request. A tuple that was put back has no author.
       content:
         application/json:
           schema: { $ref: '#/components/schemas/Found' }
@@ -735,6 +735,7 @@ components:
               task: { $ref: '#/components/schemas/Field' }
               attempt: { type: integer }
               claim: { type: string }
+              directory: { type: string, description: 'Only for a task with files: its directory on the host of bts serve.' }
     Error:
       description: >-
         The kinds and their statuses are invalid 400, unauthorized 401, refused 403, no_such_path 404, no_such_task 404,
