@@ -11,7 +11,7 @@ use bts_core::ids::ReplicaId;
 use futures_util::future::try_join_all;
 use tokio::time::sleep;
 
-use super::load::{take, write};
+use super::load::{settle, take, write};
 use super::{Result, Scenario};
 use crate::process::farm_worker::{self, QUEUE, Squares, Task};
 use crate::process::usage::{disk_kib, memory, mib};
@@ -137,7 +137,7 @@ impl Scenario for Mixed {
                     Step::Kill => cluster.kill(&[DIES]),
                     Step::Restart => {
                         cluster.restart(DIES);
-                        cluster.wait_ready(DIES).await;
+                        settle(&round.client, |_| true).await?;
                     }
                     Step::Freeze => cluster.node(FREEZES).pause(),
                     Step::Wake => cluster.node(FREEZES).resume(),
