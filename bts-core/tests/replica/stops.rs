@@ -98,6 +98,17 @@ impl Cluster {
         cluster
     }
 
+    /// Returns replicas in generation 2, in which replica 3 proposes first.
+    fn with_faulty_first_proposer() -> Self {
+        let mut cluster = Self::new();
+        let keys = cluster.keys.at(2);
+        for (number, host) in (0..).zip(&mut cluster.hosts) {
+            host.machine = start(&keys, number, Stored::default());
+        }
+        cluster.keys = keys;
+        cluster
+    }
+
     /// Gives a replica entries of 50 kB.
     fn give(&mut self, replica: usize, counters: Range<u64>) {
         let client = self.keys.session(CLIENT, Session(1));
@@ -279,6 +290,43 @@ impl Host {
 
 fn start(keys: &Keys, number: u8, stored: Stored) -> Reconfigurer {
     Reconfigurer::new(key(number), keys.configuration.clone(), stored).expect("no transitions")
+}
+
+/// Edits the successor that replica 3 proposes, and signs its vote again.
+fn edit_proposal(keys: &Keys, status: &mut StoppedStatus, edit: impl Fn(&mut Successor)) {
+    let Some(proposal) = &mut status.ballots.proposal else {
+        return;
+    };
+    if let StopOutcome::Successor(successor) = &mut proposal.outcome {
+        edit(successor);
+    }
+    let promise = &status.ballots.promise.as_ref().expect("it proposes").0;
+    let promise: PromisePayload = codec::decode_payload(&promise.payload).expect("a promise");
+    let voted = statement(&promise.id, promise.ballot.0, proposal.outcome.hash());
+    status.ballots.prepare = Some(keys.for_stop(0).vote(3, VoteKind::Prepare, &voted));
+}
+
+/// The faulty replica proposes to admit a client, as a light change and as a full one. Only that client has approved.
+#[test]
+fn stop_r94_ignores_a_proposed_change_without_approvals() {
+    fn unapproved(keys: &Keys) -> Option<SignedChange> {
+        let mut change = unchanged(keys);
+        change.policy.clients.insert(PublicKey([7; 32]));
+        Some(change.approve(&keys.client(CLIENT)))
+    }
+    let lies: [fn(&Keys, usize, &mut StoppedStatus); 2] = [
+        |keys, _, status| {
+            edit_proposal(keys, status, |it| *it = Successor::light(unapproved(keys)))
+        },
+        |keys, _, status| edit_proposal(keys, status, |it| it.change = unapproved(keys)),
+    ];
+    for lie in lies {
+        let mut cluster = Cluster::with_faulty_first_proposer();
+        cluster.lie = lie;
+        cluster.until_all_serve(3, 0);
+        let next = cluster.hosts[0].machine.configuration();
+        assert!(!next.policy().admits(&PublicKey([7; 32])));
+    }
 }
 
 #[test]
@@ -584,23 +632,8 @@ fn stop_r916_is_needed_for_all_changes_but_grants() {
 /// One operator asks for a backup, and the faulty replica proposes it in the place of each renewal.
 #[test]
 fn stop_r916_is_not_displaced_by_a_backup() {
-    let mut cluster = Cluster::new();
-    cluster.lie = |keys, _, status| {
-        let Some(proposal) = &mut status.ballots.proposal else {
-            return;
-        };
-        proposal.outcome = StopOutcome::Successor(Box::new(Successor::light(None)));
-        let promise = &status.ballots.promise.as_ref().expect("it proposes").0;
-        let promise: PromisePayload = codec::decode_payload(&promise.payload).expect("a promise");
-        let voted = statement(&promise.id, promise.ballot.0, proposal.outcome.hash());
-        status.ballots.prepare = Some(keys.for_stop(0).vote(3, VoteKind::Prepare, &voted));
-    };
-    // Replica 3 is the first proposer of generation 2.
-    let keys = cluster.keys.at(2);
-    for (number, host) in (0..).zip(&mut cluster.hosts) {
-        host.machine = start(&keys, number, Stored::default());
-    }
-    cluster.keys = keys;
+    let mut cluster = Cluster::with_faulty_first_proposer();
+    cluster.lie = |keys, _, status| edit_proposal(keys, status, |it| *it = Successor::light(None));
     for replica in 0..4 {
         let request = ChangeRequest::Backup(cluster.keys.configuration.id());
         cluster.handle(replica, Input::Request(public(&key(OPERATOR)), request));
