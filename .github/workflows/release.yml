@@ -11,7 +11,7 @@ permissions:
 jobs:
   release:
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    timeout-minutes: 120
     # The programs need a C library at least as new as that of this image. The tests create namespaces.
     container:
       image: rust:1-bookworm
