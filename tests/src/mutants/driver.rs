@@ -97,33 +97,54 @@ impl Mutated {
         all
     }
 
-    /// Runs the checks against a mutant, or without any.
-    pub fn test(&self, mutant: Option<&Mutant>, budget: SearchBudget) -> Findings {
-        let (began, time) = (Instant::now(), Duration::from_secs(budget.seconds));
-        let [mut command, mut core_tests] = [&self.program, &self.core_tests].map(Command::new);
-        command.args(["mutants", "--run-checks", &json!(budget).to_string()]);
-        if let Some(mutant) = mutant
-            && let Some(number) = self.number(mutant)
-        {
-            command.env("BTS_MUTANT", number.to_string());
-            core_tests.env("BTS_MUTANT", number.to_string());
-            command.args(["--only", &mutant.name]);
+    /// Runs the checks against a mutant, or without any. The tests of bts-core come first, because they take the least time.
+    pub fn test(&self, mutant: Option<&Mutant>, mut budget: SearchBudget) -> Findings {
+        let began = Instant::now();
+        let bound = Duration::from_secs(budget.seconds) + GRACE;
+        let mut failed = Vec::new();
+        if mutant.is_none_or(|it| it.package == Package::Core) {
+            failed = failed_tests(self.command(&self.core_tests, mutant), bound);
+        }
+        if !failed.is_empty() {
+            budget.most_seeds = budget.least_seeds;
         }
         let mut findings = Findings::default();
-        match run(command, time + GRACE) {
-            Ok((status, text)) if status.success() => {
-                findings =
-                    serde_json::from_str(&text).expect("the checks print only their findings");
-            }
-            // A run that hangs or dies counts as a failed check.
-            Ok((status, _)) => findings.seeds = Some((0, format!("dies: {status}"))),
-            Err(failure) => findings.seeds = Some((0, failure)),
+        if budget.most_seeds > 0 || failed.is_empty() {
+            findings = self.search(mutant, budget, bound);
         }
-        if !findings.is_caught() && mutant.is_none_or(|it| it.package == Package::Core) {
-            findings.schedules = failed_tests(core_tests, time + GRACE);
-        }
+        findings.schedules.append(&mut failed);
         findings.took = began.elapsed();
         findings
+    }
+
+    /// Runs the directed tests, the models and the simulations.
+    fn search(&self, mutant: Option<&Mutant>, budget: SearchBudget, bound: Duration) -> Findings {
+        let mut command = self.command(&self.program, mutant);
+        command.args(["mutants", "--run-checks", &json!(budget).to_string()]);
+        if let Some(mutant) = mutant {
+            command.args(["--only", &mutant.name]);
+        }
+        let failure = match run(command, bound) {
+            Ok((status, text)) if status.success() => {
+                return serde_json::from_str(&text).expect("the checks print only their findings");
+            }
+            Ok((status, _)) => format!("dies: {status}"),
+            Err(failure) => failure,
+        };
+        // A run that hangs or dies counts as a failed check.
+        Findings {
+            seeds: Some((0, failure)),
+            ..Findings::default()
+        }
+    }
+
+    /// Returns a command that runs a built program with this mutant turned on.
+    fn command(&self, program: &Path, mutant: Option<&Mutant>) -> Command {
+        let mut command = Command::new(program);
+        if let Some(number) = mutant.and_then(|it| self.number(it)) {
+            command.env("BTS_MUTANT", number.to_string());
+        }
+        command
     }
 
     fn number(&self, mutant: &Mutant) -> Option<usize> {
