@@ -164,9 +164,7 @@ impl Scenario for Mixed {
             samples.len(),
             round.client.cluster().configuration().generation().number,
         );
-        let is_flat = |peaks: [(f64, f64); 4], most| peaks.iter().all(|it| it.1 - it.0 <= most);
-        let are_flat = is_flat(memory, MEMORY_GROWTH_MIB_MAX) && is_flat(disk, DISK_GROWTH_MIB_MAX);
-        match are_flat || self.seconds < JUDGED_SECONDS_MIN {
+        match are_flat(&samples) || self.seconds < JUDGED_SECONDS_MIN {
             true => Ok(figures),
             false => Err(format!("memory or disk keeps growing: {figures}").into()),
         }
@@ -256,10 +254,40 @@ fn expect(is_right: bool) -> Result {
     }
 }
 
+fn are_flat(samples: &[Sample]) -> bool {
+    let is_flat = |peaks: [(f64, f64); 4], most| peaks.iter().all(|it| it.1 - it.0 <= most);
+    is_flat(peaks(samples, |it| it.memory), MEMORY_GROWTH_MIB_MAX)
+        && is_flat(peaks(samples, |it| it.disk), DISK_GROWTH_MIB_MAX)
+}
+
 /// Returns the peaks of each size in the second third of the samples, and in the last third.
 fn peaks(samples: &[Sample], sizes: impl Fn(&Sample) -> [f64; 4]) -> [(f64, f64); 4] {
     let (second, last) = samples[samples.len() / 3..].split_at(samples.len() / 3);
     let peak =
         |part: &[Sample], index: usize| part.iter().map(|it| sizes(it)[index]).fold(0.0, f64::max);
     [0, 1, 2, 3].map(|index| (peak(second, index), peak(last, index)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns 300 samples, in which the sizes of one process are functions of the sample's index.
+    fn samples(memory: fn(f64) -> f64, disk: fn(f64) -> f64) -> Vec<Sample> {
+        let sample = |index| Sample {
+            memory: [50.0, 50.0, 50.0, memory(index)],
+            disk: [disk(index), 20.0, 20.0, 20.0],
+        };
+        (0..300).map(f64::from).map(sample).collect()
+    }
+
+    #[test]
+    fn steady_growth_fails_but_warming_up_and_compaction_do_not() {
+        let warms_up = |index: f64| index.min(90.0);
+        let is_compacted = |index| index % 40.0;
+        let leaks = |index| index / 5.0;
+        assert!(are_flat(&samples(warms_up, is_compacted)));
+        assert!(!are_flat(&samples(leaks, is_compacted)));
+        assert!(!are_flat(&samples(warms_up, leaks)));
+    }
 }
