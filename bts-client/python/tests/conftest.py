@@ -1,4 +1,4 @@
-"""Starts one cluster for all tests, with `python -m bts up`. `.ci/python` runs these tests against the installed wheel."""
+"""Starts one cluster for all tests, with `bts up`. `.ci/python` runs these tests against the installed wheel."""
 
 import contextlib
 import json
@@ -41,8 +41,9 @@ def bts_command():
 
 
 @pytest.fixture(scope="session")
-def config(bts_command, tmp_path_factory):
-    with subprocess.Popen([*bts_command, "--json", "up"], stdout=subprocess.PIPE, cwd=tmp_path_factory.mktemp("up")) as up:
+def config(tmp_path_factory):
+    # The replicas in a wheel for tests are not optimized, so they would need far more CPU time. test_workers.py starts those.
+    with subprocess.Popen([PROGRAMS / "bts", "--json", "up"], stdout=subprocess.PIPE, cwd=tmp_path_factory.mktemp("up")) as up:
         try:
             path = os.environ["BTS_CONFIG"] = json.loads(up.stdout.readline())["config"]
             yield path
