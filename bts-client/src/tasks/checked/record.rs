@@ -177,3 +177,16 @@ impl Checked {
         terms(&self.roster) == terms(&other.roster)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// docs/compatibility.md promises that later releases read what 0.1.0 has stored.
+    #[test]
+    fn frozen_decisions_keep_their_numbers() {
+        use Decision::{Agreed, Cancelled, Disputed, Running, Waiting};
+        let decisions = [Waiting, Running, Agreed, Disputed, Cancelled];
+        assert_eq!(codec::encode(&decisions), [0, 1, 2, 3, 4]);
+    }
+}

@@ -10,6 +10,8 @@
 
 pub(crate) mod batch;
 mod fingerprint;
+#[cfg(test)]
+mod frozen;
 pub(crate) mod log;
 pub(crate) mod parcel;
 mod state;
