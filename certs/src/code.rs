@@ -1,10 +1,9 @@
-//! The code with which a replica or client joins a cluster: its role, name, address and public key, in one string without spaces.
+//! The code with which a replica or client joins a cluster: its name, its public key and the address of a replica, in one string
+//! without spaces. A code gives no rights: the approver chooses the role ([`Newcomers`](crate::Newcomers)).
 
-use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
-use bts_core::configuration::{Policy, ReplicaInfo};
 use bts_core::ids::PublicKey;
 use bts_link::cluster::check_address;
 use bts_link::{Role, is_usable_name};
@@ -22,14 +21,12 @@ pub struct JoinCode {
     pub key: PublicKey,
 }
 
-/// The role in a join code.
+/// The kind of program that uses the key of a join code. An operator has the code of a client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum JoinRole {
     /// A replica at this address, `host:port`.
     Replica(String),
     Client,
-    /// A client that also approves changes of the cluster.
-    Operator,
 }
 
 /// Why a text is not a join code.
@@ -50,7 +47,7 @@ impl JoinRole {
     pub fn kind(&self) -> Role {
         match self {
             Self::Replica(_) => Role::Replica,
-            Self::Client | Self::Operator => Role::Client,
+            Self::Client => Role::Client,
         }
     }
 }
@@ -73,7 +70,6 @@ impl JoinCode {
         match &self.role {
             JoinRole::Replica(address) => format!("replica/{}/{address}", self.name),
             JoinRole::Client => format!("client/{}", self.name),
-            JoinRole::Operator => format!("operator/{}", self.name),
         }
     }
 }
@@ -94,7 +90,6 @@ impl FromStr for JoinCode {
         let (role, name, encoded) = match text.split('/').collect::<Vec<_>>()[..] {
             ["replica", name, address, key] => (JoinRole::Replica(address.into()), name, key),
             ["client", name, key] => (JoinRole::Client, name, key),
-            ["operator", name, key] => (JoinRole::Operator, name, key),
             _ => return Err(JoinCodeError::Damaged),
         };
         let bytes = BASE32_DNSSEC.decode(encoded.as_bytes()).unwrap_or_default();
@@ -105,43 +100,6 @@ impl FromStr for JoinCode {
             true => Ok(code),
             false => Err(JoinCodeError::Damaged),
         }
-    }
-}
-
-/// Returns the first join code that has the name or the key of an earlier one.
-pub(crate) fn repeated(codes: &[JoinCode]) -> Option<&JoinCode> {
-    let mut names = BTreeSet::new();
-    let mut keys = BTreeSet::new();
-    let is_repeated =
-        |code: &&JoinCode| !names.insert(code.name.to_ascii_lowercase()) || !keys.insert(code.key);
-    codes.iter().find(is_repeated)
-}
-
-pub(crate) fn replicas_of(codes: &[JoinCode]) -> Vec<ReplicaInfo> {
-    let replica = |code: &JoinCode| match &code.role {
-        JoinRole::Replica(address) => Some(ReplicaInfo {
-            name: code.name.clone(),
-            address: address.clone(),
-            key: code.key,
-        }),
-        JoinRole::Client | JoinRole::Operator => None,
-    };
-    codes.iter().filter_map(replica).collect()
-}
-
-pub(crate) fn policy_of(codes: &[JoinCode]) -> Policy {
-    let keys = |roles: &[JoinRole]| -> BTreeSet<PublicKey> {
-        let matching = codes.iter().filter(|code| roles.contains(&code.role));
-        matching.map(|code| code.key).collect()
-    };
-    let clients = codes
-        .iter()
-        .filter(|code| !matches!(code.role, JoinRole::Replica(_)));
-    Policy {
-        clients: keys(&[JoinRole::Client, JoinRole::Operator]),
-        operators: keys(&[JoinRole::Operator]),
-        names: clients.map(|code| (code.name.clone(), code.key)).collect(),
-        ..Policy::default()
     }
 }
 

@@ -11,16 +11,18 @@ use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use bts_core::configuration::Policy;
 use bts_core::ids::{ClusterId, ReplicaId};
 use bts_core::quorum::ClusterSize;
 use bts_link::cluster::Cluster;
 use bts_link::replica_name;
 
-use crate::code::{JoinCode, JoinRole, policy_of, repeated, replicas_of};
+use crate::code::{JoinCode, JoinRole};
 use crate::directory::{
     DirectoryError, Existing, NewFile, Visibility, identity_files, write_files,
 };
 use crate::key::PrivateKey;
+use crate::newcomers::Newcomers;
 use crate::settings;
 
 #[derive(Clone, Debug)]
@@ -115,6 +117,7 @@ pub fn create_deployment(
 ) -> Result<Vec<JoinCode>, DirectoryError> {
     let mut files = Vec::new();
     let mut codes = Vec::new();
+    let mut founders = Newcomers::default();
     for (index, (name, role)) in (0..).zip(members(plan)?) {
         let key = PrivateKey::generate();
         let code = JoinCode::new(role, &name, key.public())?;
@@ -125,16 +128,22 @@ pub fn create_deployment(
             Some(ReplicaId(index)),
             plan.in_memory,
         ));
+        if name.eq_ignore_ascii_case(CLUSTER) {
+            return Err(DirectoryError::Reserved(name));
+        }
+        let group = match code.role {
+            JoinRole::Replica(_) => &mut founders.replicas,
+            JoinRole::Client if plan.operators.contains(&name) => &mut founders.operators,
+            JoinRole::Client => &mut founders.clients,
+        };
+        group.push(code.clone());
         codes.push(code);
     }
-    let reserved = codes
-        .iter()
-        .find(|it| it.name.eq_ignore_ascii_case(CLUSTER));
-    if let Some(code) = repeated(&codes).or(reserved) {
-        return Err(DirectoryError::Twice(code.name.clone()));
-    }
+    let mut replicas = Vec::new();
+    let mut policy = Policy::default();
+    founders.add_to(&mut replicas, &mut policy)?;
     let id = ClusterId(rand::random());
-    let cluster = Cluster::new(id, plan.faults, &replicas_of(&codes), &policy_of(&codes))?;
+    let cluster = Cluster::new(id, plan.faults, &replicas, &policy)?;
     files.push((
         settings_path(dir, CLUSTER),
         cluster.to_toml(),
@@ -173,7 +182,7 @@ fn files_of(
         JoinRole::Replica(address) => {
             settings::replica(name, address, index, &format!("{name}.data"), in_memory)
         }
-        JoinRole::Client | JoinRole::Operator => settings::client(name),
+        JoinRole::Client => settings::client(name),
     };
     let [key, certificate] = identity_files(dir, name, name, key);
     [
@@ -194,10 +203,7 @@ fn members(plan: &DeploymentPlan) -> Result<Vec<(String, JoinRole)>, DirectoryEr
         });
     }
     let roles = plan.addresses.iter().cloned().map(JoinRole::Replica);
-    let client = |name: &String| match plan.operators.contains(name) {
-        true => (name.clone(), JoinRole::Operator),
-        false => (name.clone(), JoinRole::Client),
-    };
+    let client = |name: &String| (name.clone(), JoinRole::Client);
     let replicas = (0..).map(replica_name).zip(roles);
     Ok(replicas.chain(plan.all_clients().map(client)).collect())
 }

@@ -12,6 +12,7 @@ use bts_link::{LoadError, LocalIdentity};
 
 use crate::code::JoinCodeError;
 use crate::key::PrivateKey;
+use crate::newcomers::AdmissionError;
 
 /// The treatment of files that already exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,8 +32,10 @@ pub enum DirectoryError {
     Read { file: PathBuf, source: io::Error },
     #[error("cannot write {}: {source}", file.display())]
     Write { file: PathBuf, source: io::Error },
-    #[error("the name {0} is given twice, or is that of another file")]
-    Twice(String),
+    #[error("the name {0} is that of the cluster file: choose another one")]
+    Reserved(String),
+    #[error(transparent)]
+    Admission(#[from] AdmissionError),
     #[error(transparent)]
     Code(#[from] JoinCodeError),
     #[error("{addresses} addresses for {replicas} replicas: give one for each")]

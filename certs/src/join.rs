@@ -11,13 +11,14 @@ use bts_link::cluster::Cluster;
 use bts_link::toml_file::FileError;
 use bts_link::{LoadError, LocalIdentity, Role, xdg};
 
-use crate::code::{JoinCode, JoinCodeError, JoinRole, policy_of, repeated, replicas_of};
+use crate::code::{JoinCode, JoinCodeError, JoinRole};
 use crate::deployment::{CLUSTER, settings_path};
 use crate::directory::{
     DirectoryError, Existing, Visibility, certificate_path, identity_files, key_path,
     load_identity, read, write_files,
 };
 use crate::key::PrivateKey;
+use crate::newcomers::{AdmissionError, Newcomers, check_is_new, knows_key};
 use crate::settings;
 
 /// The replica or the client of a directory.
@@ -43,10 +44,8 @@ pub enum JoinError {
     Occupied { file: PathBuf, other: String },
     #[error("{} is the file of another cluster: choose another directory with --dir. To leave that cluster instead, delete this file, the .transitions file beside it, and the data directory of a replica", .0.display())]
     OtherCluster(PathBuf),
-    #[error(
-        "the cluster has another replica or client named {0}: choose another name, or have the operators remove it"
-    )]
-    NameTaken(String),
+    #[error(transparent)]
+    Admission(#[from] AdmissionError),
     #[error("the codes do not make a cluster: {0}")]
     Unusable(String),
     /// The authorities of the cluster do not accept the member's certificate.
@@ -114,13 +113,7 @@ impl Member {
     /// Stores the cluster file, and the settings unless they exist. `certificate` is a chain in PEM that replaces the member's own.
     /// Changes nothing unless the authorities of the cluster accept the certificate.
     pub fn enter(&self, cluster: &Cluster, certificate: Option<&str>) -> Result<(), JoinError> {
-        let replicas = cluster.replicas().map(|(_, it)| (&it.name, &it.key));
-        let mut named = replicas.chain(&cluster.configuration().policy().names);
-        let is_client = self.code.role.kind() == Role::Client;
-        // A new replica may take over the name of the one that it replaces.
-        if is_client && named.any(|(name, key)| *name == self.code.name && *key != self.code.key) {
-            return Err(JoinError::NameTaken(self.code.name.clone()));
-        }
+        self.check_name(cluster)?;
         let file = settings_path(&self.dir, CLUSTER);
         let known = file.exists().then(|| Cluster::load(&file)).transpose()?;
         if known.as_ref().is_some_and(|it| it.id() != cluster.id()) {
@@ -139,6 +132,16 @@ impl Member {
             true => Ok(()),
             false => self.write("toml", self.new_settings()),
         }
+    }
+
+    /// Fails early for a client that the operators could not add. A new replica may take over the name of the one that it replaces.
+    fn check_name(&self, cluster: &Cluster) -> Result<(), AdmissionError> {
+        let current = cluster.unchanged();
+        let is_member = knows_key(&self.code.key, &current.replicas, &current.policy);
+        if is_member || self.code.role != JoinRole::Client {
+            return Ok(());
+        }
+        check_is_new(&self.code, &current.replicas, &current.policy)
     }
 
     fn check_certificate(&self, cluster: &Cluster, given: Option<&str>) -> Result<(), JoinError> {
@@ -198,22 +201,19 @@ impl Member {
 /// each founder can compute it, and nobody has to be trusted with it. Unless `faults` is given, as many replicas as possible may be
 /// faulty.
 pub fn found(
-    codes: &[JoinCode],
+    founders: &Newcomers,
     authorities: impl IntoIterator<Item = Vec<u8>>,
     faults: Option<usize>,
 ) -> Result<Cluster, JoinError> {
-    if let Some(JoinCode { name, .. }) = repeated(codes) {
-        let why = format!("{name} has the name or the key of another replica or client");
-        return Err(JoinError::Unusable(why));
-    }
-    let mut replicas = replicas_of(codes);
-    replicas.sort_by(|one, other| one.name.cmp(&other.name));
-    let policy = Policy {
+    let mut replicas = Vec::new();
+    let mut policy = Policy {
         authorities: authorities.into_iter().map(Into::into).collect(),
-        ..policy_of(codes)
+        ..Policy::default()
     };
+    founders.add_to(&mut replicas, &mut policy)?;
+    replicas.sort_by(|one, other| one.name.cmp(&other.name));
     if replicas.is_empty() || policy.operators.is_empty() {
-        let why = "it needs at least one replica and one operator. `bts join --new --operator` makes the code of an operator";
+        let why = "it needs at least one replica (--add-replica) and one operator (--add-operator)";
         return Err(JoinError::Unusable(why.into()));
     }
     let faults = faults.unwrap_or(ClusterSize::faults_max(replicas.len()));

@@ -13,8 +13,10 @@ mod describe;
 pub mod directory;
 pub mod join;
 mod key;
+mod newcomers;
 mod settings;
 
 pub use code::{JoinCode, JoinCodeError, JoinRole};
 pub use describe::Description;
 pub use key::PrivateKey;
+pub use newcomers::{AdmissionError, Newcomers};

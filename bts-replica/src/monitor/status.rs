@@ -160,7 +160,7 @@ impl State {
             Self::Starting => ("starting", "this replica is replaying its write-ahead log"),
             Self::Standby => (
                 "standby",
-                "the cluster does not contain this replica: `bts admin change --add` adds it",
+                "the cluster does not contain this replica: `bts admin change --add-replica` adds it",
             ),
             Self::Changing => (
                 "changing",

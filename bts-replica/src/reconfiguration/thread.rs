@@ -325,7 +325,7 @@ impl ReconfigurerThread {
                 "configuration {number}: this replica waits for its peers to complete a change"
             ),
             None => tracing::info!(
-                "configuration {number} does not contain this replica, so it is on standby; `bts admin change --add` adds it"
+                "configuration {number} does not contain this replica, so it is on standby; `bts admin change --add-replica` adds it"
             ),
         }
     }

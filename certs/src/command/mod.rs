@@ -102,7 +102,8 @@ impl Failure {
             Self::NoCertificate(_) | Self::Certificate { .. } => 2,
             Self::Directory(
                 DirectoryError::Code(_)
-                | DirectoryError::Twice(_)
+                | DirectoryError::Reserved(_)
+                | DirectoryError::Admission(_)
                 | DirectoryError::Exists(_)
                 | DirectoryError::Addresses { .. }
                 | DirectoryError::Cluster(_),

@@ -46,8 +46,11 @@ fn command_bad_input_exits_2_and_names_the_cause() {
             "cluster new --replicas 1 --clients ../x",
             "not a usable name",
         ),
-        ("cluster new --replicas 1 --clients replica-0", "twice"),
-        ("cluster new --replicas 1 --clients a,a", "twice"),
+        (
+            "cluster new --replicas 1 --clients replica-0",
+            "too similar",
+        ),
+        ("cluster new --replicas 1 --clients a,a", "too similar"),
         ("cluster new --replicas 1 --operators=", "not a usable name"),
         ("show junk", "no certificate"),
         ("frobnicate", "frobnicate"),

@@ -65,7 +65,9 @@ fn directory_with_an_invalid_or_duplicate_name_is_not_written() {
         let made = create_deployment(&path, &DeploymentPlan { clients, ..plan() }, Existing::Keep);
         let refused = matches!(
             made,
-            Err(DirectoryError::Twice(_) | DirectoryError::Code(_))
+            Err(DirectoryError::Reserved(_)
+                | DirectoryError::Admission(_)
+                | DirectoryError::Code(_))
         );
         assert!(refused && !path.exists(), "{made:?}");
     }

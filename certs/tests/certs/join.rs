@@ -3,59 +3,61 @@
 use std::fs;
 
 use bts_certs::join::{JoinError, Member, found};
-use bts_certs::{JoinCode, JoinRole, PrivateKey};
+use bts_certs::{JoinCode, JoinRole, Newcomers, PrivateKey};
 
 fn code(name: &str, role: JoinRole) -> JoinCode {
     JoinCode::new(role, name, PrivateKey::generate().public()).expect("a good name")
 }
 
-fn founders() -> Vec<JoinCode> {
+fn founders() -> Newcomers {
     let replica = |name: &str| code(name, JoinRole::Replica(format!("{name}:7400")));
-    let replicas = ["paris", "lima", "oslo", "kyoto"].map(replica);
-    [replicas.as_slice(), &[code("ann", JoinRole::Operator)]].concat()
+    Newcomers {
+        clients: vec![code("carol", JoinRole::Client)],
+        operators: vec![code("ann", JoinRole::Client)],
+        replicas: ["paris", "lima", "oslo", "kyoto"].map(replica).into(),
+    }
 }
 
+/// Changes the codes of one founder.
+type Edit = fn(&mut Newcomers);
+
 #[test]
-fn founders_get_the_same_id_only_from_the_same_codes() {
-    let mut codes = founders();
-    let first = found(&codes, [], None).expect("good codes");
-    codes.reverse();
-    assert_eq!(
-        found(&codes, [], None).expect("good codes").to_toml(),
-        first.to_toml()
-    );
-    assert_ne!(
-        found(&codes, [], Some(0)).expect("good codes").id(),
-        first.id()
-    );
-    let mut moved = codes.clone();
-    moved[1].role = JoinRole::Replica("mallory:7400".into());
-    assert_ne!(
-        found(&moved, [], None).expect("good codes").id(),
-        first.id()
-    );
-    for index in 0..codes.len() {
-        let key = PrivateKey::generate().public();
-        let mut altered = codes.clone();
-        altered[index].key = key;
-        assert_ne!(
-            found(&altered, [], None).expect("good codes").id(),
-            first.id()
-        );
+fn founders_get_the_same_id_only_from_the_same_codes_and_roles() {
+    let codes = founders();
+    let edited = |edit: Edit| {
+        let mut codes = codes.clone();
+        edit(&mut codes);
+        found(&codes, [], None).expect("good codes")
+    };
+    let first = edited(|_| {});
+    let reversed = edited(|codes| codes.replicas.reverse());
+    assert_eq!(reversed.to_toml(), first.to_toml());
+    let fragile = found(&codes, [], Some(0)).expect("good codes");
+    assert_ne!(fragile.id(), first.id());
+    let edits: [Edit; 5] = [
+        |codes| codes.replicas[1].role = JoinRole::Replica("mallory:7400".into()),
+        |codes| codes.replicas[2].key = PrivateKey::generate().public(),
+        |codes| codes.clients[0].key = PrivateKey::generate().public(),
+        |codes| codes.operators[0].key = PrivateKey::generate().public(),
+        |codes| codes.operators.append(&mut codes.clients),
+    ];
+    for edit in edits {
+        assert_ne!(edited(edit).id(), first.id());
     }
 }
 
 #[test]
 fn founding_refuses_codes_that_make_no_cluster() {
-    let codes = founders();
-    let twice = [codes.as_slice(), &[code("Ann", JoinRole::Client)]].concat();
-    for (codes, faults, why) in [
-        (twice.as_slice(), None, "of another replica or client"),
-        (&codes[4..], None, "at least one replica"),
-        (&codes[..4], None, "--operator"),
-        (&codes[1..], Some(1), "3f+1"),
-    ] {
-        let error = found(codes, [], faults).expect_err(why);
+    let cases: [(Edit, _); 4] = [
+        (|codes| codes.clients[0].name = "Ann".into(), "too similar"),
+        (|codes| codes.replicas.clear(), "at least one replica"),
+        (|codes| codes.operators.clear(), "--add-operator"),
+        (|codes| codes.replicas.truncate(3), "3f+1"),
+    ];
+    for (edit, why) in cases {
+        let mut codes = founders();
+        edit(&mut codes);
+        let error = found(&codes, [], Some(1)).expect_err(why);
         assert!(error.to_string().contains(why), "{error}");
     }
 }
@@ -68,7 +70,7 @@ fn member_keeps_its_key_its_name_and_its_cluster() -> Result<(), Box<dyn std::er
     let twin = Member::create(dir, "ann", JoinRole::Client)?;
     assert!(matches!(
         twin.enter(&cluster, None),
-        Err(JoinError::NameTaken(_))
+        Err(JoinError::Admission(_))
     ));
     let bob = Member::create(dir, "bob", JoinRole::Client)?;
     assert_eq!(bob.code.key, twin.code.key);

@@ -5,7 +5,7 @@ use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use bts_certs::{JoinCode, JoinRole};
+use bts_certs::Newcomers;
 use bts_client::admin::{ApprovalOutcome, Operator};
 use bts_client::{Client, Config, PublicKey};
 use bts_core::configuration::{Allow, Policy, SpacePolicy};
@@ -38,7 +38,7 @@ pub(crate) enum Admin {
     /// The command prints the change and approves it at once. You cannot withdraw an approval, so use --dry-run first.
     ///
     /// Each operator runs the same command. When enough have done so, the replicas make the change. Clients keep working if
-    /// the change only adds clients or rights. Otherwise they wait until it is complete.
+    /// the change only adds clients or rights. Otherwise they wait until it is complete. A new replica must be running already.
     ///
     /// Without options, the cluster gets a new configuration with the same replicas and clients. A replica that has lost its data
     /// then gets a new copy.
@@ -47,9 +47,8 @@ pub(crate) enum Admin {
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct ChangeArgs {
-    /// Add the replica, client or operator with this join code. A new replica must be running already
-    #[arg(long, value_name = "CODE")]
-    add: Vec<JoinCode>,
+    #[command(flatten)]
+    newcomers: Newcomers,
     /// Remove a replica, client or operator. Give its name or, for a client, at least 8 leading hex digits of its public key
     #[arg(long, value_name = "NAME|KEY")]
     remove: Vec<String>,
@@ -60,13 +59,14 @@ pub(crate) struct ChangeArgs {
     /// Trim a log: drop only its values below this index
     #[arg(long, value_name = "INDEX", requires = "drop")]
     below: Option<u64>,
-    /// Number of replicas that may be faulty [default: the maximum if --add or --remove changes the number of replicas]
+    /// Number of replicas that may be faulty [default: the maximum if --add-replica or --remove changes the number of replicas]
     #[arg(long, value_name = "F")]
     faults: Option<usize>,
     /// Number of operators that must approve later changes
     #[arg(long, value_name = "N")]
     approvals: Option<NonZeroU16>,
-    /// Use the replicas, faults and rights in this file, an edited output of `bts admin show`
+    /// Use the replicas, faults and rights in this file, an edited output of `bts admin show`. The file cannot add an operator or
+    /// a replica
     #[arg(long, value_name = "FILE")]
     to: Option<PathBuf>,
     /// Print the change, the data that it would drop and its pause, but do not approve it
@@ -262,14 +262,23 @@ impl ChangeArgs {
             let why = "the file does not describe the current configuration: edit the output of `bts admin show`";
             let to = current.change_to(&edited);
             change = to.ok_or_else(|| format!("{}: {why}", path.display()))?;
+            let checked = check_roles(&current.unchanged(), &change);
+            checked.map_err(|why| format!("{}: {why}", path.display()))?;
         }
         let before = change.replicas.len();
         let mut vacant = Vec::new();
         for name in &self.remove {
             vacant.extend(remove(&mut change, name)?);
         }
-        for code in &self.add {
-            add(&mut change, code, &mut vacant)?;
+        let kept = change.replicas.len();
+        let added = self
+            .newcomers
+            .add_to(&mut change.replicas, &mut change.policy);
+        added.map_err(|error| error.to_string())?;
+        // A new replica gets the index of a removed one, if any, so that the others keep theirs.
+        for replica in change.replicas.split_off(kept) {
+            let index = vacant.pop().unwrap_or(change.replicas.len());
+            change.replicas.insert(index, replica);
         }
         let replicas = change.replicas.len();
         let faults_max = (replicas != before).then(|| ClusterSize::faults_max(replicas));
@@ -283,6 +292,28 @@ impl ChangeArgs {
         }
         change.policy.approvals = self.approvals.or(change.policy.approvals);
         Ok(change)
+    }
+}
+
+/// Fails if an edited cluster file has a new operator or replica. Somebody else may have written the file, so each approver must
+/// give these roles on the command line.
+fn check_roles(current: &ConfigurationChange, edited: &ConfigurationChange) -> Result<(), String> {
+    let mut operators = edited
+        .policy
+        .operators
+        .difference(&current.policy.operators);
+    if let Some(key) = operators.next() {
+        let operator = describe(&edited.policy, key);
+        return Err(format!(
+            "a file cannot add an operator ({operator}): undo this edit, and use --add-operator with the join code"
+        ));
+    }
+    let is_new = |new: &&ReplicaInfo| current.replicas.iter().all(|old| old.key != new.key);
+    match edited.replicas.iter().find(is_new) {
+        Some(ReplicaInfo { name, key, .. }) => Err(format!(
+            "a file cannot add a replica ({name}, key {key}): undo this edit, and use --add-replica with the join code"
+        )),
+        None => Ok(()),
     }
 }
 
@@ -309,41 +340,6 @@ fn remove(change: &mut ConfigurationChange, name: &str) -> Result<Option<usize>,
         }
     }
     Ok(replica)
-}
-
-/// Adds a replica, client or operator. A new replica gets the index of a removed one, if any, so that the others keep theirs.
-fn add(
-    change: &mut ConfigurationChange,
-    code: &JoinCode,
-    vacant: &mut Vec<usize>,
-) -> Result<(), String> {
-    let (name, key, policy) = (code.name.clone(), code.key, &mut change.policy);
-    if !matches!(code.role, JoinRole::Replica(_))
-        && *policy.names.entry(name.clone()).or_insert(key) != key
-    {
-        return Err(format!(
-            "another client is named {name}: remove it with --remove {name}"
-        ));
-    }
-    let is_new = match code.role.clone() {
-        JoinRole::Client => policy.clients.insert(key),
-        JoinRole::Operator => policy.clients.insert(key) | policy.operators.insert(key),
-        JoinRole::Replica(address) => {
-            let is_new = change
-                .replicas
-                .iter()
-                .all(|it| it.key != key && it.name != name);
-            let index = vacant.pop().unwrap_or(change.replicas.len());
-            change
-                .replicas
-                .insert(index, ReplicaInfo { name, address, key });
-            is_new
-        }
-    };
-    match is_new {
-        true => Ok(()),
-        false => Err(format!("{} belongs to the cluster already", code.name)),
-    }
 }
 
 /// Describes a change as a diff between the `statements` of two configurations.

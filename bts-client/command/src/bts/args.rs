@@ -167,7 +167,7 @@ pub(crate) enum Command {
     /// again with --certificate. You can always run it again: it keeps the key, and fetches the newest cluster file.
     #[command(after_help = join::EXAMPLE)]
     Join(Join),
-    /// Make the first cluster file from join codes. Each founder runs the same command
+    /// Make the first cluster file from join codes. Each founder gives the same codes the same roles, in any order
     #[command(after_help = join::FOUNDING)]
     Found(Found),
     /// Run one replica, like the program `bts-replica`; see `bts replica --help`

@@ -5,7 +5,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use bts_certs::join::{self, JoinError, Member};
-use bts_certs::{JoinCode, JoinRole};
+use bts_certs::{JoinRole, Newcomers};
 use bts_client::admin::Operator;
 use bts_client::{Client, Config, ErrorKind};
 use bts_link::{Identity, Invitation, InvitationError, Role, hex, read_authorities, xdg};
@@ -25,8 +25,8 @@ pub(crate) const EXAMPLE: &str = "Example:
 
 pub(crate) const FOUNDING: &str = "Example:
   paris$ bts join --new --name paris --replica paris.example:7400   # likewise on three more hosts
-  ann$   bts join --new --name ann --operator
-  each$  bts found CODE CODE CODE CODE CODE
+  ann$   bts join --new --name ann
+  each$  bts found --add-operator CODE --add-replica CODE --add-replica CODE ...
   paris$ bts replica";
 
 #[derive(Debug, clap::Args)]
@@ -43,18 +43,14 @@ pub(crate) struct Join {
     /// Join as a replica that others reach at this address
     #[arg(long, value_name = "HOST:PORT")]
     replica: Option<String>,
-    /// Join as a client that also approves changes of the cluster
-    #[arg(long, conflicts_with = "replica")]
-    operator: bool,
     #[command(flatten)]
     files: Files,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Found {
-    /// The join codes of all replicas, operators and first clients, in any order
-    #[arg(value_name = "CODE", required = true)]
-    codes: Vec<JoinCode>,
+    #[command(flatten)]
+    founders: Newcomers,
     /// Require that each replica and client has a certificate from an authority in this PEM file
     #[arg(long, value_name = "FILE")]
     authority: Vec<PathBuf>,
@@ -88,10 +84,9 @@ impl Join {
         timeout: Option<Duration>,
         output: &Output,
     ) -> Result<Exit, Failure> {
-        let role = match (&self.replica, self.operator) {
-            (Some(address), _) => JoinRole::Replica(address.clone()),
-            (None, true) => JoinRole::Operator,
-            (None, false) => JoinRole::Client,
+        let role = match &self.replica {
+            Some(address) => JoinRole::Replica(address.clone()),
+            None => JoinRole::Client,
         };
         let certificate = self.files.certificate()?;
         let member = Member::create(&self.files.dir, &self.name, role)?;
@@ -109,7 +104,7 @@ impl Join {
         if member.code.role.kind() == Role::Replica {
             let start = start_command(&member);
             output.message(&format!(
-                "start the replica with `{start}`. Then the operators add this join code with `bts admin change --add CODE`"
+                "start the replica with `{start}`. Then the operators add this join code with `bts admin change --add-replica CODE`"
             ));
             return Ok(Exit::Done);
         }
@@ -135,7 +130,7 @@ impl Found {
             let read = read_authorities(&pem);
             authorities.extend(read.map_err(|why| Failure::cannot("use", path, why))?);
         }
-        let cluster = join::found(&self.codes, authorities, self.faults)?;
+        let cluster = join::found(&self.founders, authorities, self.faults)?;
         let members = self.own_members()?;
         let certificate = self.files.certificate()?;
         let holder = certificate
@@ -150,7 +145,7 @@ impl Found {
         }
         output.lines(statements(&cluster.unchanged()))?;
         output.line(&format!("cluster {}", hex(&cluster.id().0)))?;
-        output.message("continue only if you expect exactly these members, and all founders see the same last line");
+        output.message("continue only if you expect exactly these members in these roles, and all founders see the same last line");
         for member in &members {
             output.message(&match member.code.role.kind() {
                 Role::Replica => format!("start the replica with `{}`", start_command(member)),
@@ -169,7 +164,7 @@ impl Found {
         let dir = &self.files.dir;
         let mut members = Vec::from_iter(Member::open(dir, Role::Replica)?);
         members.extend(Member::open(dir, Role::Client)?);
-        let missing = members.iter().find(|it| !self.codes.contains(&it.code));
+        let missing = members.iter().find(|member| !self.founders.contains(&member.code));
         let why = match missing {
             Some(member) => format!("the codes lack that of this host, {}", member.code),
             None if members.is_empty() => {

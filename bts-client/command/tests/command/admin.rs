@@ -47,7 +47,7 @@ fn admin_changes_need_a_majority_of_the_operators() {
     site.expect("ben admin change --to next.toml", 0, "done");
     site.expect("ann inp '(1)'", 4, "permission denied");
 
-    let replace = format!("admin change --remove replica-2 --add {new}");
+    let replace = format!("admin change --remove replica-2 --add-replica {new}");
     let shown = site.expect(&format!("ann {replace}"), 0, "- replica replica-2");
     assert!(shown.contains("+ replica replica-4"), "{shown}");
     site.expect(&format!("ben {replace}"), 0, "done");
@@ -56,6 +56,72 @@ fn admin_changes_need_a_majority_of_the_operators() {
     // A client can also start from a later cluster file.
     let later = "ann admin show > next.toml && mv next.toml cluster.toml && ann rdp '(1)'";
     site.expect(later, 0, "(1)");
+}
+
+#[test]
+fn admin_role_needs_the_word_of_each_approver() -> Outcome {
+    let mut site = Site::create(durable(1, &["ann", "ben", "eve"], &["ann", "ben"]));
+    site.threads = Some(Cluster::open_with_faulty(site.path(), 1, 0)?);
+    let replica = site.add_member("spy", JoinRole::Replica("127.0.0.1:9".into()));
+    let carol = site.add_member("carol", JoinRole::Client);
+    let change = "ann admin change --dry-run";
+    site.expect(&format!("{change} --add {replica}"), 2, "use --add-replica");
+    for line in [
+        format!("--add-operator={carol}"),
+        format!("{carol} --add-operator {carol}"),
+        format!("{carol}\n{replica}"),
+    ] {
+        site.expect(&format!("{change} --add '{line}'"), 2, "--add <CODE>");
+    }
+
+    let promote = r#"sed 's/^operators = ./&"eve", /' cluster.toml > promoted.toml"#;
+    site.expect(
+        &format!("{promote}; {change} --to promoted.toml"),
+        2,
+        "cannot add an operator (eve, key",
+    );
+    let table = format!(
+        "[[replica]]\nname = 'spy'\naddress = 'spy:1'\nkey = '{}'",
+        replica.key
+    );
+    let cluster = std::fs::read_to_string(site.file("cluster.toml"))?;
+    std::fs::write(site.file("grown.toml"), cluster + &table)?;
+    site.expect(
+        &format!("{change} --to grown.toml"),
+        2,
+        "cannot add a replica (spy, key",
+    );
+
+    // Ben approves only a client, so Ann's approval of an operator does not count.
+    site.expect(
+        &format!("ann admin change --add-operator {carol}"),
+        0,
+        "1 of 2",
+    );
+    site.until("ben admin pending", 0, "+ operator carol");
+    site.expect(&format!("ben admin change --add {carol}"), 0, "1 of 2");
+    site.expect(&format!("ann admin change --add {carol}"), 0, "done");
+    let backup = "bts --config carol.toml backup all";
+    site.expect(backup, 4, "not that of an operator");
+    let promote = format!("admin change --add-operator {carol}");
+    site.expect(
+        &format!("ann {promote} && ben {promote} && {backup}"),
+        0,
+        "saved",
+    );
+    Ok(())
+}
+
+#[test]
+fn admin_code_cannot_imitate_a_member() -> Outcome {
+    let mut site = Site::create(durable(1, &["ann", "eve"], &["ann"]));
+    site.threads = Some(Cluster::open_with_faulty(site.path(), 1, 0)?);
+    let mut code = site.add_member("stranger", JoinRole::Client);
+    for name in ["Ann", "eve", "replica-0", "rep1ica_O"] {
+        code.name = name.into();
+        site.expect(&format!("ann admin change --add {code}"), 2, "too similar");
+    }
+    Ok(())
 }
 
 /// R-9.8: the client signs its write only when it knows the current generation.
@@ -76,7 +142,8 @@ fn admin_changes_are_remembered_by_the_clients_that_saw_them() {
     let replica = site.add_member("replica-1", JoinRole::Replica(address));
     let carol = site.add_member("carol", JoinRole::Client);
     site.threads = Some(Cluster::open_with_faulty(site.path(), 2, 0).expect("settings"));
-    let change = format!("ann admin change --remove replica-0 --add {replica} --add {carol}");
+    let change =
+        format!("ann admin change --remove replica-0 --add-replica {replica} --add {carol}");
     site.expect(&change, 0, "done");
     site.expect("ben tasks work q --until-empty --from carol -- cat", 0, "");
     site.stop(0);

@@ -65,17 +65,25 @@ impl Hosts {
 
     fn found(&mut self, addresses: &[String]) -> Outcome {
         fs::write(self.homes.path().join("lab.crt"), self.authority.pem())?;
-        let mut codes = self.run("ann", "join --new --name ann --operator", 0, "client.csr");
+        let ann = self.run("ann", "join --new --name ann", 0, "client.csr");
+        let mut replicas = String::new();
         for (host, address) in REPLICAS.iter().zip(addresses) {
             let line = format!("join --new --name {host} --replica {address}");
-            codes += &self.run(host, &line, 0, "bts found");
+            let code = self.run(host, &line, 0, "bts found");
+            let as_client = format!("found --add-operator {ann} --add {code}");
+            self.run(host, &as_client, 2, "use --add-replica");
+            replicas += &format!("--add-replica {code}");
         }
+        let without_operator = format!("found {replicas} --add {ann}");
+        self.run("ann", &without_operator, 2, "--add-operator");
+        let codes = format!("{replicas} --add-operator {ann}");
         let found = format!("found {codes} --authority ../lab.crt");
         self.run("ann", &found, 4, "the certificate of ann is self-signed");
         self.run("eve", &found, 2, "run `bts join --new` first");
         self.certify("ann", "client")?;
         let found = format!("{found} --certificate new.crt");
         let shown = self.run("ann", &found, 0, "the same last line");
+        assert!(shown.contains("\noperator ann, key "), "{shown}");
         for host in REPLICAS {
             self.certify(host, "replica")?;
             assert_eq!(self.run(host, &found, 0, "`bts replica`"), shown);
@@ -143,7 +151,7 @@ fn join_founds_a_cluster_adds_a_client_and_replaces_a_replica() -> Outcome {
     hosts.start("new")?;
     hosts.run(
         "ann",
-        &format!("admin change --remove oslo --add {code}"),
+        &format!("admin change --remove oslo --add-replica {code}"),
         0,
         "",
     );
