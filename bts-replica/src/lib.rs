@@ -51,7 +51,7 @@ mod writer;
 
 pub use files::{lie_about_files, restore_file};
 pub use liar::Liar;
-pub use reconfiguration::create_data_dir;
+pub use reconfiguration::{create_data_dir, mark_restored};
 pub use restore::replica;
 pub use run::{run, serve};
 pub use run_error::RunError;

@@ -60,6 +60,30 @@ pub fn key_path(dir: &Path, name: &str) -> PathBuf {
     dir.join(format!("{name}.key"))
 }
 
+/// Replaces a file without secrets that the user may have edited. Keeps its earlier text in a new file `<name>.old-<number>`, and
+/// returns the path of that copy. Follows symbolic links, so that all users of the file see the new text.
+pub fn replace_and_keep(path: &Path, text: &str) -> Result<PathBuf, DirectoryError> {
+    let file = fs::canonicalize(path).map_err(|source| DirectoryError::Read {
+        file: path.into(),
+        source,
+    })?;
+    let dir = file.parent().unwrap_or(Path::new("."));
+    let numbered = |number: u64| {
+        let mut name = file.clone().into_os_string();
+        name.push(format!(".old-{number}"));
+        PathBuf::from(name)
+    };
+    let mut number = 1;
+    while numbered(number).symlink_metadata().is_ok() {
+        number += 1;
+    }
+    let earlier = (numbered(number), read(file.clone())?, Visibility::Public);
+    write_files(dir, &[earlier], Existing::Keep)?;
+    let new = (file.clone(), text.into(), Visibility::Public);
+    write_files(dir, &[new], Existing::Replace)?;
+    Ok(numbered(number))
+}
+
 /// Whether a file is readable only by its owner.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Visibility {

@@ -6,6 +6,7 @@
 //! | `generation-N` | the store that began in generation N. Its name is `generation.new` until it is complete |
 //! | `changes` | the transitions, and the archives of the last reconfiguration and backup |
 //! | `files` | the large values of clients |
+//! | `restored` | the number of the configuration for which `bts restore` has created the directory, if it has |
 //! | `version` | the version of all this data |
 
 use std::cell::{OnceCell, RefCell};
@@ -30,6 +31,7 @@ use crate::store::{
 };
 
 const STORE_PREFIX: &str = "generation-";
+const RESTORED: &str = "restored";
 /// Archives leave this much of the disk free, so that the replica can still store its votes.
 const RESERVE_BYTES: u64 = 4 << 20;
 
@@ -134,6 +136,19 @@ impl DataDir {
     pub(crate) fn newest_store(&self) -> Result<u64, StoreError> {
         let numbers = numbers_in(&self.0, STORE_PREFIX)?;
         Ok(numbers.last().copied().unwrap_or(0))
+    }
+
+    /// Returns the number of the configuration for which a restore has created this directory, or 0.
+    pub(super) fn restored_configuration(&self) -> Result<u64, StoreError> {
+        let path = self.0.join(RESTORED);
+        let text = match fs::read_to_string(&path) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
+            read => read.map_err(io_error(&path, "read"))?,
+        };
+        let what = "it holds no number".into();
+        text.trim()
+            .parse()
+            .or(Err(StoreError::Damaged { path, what }))
     }
 
     /// Returns the limit of a store here.
@@ -315,6 +330,19 @@ pub fn create_data_dir<T>(
     }
     let _lock = LockedDir::for_process(path)?;
     DataDir(path.to_owned()).with_archives(|files| Ok(fill(files)))
+}
+
+/// Ties a new data directory to a restored configuration. A replica then refuses to use it with an earlier cluster file, which may
+/// admit excluded members.
+pub fn mark_restored(dir: &Path, configuration: &Configuration) -> Result<(), StoreError> {
+    let path = dir.join(RESTORED);
+    let write = || {
+        let mut file = File::create_new(&path)?;
+        writeln!(file, "{}", configuration.number())?;
+        file.sync_all()?;
+        sync_dir(dir)
+    };
+    write().map_err(io_error(&path, "write"))
 }
 
 /// Creates a store with the initial state of a configuration.

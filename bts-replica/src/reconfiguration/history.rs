@@ -51,6 +51,11 @@ impl History {
             }
             history.add(transition);
         }
+        if history.settings.cluster.configuration().number() < dir.restored_configuration()? {
+            return Err(wrong(
+                "the cluster file is older than the restore: use the file that `bts restore` has written",
+            ));
+        }
         match stored.newest_store > history.store_number() {
             true => Err(wrong(
                 "the data is newer than the cluster file: use the newest cluster file",

@@ -14,13 +14,14 @@ use clap::{Parser, Subcommand};
 
 use crate::admin::Admin;
 use crate::authors::ShowAuthors;
-use crate::backup::{Backup, Restore};
+use crate::backup::Backup;
 use crate::console::ConsoleOptions;
 use crate::evidence::Evidence;
 use crate::exit::{Exit, Failure};
 use crate::hold::{Lock, Program, Semaphore};
 use crate::join::{self, Found, Join};
 use crate::keys::{CounterCommand, KeyCommand, LogCommand, NamedValue};
+use crate::restore::Restore;
 use crate::seal::{self, SealCommand};
 use crate::tasks;
 use crate::up::{self, LIAR_COMMAND, Up, demo};
@@ -131,6 +132,10 @@ pub(crate) enum Command {
     /// Save all data of the cluster, as of one instant, in a new file. Only for operators
     Backup(Backup),
     /// Prepare a cluster to start again from a backup. Needs no running cluster
+    ///
+    /// Members and rights come from two sources: the BACKUP, and the cluster FILE. The CLIENT of --config is a third source if it
+    /// remembers a later change. By default, nobody gets a right that one source denies. The command prints a table of the
+    /// differences, with the result in the column RESTORED.
     Restore(Restore),
     /// Show the state of each replica. Operators of the cluster see more than other clients
     ///

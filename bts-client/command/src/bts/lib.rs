@@ -24,6 +24,7 @@ mod printer;
 mod process_tree;
 mod program;
 mod progress;
+mod restore;
 mod seal;
 mod serve;
 mod signals;
@@ -97,7 +98,7 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
             check: Some(check), ..
         }) => return evidence::check(check, &args.config, output),
         Command::Verify(it) => return it.run(args.space.clone(), output),
-        Command::Restore(it) => return it.run(output),
+        Command::Restore(restore) => return restore.run(&args.config, output),
         Command::Found(it) => return it.run(output),
         Command::Replica | Command::Certs => {
             return Err(Failure::new(

@@ -1,5 +1,6 @@
 //! `bts backup` and `bts restore`.
 
+mod rights;
 mod tasks;
 
 use std::fs;

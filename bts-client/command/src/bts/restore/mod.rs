@@ -1,0 +1,114 @@
+//! `bts restore`: turns a backup into a data directory and a cluster file.
+
+mod plan;
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use bts_certs::directory::replace_and_keep;
+use bts_client::Config;
+use bts_client::backup::Backup;
+use bts_link::cluster::Cluster;
+use bts_replica::StoreError;
+
+use crate::backup::failure;
+use crate::exit::{Exit, Failure};
+use crate::output::Output;
+use plan::{Choices, Sources};
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Restore {
+    /// A file that `bts backup` has created
+    file: PathBuf,
+    /// The cluster file. The command replaces it with that of the restored cluster, and keeps a copy beside it
+    #[arg(long, value_name = "FILE")]
+    cluster: PathBuf,
+    /// The data directory to create, for one of the replicas. The others fetch the data from it
+    #[arg(long, value_name = "DIR")]
+    data_dir: PathBuf,
+    #[command(flatten)]
+    choices: Choices,
+    /// Print how the sources differ, but write nothing
+    #[arg(long)]
+    dry_run: bool,
+}
+
+impl Restore {
+    /// `settings` are those of this computer's client, and need not exist.
+    pub(crate) fn run(&self, settings: &Path, output: &Output) -> Result<Exit, Failure> {
+        let saved = Backup::open(&self.file).map_err(failure)?;
+        let planned = self.plan(&saved, settings, output)?;
+        if self.dry_run {
+            output.message("nothing was written: run the command without --dry-run to restore");
+            return Ok(Exit::Done);
+        }
+        let existed = self.data_dir.exists();
+        let restored =
+            bts_replica::create_data_dir(&self.data_dir, |files| saved.restore(&planned, files));
+        let restored = restored.map_err(|error| Failure::new(Exit::Failed, error))?;
+        let restored = restored.map_err(failure);
+        let finished = restored.and_then(|cluster| self.finish(&saved, &cluster));
+        // The directory was empty, and holds nothing that can be used.
+        let copy = finished.inspect_err(|_| {
+            clear(&self.data_dir);
+            if !existed {
+                let _ = fs::remove_dir(&self.data_dir);
+            }
+        })?;
+        output.message(&format!(
+            "the earlier cluster file is now {}",
+            copy.display()
+        ));
+        let cluster = self.cluster.display();
+        let data_dir = self.data_dir.display();
+        output.line(&format!(
+            "restored: give {cluster} to all replicas and clients, and {data_dir} to one replica. Start the others with empty data directories"
+        ))?;
+        Ok(Exit::Done)
+    }
+
+    /// Prints how the sources differ. Returns the replicas and the policy of the restored cluster.
+    fn plan(&self, saved: &Backup, settings: &Path, output: &Output) -> Result<Cluster, Failure> {
+        let file = Cluster::load(&self.cluster);
+        let file = file.map_err(|error| Failure::new(Exit::Usage, error))?;
+        let client = Config::load(settings).ok();
+        let client = client.map(|config| config.cluster().unchanged());
+        let sources = Sources::new(saved.cluster().unchanged(), file.unchanged(), client);
+        let plan = sources.plan(self.choices);
+        let differences = sources.differences(plan.as_ref().ok());
+        output.lines(&differences)?;
+        let plan = plan.map_err(|conflict| Failure::new(Exit::Usage, conflict))?;
+        output.message(if differences.is_empty() {
+            "the backup and the cluster file have the same members and rights"
+        } else {
+            "the restored cluster has the members and rights in the column RESTORED: see --policy in `bts restore --help`"
+        });
+        let planned = Cluster::new(file.id(), plan.faults, &plan.replicas, &plan.policy);
+        planned.map_err(|error| {
+            let why = format!("the chosen replicas and policy do not fit together: {error}");
+            Failure::new(Exit::Usage, why)
+        })
+    }
+
+    /// Completes the data directory, and replaces the cluster file. Returns the path of the earlier file.
+    fn finish(&self, saved: &Backup, restored: &Cluster) -> Result<PathBuf, Failure> {
+        let files = saved
+            .restore_files(|file, bytes| bts_replica::restore_file(&self.data_dir, file, bytes));
+        files.map_err(failure)?.map_err(|error| match error {
+            StoreError::Other(_) => Failure::new(Exit::Usage, error),
+            _ => Failure::new(Exit::Failed, error),
+        })?;
+        let marked = bts_replica::mark_restored(&self.data_dir, restored.configuration());
+        marked.map_err(|error| Failure::new(Exit::Failed, error))?;
+        let replaced = replace_and_keep(&self.cluster, &restored.to_toml());
+        replaced.map_err(|error| Failure::new(Exit::Failed, error))
+    }
+}
+
+/// Deletes the contents of a directory, as far as possible. The directory itself may be a mount point or a link of the user.
+fn clear(directory: &Path) {
+    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
+        let path = entry.path();
+        let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
+    }
+}
