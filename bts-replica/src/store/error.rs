@@ -33,6 +33,16 @@ pub enum StoreError {
         /// The replica that tried to open it.
         ours: String,
     },
+    /// The directory has files, but no replica has used it.
+    #[error(
+        "{path} is not the data directory of a replica, and is not empty: it contains `{name}`. Nothing was changed. A \
+         new replica needs an empty directory"
+    )]
+    NotADataDir {
+        path: PathBuf,
+        /// One of its files.
+        name: String,
+    },
     /// Another release has written the data directory.
     #[error(
         "{path} has {found}, but this program reads version {DATA_VERSION}. Nothing was changed. Use the release of \

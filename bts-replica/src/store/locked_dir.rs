@@ -24,6 +24,13 @@ pub(crate) struct LockedDir {
     lock: File,
 }
 
+/// What a usable data directory contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Contents {
+    Nothing,
+    Data,
+}
+
 /// The state of a write-ahead log when it was closed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Closed {
@@ -61,12 +68,12 @@ impl LockedDir {
     }
 
     /// Creates a data directory if necessary, and keeps other replicas out of it. This lock is separate from that of a store,
-    /// because a replica has no open store during a change of the configuration. Writes nothing into a directory of another version.
+    /// because a replica has no open store during a change of the configuration. Writes nothing into a directory of another version,
+    /// or one with the files of others.
     pub(crate) fn for_process(path: &Path) -> Result<Self, StoreError> {
         create(path).map_err(io_error(path, "create the directory"))?;
-        check_version(path)?;
-        let version = path.join(VERSION);
-        if !version.exists() {
+        if check_version(path)? == Contents::Nothing {
+            let version = path.join(VERSION);
             let written = write_whole(&version, format!("{DATA_VERSION}\n").as_bytes());
             written
                 .and_then(|()| sync_dir(path))
@@ -161,12 +168,12 @@ impl LockedDir {
     }
 }
 
-/// Fails if a data directory has data of another version. Only reads.
-pub(crate) fn check_version(dir: &Path) -> Result<(), StoreError> {
+/// Fails if a data directory has data of another version, or is not empty before its first use. Only reads.
+pub(crate) fn check_version(dir: &Path) -> Result<Contents, StoreError> {
     let file = dir.join(VERSION);
     let found = match fs::read(&file) {
         Ok(text) => match String::from_utf8_lossy(&text).trim().parse::<u16>() {
-            Ok(DATA_VERSION) => return Ok(()),
+            Ok(DATA_VERSION) => return Ok(Contents::Data),
             Ok(other) => format!("data version {other}"),
             Err(_) => format!("no number in its file `{VERSION}`"),
         },
@@ -175,10 +182,24 @@ pub(crate) fn check_version(dir: &Path) -> Result<(), StoreError> {
         }
         // The version is durable before the first lock is made.
         Err(_) if dir.join(PROCESS_LOCK).exists() => format!("data without a file `{VERSION}`"),
-        Err(_) => return Ok(()),
+        Err(_) => return check_is_unused(dir).map(|()| Contents::Nothing),
     };
     let path = dir.to_owned();
     Err(StoreError::Version { path, found })
+}
+
+/// Fails if a directory has files. A replica replaces and deletes files by their names, so it must not share a directory.
+fn check_is_unused(dir: &Path) -> Result<(), StoreError> {
+    for entry in fs::read_dir(dir).map_err(io_error(dir, "read"))? {
+        let name = entry.map_err(io_error(dir, "read"))?.file_name();
+        let name = name.to_string_lossy().into_owned();
+        // File systems add hidden names and `lost+found`, which a replica never uses. A crash may leave `version.new`.
+        if !name.starts_with('.') && name != "lost+found" && name != "version.new" {
+            let path = dir.to_owned();
+            return Err(StoreError::NotADataDir { path, name });
+        }
+    }
+    Ok(())
 }
 
 /// Returns a function that converts an I/O error of a file.

@@ -60,7 +60,7 @@ pub(crate) use disk::{DiskStore, StateAtOpen};
 pub(crate) use disk_space::{STORE_BYTES_MIN, StoreLimit, headroom_of};
 pub use error::StoreError;
 pub(crate) use format::StoreIdentity;
-pub(crate) use locked_dir::{LockedDir, check_version, io_error};
+pub(crate) use locked_dir::{Contents, LockedDir, check_version, io_error};
 pub(crate) use memory::MemoryStore;
 pub(crate) use wal_files::Totals;
 
