@@ -15,7 +15,7 @@ use crate::code::{JoinCode, JoinCodeError, JoinRole};
 use crate::deployment::{CLUSTER, settings_path};
 use crate::directory::{
     DirectoryError, Existing, Visibility, certificate_path, identity_files, key_path,
-    load_identity, read, write_files,
+    load_identity, read, replace_and_keep, write_files,
 };
 use crate::key::PrivateKey;
 use crate::newcomers::{AdmissionError, Newcomers, check_is_new, knows_key};
@@ -44,6 +44,8 @@ pub enum JoinError {
     Occupied { file: PathBuf, other: String },
     #[error("{} is the file of another cluster: choose another directory with --dir. To leave that cluster instead, delete this file, the .transitions file beside it, and the data directory of a replica", .0.display())]
     OtherCluster(PathBuf),
+    #[error("{} exists without a private key beside it, and was not touched: move it away, or choose another directory with --dir", .0.display())]
+    Foreign(PathBuf),
     #[error(transparent)]
     Admission(#[from] AdmissionError),
     #[error("the codes do not make a cluster: {0}")]
@@ -76,11 +78,28 @@ impl Member {
                 other: earlier.map_or("another member".into(), |it| it.to_string()),
             });
         }
+        let request = member.signing_request();
+        let is_generated = |code: &JoinCode| {
+            read(request.clone()).is_ok_and(|text| text == key.signing_request(code))
+        };
+        // The user may have edited the request, or made it with other tools.
+        let keeps_request = request.symlink_metadata().is_ok()
+            && !earlier.iter().chain([&member.code]).any(is_generated);
+        if keeps_request && !file.exists() {
+            return Err(JoinError::Foreign(request));
+        }
+        let certificate = certificate_path(dir, stem);
+        if certificate.exists() && !file.exists() {
+            return Err(JoinError::Foreign(certificate));
+        }
         let mut missing = Vec::from(identity_files(dir, stem, name, &key));
         missing.retain(|(path, ..)| !path.exists());
         write_files(dir, &missing, Existing::Keep)?;
-        member.write("csr", key.signing_request(&member.code))?;
-        member.write("code", format!("{}\n", member.code))?;
+        if !keeps_request {
+            member.write("csr", key.signing_request(&member.code), Existing::Replace)?;
+        }
+        let existing = earlier.map_or(Existing::Keep, |_| Existing::Replace);
+        member.write("code", format!("{}\n", member.code), existing)?;
         Ok(member)
     }
 
@@ -111,8 +130,12 @@ impl Member {
     }
 
     /// Stores the cluster file, and the settings unless they exist. `certificate` is a chain in PEM that replaces the member's own.
-    /// Changes nothing unless the authorities of the cluster accept the certificate.
-    pub fn enter(&self, cluster: &Cluster, certificate: Option<&str>) -> Result<(), JoinError> {
+    /// Changes nothing unless the authorities of the cluster accept the certificate. Returns the copies of the files that it replaces.
+    pub fn enter(
+        &self,
+        cluster: &Cluster,
+        certificate: Option<&str>,
+    ) -> Result<Vec<PathBuf>, JoinError> {
         self.check_name(cluster)?;
         let file = settings_path(&self.dir, CLUSTER);
         let known = file.exists().then(|| Cluster::load(&file)).transpose()?;
@@ -120,18 +143,27 @@ impl Member {
             return Err(JoinError::OtherCluster(file));
         }
         self.check_certificate(cluster, certificate)?;
-        if let Some(chain) = certificate {
-            self.write("crt", chain.into())?;
+        let mut copies = Vec::new();
+        if let Some(chain) = certificate
+            && read(self.file("crt"))? != chain
+        {
+            copies.push(replace_and_keep(&self.file("crt"), chain)?);
         }
-        let generation = |it: &Cluster| it.configuration().generation().number;
-        if known.is_none_or(|it| generation(&it) < generation(cluster)) {
-            let new = (file, cluster.to_toml(), Visibility::Public);
-            write_files(&self.dir, &[new], Existing::Replace)?;
+        let generation = |cluster: &Cluster| cluster.configuration().generation().number;
+        match known {
+            None => {
+                let new = (file, cluster.to_toml(), Visibility::Public);
+                write_files(&self.dir, &[new], Existing::Keep)?;
+            }
+            Some(known) if generation(&known) < generation(cluster) => {
+                copies.push(replace_and_keep(&file, &cluster.to_toml())?);
+            }
+            Some(_) => {}
         }
-        match self.settings().exists() {
-            true => Ok(()),
-            false => self.write("toml", self.new_settings()),
+        if !self.settings().exists() {
+            self.write("toml", self.new_settings(), Existing::Keep)?;
         }
+        Ok(copies)
     }
 
     /// Fails early for a client that the operators could not add. A new replica may take over the name of the one that it replaces.
@@ -183,9 +215,9 @@ impl Member {
         )
     }
 
-    fn write(&self, ending: &str, text: String) -> Result<(), JoinError> {
+    fn write(&self, ending: &str, text: String, existing: Existing) -> Result<(), JoinError> {
         let file = (self.file(ending), text, Visibility::Public);
-        Ok(write_files(&self.dir, &[file], Existing::Replace)?)
+        Ok(write_files(&self.dir, &[file], existing)?)
     }
 
     fn file(&self, ending: &str) -> PathBuf {

@@ -81,7 +81,9 @@ impl Cluster {
         wrap: impl Fn(u32, Replica) -> Machine + Clone + Send + 'static,
     ) -> Result<Self, ClusterError> {
         fs::create_dir_all(directory)?;
-        let lock = File::create(directory.join("lock"))?;
+        let mut options = File::options();
+        options.write(true).create(true).truncate(false);
+        let lock = options.open(directory.join("lock"))?;
         let replicas = match lock.try_lock() {
             Ok(()) => replicas,
             Err(TryLockError::WouldBlock) => 0,

@@ -182,7 +182,7 @@ pub(crate) enum Command {
     /// Print a script for tab completion in your shell
     Completions { shell: clap_complete::Shell },
     /// Write the manual pages into a directory, such as ~/.local/share/man/man1
-    Man { directory: PathBuf },
+    Man(crate::manual::Pages),
 }
 
 /// The commands that also work in a sealed space.

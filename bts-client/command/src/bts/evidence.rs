@@ -1,6 +1,6 @@
 //! `bts evidence`: saves evidence against replicas that have lied, and checks it without a connection.
 
-use std::fs::OpenOptions;
+use std::fs::{self, OpenOptions};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use crate::output::Output;
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Evidence {
-    /// The file to which the evidence is appended
+    /// The file to which the evidence is appended. It must not contain anything else
     #[arg(long, short, value_name = "FILE", default_value = "evidence.txt")]
     output: PathBuf,
     #[command(subcommand)]
@@ -42,6 +42,15 @@ pub(crate) async fn save(
     within: Duration,
     output: &Output,
 ) -> Result<Exit, Failure> {
+    // Reading a pipe or a terminal could block.
+    if options.output.is_file() {
+        let earlier = fs::read(&options.output);
+        let earlier = earlier.map_err(|error| Failure::cannot("read", &options.output, error))?;
+        if !has_only_evidence(&String::from_utf8_lossy(&earlier)) {
+            let why = "it is not a file of evidence. Name another file with --output";
+            return Err(Failure::cannot("append to", &options.output, why));
+        }
+    }
     let proofs = client.evidence(within).await?;
     if proofs.is_empty() {
         output.message("the replicas that answered have no evidence against any replica");
@@ -87,6 +96,19 @@ pub(crate) fn check(
         .map_err(|error| Failure::new(Exit::NotFound, format!("{}: {error}", file.display())))?;
     print(&proofs, output)?;
     Ok(Exit::Done)
+}
+
+/// Returns whether a text is empty, or has the form of saved evidence of any release: comments, and lines `VERSION:HEX`.
+fn has_only_evidence(text: &str) -> bool {
+    let is_evidence = |line: &str| {
+        line.split_once(':').is_some_and(|(version, hex)| {
+            version.parse::<u16>().is_ok() && hex.bytes().all(|byte| byte.is_ascii_hexdigit())
+        })
+    };
+    let is_comment = |line: &str| line.is_empty() || line.starts_with('#');
+    let lines = || text.lines().map(str::trim);
+    text.is_empty()
+        || (lines().any(is_evidence) && lines().all(|line| is_evidence(line) || is_comment(line)))
 }
 
 fn print(proofs: &[VerifiedEvidence], output: &Output) -> Result<(), Failure> {

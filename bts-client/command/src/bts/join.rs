@@ -8,6 +8,7 @@ use bts_certs::join::{self, JoinError, Member};
 use bts_certs::{JoinRole, Newcomers};
 use bts_client::admin::Operator;
 use bts_client::{Client, Config, ErrorKind};
+use bts_link::cluster::Cluster;
 use bts_link::{Identity, Invitation, InvitationError, Role, hex, read_authorities, xdg};
 
 use crate::admin::statements;
@@ -99,7 +100,7 @@ impl Join {
             return Ok(Exit::Done);
         };
         let cluster = invitation.fetch(&member.identity()?).await?;
-        member.enter(&cluster, certificate.as_deref())?;
+        enter(&member, &cluster, certificate.as_deref(), output)?;
         output.line(&member.code.to_string())?;
         if member.code.role.kind() == Role::Replica {
             let start = start_command(&member);
@@ -139,9 +140,9 @@ impl Found {
         let is_holder = |it: &&Member| holder.as_ref().is_some_and(|own| own.key == it.code.key.0);
         // If the certificate is that of no member, the first one reports this.
         let certified = members.iter().find(is_holder).unwrap_or(&members[0]);
-        certified.enter(&cluster, certificate.as_deref())?;
+        enter(certified, &cluster, certificate.as_deref(), output)?;
         for member in &members {
-            member.enter(&cluster, None)?;
+            enter(member, &cluster, None, output)?;
         }
         output.lines(statements(&cluster.unchanged()))?;
         output.line(&format!("cluster {}", hex(&cluster.id().0)))?;
@@ -164,7 +165,9 @@ impl Found {
         let dir = &self.files.dir;
         let mut members = Vec::from_iter(Member::open(dir, Role::Replica)?);
         members.extend(Member::open(dir, Role::Client)?);
-        let missing = members.iter().find(|member| !self.founders.contains(&member.code));
+        let missing = members
+            .iter()
+            .find(|member| !self.founders.contains(&member.code));
         let why = match missing {
             Some(member) => format!("the codes lack that of this host, {}", member.code),
             None if members.is_empty() => {
@@ -190,6 +193,18 @@ impl Files {
         };
         self.certificate.as_deref().map(read).transpose()
     }
+}
+
+fn enter(
+    member: &Member,
+    cluster: &Cluster,
+    certificate: Option<&str>,
+    output: &Output,
+) -> Result<(), Failure> {
+    for copy in member.enter(cluster, certificate)? {
+        output.message(&format!("a replaced file is kept as {}", copy.display()));
+    }
+    Ok(())
 }
 
 async fn until_added(member: &Member) -> Result<(), Failure> {

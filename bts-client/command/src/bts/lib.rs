@@ -107,8 +107,8 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
             ));
         }
         Command::DemoLiar => return up::lie(&args.config),
-        Command::Completions { shell } => return manual::completions(*shell),
-        Command::Man { directory } => return manual::pages(directory),
+        Command::Completions { shell } => return manual::completions(*shell, help::command()),
+        Command::Man(pages) => return pages.write(help::command()),
         _ => {}
     }
     // The runtime's worker thread runs tasks, even while a slow reader of stdout blocks the main thread.
@@ -233,7 +233,7 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         | Command::DemoLiar
         | Command::Bench(_)
         | Command::Completions { .. }
-        | Command::Man { .. }
+        | Command::Man(_)
         | Command::Replica
         | Command::Certs => {
             unreachable!("`run` handles this command")

@@ -1,24 +1,92 @@
 //! `bts completions` and `bts man`. Both generate their output from the definition of the command line.
 
-use std::path::Path;
+use std::fs::{self, File};
+use std::io::{self, ErrorKind, Write};
+use std::path::{Path, PathBuf};
 
+use bts_core::hash::FileId;
+use clap::Command;
 use clap_complete::Shell;
+use clap_mangen::Man;
 
 use crate::exit::{Exit, Failure};
-use crate::help;
 
-pub(crate) fn completions(shell: Shell) -> Result<Exit, Failure> {
+/// The last line of each page is a comment that begins so. The hash of all earlier lines follows.
+const MARK: &str = r#".\" Written by `bts man`: "#;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Pages {
+    directory: PathBuf,
+    /// Also replace files that `bts man` has not written, or that were edited since
+    #[arg(long)]
+    overwrite: bool,
+}
+
+pub(crate) fn completions(shell: Shell, mut command: Command) -> Result<Exit, Failure> {
     // `generate` would panic if stdout is closed.
     let mut script = Vec::new();
-    clap_complete::generate(shell, &mut help::command(), "bts", &mut script);
-    let printed = std::io::Write::write_all(&mut std::io::stdout(), &script);
+    clap_complete::generate(shell, &mut command, "bts", &mut script);
+    let printed = io::stdout().write_all(&script);
     printed.map_err(|error| Failure::new(Exit::Failed, format!("cannot print: {error}")))?;
     Ok(Exit::Done)
 }
 
-pub(crate) fn pages(directory: &Path) -> Result<Exit, Failure> {
-    let written = std::fs::create_dir_all(directory)
-        .and_then(|()| clap_mangen::generate_to(help::command(), directory));
-    written.map_err(|error| Failure::cannot("write to", directory, error))?;
-    Ok(Exit::Done)
+impl Pages {
+    pub(crate) fn write(&self, command: Command) -> Result<Exit, Failure> {
+        let mut command = command.disable_help_subcommand(true);
+        command.build();
+        let path_of = |page: &Man| self.directory.join(page.get_filename());
+        let pages = pages_of(&command);
+        let foreign = pages.iter().map(path_of).find(|path| is_foreign(path));
+        if let Some(path) = foreign
+            && !self.overwrite
+        {
+            let why =
+                "`bts man` has not written this text. Move the file away, or pass --overwrite";
+            return Err(Failure::cannot("replace", &path, why));
+        }
+        let created = fs::create_dir_all(&self.directory);
+        created.map_err(|error| Failure::cannot("write to", &self.directory, error))?;
+        for page in &pages {
+            let path = path_of(page);
+            write_page(page, &path).map_err(|error| Failure::cannot("write", &path, error))?;
+        }
+        Ok(Exit::Done)
+    }
+}
+
+fn pages_of(command: &Command) -> Vec<Man> {
+    let shown = command.get_subcommands().filter(|sub| !sub.is_hide_set());
+    let mut pages = Vec::from_iter(shown.flat_map(pages_of));
+    pages.push(Man::new(command.clone()));
+    pages
+}
+
+/// Returns whether the path exists, and is anything but an unchanged page of any release.
+fn is_foreign(path: &Path) -> bool {
+    let Ok(metadata) = path.symlink_metadata() else {
+        return false;
+    };
+    !metadata.is_file() || !fs::read_to_string(path).is_ok_and(|text| is_marked(&text))
+}
+
+fn is_marked(text: &str) -> bool {
+    let parts = text.rsplit_once(MARK);
+    parts.is_some_and(|(page, _)| marked(page) == text)
+}
+
+fn marked(page: &str) -> String {
+    let hash = bts_link::hex(&FileId::of(page.as_bytes()).hash.0);
+    format!("{page}{MARK}{hash}\n")
+}
+
+/// Replaces a link itself, and leaves its target alone.
+fn write_page(page: &Man, path: &Path) -> io::Result<()> {
+    let mut bytes = Vec::new();
+    page.render(&mut bytes)?;
+    let text = marked(&String::from_utf8_lossy(&bytes));
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != ErrorKind::NotFound => Err(error),
+        _ => File::create_new(path)?.write_all(text.as_bytes()),
+    }
 }

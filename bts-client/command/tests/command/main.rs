@@ -18,3 +18,4 @@ mod shell_tasks;
 mod site;
 mod unchanged;
 mod up;
+mod user_files;
