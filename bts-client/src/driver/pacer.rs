@@ -47,6 +47,7 @@ impl Pacer {
         let written = |new: &NewTuple| encoded_len(&new.tuple) + OVERHEAD_BYTES;
         let bytes = match &op {
             Op::Out { new, .. } => written(new),
+            Op::OutDraft { draft, .. } => written(&draft.unfinished),
             Op::CompareAndSwap {
                 replacement: Some(new),
                 ..

@@ -29,7 +29,7 @@ use crate::time::{Span, Time};
 use crate::verified::VerifiedRoots;
 
 pub use op::{
-    Counts, KeyVersion, ListedPart, Op, Outcome, Replace, Reserved, TakeCallback, Wanted,
+    Counts, Draft, KeyVersion, ListedPart, Op, Outcome, Replace, Reserved, TakeCallback, Wanted,
     WatchEvent,
 };
 

@@ -41,11 +41,27 @@ impl fmt::Debug for TakeCallback {
     }
 }
 
+/// A tuple that depends on the id of its own entry, such as one that contains a signature of this id.
+pub struct Draft {
+    /// Has about the length of the final tuple, and the same attributes.
+    pub unfinished: NewTuple,
+    /// Returns the final tuple for this version 0.
+    pub finish: Box<dyn FnOnce(&VersionId) -> NewTuple + Send>,
+}
+
+impl fmt::Debug for Draft {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.unfinished.fmt(f)
+    }
+}
+
 /// An operation that a caller can invoke.
 #[derive(Debug)]
 pub enum Op {
     /// Writes a tuple.
     Out { space: SpaceName, new: NewTuple },
+    /// Chooses the id of a new entry, and then writes the tuple for it.
+    OutDraft { space: SpaceName, draft: Draft },
     /// Reads a matching tuple. Blocks if `wait` is set.
     Read {
         space: SpaceName,
@@ -147,6 +163,7 @@ impl Op {
             Self::List { .. }
             | Self::Count { .. }
             | Self::Out { .. }
+            | Self::OutDraft { .. }
             | Self::Spaces { .. }
             | Self::Inspect
             | Self::Settle
@@ -158,7 +175,7 @@ impl Op {
     /// Returns the name of the operation in traces, or `None` if it is not traced.
     pub fn trace_name(&self) -> Option<&'static str> {
         Some(match self {
-            Self::Out { .. } => "out",
+            Self::Out { .. } | Self::OutDraft { .. } => "out",
             Self::Read { wait: true, .. } => "rd",
             Self::Read { wait: false, .. } => "rdp",
             Self::Take { wait, with, .. } => match (with, wait) {
@@ -189,6 +206,7 @@ impl Op {
             | Self::Turn { template, .. }
             | Self::Watch { template, .. } => Some(template),
             Self::Out { .. }
+            | Self::OutDraft { .. }
             | Self::Spaces { .. }
             | Self::Inspect
             | Self::Settle

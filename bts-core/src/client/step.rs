@@ -280,11 +280,13 @@ impl Step<'_> {
     pub(super) fn queue_entry(
         &mut self,
         space: SpaceName,
-        new: NewTuple,
+        tuple_for: impl FnOnce(&VersionId) -> NewTuple,
     ) -> Result<VersionId, Malformed> {
         let me = self.shared.me;
+        let id = VersionId::written(space, me.key, me.session, self.shared.next_seq);
+        let new = tuple_for(&id);
         let payload = EntryPayload {
-            id: VersionId::written(space, me.key, me.session, self.shared.next_seq),
+            id,
             tuple: new.tuple,
             attributes: new.attributes,
         };

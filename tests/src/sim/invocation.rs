@@ -160,7 +160,8 @@ pub(super) fn describe(op: Op, swap_results: &SwapResults) -> (SpaceName, Call, 
             ref template,
             ..
         } => (space.clone(), Call::List(template.clone()), false, op),
-        Op::Get { .. }
+        Op::OutDraft { .. }
+        | Op::Get { .. }
         | Op::Turn { .. }
         | Op::Reserve(_)
         | Op::CompareAndSwap { .. }

@@ -104,7 +104,8 @@ pub(super) fn begin(step: &mut Step<'_>, op: Op) -> Result<Box<dyn Operation>, M
         template.check()?;
     }
     Ok(match op {
-        Op::Out { space, new } => Box::new(Out::begin(step, space, new)?),
+        Op::Out { space, new } => Box::new(Out::begin(step, space, |_| new)?),
+        Op::OutDraft { space, draft } => Box::new(Out::begin(step, space, draft.finish)?),
         Op::Read {
             space,
             template,

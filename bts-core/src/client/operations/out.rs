@@ -25,10 +25,10 @@ impl Out {
     pub(super) fn begin(
         step: &mut Step<'_>,
         space: SpaceName,
-        new: NewTuple,
+        tuple_for: impl FnOnce(&VersionId) -> NewTuple,
     ) -> Result<Self, Malformed> {
         Ok(Self {
-            id: step.queue_entry(space, new)?,
+            id: step.queue_entry(space, tuple_for)?,
             signed: None,
             acknowledged: ReplicaSet::default(),
             refusals: Refusals::default(),
