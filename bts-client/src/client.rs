@@ -84,6 +84,8 @@ pub(crate) struct Shared {
     pub(crate) next_place: AtomicU64,
     /// What this client could not read, each with its size limit and the state of its keyring at that time.
     pub(crate) unreadable: Memo<(Suspect, Limit, Option<[u8; 32]>), ()>,
+    /// For the hash of each topic of a warning about tasks, the greatest number that the user has been told.
+    pub(crate) warned: Memo<[u8; 32], u64>,
     pub(crate) transfers: Transfers,
 }
 
@@ -232,6 +234,7 @@ impl Client {
             sealed: Memo::new(),
             next_place: AtomicU64::new(0),
             unreadable: Memo::new(),
+            warned: Memo::new(),
             transfers: Transfers::default(),
         });
         Ok((Self { shared }, driving))

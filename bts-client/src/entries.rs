@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bts_core::client::{
-    Counts, KeyVersion, ListedPart, Op, Outcome, Reserved, TakeCallback, Wanted,
+    Counts, Draft, KeyVersion, ListedPart, Op, Outcome, Reserved, TakeCallback, Wanted,
 };
 use bts_core::content::NewTuple;
 use bts_core::hash::Digest;
@@ -65,6 +65,15 @@ pub(crate) enum Rights {
     Take,
     /// For a swap, and for a tuple with a TTL.
     Both,
+}
+
+impl Rights {
+    fn to_write(new: &NewTuple) -> Self {
+        match &new.attributes {
+            Some(attributes) if attributes.expiry.is_some() => Self::Both,
+            _ => Self::Insert,
+        }
+    }
 }
 
 impl Entries {
@@ -182,20 +191,18 @@ impl Entries {
     }
 
     pub(crate) async fn write(&self, new: NewTuple) -> Result<(VersionId, ContentHash), Error> {
-        let rights = match new
-            .attributes
-            .as_ref()
-            .is_some_and(|it| it.expiry.is_some())
-        {
-            true => Rights::Both,
-            false => Rights::Insert,
-        };
-        self.check_write(&self.name, rights).await?;
+        let rights = Rights::to_write(&new);
         let space = self.name.clone();
-        match self.run_write(Op::Out { space, new }).await? {
-            Outcome::Written(id, hash) => Ok((id, hash)),
-            other => unexpected(&other),
-        }
+        self.run_out(Op::Out { space, new }, rights).await
+    }
+
+    pub(crate) async fn write_draft(
+        &self,
+        draft: Draft,
+    ) -> Result<(VersionId, ContentHash), Error> {
+        let rights = Rights::to_write(&draft.unfinished);
+        let space = self.name.clone();
+        self.run_out(Op::OutDraft { space, draft }, rights).await
     }
 
     pub(crate) async fn find(
@@ -474,6 +481,14 @@ impl Entries {
         match self.name.holds_files() {
             true => CallState::begin(),
             false => CallState::current(),
+        }
+    }
+
+    async fn run_out(&self, op: Op, rights: Rights) -> Result<(VersionId, ContentHash), Error> {
+        self.check_write(&self.name, rights).await?;
+        match self.run_write(op).await? {
+            Outcome::Written(id, hash) => Ok((id, hash)),
+            other => unexpected(&other),
         }
     }
 

@@ -4,6 +4,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use crate::tuple::Field;
+
 /// Why a task has failed permanently.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -12,6 +14,8 @@ pub struct Failed {
     pub reason: FailureReason,
     /// The errors of the last ten attempts, the latest last. Long ones lack their middle.
     pub errors: Vec<String>,
+    /// The result that the task has delivered, if it has failed only because of [`FailureReason::FileExists`].
+    pub output: Option<Field>,
 }
 
 /// Why a task has no result.
@@ -39,12 +43,26 @@ pub enum FailureReason {
     Invalid,
     /// A client has removed it while a `map` waited for it.
     Removed,
+    /// It is done, but a file of the user has the name of a returned one. The returned file was saved beside it.
+    FileExists,
 }
 
 impl Failed {
     pub(crate) fn new(reason: FailureReason, error: String) -> Self {
-        let errors = vec![error];
-        Self { reason, errors }
+        Self::with_errors(reason, vec![error])
+    }
+
+    pub(crate) fn with_errors(reason: FailureReason, errors: Vec<String>) -> Self {
+        Self {
+            reason,
+            errors,
+            output: None,
+        }
+    }
+
+    pub(crate) fn unreadable(why: String) -> Self {
+        let error = format!("cannot read the result: {why}");
+        Self::new(FailureReason::Invalid, error)
     }
 }
 
@@ -69,6 +87,7 @@ impl FailureReason {
             Self::Cancelled => "cancelled",
             Self::Invalid => "invalid",
             Self::Removed => "removed",
+            Self::FileExists => "file_exists",
         }
     }
 }

@@ -198,7 +198,7 @@ class Finished:
     id: str
     task: Any
     value: Any
-    """The result, or None if the task has failed."""
+    """The result. If the task has failed, this is `TaskError.output`, which is usually None."""
     errors: list[str]
     """The latest errors, at most 10, if the task has failed. Otherwise empty."""
     verdict: Verdict | None = None
@@ -209,7 +209,7 @@ class Finished:
     def result(self) -> Any:
         """Return the result, or raise `TaskError`."""
         if self.reason:
-            raise failure(f"task {self.id}", self.reason, self.errors)
+            raise failure(f"task {self.id}", self.reason, self.errors, self.value)
         return self.value
 
 
@@ -222,14 +222,14 @@ class Codec:
     def result(self, field: Any) -> Any:
         return field
 
-    def finished(self, id: str, task: Any, result: Field | None, failed: tuple[str, list[str]] | None, verdict: str | None = None) -> Finished:
+    def finished(self, id: str, task: Any, result: Field | None, failed: tuple[str, list[str], Field | None] | None, verdict: str | None = None) -> Finished:
         if result is not None:
             try:
                 return Finished(id, task, self.result(result), [], verdict_of(verdict))
             except ValueError as error:
-                failed = "invalid", [str(error)]
-        reason, errors = failed or ("invalid", [])
-        return Finished(id, task, None, errors or ["no reason given"], verdict_of(verdict), reason)
+                failed = "invalid", [str(error)], None
+        reason, errors, output = failed or ("invalid", [], None)
+        return Finished(id, task, output, errors or ["no reason given"], verdict_of(verdict), reason)
 
     def info(self, native: tuple[Any, str]) -> TaskInfo:
         task, fields = native[0], json.loads(native[1])
@@ -237,8 +237,9 @@ class Codec:
         return TaskInfo(**fields | {"task": self.task(task), "verdict": verdict})
 
 
-def failure(name: str, reason: str, errors: list[str]) -> TaskError:
+def failure(name: str, reason: str, errors: list[str], output: object) -> TaskError:
     error = TaskError(f"{name} has failed: {errors[-1] if errors else 'no reason given'}")
     error.reason = reason
     error.errors = errors
+    error.output = output
     return error

@@ -223,6 +223,7 @@ class Space:
         files: Iterable[FilePath] = (),
         returns: Iterable[FilePath] = (),
         directory: FilePath = ".",
+        overwrite: bool = False,
     ) -> Queue:
         """Return a task queue, which Rust programs and ``bts tasks`` can share. To run functions, see `bts.Tasks`.
 
@@ -238,15 +239,18 @@ class Space:
         agree: how many of the `workers` must deliver equal results. The default and the minimum is a majority.
         deadline: the seconds after which a checked task without agreement fails as disputed. The default is a week.
         files: the files that each task brings into its `Job.directory`. Each is a relative path, in which the task replaces ``{}``.
-        returns: the files that each task must create there. Reading the result saves them under the same names.
+        returns: the files that each task must create there. Reading the result saves them under the same names. A push or
+            a map first reads all its inputs, and raises `MalformedError` if two tasks would return the same file.
         directory: where these names begin on this machine.
+        overwrite: let returned files replace any file. Otherwise they replace only those that BTS has saved or their task has brought,
+            and that are unchanged since. Beside any other file they are saved as ``NAME.bts-new``, and the result raises `TaskError`.
         """
         at_least(1, attempts=attempts, agree=agree)
         at_least(0.001, time_limit=time_limit, deadline=deadline)
         native = self._native.queue(name, attempts, backoff, time_limit, keep_results, None if trust is None else items(trust, is_ordered=False))
         if workers is not None or agree or deadline:
             native = native.checked(items(workers or [], is_ordered=False), agree, deadline)
-        return Queue(native.with_files(file_names(files, returns, directory)))
+        return Queue(native.with_files(file_names(files, returns, directory), overwrite))
 
     async def queues(self) -> list[QueueInfo]:
         """Return the queues that have tasks or workers, sorted by name."""
@@ -458,6 +462,7 @@ class Queue:
         grace: float | None = None,
         claim_ttl: float | None = None,
         results_max: int | None = None,
+        files_from_anybody: bool = False,
         stopper: Stopper | None = None,
     ) -> Worked:
         """Call ``function(task)`` for each task, in threads of this process. It returns a field, or None for an empty text.
@@ -469,6 +474,8 @@ class Queue:
         claim_ttl: the seconds of silence after which this worker loses its tasks, from 1 to 600. The default is 15.
             Tasks may take longer. The worker notices a cancellation within a quarter of this time.
         results_max: about how many finished tasks without `keep_results` this client keeps. The default is 100,000.
+        files_from_anybody: run the tasks with files of all clients, who can then often run code of their own here. By default, the
+            worker declines such a task unless this client or one in `trust` has pushed it.
 
         An exception fails the attempt; see also `GiveUp`, `RetryAfter` and `Declined`. If a task is stopped, a coroutine is cancelled.
         Another function keeps its slot until it returns.
@@ -480,7 +487,7 @@ class Queue:
         if not callable(function):
             raise TypeError(f"{function!r} is not a function")
         threads = Threads(function, asyncio.get_running_loop())  # blocking: threads = Threads(function)
-        supervisor = Supervisor(self._native.work(slots, until_empty, idle_timeout, grace, claim_ttl, results_max, None), threads, stopper)
+        supervisor = Supervisor(self._native.work(slots, until_empty, idle_timeout, grace, claim_ttl, results_max, None, files_from_anybody), threads, stopper)
         return await supervisor.run_async()  # blocking: return supervisor.run()
 
 
@@ -579,7 +586,7 @@ class Map(AsyncIterator[Any]):
             try:
                 return self._decode(result)
             except ValueError as invalid:
-                result = "invalid", [str(invalid)]
+                result = "invalid", [str(invalid)], None
         failed = failure(f"input {self._position}", *result)
         if self._returns_exceptions:
             return failed

@@ -80,9 +80,12 @@ class TaskError(Error):
     """A task has failed permanently, or was cancelled. The message ends with its latest error, which is usually a traceback."""
 
     reason: str = "attempts"
-    """One of "attempts", "time_limit", "gave_up", "lost_claims", "dependency", "declined", "disputed", "cancelled", "invalid" and "removed"."""
+    """One of "attempts", "time_limit", "gave_up", "lost_claims", "dependency", "declined", "disputed", "cancelled", "invalid", "removed"
+    and "file_exists"."""
     errors: Sequence[str] = ()
     """The errors of the last ten attempts, the latest last. Long ones lack their middle."""
+    output: object = None
+    """With "file_exists", the result that the task has delivered."""
 
 
 class TaskGoneError(Error, LookupError):

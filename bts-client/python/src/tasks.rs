@@ -38,8 +38,8 @@ pub(crate) struct Handle {
 
 /// The files that tasks bring, those that they return, and the directory in which these names begin.
 type FileNames = (Vec<String>, Vec<String>, PathBuf);
-/// The reason and the errors of a task that has failed.
-pub(crate) type Errors = (&'static str, Vec<String>);
+/// The reason and the errors of a task that has failed, and the result that it has delivered nevertheless.
+pub(crate) type Errors = (&'static str, Vec<String>, Option<Value>);
 /// The result of a task, or else why there is none.
 pub(crate) type Ended = (Option<Value>, Option<Errors>);
 
@@ -93,9 +93,13 @@ impl Queue {
         })
     }
 
-    fn with_files(&self, files: FileNames) -> Self {
+    fn with_files(&self, names: FileNames, overwrite: bool) -> Self {
+        let mut files = files_of(names);
+        if overwrite {
+            files = files.overwriting();
+        }
         Self {
-            tasks: self.tasks.clone().with_files(files_of(files)),
+            tasks: self.tasks.clone().with_files(files),
             ..self.clone()
         }
     }
@@ -149,6 +153,7 @@ impl Queue {
         clippy::too_many_arguments,
         reason = "these are the keywords of the Python method"
     )]
+    #[pyo3(signature = (slots, until_empty, idle_timeout, grace, claim_ttl, results_max, calls_max, files_from_anybody=false))]
     fn work(
         &self,
         slots: Option<usize>,
@@ -158,6 +163,7 @@ impl Queue {
         claim_ttl: Option<ClaimTtl>,
         results_max: Option<u64>,
         calls_max: Option<usize>,
+        files_from_anybody: bool,
     ) -> Worker {
         let mut worker = self.tasks.worker();
         if let Some(slots) = slots {
@@ -165,6 +171,9 @@ impl Queue {
         }
         if until_empty {
             worker = worker.until_empty();
+        }
+        if files_from_anybody {
+            worker = worker.files_from_anybody();
         }
         if let Some(timeout) = idle_timeout {
             worker = worker.idle_timeout(timeout.0);
@@ -352,7 +361,11 @@ pub(crate) fn ended(result: Result<Field, Error>) -> Result<Ended, Failure> {
 }
 
 pub(crate) fn errors_of(failed: Failed) -> Errors {
-    (failed.reason.name(), failed.errors)
+    (
+        failed.reason.name(),
+        failed.errors,
+        failed.output.map(Value),
+    )
 }
 
 /// The name of a queue, its workers, its tasks in each state, its dropped results, and the tasks of each job.

@@ -42,3 +42,24 @@ def test_task_brings_and_returns_files_and_logs(client, tmp_path):
     assert bts.verify(verdict.receipt, files=["a"], returns=["a.up"], **claim) == ["alice"]
     with pytest.raises(bts.ReceiptError, match="returned files"):
         bts.verify(verdict.receipt, files=["a"], **claim)
+
+
+def test_returned_file_replaces_no_file_of_the_user(client, tmp_path, monkeypatch):
+    def write(name):
+        (bts.current_job().directory / name).write_text("returned")
+        return "said"
+
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    (tmp_path / "a").write_text("mine")
+    space = client.space("kept")
+    queue = space.queue("q", returns="{}", directory=tmp_path)
+    with pytest.raises(bts.MalformedError, match="would both return"):
+        list(queue.map(["b", "./b"]))
+    task = queue.push("a")
+    assert queue.work(write, until_empty=True, files_from_anybody=True).finished == 1
+    with pytest.raises(bts.TaskError, match="a.bts-new") as raised:
+        task.result()
+    assert (raised.value.reason, raised.value.output) == ("file_exists", "said")
+    assert [(tmp_path / name).read_text() for name in ("a", "a.bts-new")] == ["mine", "returned"]
+    assert space.queue("q", returns="{}", directory=tmp_path, overwrite=True).task(task.id).result() == "said"
+    assert (tmp_path / "a").read_text() == "returned"

@@ -11,7 +11,7 @@ pub(crate) mod transfer;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bts_core::client::TakeCallback;
+use bts_core::client::{Draft, TakeCallback};
 use bts_core::content::NewTuple;
 use bts_core::file::Root;
 use bts_core::ids::{ContentHash, PublicKey, VersionId};
@@ -199,7 +199,6 @@ async fn read_whole(entries: &Entries, reference: Reference) -> Result<Vec<u8>, 
 }
 
 /// Writes a tuple that refers to these uploads. The files stay as long as this version, so that no other client can keep them.
-/// Those of a task stay as long as its entry, because its steps keep the references.
 pub(crate) async fn write(
     entries: &Entries,
     new: NewTuple,
@@ -208,7 +207,29 @@ pub(crate) async fn write(
     if uploads.is_empty() {
         return Ok(entries.write(new).await?.0);
     }
-    // The anchors need a parent before the tuple exists. A placeholder serves as this parent, and expires if the client dies.
+    write_through_placeholder(entries, uploads, |entry| (new, entry.next())).await
+}
+
+/// Works like [`write`], but the files stay as long as the entry, because the steps of a task keep the references.
+pub(crate) async fn write_task(
+    entries: &Entries,
+    draft: Draft,
+    uploads: Vec<Upload>,
+) -> Result<VersionId, Error> {
+    if uploads.is_empty() {
+        return Ok(entries.write_draft(draft).await?.0);
+    }
+    let finish = |entry: &VersionId| ((draft.finish)(entry), entry.at(u64::MAX));
+    write_through_placeholder(entries, uploads, finish).await
+}
+
+/// The anchors need a parent before the tuple exists. So a placeholder creates the entry, and expires if the client dies. `finish`
+/// returns the tuple for this entry, and the parent of the anchors.
+async fn write_through_placeholder(
+    entries: &Entries,
+    uploads: Vec<Upload>,
+    finish: impl FnOnce(&VersionId) -> (NewTuple, VersionId),
+) -> Result<VersionId, Error> {
     let me = Some(vec![entries.shared.public_key()]);
     let options = WriteOptions {
         access: Access {
@@ -219,14 +240,11 @@ pub(crate) async fn write(
         parent: None,
     };
     let (id, hash) = entries.write(options.apply(placeholder())).await?;
-    let parent = if is_task(&new.tuple) {
-        id.at(u64::MAX)
+    let (new, parent) = finish(&id);
+    if Box::pin(swap(entries, (&id, hash), new, uploads, parent)).await? {
+        Ok(id.next())
     } else {
-        id.next()
-    };
-    match Box::pin(swap(entries, (&id, hash), new, uploads, parent)).await? {
-        true => Ok(id.next()),
-        false => Err(Error::UploadStalled),
+        Err(Error::UploadStalled)
     }
 }
 
@@ -345,20 +363,6 @@ pub(crate) fn large_bytes(tuple: &Tuple) -> u64 {
         Err(TupleError::TooLong { bytes }) => bytes as u64,
         _ => 0,
     }
-}
-
-/// Returns whether a tuple looks like a task of any kind. One from a dump does so too.
-fn is_task(tuple: &Tuple) -> bool {
-    const KINDS: [&str; 5] = [
-        "task",
-        "task run",
-        "task proposal",
-        "checked task",
-        "checked task proposal",
-    ];
-    const FIELDS_MIN: usize = 11;
-    matches!(tuple.0.first(), Some(Field::Text(kind)) if KINDS.contains(&kind.as_str()))
-        && tuple.arity() >= FIELDS_MIN
 }
 
 fn stalled(error: Error) -> Error {

@@ -2,9 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use bts_core::message::FoundVersion;
+
 use super::checked::{self, entry};
-use super::record::TaskState;
-use super::record::tuple::{self, Position, TASK};
+use super::record::tuple::{self, Junk, Position, TASK};
+use super::record::{TaskState, check_id, check_queue};
+use super::store::junk::{self, Groups, Skipped};
 use super::store::presence::{self, WorkerInfo};
 use super::store::{Queue, drops};
 use crate::calls;
@@ -17,6 +20,8 @@ use crate::tuple::Field;
 pub struct StateCounts([u64; TaskState::ALL.len()]);
 
 /// The numbers of a queue's tasks and workers. Faulty replicas cannot move them outside the numbers of correct replicas.
+///
+/// The replicas count without checking signatures. So the numbers include well-formed imitations, which no listing shows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct QueueInfo {
@@ -83,31 +88,50 @@ pub(super) struct Census {
     undecided: Vec<String>,
 }
 
+/// What a census does if junk has more names than the replicas can send.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum OnOverflow {
+    /// It reads all tasks.
+    List,
+    /// It fails, because the caller can do without it.
+    Fail,
+}
+
 impl Census {
-    pub(super) async fn take(space: &Space) -> Result<Self, Error> {
+    pub(super) async fn take(space: &Space, on_overflow: OnOverflow) -> Result<Self, Error> {
         let entries = &space.entries;
+        let count = async |template, by: &[u8], verify: Verify| match on_overflow {
+            OnOverflow::Fail => Ok::<_, Error>(entries.count(template, by.into()).await?.groups),
+            OnOverflow::List => {
+                junk::count(entries, (template, by), |found| verify(space, found)).await
+            }
+        };
+        let tasks = tuple::template([(Position::Kind, TASK.into())]);
         let by = [Position::Queue, Position::State, Position::Group].map(|it| it as u8);
         let (ordinary, checked, workers, dropped) = tokio::try_join!(
-            entries.count(tuple::template([(Position::Kind, TASK.into())]), by.into()),
-            entries.count(entry::template([]), entry::COUNTED_BY.into()),
-            entries.count(presence::template(None), vec![1]),
+            count(tasks, &by, verify_ordinary),
+            count(entry::template([]), &entry::COUNTED_BY, verify_checked),
+            count(presence::template(None), &[1], |_, found| presence::parse(
+                found
+            )
+            .map(drop)),
             drops::count(space),
         )?;
         let mut census = Self::default();
-        for (fields, number) in &checked.groups {
-            census.add(fields, *number);
-        }
+        let mut skipped = Skipped::new(entries);
+        census.add_tasks(&checked, &mut skipped);
         let undecided = census
             .queues
             .values()
             .filter(|it| it.tasks.unfinished() > 0);
         census.undecided = undecided.map(|it| it.name.clone()).collect();
-        for (fields, number) in &ordinary.groups {
-            census.add(fields, *number);
-        }
-        for (fields, number) in &workers.groups {
-            if let [Field::Text(name)] = &fields[..] {
-                census.queue(name).workers = *number;
+        census.add_tasks(&ordinary, &mut skipped);
+        for (fields, number) in workers {
+            match &fields[..] {
+                [Field::Text(name)] if check_queue(name).is_ok() => {
+                    census.queue(name).workers = number
+                }
+                _ => skipped.add_unseen(number),
             }
         }
         for (name, number) in dropped {
@@ -116,14 +140,16 @@ impl Census {
         Ok(census)
     }
 
-    fn add(&mut self, fields: &[Field], number: u64) {
-        if let [Field::Text(name), Field::Text(state), group] = fields
-            && let Some(state) = TaskState::named(state)
-        {
+    fn add_tasks(&mut self, groups: &Groups, skipped: &mut Skipped) {
+        for (fields, number) in groups {
+            let Some((name, state, job)) = parse_group(fields) else {
+                skipped.add_unseen(*number);
+                continue;
+            };
             let queue = self.queue(name);
             queue.tasks.0[state as usize] += number;
-            if let Field::Text(job) = group {
-                queue.jobs.entry(job.clone()).or_default().0[state as usize] += number;
+            if let Some(job) = job {
+                queue.jobs.entry(job.into()).or_default().0[state as usize] += number;
             }
         }
     }
@@ -137,19 +163,49 @@ impl Census {
     }
 }
 
+type Verify = fn(&Space, &FoundVersion) -> Result<(), Junk>;
+
+fn verify_ordinary(space: &Space, found: &FoundVersion) -> Result<(), Junk> {
+    queue_of(space, found)?.verify(found).map(drop)
+}
+
+fn verify_checked(space: &Space, found: &FoundVersion) -> Result<(), Junk> {
+    entry::Entry::verify(&queue_of(space, found)?, found).map(drop)
+}
+
+fn queue_of(space: &Space, found: &FoundVersion) -> Result<Queue, Junk> {
+    match &found.tuple.0[Position::Queue as usize] {
+        Field::Text(name) => Ok(Queue::new(space, name)),
+        _ => Err(Junk::Malformed),
+    }
+}
+
+/// Returns the queue, the state and the job of some tasks, unless no task can have them.
+fn parse_group(fields: &[Field]) -> Option<(&str, TaskState, Option<&str>)> {
+    let [Field::Text(queue), Field::Text(state), group] = fields else {
+        return None;
+    };
+    let job = match group {
+        Field::Text(job) => Some(job.as_str()),
+        _ => None,
+    };
+    check_queue(queue).and(job.map_or(Ok(()), check_id)).ok()?;
+    Some((queue, TaskState::named(state)?, job))
+}
+
 /// Returns all queues, or the one with this name, after this client's checked tasks have been brought up to date.
 pub(super) async fn settled_queues(
     space: &Space,
     only: Option<&str>,
 ) -> Result<Vec<QueueInfo>, Error> {
     let is_wanted = |name: &str| only.is_none_or(|it| it == name);
-    let mut census = Census::take(space).await?;
+    let mut census = Census::take(space, OnOverflow::List).await?;
     let mut has_changed = false;
     for name in census.undecided.iter().filter(|it| is_wanted(it)) {
         has_changed |= checked::settle_all(&Queue::new(space, name)).await?;
     }
     if has_changed {
-        census = Census::take(space).await?;
+        census = Census::take(space, OnOverflow::List).await?;
     }
     Ok(census
         .queues
@@ -160,12 +216,17 @@ pub(super) async fn settled_queues(
 
 /// Returns a question if a queue has no tasks or no workers, and one with a similar name has them.
 pub(super) async fn hint(queue: &Queue) -> Option<String> {
-    similar(&Census::take(&queue.space).await.ok()?, &queue.name)
+    similar(
+        &Census::take(&queue.space, OnOverflow::Fail).await.ok()?,
+        &queue.name,
+    )
 }
 
 /// Returns the error for a task that is not in the queue. `note` is the hint unless there is a better one.
 pub(super) async fn gone(queue: &Queue, id: &str, note: Option<&str>) -> Error {
-    let census = Census::take(&queue.space).await.unwrap_or_default();
+    let census = Census::take(&queue.space, OnOverflow::Fail)
+        .await
+        .unwrap_or_default();
     let dropped = census.queues.get(&queue.name).filter(|it| it.dropped > 0).map(|it| {
         format!(
             "workers have dropped about {} results to make room, which they never do to those that you ask to keep",

@@ -5,6 +5,7 @@ use bts_core::ids::VersionId;
 use super::checked::{self, DISPUTED, Decision, Tally, Verdict, entry};
 use super::record::tuple::Position;
 use super::record::{CANCELLED, Event, FailureReason, Task, TaskState};
+use super::store::parcels::Unpacked;
 use super::store::{Queue, Stored};
 use super::submit;
 use crate::access::now_ms;
@@ -35,8 +36,8 @@ pub(super) enum Target {
     Any,
     /// Ordinary tasks are ignored.
     AnyChecked,
-    /// The task in this entry, while it has this nonce.
-    Ordinary(VersionId, u64),
+    /// The task in this entry.
+    Ordinary(VersionId),
     Checked(VersionId),
 }
 
@@ -49,31 +50,19 @@ pub(super) enum Change {
 }
 
 impl Target {
-    /// Fails with [`Error::Unreadable`] if the task with this id is malformed, or has another version.
     pub(super) async fn find(&self, queue: &Queue, id: &str) -> Result<Option<Found>, Error> {
         let with_id = || [(Position::Id, id.into())];
         let checked = match self {
-            Self::Ordinary(entry, nonce) => {
-                let current = queue.current(entry).await?;
-                return Ok(current
-                    .filter(|it| it.task.terms.nonce == *nonce)
-                    .map(Found::from));
-            }
+            Self::Ordinary(entry) => return Ok(queue.current(entry).await?.map(Found::from)),
             Self::Checked(entry) => entry::current(queue, entry).await?,
             Self::Any | Self::AnyChecked => {
-                let own = entry::find_own(queue, entry::own(queue, with_id()));
-                let ordinary = queue.entries().find(queue.with_id(id), false);
-                match tokio::try_join!(own, ordinary)? {
-                    (Some((_, own)), _) => Some(own),
-                    (None, Some(found)) if matches!(self, Self::Any) => {
-                        return Ok(Some(Stored::of(&found)?.into()));
+                let own = entry::find(queue, entry::own(queue, with_id()));
+                match tokio::try_join!(own, queue.find(id))? {
+                    (Some(own), _) => Some(own),
+                    (None, Some(stored)) if matches!(self, Self::Any) => {
+                        return Ok(Some(stored.into()));
                     }
-                    (None, _) => {
-                        let foreign = queue
-                            .entries()
-                            .find(entry::in_queue(queue, with_id()), false);
-                        foreign.await?.as_ref().map(entry::Entry::of).transpose()?
-                    }
+                    (None, _) => entry::find(queue, entry::in_queue(queue, with_id())).await?,
                 }
             }
         };
@@ -112,7 +101,7 @@ impl Found {
     /// Returns the target that stands for this task, and for no later one with its id.
     pub(super) fn target(&self) -> Target {
         match self {
-            Self::Ordinary(it) => Target::Ordinary(it.version.at(0), it.task.terms.nonce),
+            Self::Ordinary(it) => Target::Ordinary(it.version.at(0)),
             Self::Checked(tally) => Target::Checked(tally.entry.version.at(0)),
         }
     }
@@ -130,11 +119,10 @@ impl Found {
         Ok(match self {
             _ if self.state().is_finished() => Some(self),
             Self::Ordinary(open) => {
-                let terms = &open.task.terms;
-                let ended = submit::until_ended(queue, &open.version, terms.last_phase()).await?;
-                ended
-                    .filter(|it| it.task.terms.nonce == terms.nonce)
-                    .map(Self::from)
+                queue.warn_if_declined(&open.task);
+                let phase = open.task.terms.last_phase();
+                let ended = submit::until_ended(queue, &open.version, phase).await?;
+                ended.map(Self::from)
             }
             Self::Checked(open) => {
                 let decided = Box::pin(Tally::until_decided(queue, &open.entry.version));
@@ -148,9 +136,7 @@ impl Found {
         let tally = match self {
             Self::Checked(tally) => tally,
             Self::Ordinary(stored) => {
-                let verdict = None;
-                let result = submit::result_of(queue, &stored.version, &stored.task).await?;
-                return Ok(result.map(|result| Ended { result, verdict }));
+                return ended_ordinary(queue, &stored.version, &stored.task).await;
             }
         };
         let verdict = tally.verdict(queue);
@@ -158,7 +144,9 @@ impl Found {
         let result = match tally.entry.task.failure_reason() {
             None => {
                 let output = Box::pin(tally.agreed_output(queue)).await?;
-                output.map_err(|why| Failed::new(FailureReason::Invalid, unreadable(why)))
+                let output =
+                    output.map_err(|why| Failed::new(FailureReason::Invalid, unreadable(why)));
+                output.and_then(Unpacked::into_result)
             }
             Some(reason @ FailureReason::Cancelled) => Err(Failed::new(reason, CANCELLED.into())),
             Some(reason) => Err(Failed::new(reason, format!("{DISPUTED}: {verdict}"))),
@@ -222,5 +210,33 @@ impl Found {
                 runs.iter().find_map(|it| worker_of(&it.task))
             }
         })
+    }
+}
+
+/// Reads the result of a finished task that is not checked. Returns `None` if it is gone.
+pub(super) async fn ended_ordinary(
+    queue: &Queue,
+    entry: &VersionId,
+    task: &Task,
+) -> Result<Option<Ended<Field>>, Error> {
+    let verdict = None;
+    let result = submit::result_of(queue, entry, task).await?;
+    Ok(result.map(|result| Ended { result, verdict }))
+}
+
+/// Turns a result that cannot be read into a failure. Any client can write such a result, and it must not hide the others.
+pub(super) fn or_failed(
+    read: Result<Option<Ended<Field>>, Error>,
+) -> Result<Option<Ended<Field>>, Error> {
+    match read {
+        Err(Error::BadValue { reason, .. }) => Ok(Some(failure(Failed::unreadable(reason)))),
+        read => read,
+    }
+}
+
+pub(super) fn failure(failed: Failed) -> Ended<Field> {
+    Ended {
+        result: Err(failed),
+        verdict: None,
     }
 }

@@ -28,7 +28,8 @@ const READ_TIME: Duration = Duration::from_secs(1);
 
 /// A task in a queue. Dropping the handle does not affect the task.
 ///
-/// The handle that a push returns belongs to one task. If another push has taken over the id, the task counts as gone.
+/// The handle that a push returns belongs to one task. If another push has taken over the id, or a client has
+/// changed what its submitter has signed, the task counts as gone.
 #[derive(Debug)]
 pub struct Handle<R> {
     queue: Queue,

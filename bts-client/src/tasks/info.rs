@@ -42,7 +42,7 @@ pub struct TaskInfo {
     pub files: Vec<PathBuf>,
     /// The files that it returns, unless the input is large.
     pub returns: Vec<PathBuf>,
-    /// The client that pushed the task.
+    /// The client that pushed the task. Nobody can forge this.
     pub submitter: PublicKey,
     /// The attempts that have failed, succeeded, or are running.
     pub attempts: u32,
@@ -176,7 +176,7 @@ fn of_checked(queue: &Queue, tally: &Tally) -> TaskInfo {
         ..new(
             &task.id,
             &task.terms,
-            tally.entry.signer,
+            tally.entry.submitter(),
             task.roster.round.place,
         )
     }

@@ -66,9 +66,14 @@ impl Space {
             if entries.find(tasks, false).await?.is_none() {
                 return Ok((vec![all], 0));
             }
+            let counted = match entries.count(all.clone(), vec![0]).await {
+                // Any client can write more first fields than the replicas may send.
+                Err(Error::Refused { .. }) => return Ok((vec![all], 0)),
+                counted => counted?,
+            };
             let mut templates = Vec::new();
             let mut left_out = 0;
-            for (values, count) in entries.count(all.clone(), vec![0]).await?.groups {
+            for (values, count) in counted.groups {
                 match values.into_iter().next() {
                     Some(first) if !is_internal(&first, fields) => {
                         let mut template = all.clone();

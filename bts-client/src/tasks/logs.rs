@@ -63,7 +63,7 @@ pub(super) async fn read(
     follow: bool,
 ) -> Result<ResultStream<LogPart>, Error> {
     let (name, runs) = match &found {
-        Found::Ordinary(stored) => (log::name_of(&stored.task), None),
+        Found::Ordinary(stored) => (stored.log_name(), None),
         Found::Checked(tally) => {
             let (name, runs) = tally.logs();
             (name, Some(runs))

@@ -164,7 +164,7 @@ async fn in_waves(queue: &Queue, failed: Vec<Stored>) -> Result<Vec<Vec<Found>>,
     for stored in failed {
         let mut after = Vec::new();
         if stored.task.failure_reason() == Some(FailureReason::Dependency)
-            && let Some(all) = queue.dependencies_of(&stored.task).await?
+            && let Some(all) = queue.dependencies_of(&stored).await?
         {
             after.extend(all.list.into_iter().map(|it| it.id));
         }

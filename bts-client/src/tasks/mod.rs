@@ -23,10 +23,16 @@
 //! - If a worker stops responding, the replicas return its tasks to the queue after the [TTL](Worker::claim_ttl) of its claims.
 //! - Once another worker has claimed a task, the earlier one cannot deliver a result ([`Error::ClaimLost`]).
 //!
-//! For ordinary tasks, you must trust all clients that may write to the space. A malicious client can add and remove tasks, and deliver wrong
+//! For ordinary tasks, you must trust all clients that may write to the space. A malicious client can add its own tasks, remove others, and deliver wrong
 //! results. Give untrusted clients a space of their own: the policy in the cluster file sets the rights for each space. With
-//! [`Tasks::trusting`], other clients can still stop tasks, but can forge neither inputs nor results. With
+//! [`Tasks::trusting`], other clients can still stop tasks, but cannot forge results. With
 //! [`Tasks::checked`], several owners run each task, and you need to trust none of them alone.
+//!
+//! # Submitters
+//!
+//! Nobody can submit in another's name. The *submitter* of a task is the client that has created its entry, and has signed the task
+//! for this entry, with its access lists. Every other tuple is *junk*, also a copy of a task. No call fails because of junk: readers
+//! skip it, and log a warning with its number. Workers remove it.
 //!
 //! # Structure
 //!
@@ -173,7 +179,8 @@ impl<T, R> Tasks<T, R> {
     /// Returns a handle whose tasks bring and return these files. Each attempt then has a fresh [directory](Job::directory) with the
     /// files, and whoever reads a result through this handle saves the returned ones. The files go when their tasks go.
     ///
-    /// A worker can write only the files that this handle names, and a submitter can reach nothing outside the task's directory.
+    /// A worker runs such tasks only for its own client key and for those that it [trusts](Self::trusting), unless it accepts
+    /// [files from anybody](Worker::files_from_anybody). It can write only the files that this handle names, and a submitter can reach nothing outside the task's directory.
     /// The [size limit](Space::with_size_limit) applies to the files of one task together. [`map`](Self::map) makes no batches.
     ///
     /// ```
@@ -223,8 +230,8 @@ impl<T, R> Tasks<T, R> {
     /// needs workers that call it too.
     ///
     /// Its workers decline all other tasks. A result counts as a failure unless both it and its task have such a signature, and
-    /// [`results`](Self::results) omits foreign tasks. A signature holds only for one push to one queue, space and cluster, and
-    /// only while the cluster admits its signer. It covers the input, the delay, the dependencies, the access lists and all settings.
+    /// [`results`](Self::results) omits foreign tasks. A signature holds only for one push, and only while the cluster admits
+    /// its signer.
     /// The dependencies of this handle's tasks count as done only with a result that this handle would accept.
     ///
     /// Other clients of the space can still read, delay, cancel and remove a task, forge its errors, and let it run again. An
@@ -285,7 +292,7 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Returns a handle whose workers run only the inputs of its own [`map`](Self::map), and its own [owned](Self::owned) tasks.
-    /// They leave the other tasks of the queue untouched, and let imitations fail. The other workers of the queue still get the
+    /// They leave the other tasks of the queue untouched, and let those of imitators fail. The other workers of the queue still get the
     /// tasks of this handle.
     ///
     /// Choose `token` at random, and call this before `map` or `owned`. Handles with the same client key and token count as one.

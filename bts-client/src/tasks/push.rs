@@ -8,7 +8,7 @@ use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
 
 use super::Tasks;
-use super::checked::{self, entry::Entry};
+use super::checked;
 use super::counts;
 use super::found::{Found, Target};
 use super::handle::Handle;
@@ -16,7 +16,7 @@ use super::record::{Form, Group, Parent, Priority, Task, Terms, check_id};
 use super::store::files::Scanned;
 use super::store::{CONCURRENT, Stored};
 use super::submit::unique::Pushed;
-use super::submit::{self, Owner, Prerequisites};
+use super::submit::{self, Owner, Prerequisites, Rivals};
 use crate::access::{millis, now_ms};
 use crate::error::Error;
 use crate::tuple::Field;
@@ -209,30 +209,30 @@ impl<T, R> Tasks<T, R> {
         self.queue.new_task(input, self.terms.clone())
     }
 
-    /// Adds a task, unless the queue has one with its id. Fails if that one cannot stand for it.
-    pub(super) async fn push_unique(&self, task: &Task) -> Result<Handle<R>, Error> {
+    /// Adds a task, unless one of these rivals has its id. Fails if that one cannot stand for it. A checked task has only rivals of
+    /// its own client key.
+    pub(super) async fn push_unique(
+        &self,
+        task: &Task,
+        rivals: Rivals,
+    ) -> Result<Handle<R>, Error> {
         let queue = &self.queue;
+        let id = task.id.clone();
         let mut packed = task.clone();
         let files = queue.pack(&mut packed, self.check.is_some()).await?;
-        let pushed = match &self.check {
-            Some(check) => checked::push(queue, check, &packed, &files).await?,
-            None => submit::push_unique(queue, &packed, &files).await?,
+        let Some(check) = &self.check else {
+            return match submit::push_unique(queue, &packed, &files, rivals).await? {
+                Pushed::New(entry) => Ok(self.new_handle(id, Target::Ordinary(entry))),
+                Pushed::Existing(older) => self.older(*older, task).await,
+            };
         };
-        let older = match (pushed, &self.check) {
-            (Pushed::New(entry), Some(_)) => {
-                return Ok(self.new_handle(task.id.clone(), Target::Checked(entry)));
+        match checked::push(queue, check, &packed, &files).await? {
+            Pushed::New(entry) => Ok(self.new_handle(id, Target::Checked(entry))),
+            Pushed::Existing(older) => {
+                check_job(&older.task.terms, task)?;
+                Ok(Handle::new(queue, id, Target::Checked(older.version)))
             }
-            (Pushed::New(entry), None) => {
-                let target = Target::Ordinary(entry, task.terms.nonce);
-                return Ok(self.new_handle(task.id.clone(), target));
-            }
-            (Pushed::Existing(older), Some(_)) => {
-                check_job(&Entry::of(&older)?.task.terms, task)?;
-                Target::Checked(older.id)
-            }
-            (Pushed::Existing(older), None) => return self.older(Stored::of(&older)?, task).await,
-        };
-        Ok(Handle::new(queue, task.id.clone(), older))
+        }
     }
 
     async fn push_inputs(
@@ -257,6 +257,7 @@ impl<T, R> Tasks<T, R> {
             }
         }
         self.check_owner()?;
+        self.queue.check_destinations(&inputs).await?;
         let prerequisites = Box::pin(self.prerequisites(&options.after, inputs.len())).await?;
         let push = |input| {
             let mut task = self.task_with(input, &options);
@@ -272,7 +273,7 @@ impl<T, R> Tasks<T, R> {
 
     async fn push_one(&self, mut task: Task, has_chosen_id: bool) -> Result<Handle<R>, Error> {
         if has_chosen_id || self.check.is_some() {
-            return Box::pin(self.push_unique(&task)).await;
+            return Box::pin(self.push_unique(&task, Rivals::All)).await;
         }
         let files = self.queue.pack(&mut task, false).await?;
         let target = self.write(&task, &files).await?;
@@ -284,7 +285,7 @@ impl<T, R> Tasks<T, R> {
             Some(_) => submit::write_owned(&self.queue, task, files).await?,
             None => submit::write(&self.queue, task.clone(), files).await?,
         };
-        Ok(Target::Ordinary(entry, task.terms.nonce))
+        Ok(Target::Ordinary(entry))
     }
 
     /// Prepares the dependencies of this many new tasks.
@@ -317,11 +318,11 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Returns the handle of the ordinary task that has kept `new` from using its id. If this handle verifies results, the two tasks
-    /// must be alike, because any client can bring back an old task with its result.
+    /// must be alike, because any client can keep an old task with its result.
     pub(super) async fn older(&self, older: Stored, new: &Task) -> Result<Handle<R>, Error> {
         check_job(&older.task.terms, new)?;
         if self.queue.trusted.is_some()
-            && let Err(why) = submit::check_same(&self.queue, &older.task, new).await?
+            && let Err(why) = submit::check_same(&self.queue, &older, new).await?
         {
             let reason = format!(
                 "{} is in use, and {why}: remove it, or choose another id",
@@ -330,7 +331,7 @@ impl<T, R> Tasks<T, R> {
             return Err(Error::invalid("id")(reason));
         }
         if new.terms.job_inputs.is_none()
-            && let Some(changed) = self.queue.changed_file(&older.task, &new.input).await?
+            && let Some(changed) = self.queue.changed_file(&older, &new.input).await?
         {
             tracing::warn!(
                 task = new.id,

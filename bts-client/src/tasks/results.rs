@@ -1,6 +1,7 @@
 //! Reads the results of all tasks of a queue.
 
 use std::future::ready;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bts_core::ids::VersionId;
@@ -11,18 +12,21 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::Tasks;
+use super::checked::entry::Entry;
 use super::checked::{Checked, Verdict, entry, settle_all};
-use super::found::{Ended, Found, Target};
-use super::handle::{bad_value, decoded, for_waiting};
+use super::found::{Ended, Found, Target, ended_ordinary, or_failed};
+use super::handle::{bad_value, for_waiting};
 use super::manage::list_checked;
 use super::record::Task;
-use super::record::parcel::Parcel;
 use super::record::tuple::{Phase, Position};
 use super::store::Queue;
+use super::store::junk::Skipped;
 use super::submit::{self, Reported};
 use crate::error::Error;
 use crate::failed::Failed;
+use crate::mutex::lock;
 use crate::stream::ResultStream;
+use crate::tuple::Field;
 use crate::value::from_task_field;
 
 /// [`Tasks::follow`] looks at checked tasks at most this often, and spends about this part of its time on that.
@@ -56,8 +60,9 @@ where
     T: DeserializeOwned + Send + 'static,
     R: DeserializeOwned + Send + 'static,
 {
-    /// Returns the finished tasks, roughly in the order in which they finished. They stay in the queue. A task or result of another
-    /// type causes [`Error::BadValue`], after which the stream continues. The checked tasks of other clients are omitted.
+    /// Returns the finished tasks, roughly in the order in which they finished. They stay in the queue. A result that cannot be read
+    /// counts as a failure. If an input cannot be read, a task of this client key causes [`Error::BadValue`], after which the stream
+    /// continues, and that of another client is skipped with a warning. The checked tasks of other clients are omitted.
     /// [`QueueInfo::dropped`](super::QueueInfo::dropped) says whether workers have dropped any.
     pub fn results(&self) -> ResultStream<Finished<T, R>> {
         let queue = &self.queue;
@@ -101,11 +106,13 @@ async fn follow_ordinary(queue: &Queue) -> Result<Results, Error> {
     let round_of = |it: &Reported| Some(Task::parse(&it.tuple).ok()?.history.place);
     let reports =
         submit::follow(queue.entries().clone(), finished_ordinary(queue), round_of).await?;
-    let parse = |it: Reported| {
-        let task = Task::parse(&it.tuple).ok();
-        ready(Ok(
-            task.map(|task| Listed::Ordinary(it.version, Box::new(task)))
-        ))
+    let queue = queue.clone();
+    let parse = move |reported: Reported| {
+        let verified = queue.verify_tuple(&reported.version, &reported.tuple);
+        let task = Skipped::new(queue.entries()).sift(reported.signer, verified);
+        ready(Ok(task.map(|task| {
+            Listed::Ordinary(reported.version, Box::new(task))
+        })))
     };
     Ok(reports.try_filter_map(parse).boxed())
 }
@@ -141,58 +148,66 @@ where
     T: DeserializeOwned + Send + 'static,
     R: DeserializeOwned + Send + 'static,
 {
+    let skipped = Arc::new(Mutex::new(Skipped::new(queue.entries())));
     ResultStream::new(tasks.try_filter_map(move |listed| {
         let queue = queue.clone();
-        async move { read(&queue, listed).await }
+        let skipped = Arc::clone(&skipped);
+        async move { read(&queue, listed, &skipped).await }
     }))
 }
 
-/// Returns `None` if the task is gone, or this handle must not use it.
+/// Returns `None` if the task is gone, or this handle must not or cannot use it.
 async fn read<T: DeserializeOwned, R: DeserializeOwned>(
     queue: &Queue,
     listed: Listed,
+    skipped: &Mutex<Skipped>,
 ) -> Result<Option<Finished<T, R>>, Error> {
-    let (id, (form, input), entry, ended) = match &listed {
-        Listed::Ordinary(version, task) if queue.check_task(task).is_ok() => {
-            let result = submit::result_of(queue, version, task).await?;
-            let ended = result.map(|result| Ended {
-                result,
-                verdict: None,
-            });
-            (
-                &task.id,
-                (task.terms.form, &task.input),
-                Target::Ordinary(version.clone(), task.terms.nonce),
-                ended,
-            )
+    let (id, input, entry, target) = match &listed {
+        Listed::Ordinary(version, task) if queue.check_task(version).is_ok() => {
+            let target = Target::Ordinary(version.clone());
+            (&task.id, (task.terms.form, &task.input), version, target)
         }
         Listed::Checked(found @ Found::Checked(tally))
             if tally.is_own && found.state().is_finished() =>
         {
-            let task = &tally.entry.task;
+            let Entry { task, version, .. } = &tally.entry;
             (
                 &task.id,
                 (task.terms.form, &task.input),
+                version,
                 found.target(),
-                found.ended(queue).await?,
             )
         }
         _ => return Ok(None),
     };
-    let Some(ended) = ended else {
-        return Ok(None);
-    };
-    let input = queue.download(input).await?;
-    if input.is_err() && entry.find(queue, id).await?.is_none() {
+    let input = queue.input_of(entry, input).await?;
+    if input.is_err() && target.find(queue, id).await?.is_none() {
         return Ok(None);
     }
-    let input = input.and_then(|it| Parcel::open(form, it));
-    let task = input.and_then(|it| from_task_field(&it.value));
-    let ended = decoded(id, ended)?;
+    let task = match input.and_then(|parcel| from_task_field(&parcel.value)) {
+        Ok(task) => task,
+        Err(why) if *entry.origin() == queue.me() => return Err(bad_value(id, why)),
+        Err(why) => {
+            lock(skipped).add(*entry.origin(), format!("cannot read task {id}: {why}"));
+            return Ok(None);
+        }
+    };
+    let Some(Ended { result, verdict }) = or_failed(listed.ended(queue).await)? else {
+        return Ok(None);
+    };
     Ok(Some(Finished {
         id: id.clone(),
-        task: task.map_err(|why| bad_value(id, why))?,
-        result: ended.result,
-        verdict: ended.verdict,
+        task,
+        result: result.and_then(|field| from_task_field(&field).map_err(Failed::unreadable)),
+        verdict,
     }))
+}
+
+impl Listed {
+    async fn ended(&self, queue: &Queue) -> Result<Option<Ended<Field>>, Error> {
+        match self {
+            Self::Checked(found) => found.ended(queue).await,
+            Self::Ordinary(entry, task) => ended_ordinary(queue, entry, task).await,
+        }
+    }
 }

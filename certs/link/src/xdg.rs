@@ -13,6 +13,11 @@ pub fn data_dir() -> PathBuf {
     dir("XDG_DATA_HOME", ".local/share")
 }
 
+/// Returns the directory of what a client remembers between its runs, usually `~/.local/state/bts`.
+pub fn state_dir() -> PathBuf {
+    dir("XDG_STATE_HOME", ".local/state")
+}
+
 fn dir(variable: &str, in_home: &str) -> PathBuf {
     let set = env::var_os(variable).map(PathBuf::from);
     let default = || env::home_dir().unwrap_or_default().join(in_home);

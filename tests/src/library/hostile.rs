@@ -13,11 +13,12 @@ pub(super) const ARITIES: [usize; 5] = [2, 3, 4, 11, TASK_FIELDS];
 const TASK_FIELDS: usize = 15;
 /// Positions in the tuple of a task.
 const VERSION: usize = 1;
-const ID: usize = 3;
 const GROUP: usize = 7;
 const SIZE: usize = 9;
 /// A version of the record that no worker knows.
 const LATER_VERSION: u64 = 2;
+/// The size that a copy claims to have. No worker may believe it.
+const COPY_SIZE: u64 = 1 << 40;
 
 pub(super) async fn imitate(lab: Arc<Lab>) {
     let program = async |program: Program| {
@@ -57,6 +58,14 @@ pub(super) async fn check_later_tasks(program: &Program) -> Result<(), bts_clien
     Ok(())
 }
 
+/// Removes the copies that no worker has removed, because the counts of a queue include them.
+pub(super) async fn remove_copies(program: &Program) -> Result<(), bts_client::Error> {
+    let mut copy = Template::new(vec![Pattern::Any; TASK_FIELDS]);
+    copy.patterns[SIZE] = Pattern::Exact(COPY_SIZE.into());
+    while program.space.raw().inp(&copy).await?.is_some() {}
+    Ok(())
+}
+
 /// Returns the tuples of the space, or some of them if the cluster does not answer.
 async fn all_tuples(program: &Program) -> Vec<Tuple> {
     let mut all = Vec::new();
@@ -78,13 +87,14 @@ fn imitation(lab: &Lab, mut tuple: Tuple) -> Option<Tuple> {
     if !has(ORDINARY) || !has("task") {
         return None;
     }
-    match has("done") {
-        true => tuple.0[SIZE] = (1_u64 << 40).into(),
-        false => tuple.0[VERSION] = LATER_VERSION.into(),
+    // A copy keeps the id, the job and the signature of its original.
+    if has("done") || (has("claimable") && lab.rng().chance(500)) {
+        tuple.0[SIZE] = COPY_SIZE.into();
+        return Some(tuple);
     }
+    tuple.0[VERSION] = LATER_VERSION.into();
     // Removing a job would remove the imitation.
     tuple.0[GROUP] = false.into();
-    tuple.0[ID] = format!("forged-{}", lab.rng().number()).into();
     Some(tuple)
 }
 

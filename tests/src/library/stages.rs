@@ -140,11 +140,12 @@ async fn remove_the_rest(program: Program) {
             .space
             .without_timeout()
             .tasks::<String, String>(super::lab::ORDINARY);
-        hostile::check_later_tasks(&Program {
+        let patient = Program {
             space: program.space.without_timeout(),
             ..program.clone()
-        })
-        .await?;
+        };
+        hostile::check_later_tasks(&patient).await?;
+        hostile::remove_copies(&patient).await?;
         let endless = u64::from(program.lab.plan.has_busy_worker);
         loop {
             let info = queue.info().await?;

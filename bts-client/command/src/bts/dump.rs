@@ -12,7 +12,7 @@ use crate::output::Output;
 const CONCURRENT: usize = 8;
 /// Every dump says this, because a client cannot see all that its dump lacks.
 const OMITTED: &str = "a dump has only the fields of the tuples that this client may read. It omits keys, counters, logs, locks, \
-    authors, access lists, TTLs, and the timers and large values of tasks. `bts backup` saves everything";
+    authors, access lists and TTLs, and its tasks cannot be loaded again. `bts backup` saves everything";
 
 pub(crate) async fn run<M: Mode>(
     space: &Space<M>,

@@ -7,9 +7,9 @@ use bts_replica::Liar;
 use crate::shell_tasks::step;
 use crate::site::Site;
 
-/// `worker NAME QUEUE ...` starts a worker of that client in a directory of its own. Its tasks run below `tmp`.
+/// `worker NAME QUEUE ...` starts a worker of that client for alice, in a directory of its own. Its tasks run below `tmp`.
 const WORKER: &str = r#"mkdir tmp; export TMPDIR=$PWD/tmp; site=$(dirname $PWD)
-    worker() { who=$1; shift; (cd "$(mktemp -d $site/XXXXXX)"; exec bts --config $site/$who.toml tasks work "$@") >> worked 2>> log & w=$!; }
+    worker() { who=$1; shift; (cd "$(mktemp -d $site/XXXXXX)"; exec bts --config $site/$who.toml tasks work --from alice "$@") >> worked 2>> log & w=$!; }
     no_directories() { eventually '[ -z "$(find tmp -mindepth 2)" ]'; }
 "#;
 
@@ -52,13 +52,14 @@ fn shell_files_are_shared_returned_and_compared() {
     let site = Site::start();
     let script = r#"printf '#!/bin/sh\ntr a-z A-Z < "$1" > "$1.up"; : > empty\n' > up; chmod +x up; echo a > 'a b'; : > c
         worker bob up -- sh -c './up "$1"' sh {}
-        printf 'a b\nc\nmissing\n/etc/passwd\n../x\n' | code bts tasks map up --file up --file {} --return {}.up --return empty 2> errors
-        cat 'a b.up' c.up empty; grep -c 'cannot read missing\|must be a relative path' errors
+        printf 'a b\nc\nmissing\n/etc/passwd\n../x\n' | code bts tasks map up --file up --file {} --return {}.up 2> errors
+        cat 'a b.up' c.up; grep -c 'cannot read missing\|must be a relative path' errors
         echo c | bts tasks map up --job j --file up --file {} --return {}.up 2> errors
         echo changed > c; echo c | code bts tasks map up --job j --file up --file {} --return {}.up 2> errors; grep -c '"c" has changed' errors
-        echo c | push up --file up --file c --return c.up --return empty; rm empty
+        echo c | push up --file up --file c --return c.up --return empty
         code bob tasks wait up $(cat ids) --return {}.up 2> errors; grep -c 'another client has written its input' errors
         bts tasks wait up $(cat ids) --return {}.up; cat c.up; test ! -e empty
+        bts tasks wait up $(cat ids) --return empty; cat empty
         echo c | code bts tasks map up --attempts 1 --file up --file c --return other 2>&1 | grep -c 'has not created the file "other"'
         no_directories; echo d | bts tasks map own --return {} -- sh -c 'echo local > $0' {}; cat d"#;
     with_workers(
@@ -88,6 +89,55 @@ fn shell_job_with_a_corrected_script_repeats_only_its_failures() {
 }
 
 #[test]
+fn shell_submitter_learns_which_option_a_worker_lacks() {
+    let site = Site::start();
+    let script = r#"echo text > in; start_bob() { bts --config $site/bob.toml tasks work "$@" -- cat in >> worked 2>> log & w=$!; }
+        start_bob q; echo a | push q --id a --file in; echo b | push q --id b --file in --workers bob
+        echo c | bts tasks map q --file in > plain 2> plain.log & plain=$!
+        echo d | bts tasks map q --job j --file in > job 2> job.log & job=$!
+        bts tasks wait q a > a 2> a.log & a=$!; bts tasks wait q b > b 2> b.log & b=$!
+        for it in plain job a b; do eventually "grep -e '--from alice.*--files-from-anybody' $it.log"; done
+        kill $w; wait $w; start_bob q --files-from-anybody; wait $plain $job $a $b; cat plain job a b"#;
+    with_workers(&site, script, "text\ntext\ntext\ntext\n");
+}
+
+#[test]
+fn shell_tasks_that_would_return_the_same_file_are_refused() {
+    let site = Site::start();
+    let script = r#"mkdir a; ln -s a link
+        refused() { lines=$1; shift; printf "$lines" | code bts tasks "$@" 2> errors; grep -q 'would both return' errors; }
+        refused 'a\nb\n' map q --return out -- touch out; refused 'a\nb\n' map q --job j --return out
+        refused 'a/x\n./a/x\n' map q --return {}; refused 'a/x\nlink/x\n' map q --return {}; refused 'x\nx/y\n' map q --return {}
+        refused 'x\nx.1\n' map q --return {}.1 --return {}; refused "$(seq 2000)\n1\n" push q --return {}
+        bts tasks ls 2> errors
+        for id in a b; do echo x | push q --id $id --return {}; done; refused '' wait q a b --return {}"#;
+    step(&site, script, &"code 2\n".repeat(8));
+}
+
+#[test]
+fn shell_returned_file_replaces_only_what_bts_has_written_or_sent() {
+    let site = Site::start();
+    let script = r#"map() { text=$1; shift; echo a | code bts tasks map q --return {}.out "$@" -- sh -c "echo $text > \$0.out; echo said" {} 2> errors; }
+        map first; map corrected; cat a.out
+        echo edited >> a.out; map corrected; map again; grep -c 'a.out.bts-new-2.*--overwrite' errors; cat a.out a.out.bts-new*
+        map again --job j; map again --job j --overwrite; cat a.out; ls | grep -c bts-new
+        echo equal > a.out; map equal; map other; echo mine > a.out; map sent --file a.out; cat a.out
+        echo mine > target; ln -sf target a.out; code bts tasks wait q j:0 --return a.out 2> errors; cat a.out
+        echo mine > receipt; echo a | push c --id a --workers alice; bts tasks work c --until-empty -- true > worked
+        wait_for() { code bts tasks wait c a --receipt receipt "$@" 2> errors; }
+        wait_for; cat receipt; wait_for --overwrite; cmp receipt receipt.bts-new"#;
+    let printed = [
+        "said\ncode 0\nsaid\ncode 0\ncorrected\n",
+        "said\ncode 1\nsaid\ncode 1\n1\ncorrected\nedited\ncorrected\nagain\n",
+        "said\ncode 1\nsaid\ncode 0\nagain\n2\n",
+        "said\ncode 0\nsaid\ncode 1\nsaid\ncode 0\nsent\n",
+        "said\ncode 1\nmine\n",
+        "code 2\nmine\ncode 0\n",
+    ];
+    step(&site, script, &printed.concat());
+}
+
+#[test]
 fn shell_symbolic_links_lead_nowhere() {
     let site = Site::start();
     let script = r#"mkdir secrets; echo secret > secrets/key; echo mine > mine
@@ -95,9 +145,9 @@ fn shell_symbolic_links_lead_nowhere() {
         try() { echo "$1" | bts tasks map links --attempts 1 --return $2 2>&1 | grep -c 'must be a regular file'; test ! -e $2; }
         try "ln -s $PWD/secrets/key out" out; try "ln -s $PWD/secrets in" in/key; try 'mkfifo out' out; try 'mkdir out' out
         echo "d=\$PWD; cd ..; rm -r \$d; ln -s $PWD/secrets \$d" | bts tasks map links --attempts 1 --return key 2>&1 | grep -c 'has not created'
-        ln -s mine out; echo 'echo theirs > out; echo more > mine; mkdir -p a/b; chmod 0 a' | bts tasks map links --return out
+        ln -s mine out; echo 'echo theirs > out; echo more > mine; mkdir -p a/b; chmod 0 a' | bts tasks map links --return out --overwrite
         cat mine out secrets/key; no_directories
-        echo 'echo mine' > script; bts --config $site/bob.toml tasks work own -- sh script {} > worked 2> log &
+        echo 'echo mine' > script; bts --config $site/bob.toml tasks work own --files-from-anybody -- sh script {} > worked 2> log &
         echo x | push own --file script; eventually 'bts tasks show own $(cat ids) | grep "in place of this worker"'"#;
     with_workers(&site, script, "1\n1\n1\n1\n1\nmine\ntheirs\nsecret\n");
 }

@@ -107,6 +107,7 @@ impl Site {
             .args(["-c", &format!("PATH=$0:$PATH; {define}; {script}")])
             .args(Path::new(BTS).parent())
             .env("BTS_CONFIG", self.file("alice.toml"))
+            .env("XDG_STATE_HOME", self.file("state"))
             .current_dir(self.path())
             .output()
             .expect("there is a shell")

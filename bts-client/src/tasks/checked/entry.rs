@@ -1,32 +1,30 @@
 //! Reads and replaces checked tasks.
 
-use std::future::ready;
-
+use bts_core::client::Draft;
 use bts_core::codec;
 use bts_core::content::NewTuple;
 use bts_core::ids::{ContentHash, PublicKey, VersionId};
 use bts_core::message::FoundVersion;
 use bts_core::template::{Origin, Pattern, Template};
-use futures_util::{Stream, TryStreamExt};
+use ed25519_dalek::SigningKey;
+use futures_util::Stream;
 
-use super::record::{CHECKED, Checked, FIELDS, GROUP};
+use super::record::{CHECKED, Checked, FIELDS, GROUP, PROPOSAL};
 use crate::access::{Access, now_ms};
 use crate::error::Error;
-use crate::tasks::record::Group;
-use crate::tasks::record::tuple::{Position, Unusable, group_field};
-use crate::tasks::store::{Digest, Queue, Signed, access_of, hash_of_access};
+use crate::tasks::record::tuple::{Junk, Position, group_field, propose};
+use crate::tasks::record::{Group, check_queue};
+use crate::tasks::store::{Decided, Queue, Signed, access_of, hash_of_access, junk};
 use crate::tuple::Field;
 
 /// The positions by which checked tasks are counted: the queue, the state and the group.
 pub(crate) const COUNTED_BY: [u8; 3] = [Position::Queue as u8, Position::State as u8, GROUP as u8];
 
-/// One version of a checked task.
+/// One version of a checked task, which its submitter has written and signed.
 #[derive(Clone, Debug)]
 pub(crate) struct Entry {
     pub(crate) version: VersionId,
     pub(super) hash: ContentHash,
-    pub(crate) signer: PublicKey,
-    pub(super) author: Option<PublicKey>,
     pub(super) access: Access,
     pub(crate) task: Checked,
 }
@@ -57,106 +55,107 @@ pub(crate) fn own_in_group(queue: &Queue, group: &Group) -> Template {
     template
 }
 
-/// Lists checked tasks. Skips the tuples that it cannot read.
+/// Lists checked tasks. Skips junk.
 pub(crate) fn list(
     queue: &Queue,
     template: Template,
 ) -> impl Stream<Item = Result<Entry, Error>> + Send + use<> {
-    let all = queue.entries().list(template);
-    all.try_filter_map(|found| ready(Ok(Entry::of(&found).ok())))
+    let reader = queue.clone();
+    junk::list(queue.entries(), template, move |found| {
+        Entry::verify(&reader, found)
+    })
 }
 
-/// Returns a match that this client key has submitted. `template` must name it as the author.
-pub(crate) async fn find_own(
-    queue: &Queue,
-    template: Template,
-) -> Result<Option<(FoundVersion, Entry)>, Error> {
-    let genuine = |found: FoundVersion| {
-        let entry = Entry::of(&found).ok().filter(|it| it.is_own(queue))?;
-        Some((found, entry))
-    };
-    let Some(first) = queue.entries().find(template.clone(), false).await? else {
-        return Ok(None);
-    };
-    if let Some(own) = genuine(first) {
-        return Ok(Some(own));
-    }
-    // This client has written a tuple that it has not submitted, for example from a dump.
-    let all = queue.entries().list(template);
-    Box::pin(all.try_filter_map(|it| ready(Ok(genuine(it)))))
-        .try_next()
-        .await
+/// Returns a match that is no junk.
+pub(crate) async fn find(queue: &Queue, template: Template) -> Result<Option<Entry>, Error> {
+    let verify = |found: &FoundVersion| Entry::verify(queue, found);
+    junk::find(queue.entries(), template, verify, |_| true).await
 }
 
 /// Reads the current version of a checked task.
 pub(crate) async fn current(queue: &Queue, entry: &VersionId) -> Result<Option<Entry>, Error> {
     let found = queue.entries().find_entry(entry, FIELDS).await?;
     let found = found.filter(|it| in_queue(queue, []).matches(&it.tuple));
-    Ok(found.and_then(|it| Entry::of(&it).ok()))
+    Ok(found.and_then(|found| Entry::verify(queue, &found).ok()))
 }
 
-/// Signs a task, and returns its content.
-pub(super) fn signed_content(queue: &Queue, task: &mut Checked, access: &Access) -> NewTuple {
-    task.terms.access = hash_of_access(access);
+/// Returns the proposal of a task that this client submits. It is signed once it has an entry.
+pub(super) fn draft(queue: &Queue, mut task: Checked, access: Access) -> Draft {
+    task.terms.access = hash_of_access(&access);
+    let decided = decided_by(queue, &task);
+    let key = queue.signing_key();
+    let name = queue.name.clone();
+    let now = now_ms();
+    let proposal = move |task: &Checked| {
+        let mut content = task.content(&name, &access, now);
+        propose(&mut content, PROPOSAL, now);
+        content
+    };
+    Draft {
+        unfinished: proposal(&task),
+        finish: Box::new(move |entry| {
+            sign(&mut task, decided, entry, &key);
+            proposal(&task)
+        }),
+    }
+}
+
+fn sign(task: &mut Checked, decided: Decided, entry: &VersionId, key: &SigningKey) {
     let roster = codec::encode(&task.roster);
-    task.signature = queue.sign(digest_of(queue, task), Signed::State(&roster));
-    task.content(&queue.name, access, now_ms())
+    task.signature = decided.in_entry(entry).sign(key, Signed::State(&roster));
 }
 
-fn digest_of(queue: &Queue, task: &Checked) -> Digest {
-    queue.digest(&task.id, &task.terms, [&task.input, &false.into()])
+fn decided_by(queue: &Queue, task: &Checked) -> Decided {
+    queue.decided(&task.id, &task.terms, [&task.input, &false.into()])
 }
 
 impl Entry {
-    /// Fails with [`Error::Unreadable`] if the tuple is malformed, or has another version.
-    pub(crate) fn of(found: &FoundVersion) -> Result<Self, Error> {
-        let unreadable = |why: Unusable| Error::Unreadable {
-            signer: found.signer,
-            reason: why.to_string(),
-        };
+    /// Works like [`Queue::verify`]. The submitter must also be the author, because no other client changes a checked task.
+    pub(crate) fn verify(queue: &Queue, found: &FoundVersion) -> Result<Self, Junk> {
+        let task = Checked::parse(&found.tuple)?;
+        let roster = codec::encode(&task.roster);
+        decided_by(queue, &task).verify(&found.id, Signed::State(&roster), &task.signature)?;
+        if found.author().as_ref() != found.id.creator() || check_queue(&queue.name).is_err() {
+            return Err(Junk::Malformed);
+        }
+        let access = access_of(found);
+        if task.terms.access != hash_of_access(&access) {
+            return Err(Junk::OtherAccess);
+        }
         Ok(Self {
             version: found.id.clone(),
             hash: found.hash,
-            signer: found.signer,
-            author: found.author(),
-            access: access_of(found),
-            task: Checked::parse(&found.tuple).map_err(unreadable)?,
+            access,
+            task,
         })
     }
 
-    /// Returns whether this client has written and signed this version.
-    pub(super) fn is_submitted_by(&self, queue: &Queue, client: PublicKey) -> bool {
-        let task = &self.task;
-        let signer = || {
-            let roster = codec::encode(&task.roster);
-            digest_of(queue, task).signer(Signed::State(&roster), &task.signature)
-        };
-        // A copy that the submitter has loaded from a dump has the signature, but not the access lists.
-        self.author == Some(client)
-            && task.terms.access == hash_of_access(&self.access)
-            && signer() == Some(client)
+    pub(crate) fn submitter(&self) -> PublicKey {
+        *self.version.origin()
     }
 
     /// Returns whether this client may read the answers and decide the task. That needs the feature.
     pub(crate) fn is_own(&self, queue: &Queue) -> bool {
-        cfg!(feature = "checked") && self.is_submitted_by(queue, queue.me())
+        cfg!(feature = "checked") && self.submitter() == queue.me()
     }
 
     /// Returns the error for a caller that would need to be the submitter.
     pub(crate) fn not_submitter(&self, queue: &Queue) -> Error {
-        match self.author == Some(queue.me()) {
-            true if !cfg!(feature = "checked") => Error::Refused {
-                reason: super::NO_FEATURE.into(),
-            },
-            true => Error::Unreadable {
-                signer: self.signer,
-                reason: Unusable::Malformed.to_string(),
-            },
-            false => Error::NotSubmitter {
-                id: self.task.id.clone(),
-                submitter: queue.name_of(self.signer),
-            },
+        if self.submitter() == queue.me() {
+            let reason = super::NO_FEATURE.into();
+            return Error::Refused { reason };
         }
+        Error::NotSubmitter {
+            id: self.task.id.clone(),
+            submitter: queue.name_of(self.submitter()),
+        }
+    }
+
+    /// Signs the next version of a task that this client has submitted, and returns its content.
+    pub(super) fn next_content(&self, queue: &Queue, next: &mut Checked) -> NewTuple {
+        let decided = decided_by(queue, next);
+        sign(next, decided, &self.version, &queue.signing_key());
+        next.content(&queue.name, &self.access, now_ms())
     }
 
     /// Replaces or removes a version that this client has submitted. Returns false if the version was gone.
@@ -165,9 +164,7 @@ impl Entry {
         queue: &Queue,
         mut next: Option<Checked>,
     ) -> Result<bool, Error> {
-        let content = next
-            .as_mut()
-            .map(|it| signed_content(queue, it, &self.access));
+        let content = next.as_mut().map(|next| self.next_content(queue, next));
         let swap = queue
             .entries()
             .compare_and_swap(&self.version, self.hash, content);

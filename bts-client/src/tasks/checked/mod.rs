@@ -4,8 +4,8 @@
 //! for each owner: an ordinary task that only this owner can take, and that ends with the entry of the checked task.
 //!
 //! Any client can write tuples that look like these, and a malicious owner can swap its run for anything. So a submitter looks only for
-//! tuples of which it is the author, and runs are read by their entries. A task counts only if its author has also signed it. A run
-//! counts only if the submitter has signed it, and the roster has the id of its entry.
+//! tuples of which it is the author, and runs are read by their entries. A task counts only if its submitter is also its author. A
+//! run counts only if it has the same submitter, and the roster has the id of its entry.
 //!
 //! Only the submitter can decrypt the answers. Each client with its key copies new answers into the roster when it looks at the
 //! task, and ends the task in the same swap. So an owner cannot change an answer that has counted, and the end is final. Whether an

@@ -8,13 +8,13 @@ use bts_core::template::Template;
 use futures_util::future::try_join_all;
 
 use super::check::Check;
-use super::entry::{self, Entry, signed_content};
+use super::entry::{self, Entry};
 use super::record::{Checked, PROPOSAL, Roster, Round};
-use crate::access::{Access, millis, now_ms};
+use crate::access::{Access, millis};
 use crate::error::Error;
 use crate::large;
 use crate::tasks::record::parcel::Parcel;
-use crate::tasks::record::tuple::{INPUT_BYTES_MAX, Position, Storage, propose};
+use crate::tasks::record::tuple::{INPUT_BYTES_MAX, Position};
 use crate::tasks::record::{Parent, Status, Task, Terms};
 use crate::tasks::store::Queue;
 use crate::tasks::store::files::Scanned;
@@ -26,7 +26,7 @@ pub(crate) async fn push(
     check: &Check,
     task: &Task,
     files: &[Scanned],
-) -> Result<Pushed, Error> {
+) -> Result<Pushed<Entry>, Error> {
     let input =
         Parcel::open(task.terms.form, task.input.clone()).map_err(Error::invalid("task"))?;
     let roster = Roster {
@@ -49,7 +49,7 @@ pub(crate) async fn push(
     let new = New { queue, task, files };
     let pushed = Box::pin(push_once(queue.entries(), &new)).await?;
     if let Pushed::Existing(older) = &pushed
-        && !Entry::of(older)?.task.is_like(&new.task)
+        && !older.task.is_like(&new.task)
     {
         return Err(Error::invalid("id")(format!(
             "{} is in use, and the task has another input, other files, other owners or another threshold: remove it, or choose another id",
@@ -82,14 +82,12 @@ async fn with_runs(queue: &Queue, current: &Entry, place: u64) -> Result<Checked
             read: current.access.read.clone(),
             take: Some(vec![*owner]),
         };
-        queue.sign_task(&mut run, &access);
-        let content = run.content(Storage {
-            access: &access,
-            submitter: queue.me(),
-            size: 0,
-            now: now_ms(),
-        });
-        queue.entries().write(content).await.map(|it| it.0)
+        let draft = queue.draft(run, access, Task::content);
+        queue
+            .entries()
+            .write_draft(draft)
+            .await
+            .map(|(entry, _)| entry)
     };
     let runs = try_join_all(task.roster.owners.iter().map(write)).await?;
     task.roster.round = Round {
@@ -122,15 +120,19 @@ impl New<'_> {
 }
 
 impl Candidate for New<'_> {
-    type Proposal = Entry;
+    type Task = Entry;
 
     fn proposals(&self) -> Template {
         let id = (Position::Id, self.task.id.as_str().into());
         entry::own(self.queue, [(Position::Kind, PROPOSAL.into()), id])
     }
 
+    fn entry_of(task: &Entry) -> &VersionId {
+        &task.version
+    }
+
     fn parse(&self, proposal: &FoundVersion) -> Option<Entry> {
-        Entry::of(proposal).ok().filter(|it| it.is_own(self.queue))
+        Entry::verify(self.queue, proposal).ok()
     }
 
     async fn propose(&self) -> Result<VersionId, Error> {
@@ -139,19 +141,18 @@ impl Candidate for New<'_> {
         let upload = self.queue.upload(&mut task.input, INPUT_BYTES_MAX, &access);
         let mut uploads = Vec::from_iter(upload.await?);
         uploads.extend(self.queue.upload_files(self.files, &access.read).await?);
-        let mut content = signed_content(self.queue, &mut task, &access);
-        propose(&mut content, PROPOSAL, now_ms());
-        large::write(self.queue.entries(), content, uploads).await
+        let draft = entry::draft(self.queue, task, access);
+        large::write_task(self.queue.entries(), draft, uploads).await
     }
 
-    async fn holder(&self) -> Result<Option<FoundVersion>, Error> {
+    async fn holder(&self) -> Result<Option<Entry>, Error> {
         let template = entry::own(self.queue, [(Position::Id, self.task.id.as_str().into())]);
-        Ok(entry::find_own(self.queue, template).await?.map(|it| it.0))
+        entry::find(self.queue, template).await
     }
 
     async fn accepted(&self, proposal: Entry) -> Result<NewTuple, Error> {
         let place = proposal.task.roster.round.place;
         let mut task = with_runs(self.queue, &proposal, place).await?;
-        Ok(signed_content(self.queue, &mut task, &proposal.access))
+        Ok(proposal.next_content(self.queue, &mut task))
     }
 }

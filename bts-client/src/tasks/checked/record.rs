@@ -11,7 +11,7 @@ use super::check::threshold;
 use crate::access::Access;
 use crate::large::reference::bytes_of;
 use crate::tasks::record::tuple::{
-    Phase, Position, Unusable, VERSION, ending_after, group_field, json, rank,
+    Junk, Phase, Position, VERSION, ending_after, group_field, json, rank,
 };
 use crate::tasks::record::{FailureReason, Fingerprint, PLACES_PER_MS, TaskState, Terms, check_id};
 use crate::tuple::{Field, Tuple};
@@ -77,30 +77,29 @@ pub(crate) enum Decision {
 }
 
 impl Checked {
-    pub(crate) fn parse(tuple: &Tuple) -> Result<Self, Unusable> {
+    pub(crate) fn parse(tuple: &Tuple) -> Result<Self, Junk> {
         if tuple.arity() != FIELDS {
-            return Err(Unusable::Malformed);
+            return Err(Junk::Malformed);
         }
         if tuple.0[Position::Version as usize] != VERSION.into() {
-            return Err(Unusable::OtherVersion);
+            return Err(Junk::OtherVersion);
         }
         let text = |position: usize| match &tuple.0[position] {
             Field::Text(text) => Ok(text),
-            _ => Err(Unusable::Malformed),
+            _ => Err(Junk::Malformed),
         };
         let task = Self {
             id: text(Position::Id as usize)?.clone(),
             input: tuple.0[INPUT].clone(),
-            terms: serde_json::from_str(text(TERMS)?).or(Err(Unusable::Malformed))?,
-            roster: codec::decode_payload(bytes_of(&tuple.0[ROSTER]))
-                .or(Err(Unusable::Malformed))?,
+            terms: serde_json::from_str(text(TERMS)?).or(Err(Junk::Malformed))?,
+            roster: codec::decode_payload(bytes_of(&tuple.0[ROSTER])).or(Err(Junk::Malformed))?,
             signature: text(SIGNATURE)?.clone(),
         };
         let roster = &task.roster;
         let is_well_formed = check_id(&task.id).is_ok()
             && threshold(&roster.owners, Some(roster.agree)).is_ok()
             && roster.round.runs.len() <= roster.owners.len();
-        is_well_formed.then_some(task).ok_or(Unusable::Malformed)
+        is_well_formed.then_some(task).ok_or(Junk::Malformed)
     }
 
     /// If its submitter never looks again, a task stays as long as if it had ended at its deadline.

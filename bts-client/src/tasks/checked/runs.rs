@@ -46,14 +46,12 @@ async fn is_wanted(queue: &Queue, run: &Stored) -> Result<Wanted, Error> {
     if let Err(why) = queue.check_trusted(submitter) {
         return Ok(Wanted::NotHere(format!("the task {why}")));
     }
-    // Even a worker that serves all clients checks the signature, because its answer names the submitter.
-    let is_signed = queue.submitter_of(&run.task) == Some(submitter);
-    let Some(parent) = run.task.terms.parent.as_ref().filter(|_| is_signed) else {
+    let Some(parent) = &run.task.terms.parent else {
         return Ok(Wanted::No);
     };
     let found = entry::current(queue, parent.entry()).await?;
     let Some(task) = found
-        .filter(|it| it.is_submitted_by(queue, submitter))
+        .filter(|entry| entry.submitter() == submitter)
         .map(|it| it.task)
     else {
         return Ok(Wanted::No);

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bts_core::codec;
 use bts_core::ids::{PublicKey, VersionId};
+use bts_core::message::FoundVersion;
 use bts_core::template::Origin;
 use futures_util::future::try_join_all;
 use futures_util::stream::FuturesUnordered;
@@ -20,8 +21,9 @@ use crate::calls;
 use crate::error::Error;
 use crate::tasks::record::parcel::Parcel;
 use crate::tasks::record::tuple::{Phase, Position, RUN};
-use crate::tasks::record::{Fingerprint, TaskState};
-use crate::tasks::store::{CONCURRENT, Queue, Stored, is_interrupted, recheck_after};
+use crate::tasks::record::{Fingerprint, TaskState, log};
+use crate::tasks::store::parcels::Unpacked;
+use crate::tasks::store::{CONCURRENT, Queue, Stored, is_interrupted, junk, recheck_after};
 use crate::tuple::Field;
 
 /// If a run is still running at the deadline, its answer may be on its way. The submitter waits this long for it.
@@ -76,6 +78,9 @@ impl Tally {
             if task.state().is_finished() {
                 return Ok(Some(tally));
             }
+            for run in tally.runs.iter().flatten() {
+                queue.warn_if_declined(&run.task);
+            }
             for (run, answer) in task.roster.round.runs.iter().zip(&tally.answers) {
                 if answer.is_none() && awaited.insert(run.clone()) {
                     let run = run.clone();
@@ -96,14 +101,11 @@ impl Tally {
     pub(crate) async fn agreed_output(
         &self,
         queue: &Queue,
-    ) -> Result<Result<Field, String>, Error> {
+    ) -> Result<Result<Unpacked, String>, Error> {
         let (agreed, _) = leader(self.answers.iter().flatten());
         let task = &self.entry.task;
-        let signer = || self.is_own.then(|| queue.me());
-        let wanted = match queue
-            .wanted_files((task.terms.form, &task.input), signer)
-            .await?
-        {
+        let wanted = queue.wanted_files(&self.entry.version, (task.terms.form, &task.input));
+        let wanted = match wanted.await? {
             Ok(wanted) => wanted,
             Err(why) => return Ok(Err(why)),
         };
@@ -142,7 +144,7 @@ impl Tally {
     pub(crate) fn logs(&self) -> (String, Vec<(PublicKey, VersionId)>) {
         let roster = &self.entry.task.roster;
         let runs = roster.owners.iter().copied().zip(roster.round.runs.clone());
-        (roster.round.run_id.clone(), runs.collect())
+        (log::name_of(&self.entry.version), runs.collect())
     }
 
     /// Decrypts a page from the log of this run.
@@ -269,9 +271,10 @@ pub(crate) async fn settle_all(queue: &Queue) -> Result<bool, Error> {
     }
     let runs = queue.tasks([(Position::Kind, RUN.into())]);
     let runs = runs.with_origin(Origin::Creator(queue.me()));
-    let by = vec![Position::Id as u8, Position::State as u8];
+    let by = [Position::Id as u8, Position::State as u8];
+    let verify = |found: &FoundVersion| queue.verify(found).map(drop);
     let mut finished = HashMap::<_, u64>::new();
-    for (fields, number) in queue.entries().count(runs, by).await?.groups {
+    for (fields, number) in junk::count(queue.entries(), (runs, &by), verify).await? {
         if let [Field::Text(id), Field::Text(state)] = &fields[..]
             && let Some(state) = TaskState::named(state).filter(|it| *it >= TaskState::Running)
         {

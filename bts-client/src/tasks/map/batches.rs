@@ -9,9 +9,8 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bts_core::codec::encoded_len;
 
-use super::results::failure;
 use crate::failed::Failed;
-use crate::tasks::found::Ended;
+use crate::tasks::found::{Ended, failure};
 use crate::tasks::record::tuple::INPUT_BYTES_MAX;
 use crate::tasks::record::{
     Claimant, Event, Failure, FailureKind, FailureReason, Form, Step, Task, batch, step,
@@ -280,7 +279,7 @@ impl Batches {
         match single.failure_reason() {
             Some(reason) => {
                 let errors = single.history.errors;
-                self.finish(input, failure(Failed { reason, errors }));
+                self.finish(input, failure(Failed::with_errors(reason, errors)));
             }
             None => self.singles.push_back((input.0, single)),
         }

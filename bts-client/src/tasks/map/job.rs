@@ -2,10 +2,12 @@
 //!
 //! A job is nothing but its tasks. The task for the input at position `N` has the id `NAME:N`, so no crash and no second submitter can
 //! add it twice. Each task carries the hash of all inputs, so any one of them shows whether a job has the same inputs.
+//!
+//! The task of another client key belongs to a job only if it has this hash, and the same files. Others neither count nor occupy an id.
 
 use std::borrow::Borrow;
 use std::convert::Infallible;
-use std::sync::{Arc, Once};
+use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use bts_core::codec;
@@ -16,20 +18,21 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
-use super::results::{Driver, Map, News, failure, removed};
+use super::results::{Driver, Map, News, removed};
 use crate::access::millis;
 use crate::calls;
 use crate::error::Error;
 use crate::tasks::Tasks;
 use crate::tasks::checked::entry;
-use crate::tasks::counts::Census;
-use crate::tasks::found::{Change, Ended, Found, Target};
+use crate::tasks::counts::{Census, OnOverflow};
+use crate::tasks::found::{Change, Ended, Found, Target, failure};
 use crate::tasks::handle::Handle;
 use crate::tasks::push::check_job;
 use crate::tasks::record::tuple::{Position, group_field};
 use crate::tasks::record::{Fingerprint, Form, Group, Task, TaskState, check_id};
 use crate::tasks::store::parcels::Changed;
 use crate::tasks::store::{CONCURRENT, Stored, is_interrupted};
+use crate::tasks::submit::Rivals;
 use crate::tasks::work::Scope;
 use crate::tuple::Field;
 
@@ -37,6 +40,8 @@ use crate::tuple::Field;
 const KEEP: Duration = Duration::from_secs(7 * 24 * 3600);
 /// Number of results that are read at the same time.
 const READS_AT_ONCE: usize = 32;
+/// A job spends at most about this part of its time on counting, however much junk there is.
+const COUNTING_DIVISOR: u32 = 10;
 
 /// The tasks of one job.
 struct Job {
@@ -56,7 +61,7 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// [as long as you say](Self::keep_results), or until you [remove the job](Self::remove_job). Each input is a task with the id
     /// `NAME:POSITION`, beginning with 0. This suits inputs that take seconds or more.
     ///
-    /// Fails with [`Error::Invalid`] if the queue has a job of this name with other inputs, if the name would be no good
+    /// Fails with [`Error::Invalid`] if this client key has a job of this name with other inputs, if the name would be no good
     /// [id](crate::tasks::Push::id), if an input cannot be stored, or if this handle is [owned](Self::owned) or keeps no results.
     ///
     /// ```
@@ -137,6 +142,7 @@ impl Job {
 
     /// Pushes the inputs that are missing. Only the first steps have a timeout.
     async fn submit(&mut self, inputs: Vec<Field>) -> Result<Vec<Target>, Error> {
+        self.tasks.queue.check_destinations(&inputs).await?;
         if self.is_new().await? {
             self.tasks.queue.check_files(&inputs).await?;
         }
@@ -160,23 +166,38 @@ impl Job {
         Ok(handles.into_iter().map(|it| it.target).collect())
     }
 
-    /// Returns whether the queue has no task of this job. Fails if a job with other inputs has the name.
+    /// Returns whether the queue has no task of this job. Fails if this client key has a job with this name and other inputs.
     async fn is_new(&self) -> Result<bool, Error> {
         let queue = &self.tasks.queue;
         let group = Group::Job(self.name.clone());
         let sample = self.tasks.new_task(false.into());
         let ordinary = queue.tasks([(Position::Group, group_field(Some(&group)))]);
+        let stranger = OnceLock::new();
+        let belongs = |older: &Stored| {
+            let belongs = Rivals::OfJob.include(queue, &sample, older);
+            if !belongs {
+                stranger.get_or_init(|| older.submitter());
+            }
+            belongs
+        };
         let (ordinary, checked) = tokio::try_join!(
-            queue.entries().find(ordinary, false),
-            entry::find_own(queue, entry::own_in_group(queue, &group)),
+            queue.find_among(ordinary, belongs),
+            entry::find(queue, entry::own_in_group(queue, &group)),
         )?;
+        if let Some(stranger) = stranger.get() {
+            let stranger = queue.name_of(*stranger);
+            tracing::warn!(
+                job = self.name,
+                "skipping the tasks of {stranger}, who has another job with this name"
+            );
+        }
         let is_new = ordinary.is_none() && checked.is_none();
-        if let Some((_, older)) = &checked {
+        if let Some(older) = &checked {
             check_job(&older.task.terms, &sample)?;
         }
         // Any client could keep a checked job from its name in this way.
         if let Some(older) = ordinary.filter(|_| self.tasks.check.is_none()) {
-            check_job(&Stored::of(&older)?.task.terms, &sample)?;
+            check_job(&older.task.terms, &sample)?;
         }
         if checked.is_some() && self.tasks.check.is_none() {
             let reason = format!("{:?} is a checked job: name the same owners", self.name);
@@ -219,29 +240,35 @@ impl Job {
             id: format!("{}:{position}", self.name),
             ..self.tasks.new_task(input)
         };
+        let queue = &self.tasks.queue;
+        let mut rivals = Rivals::OfJob;
         // A read is far cheaper than a push that finds its id in use.
         if self.tasks.check.is_none()
-            && let Some(older) = self.tasks.queue.find(&task.id).await?
-            && Box::pin(self.keeps(&older, &task)).await?
+            && let Some(older) = rivals.holder(queue, &task).await?
         {
-            return self.tasks.older(older, &task).await;
+            check_job(&older.task.terms, &task)?;
+            let stays = match Box::pin(queue.changed_file(&older, &task.input)).await? {
+                None => true,
+                Some(_) if older.submitter() != queue.me() => false,
+                Some(changed) => Box::pin(self.keeps(&older, changed)).await?,
+            };
+            if stays {
+                return self.tasks.older(older, &task).await;
+            }
+            rivals = Rivals::Own;
         }
         loop {
-            match Box::pin(self.tasks.push_unique(&task)).await {
+            match Box::pin(self.tasks.push_unique(&task, rivals)).await {
                 Err(error) if is_interrupted(&error) => {}
                 pushed => return pushed,
             }
         }
     }
 
-    /// Returns whether the older task for an input stays. One that has failed is removed if its files have changed since.
-    async fn keeps(&self, older: &Stored, new: &Task) -> Result<bool, Error> {
+    /// Returns whether an older task of this client key stays, although a file has changed since. One that has failed is removed.
+    async fn keeps(&self, older: &Stored, changed: Changed) -> Result<bool, Error> {
         let queue = &self.tasks.queue;
-        check_job(&older.task.terms, new)?;
-        let Some(Changed { name, is_shared }) = queue.changed_file(&older.task, &new.input).await?
-        else {
-            return Ok(true);
-        };
+        let Changed { name, is_shared } = changed;
         let has_failed = |state| state == TaskState::Failed;
         let removed = Found::from(older.clone()).change(queue, has_failed, Change::Remove);
         if removed.await? != Some(false) {
@@ -250,7 +277,7 @@ impl Job {
         if !is_shared {
             return Err(Error::invalid("job")(format!(
                 "the file {name} has changed since its push: remove the task {} to run it again, or choose another name",
-                new.id
+                older.task.id
             )));
         }
         self.warned.call_once(|| {
@@ -280,7 +307,10 @@ impl Job {
         let mut same_since = Instant::now();
         loop {
             let pause = news.count_slots(queue, scope, &mut same_since).await?;
-            let census = Census::take(&queue.space).await?;
+            let began = Instant::now();
+            // The results arrive without these numbers too.
+            let census = Census::take(&queue.space, OnOverflow::Fail).await;
+            let census = census.unwrap_or_default();
             if let Some(job) = census
                 .queues
                 .get(&queue.name)
@@ -289,7 +319,7 @@ impl Job {
                 let failed = job.count(TaskState::Failed) + job.count(TaskState::Cancelled);
                 news.raise_progress(job.count(TaskState::Done), failed);
             }
-            sleep(pause).await;
+            sleep(pause.max(COUNTING_DIVISOR * began.elapsed())).await;
         }
     }
 }

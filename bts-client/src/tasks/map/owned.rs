@@ -14,19 +14,19 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::batches::{Batches, CHUNK, Maker, Report};
-use super::results::{Driver, Map, News, failure, removed};
+use super::results::{Driver, Map, News, removed};
 use crate::access::now_ms;
 use crate::error::Error;
 use crate::failed::Failed;
 use crate::mutex::lock;
 use crate::tasks::Tasks;
 use crate::tasks::checked::{self, Checked, Tally};
-use crate::tasks::found::{Change, Ended, Found};
+use crate::tasks::found::{Change, Ended, Found, failure};
 use crate::tasks::manage::remove_group;
 use crate::tasks::record::tuple::{Phase, Position, Stage, group_field};
 use crate::tasks::record::{FailureReason, Form, Group, Task};
 use crate::tasks::store::files::Scanned;
-use crate::tasks::store::{is_temporary, presence};
+use crate::tasks::store::{Queue, is_temporary, presence};
 use crate::tasks::submit::unique::Pushed;
 use crate::tasks::submit::{self, Owner};
 use crate::tasks::work::Scope;
@@ -42,7 +42,7 @@ type Inputs = BoxStream<'static, Vec<Result<Field, String>>>;
 
 impl<T: Serialize, R> Tasks<T, R> {
     /// Runs a task for each input, and returns the results in the order of the inputs. It reads inputs only as fast as the workers
-    /// need them. Its tasks are [owned](Self::owned), and each is removed once `map` has its result.
+    /// need them, unless the tasks [return files](crate::tasks::Files::returning). Its tasks are [owned](Self::owned), and each is removed once `map` has its result.
     ///
     /// The call fails if the cluster does not answer. Later outages only delay the results, and so does a sleep of this process
     /// of up to an hour. For longer ones, use a [job](Self::map_job).
@@ -140,7 +140,9 @@ impl Mapper {
         outputs: mpsc::Sender<Ended<Field>>,
         news: &Arc<News>,
     ) -> Result<(), Error> {
-        let mut inputs = inputs.fuse();
+        let mut inputs = with_distinct_returns(&self.tasks.queue, inputs)
+            .await?
+            .fuse();
         let mut slots = self.slot_counts(news);
         let mut cuts = self.cuts();
         while !inputs.is_done() || !self.batches.has_passed_all() {
@@ -204,14 +206,17 @@ impl Mapper {
             group_field(Some(&Group::Owner(self.token))),
         );
         let template = queue.work([(Position::Stage, Stage::Overrun.into()), group]);
-        let start =
-            async move { Watch::start(queue.entries(), template, WatchOptions::default()).await };
-        let next = |mut watch: Watch| async move {
+        let start = async move {
+            let watch = Watch::start(queue.entries(), template, WatchOptions::default());
+            Ok::<_, Error>((watch.await?, queue))
+        };
+        let next = |(mut watch, queue): (Watch, Queue)| async move {
             loop {
                 if let Observed::Event(event) = watch.next().await?
-                    && let Ok(task) = Task::parse(&event.tuple)
+                    && event.id.creator() == Some(&queue.me())
+                    && let Ok(task) = queue.verify_tuple(&event.id, &event.tuple)
                 {
-                    return Ok(Some((task, watch)));
+                    return Ok(Some((task, (watch, queue))));
                 }
             }
         };
@@ -247,6 +252,17 @@ impl Mapper {
             owner.release().await;
         }
     }
+}
+
+/// Fails if two tasks would return the same file. To know that, it must read all inputs, unless the tasks return no files.
+async fn with_distinct_returns(queue: &Queue, inputs: Inputs) -> Result<Inputs, Error> {
+    if !queue.files.has_returns() {
+        return Ok(inputs);
+    }
+    let chunks: Vec<_> = inputs.collect().await;
+    let all = Vec::from_iter(chunks.iter().flatten().flatten().cloned());
+    queue.check_destinations(&all).await?;
+    Ok(stream::iter(chunks).boxed())
 }
 
 /// Pushes a task, waits for it, and removes it. Returns its id with its end.
@@ -309,9 +325,7 @@ async fn run_to_end(tasks: Owned, mut task: Task, news: &News) -> Result<Report,
             let entry = submit::write_owned(queue, &task, &files).await;
             let entry = entry.map_err(Unfinished::of_push)?;
             let ended = submit::until_ended(queue, &entry, Phase::Owned).await?;
-            ended
-                .filter(|it| it.task.terms.nonce == task.terms.nonce)
-                .map(Found::from)
+            ended.map(Found::from)
         }
     };
     let ended = match &finished {
@@ -348,7 +362,7 @@ async fn push_checked(
     loop {
         match checked::push(&tasks.queue, check, task, files).await {
             Ok(Pushed::New(entry)) => return Ok(entry),
-            Ok(Pushed::Existing(found)) => return Ok(found.id),
+            Ok(Pushed::Existing(older)) => return Ok(older.version),
             Err(error) if is_temporary(&error) => {}
             Err(error) => return Err(error),
         }

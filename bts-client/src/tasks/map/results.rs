@@ -18,7 +18,7 @@ use crate::failed::Failed;
 use crate::host;
 use crate::mutex::lock;
 use crate::tasks::checked::Verdict;
-use crate::tasks::found::{Ended, Found};
+use crate::tasks::found::{Ended, Found, or_failed};
 use crate::tasks::record::FailureReason;
 use crate::tasks::store::{Queue, presence, recheck_after};
 use crate::tasks::work::Scope;
@@ -177,7 +177,7 @@ impl<R: DeserializeOwned> Map<R> {
     fn convert(&mut self, ended: Ended<Field>) -> Result<R, Failed> {
         self.returned += 1;
         self.verdict = ended.verdict;
-        from_task_field(&ended.result?).map_err(unreadable)
+        from_task_field(&ended.result?).map_err(Failed::unreadable)
     }
 }
 
@@ -226,10 +226,7 @@ impl News {
         {
             self.unexpected_worker.get_or_init(|| worker);
         }
-        match finished.ended(queue).await {
-            Err(Error::BadValue { reason, .. }) => Ok(Some(failure(unreadable(reason)))),
-            ended => ended,
-        }
+        or_failed(finished.ended(queue).await)
     }
 
     /// Counts the slots of the workers that serve this scope. Returns when to count again, which is later the longer the number has
@@ -252,23 +249,9 @@ impl News {
     }
 }
 
-pub(super) fn failure(failed: Failed) -> Ended<Field> {
-    Ended {
-        result: Err(failed),
-        verdict: None,
-    }
-}
-
 pub(super) fn removed() -> Failed {
     Failed::new(
         FailureReason::Removed,
         "a client has removed the task".into(),
-    )
-}
-
-fn unreadable(why: String) -> Failed {
-    Failed::new(
-        FailureReason::Invalid,
-        format!("cannot read the result: {why}"),
     )
 }

@@ -37,13 +37,13 @@ fn frozen_statuses_are_kept() {
 #[test]
 fn frozen_terms_are_kept() {
     assert_kept::<Vec<Terms>>(
-        r#"[{"nonce": 1},
-            {"nonce": 1, "priority": "high", "not_before": 2, "access": "a",
+        r#"[{},
+            {"priority": "high", "not_before": 2, "access": "a",
              "limits": {"attempts": 3, "backoff_ms": 4, "time_limit_ms": 5, "keep_ms": 6},
              "parent": {"owner": VERSION}, "group": {"owner": 7}, "job_inputs": "b", "form": {"batch": 8},
              "is_line": true, "is_trusting": true},
-            {"nonce": 1, "priority": "low", "parent": {"task": [VERSION, "a"]}, "group": {"job": "b"}, "form": "parts"},
-            {"nonce": 1, "form": "files"}]"#,
+            {"priority": "low", "parent": {"task": [VERSION, "a"]}, "group": {"job": "b"}, "form": "parts"},
+            {"form": "files"}]"#,
     );
 }
 

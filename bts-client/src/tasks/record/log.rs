@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use bts_core::ids::VersionId;
 use bts_core::template::{Pattern, Template};
 
-use super::task::Task;
 use crate::tuple::{Field, Tuple};
 
 /// The first field of a page. The others are the name of its log, and those of [`Page`].
@@ -33,12 +33,9 @@ pub(crate) struct Page {
     pub(crate) bytes: Vec<u8>,
 }
 
-/// Returns the name of a task's log. All runs of a round share one name.
-pub(crate) fn name_of(task: &Task) -> String {
-    match task.run_of() {
-        Some(_) => task.id.clone(),
-        None => task.terms.nonce.to_string(),
-    }
+/// Returns the name of the log of the task in this entry. No submitter can choose it, and thus write into the log of another one.
+pub(crate) fn name_of(entry: &VersionId) -> String {
+    format!("{}/{}.{}", entry.origin(), entry.session(), entry.seq())
 }
 
 pub(crate) fn template(name: &str) -> Template {

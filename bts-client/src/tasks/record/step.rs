@@ -9,6 +9,8 @@ use crate::failed::FailureReason;
 use crate::tuple::Field;
 use crate::value::shortened;
 
+/// Begins the report of a declined task. The reason follows.
+pub(crate) const DECLINED: &str = "declined: ";
 const ATTEMPTS: u32 = 3;
 const BACKOFF_MS: u64 = 3_000;
 const BACKOFF_MAX_MS: u64 = 3_600_000;
@@ -249,7 +251,7 @@ impl Task {
             history.decliners.push(worker);
         }
         history.declines = history.declines.saturating_add(1);
-        history.report = shortened(&format!("declined: {reason}"), REPORT_BYTES);
+        history.report = shortened(&format!("{DECLINED}{reason}"), REPORT_BYTES);
         self.put_back(Status::Declined(now.saturating_add(time_ms)))
     }
 

@@ -27,7 +27,7 @@ pub(crate) struct Task {
     /// The encoded list of the tasks that it waits for, or `false`.
     pub(crate) dependencies: Field,
     pub(crate) terms: Terms,
-    /// The submitter's signature of the queue, the id, the input, the dependencies and the terms.
+    /// The submitter's signature of the entry, the queue, the id, the input, the dependencies and the terms.
     pub(crate) signature: String,
     pub(crate) status: Status,
     pub(crate) history: History,
@@ -37,8 +37,6 @@ pub(crate) struct Task {
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Terms {
-    /// A random number that tells this push from others with the same id.
-    pub(crate) nonce: u64,
     #[serde(skip_serializing_if = "is_default")]
     pub(crate) priority: Priority,
     /// The end of the delay.

@@ -18,7 +18,6 @@ use super::task::{
     Form, Group, History, PLACES_PER_MS, Status, Task, Terms, check_id, check_queue,
 };
 use crate::access::Access;
-use crate::failed::FailureReason;
 use crate::tuple::{Field, Tuple};
 
 /// The version of the record. A later version keeps the number of fields, and the fields up to [`Position::State`].
@@ -57,7 +56,7 @@ pub(crate) enum Position {
     Phase,
     Stage,
     Group,
-    /// The creator of the entry.
+    /// The creator of the entry, who has also signed the task.
     Submitter,
     /// About the bytes that the author pays for, or 0 in a new task. There are few different values, so replicas can count by them.
     Size,
@@ -91,13 +90,17 @@ pub(crate) enum Stage {
     Droppable,
 }
 
-/// Why a tuple is no task that this release can use.
-#[derive(Clone, Debug, PartialEq, thiserror::Error)]
-pub(crate) enum Unusable {
-    #[error("it is a task of another version, which needs another release of BTS")]
+/// Why a tuple that looks like a task is none.
+#[derive(Clone, Copy, Debug, PartialEq, thiserror::Error)]
+pub(crate) enum Junk {
+    #[error("it has another version, which needs another release of BTS")]
     OtherVersion,
-    #[error("it is not a well-formed task")]
+    #[error("it is malformed")]
     Malformed,
+    #[error("the creator of its entry has not signed it for this entry")]
+    Unsigned,
+    #[error("it has other access lists than its submitter has signed")]
+    OtherAccess,
 }
 
 /// What a content needs besides the task.
@@ -195,21 +198,21 @@ pub(crate) fn json(value: &impl Serialize) -> String {
 
 impl Task {
     /// Reads a task, a run or a proposal.
-    pub(crate) fn parse(tuple: &Tuple) -> Result<Self, Unusable> {
+    pub(crate) fn parse(tuple: &Tuple) -> Result<Self, Junk> {
         if tuple.arity() != FIELDS {
-            return Err(Unusable::Malformed);
+            return Err(Junk::Malformed);
         }
         let field = |position: Position| &tuple.0[position as usize];
         let text = |position| match field(position) {
             Field::Text(text) => Ok(text),
-            _ => Err(Unusable::Malformed),
+            _ => Err(Junk::Malformed),
         };
         if *field(Position::Version) != VERSION.into() {
-            return Err(Unusable::OtherVersion);
+            return Err(Junk::OtherVersion);
         }
         let record = text(Position::Record)?;
         let parsed: Record<Terms, String, Status, History> =
-            serde_json::from_str(record).or(Err(Unusable::Malformed))?;
+            serde_json::from_str(record).or(Err(Junk::Malformed))?;
         let is_woken = text(Position::State)? == TaskState::Waiting.name();
         let task = Self {
             queue: text(Position::Queue)?.clone(),
@@ -234,27 +237,10 @@ impl Task {
         };
         let is_well_formed = is_filed_rightly
             && text(Position::State)? == task.state().name()
+            && *field(Position::Group) == group_field(task.terms.group.as_ref())
             && (record.len() <= SHORT_BYTES_MAX || task.has_bounded_record())
             && task.has_valid_parts();
-        is_well_formed.then_some(task).ok_or(Unusable::Malformed)
-    }
-
-    /// Returns a failed task in place of a malformed tuple. It keeps the id and the input, as far as they are allowed.
-    pub(crate) fn salvage(tuple: &Tuple, mut task: Self, error: String, now: u64) -> Self {
-        if let Some(Field::Text(id)) = tuple.0.get(Position::Id as usize)
-            && check_id(id).is_ok()
-        {
-            task.id = id.clone();
-        }
-        if let Some(input) = tuple.0.get(Position::Input as usize)
-            && encoded_len(input) <= INPUT_BYTES_MAX
-        {
-            task.input = input.clone();
-        }
-        task.status = Status::Failed(FailureReason::Invalid);
-        task.history.errors = vec![error];
-        task.history.ended = Some(now);
-        task
+        is_well_formed.then_some(task).ok_or(Junk::Malformed)
     }
 
     /// Returns the content that stores the task.

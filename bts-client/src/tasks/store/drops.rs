@@ -5,15 +5,17 @@ use std::collections::BTreeMap;
 use std::pin::pin;
 
 use bts_core::content::{Attributes, NewTuple};
+use bts_core::message::FoundVersion;
 use bts_core::template::{Origin, Pattern, Template};
 use futures_util::TryStreamExt;
 
+use super::junk;
 use super::queue::Queue;
 use crate::access::now_ms;
 use crate::error::Error;
 use crate::space::Space;
-use crate::tasks::record::Limits;
-use crate::tasks::record::tuple::ending_after;
+use crate::tasks::record::tuple::{Junk, ending_after};
+use crate::tasks::record::{Limits, check_queue};
 use crate::tuple::{Field, Tuple};
 
 /// The first field of a report. The queue and the number of results follow.
@@ -53,13 +55,17 @@ pub(crate) async fn report(queue: &Queue, results: u64) -> Result<(), Error> {
 /// Returns how many results of each queue were dropped. The replicas cannot count this: while a report changes, they may agree on
 /// none of its numbers.
 pub(crate) async fn count(space: &Space) -> Result<BTreeMap<String, u64>, Error> {
-    let mut reports = pin!(space.entries.list(template(None)));
-    let mut queues = BTreeMap::<_, u64>::new();
-    while let Some(report) = reports.try_next().await? {
-        if let [_, Field::Text(name), number] = report.tuple.fields() {
-            let sum = queues.entry(name.clone()).or_default();
-            *sum = sum.saturating_add(number_in(number));
+    let parse = |report: &FoundVersion| match report.tuple.fields() {
+        [_, Field::Text(name), number] if check_queue(name).is_ok() => {
+            Ok((name.clone(), number_in(number)))
         }
+        _ => Err(Junk::Malformed),
+    };
+    let mut reports = pin!(junk::list(&space.entries, template(None), parse));
+    let mut queues = BTreeMap::<_, u64>::new();
+    while let Some((name, number)) = reports.try_next().await? {
+        let sum = queues.entry(name).or_default();
+        *sum = sum.saturating_add(number);
     }
     Ok(queues)
 }

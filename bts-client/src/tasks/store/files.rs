@@ -1,8 +1,8 @@
-//! The files of tasks on the submitter's disk: which ones it sends, and where it saves those that come back.
+//! The files of tasks on the submitter's disk: which ones it sends, and which ones come back.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File, Metadata};
-use std::io;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
@@ -10,11 +10,13 @@ use std::time::SystemTime;
 use sha2::{Digest, Sha256};
 use tokio::sync::OnceCell;
 
+use super::returned::{Overwrite, Returned, Saved, destination, why_beside};
 use crate::error::Error;
 use crate::large::source::{Bytes, FileKey, Source};
 use crate::tasks::record::Form;
 use crate::tasks::record::parcel::{FILES_MAX, FileName, Packed};
-use crate::tuple::Field;
+use crate::text::show_tuple;
+use crate::tuple::{Field, Tuple};
 
 const PLACEHOLDER: &str = "{}";
 
@@ -26,6 +28,7 @@ pub struct Files {
     pub(super) directory: PathBuf,
     pub(super) sent: Vec<Pattern>,
     pub(super) returned: Vec<Pattern>,
+    pub(super) overwrite: Overwrite,
     /// The files without a placeholder, which are read only once while they do not change.
     pub(super) shared: Arc<Mutex<BTreeMap<PathBuf, Cached>>>,
 }
@@ -53,10 +56,21 @@ impl Files {
     }
 
     /// Lets each task return this file. An attempt that does not create it fails. Reading the result saves the file, whole or not
-    /// at all, in place of any older one.
+    /// at all. A push or a `map` fails before its first task if two of its tasks would return the same file.
+    ///
+    /// The file replaces only one that BTS has saved or that this task has brought, and that is unchanged since. Any other file
+    /// stays. The returned one is then saved as `NAME.bts-new`, and the result is a failure with the reason
+    /// [`FileExists`](crate::tasks::FailureReason::FileExists). BTS notes what it has saved in `~/.local/state/bts/saved`.
     #[must_use]
     pub fn returning(mut self, name: &str) -> Self {
         self.returned.push(Pattern::new(name));
+        self
+    }
+
+    /// Lets returned files replace any file.
+    #[must_use]
+    pub fn overwriting(mut self) -> Self {
+        self.overwrite = Overwrite::Any;
         self
     }
 
@@ -65,6 +79,55 @@ impl Files {
     pub fn within(mut self, directory: impl Into<PathBuf>) -> Self {
         self.directory = directory.into();
         self
+    }
+
+    /// Returns whether tasks return any file.
+    pub fn has_returns(&self) -> bool {
+        !self.returned.is_empty()
+    }
+
+    /// Fails with [`Error::Invalid`] if the tasks for two of these inputs would return the same file, or one within the other. Call
+    /// this if several calls push the tasks, or read their results. Blocks.
+    pub fn check_destinations(&self, inputs: &[Field]) -> Result<(), Error> {
+        let mut all = Vec::new();
+        for (index, input) in inputs.iter().enumerate() {
+            // Only this task fails if a name is not allowed.
+            for name in names_of(&self.returned, input).unwrap_or_default() {
+                all.push((
+                    destination(&self.directory.join(name.as_path())),
+                    index,
+                    name,
+                ));
+            }
+        }
+        all.sort();
+        all.dedup_by(|one, next| (&one.0, one.1) == (&next.0, next.1));
+        let Some([(_, one, name), (_, other, _)]) = all
+            .windows(2)
+            .find(|pair| pair[1].0.starts_with(&pair[0].0))
+        else {
+            return Ok(());
+        };
+        let [one, other] =
+            [one, other].map(|index| show_tuple(&Tuple(vec![inputs[*index].clone()])));
+        Err(Error::invalid("name of a file")(format!(
+            "the tasks {one:.200} and {other:.200} would both return {name}: put {{}} into the name, and give each input once"
+        )))
+    }
+
+    /// Saves bytes like a [returned](Self::returning) file, such as the receipt of a task. Fails with [`Error::File`] if that is
+    /// impossible, or if they had to be saved beside another file. Blocks.
+    pub fn save(&self, path: &Path, bytes: &[u8]) -> Result<(), Error> {
+        let path = self.directory.join(path);
+        let save = || {
+            let mut new = Returned::begin(&path, Sha256::digest(bytes).into())?;
+            new.file.write_all(bytes)?;
+            new.finish(None, self.overwrite)
+        };
+        match save().map_err(Error::file("write", &path))? {
+            Saved::InPlace => Ok(()),
+            Saved::Beside(other) => Err(Error::file("replace", &path)(why_beside(&other))),
+        }
     }
 
     pub(crate) fn form(&self) -> Form {
@@ -162,72 +225,6 @@ impl Scanned {
     }
 }
 
-/// A new file that gets its name when it is complete.
-pub(super) enum Unnamed {
-    /// Not even a crash leaves anything behind.
-    #[cfg(target_os = "linux")]
-    Anonymous,
-    Hidden(tempfile::TempPath),
-}
-
-impl Unnamed {
-    pub(super) fn beside(path: &Path) -> io::Result<(File, Self)> {
-        let directory = directory_of(path);
-        fs::create_dir_all(directory)?;
-        #[cfg(target_os = "linux")]
-        {
-            use rustix::fs::{Mode, OFlags};
-            let flags = OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC;
-            if Path::new(DESCRIPTORS).exists()
-                && let Ok(file) = rustix::fs::open(directory, flags, Mode::from(0o666))
-            {
-                return Ok((file.into(), Self::Anonymous));
-            }
-        }
-        let (file, hidden) = hidden_in(directory, File::create_new)?;
-        Ok((file, Self::Hidden(hidden)))
-    }
-
-    /// Replaces a symbolic link with this name, instead of following it.
-    pub(super) fn finish(self, file: &File, path: &Path) -> io::Result<()> {
-        file.sync_all()?;
-        let hidden = match self {
-            #[cfg(target_os = "linux")]
-            Self::Anonymous => {
-                use rustix::fs::{AtFlags, CWD, linkat};
-                use std::os::fd::AsRawFd;
-                let own = format!("{DESCRIPTORS}/{}", file.as_raw_fd());
-                let link = |to: PathBuf| Ok(linkat(CWD, &own, CWD, to, AtFlags::SYMLINK_FOLLOW)?);
-                if link(path.into()).is_ok() {
-                    return Ok(());
-                }
-                hidden_in(directory_of(path), link)?.1
-            }
-            Self::Hidden(hidden) => hidden,
-        };
-        Ok(hidden.persist(path)?)
-    }
-}
-
-#[cfg(target_os = "linux")]
-const DESCRIPTORS: &str = "/proc/self/fd";
-
-fn hidden_in<T>(
-    directory: &Path,
-    create: impl Fn(PathBuf) -> io::Result<T>,
-) -> io::Result<(T, tempfile::TempPath)> {
-    let made = tempfile::Builder::new()
-        .prefix(".bts-")
-        .make_in(directory, |it| create(it.into()));
-    made.map(tempfile::NamedTempFile::into_parts)
-}
-
-fn directory_of(path: &Path) -> &Path {
-    path.parent()
-        .filter(|it| *it != Path::new(""))
-        .unwrap_or(Path::new("."))
-}
-
 /// Fails unless this is a regular file. Blocks.
 pub(super) fn metadata_of(path: &Path) -> Result<Metadata, Error> {
     match fs::metadata(path).map_err(Error::file("read", path))? {
@@ -238,14 +235,7 @@ pub(super) fn metadata_of(path: &Path) -> Result<Metadata, Error> {
     }
 }
 
-/// Returns whether an earlier call has saved this file.
-pub(super) fn is_saved(path: &Path, file: &Packed) -> bool {
-    let is_alike = |it: Metadata| it.is_file() && it.len() == file.root.length;
-    fs::symlink_metadata(path).is_ok_and(is_alike)
-        && hash_of_file(path).is_ok_and(|it| it == file.sha256)
-}
-
-fn hash_of_file(path: &Path) -> io::Result<[u8; 32]> {
+pub(super) fn hash_of_file(path: &Path) -> io::Result<[u8; 32]> {
     let mut reader = io::BufReader::with_capacity(64 << 10, File::open(path)?);
     let mut hash = Sha256::new();
     loop {

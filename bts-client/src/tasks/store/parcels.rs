@@ -5,14 +5,14 @@ use std::fs::File;
 use std::path::Path;
 use std::sync::Arc;
 
-use bts_core::ids::PublicKey;
+use bts_core::ids::{PublicKey, VersionId};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use super::files::{
-    Pattern, Scanned, Unnamed, is_executable, is_saved, make_executable, metadata_of, names_of,
-};
-use super::queue::Queue;
+use super::files::{Pattern, Scanned, is_executable, make_executable, metadata_of, names_of};
+use super::queue::{Queue, Stored};
+use super::returned::{Returned, Saved, is_saved, why_beside};
 use crate::error::Error;
+use crate::failed::{Failed, FailureReason};
 use crate::large::source::Bytes;
 use crate::large::transfer::{self, Unread};
 use crate::large::{self, Upload};
@@ -31,7 +31,46 @@ pub(crate) struct Changed {
     pub(crate) is_shared: bool,
 }
 
+/// The files to save, each with the hash of the file that this client key has sent under its name with the same task.
+pub(crate) type Wanted = Vec<(FileName, Option<[u8; 32]>)>;
+
+/// The value of an output whose files are saved.
+#[derive(Debug)]
+pub(crate) struct Unpacked {
+    value: Field,
+    /// A message for each file that had to be saved beside one of the user.
+    conflicts: Vec<String>,
+}
+
+impl Unpacked {
+    pub(crate) fn into_result(self) -> Result<Field, Failed> {
+        if self.conflicts.is_empty() {
+            return Ok(self.value);
+        }
+        Err(Failed {
+            output: Some(self.value),
+            ..Failed::new(FailureReason::FileExists, self.conflicts.join("\n"))
+        })
+    }
+}
+
 impl Queue {
+    /// Reads the input of the task in this entry. The inner error says why that is impossible.
+    pub(crate) async fn input_of(
+        &self,
+        entry: &VersionId,
+        (form, input): (Form, &Field),
+    ) -> Result<Result<Parcel, String>, Error> {
+        let field = self.download_submitted(entry, input).await?;
+        let parcel = field.and_then(|field| Parcel::open(form, field));
+        Ok(parcel.and_then(|parcel| match &parcel.manifest {
+            Some(manifest) if manifest.author != *entry.origin() => {
+                Err("it brings the files of another client".into())
+            }
+            _ => Ok(parcel),
+        }))
+    }
+
     /// Turns the input of a new task into a parcel, if this handle has files. Returns the files to upload with it. A receipt does
     /// not say which files are executable, so those of a checked task never are.
     pub(crate) async fn pack(
@@ -102,18 +141,31 @@ impl Queue {
             .await?
     }
 
+    /// Checks the returned files of this handle like [`Files::check_destinations`](super::files::Files::check_destinations).
+    pub(crate) async fn check_destinations(&self, inputs: &[Field]) -> Result<(), Error> {
+        if !self.files.has_returns() {
+            return Ok(());
+        }
+        let files = Arc::clone(&self.files);
+        let inputs = inputs.to_vec();
+        let check = move || files.check_destinations(&inputs);
+        self.entries().shared.blocking(check).await?
+    }
+
     /// Compares the files of an older task with those that this input would bring now. They need not be on this machine. A file of
     /// its own counts before a shared one.
     pub(crate) async fn changed_file(
         &self,
-        older: &Task,
+        older: &Stored,
         input: &Field,
     ) -> Result<Option<Changed>, Error> {
         if self.files.sent.is_empty() {
             return Ok(None);
         }
-        let stored = self.download(&older.input).await?;
-        let stored = stored.and_then(|it| Parcel::open(older.terms.form, it));
+        let task = &older.task;
+        let stored = self
+            .input_of(&older.version, (task.terms.form, &task.input))
+            .await?;
         let Some(manifest) = stored.ok().and_then(|it| it.manifest) else {
             return Ok(None);
         };
@@ -147,39 +199,50 @@ impl Queue {
         Ok(queue)
     }
 
-    /// Returns the files that this handle wants from a stored task. The inner error says why they are unknown. `signer` finds
-    /// the client that vouches for the input.
+    /// Returns the files that this handle wants from the task in this entry. The inner error says why they are unknown.
     pub(crate) async fn wanted_files(
         &self,
-        (form, input): (Form, &Field),
-        signer: impl FnOnce() -> Option<PublicKey>,
-    ) -> Result<Result<Vec<FileName>, String>, Error> {
+        entry: &VersionId,
+        input: (Form, &Field),
+    ) -> Result<Result<Wanted, String>, Error> {
         let patterns = &self.files.returned;
-        if patterns.iter().all(Pattern::is_fixed) {
-            return names_of(patterns, &false.into()).map(Ok);
-        }
-        // Not even a trusted worker may choose which file is written.
-        if signer() != Some(self.me()) {
+        let mut value = false.into();
+        let mut sent = BTreeMap::new();
+        if !patterns.is_empty() && *entry.origin() == self.me() {
+            let parcel = match self.input_of(entry, input).await? {
+                Ok(parcel) => parcel,
+                Err(why) => return Ok(Err(why)),
+            };
+            value = parcel.value;
+            sent.extend(
+                parcel
+                    .manifest
+                    .into_iter()
+                    .flat_map(|manifest| manifest.files),
+            );
+        } else if !patterns.iter().all(Pattern::is_fixed) {
+            // Not even a trusted client may choose which file is written.
             let why = "another client has written its input, which therefore cannot replace {}: give the whole name";
             return Ok(Err(why.into()));
         }
-        match self
-            .download(input)
-            .await?
-            .and_then(|it| Parcel::open(form, it))
-        {
-            Ok(input) => names_of(patterns, &input.value).map(Ok),
-            Err(why) => Ok(Err(why)),
-        }
+        let with_hash = |name: FileName| {
+            let hash = sent.get(&name).map(|file| file.sha256);
+            (name, hash)
+        };
+        Ok(Ok(names_of(patterns, &value)?
+            .into_iter()
+            .map(with_hash)
+            .collect()))
     }
 
-    /// Saves these files of an output, and no others. Returns its value. The inner error says why a file cannot be read.
+    /// Saves these files of an output, and no others. The inner error says why a file cannot be read.
     pub(crate) async fn unpack(
         &self,
         output: Parcel,
-        wanted: &[FileName],
-    ) -> Result<Result<Field, String>, Error> {
-        for name in wanted {
+        wanted: &Wanted,
+    ) -> Result<Result<Unpacked, String>, Error> {
+        let mut conflicts = Vec::new();
+        for (name, sent) in wanted {
             let listed = output
                 .manifest
                 .as_ref()
@@ -189,15 +252,19 @@ impl Queue {
                     "it has not returned the file {name}: `bts tasks show` names those that it has"
                 )));
             };
-            let saved = match manifest.check_size(self.space.size_limit()) {
-                Ok(()) => Box::pin(self.save(name, manifest, file)).await?,
-                too_large => too_large,
-            };
-            if let Err(why) = saved {
+            if let Err(why) = manifest.check_size(self.space.size_limit()) {
                 return Ok(Err(why));
             }
+            match Box::pin(self.save((name, manifest, file), *sent)).await? {
+                Ok(Saved::InPlace) => {}
+                Ok(Saved::Beside(other)) => {
+                    conflicts.push(format!("cannot replace {name}: {}", why_beside(&other)));
+                }
+                Err(why) => return Ok(Err(why)),
+            }
         }
-        Ok(Ok(output.value))
+        let value = output.value;
+        Ok(Ok(Unpacked { value, conflicts }))
     }
 
     /// Writes a file of a parcel into an empty local one, which has this path in error messages. The inner error says why the
@@ -217,39 +284,36 @@ impl Queue {
 
     async fn save(
         &self,
-        name: &FileName,
-        manifest: &Manifest,
-        file: &Packed,
-    ) -> Result<Result<(), String>, Error> {
+        (name, manifest, file): (&FileName, &Manifest, &Packed),
+        sent: Option<[u8; 32]>,
+    ) -> Result<Result<Saved, String>, Error> {
         let client = &self.entries().shared;
         let path = self.files.directory.join(name.as_path());
+        let failed = Error::file("write", &path);
         let packed = *file;
         let target = path.clone();
-        let begin = move || match is_saved(&target, &packed) {
-            true => Ok(None),
-            false => Unnamed::beside(&target).map(Some),
+        let begin = move || {
+            let is_needed = !is_saved(&target, &packed);
+            is_needed
+                .then(|| Returned::begin(&target, packed.sha256))
+                .transpose()
         };
-        let Some((local, unnamed)) = client
-            .blocking(begin)
+        let Some(mut new) = client.blocking(begin).await?.map_err(&failed)? else {
+            return Ok(Ok(Saved::InPlace));
+        };
+        new.file = match self
+            .fetch((name, manifest, file), (new.file, &path))
             .await?
-            .map_err(Error::file("write", &path))?
-        else {
-            return Ok(Ok(()));
-        };
-        let local = match self.fetch((name, manifest, file), (local, &path)).await? {
-            Ok(local) => local,
+        {
+            Ok(filled) => filled,
             Err(why) => return Ok(Err(why)),
         };
-        let target = path.clone();
+        let overwrite = self.files.overwrite;
         let finish = move || {
-            make_executable(&local, packed.is_executable)?;
-            unnamed.finish(&local, &target)
+            make_executable(&new.file, packed.is_executable)?;
+            new.finish(sent, overwrite)
         };
-        client
-            .blocking(finish)
-            .await?
-            .map(Ok)
-            .map_err(Error::file("write", &path))
+        client.blocking(finish).await?.map(Ok).map_err(failed)
     }
 
     async fn scan(&self, name: &FileName, is_shared: bool) -> Result<Scanned, Error> {

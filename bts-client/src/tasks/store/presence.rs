@@ -7,24 +7,27 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bts_core::ids::{ContentHash, PublicKey, VersionId};
+use bts_core::message::FoundVersion;
 use bts_core::template::{Pattern, Template};
 use futures_util::TryStreamExt;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::junk;
 use crate::access::{WriteOptions, millis, now_ms};
 use crate::entries::Entries;
 use crate::error::Error;
 use crate::mutex::lock;
 use crate::space::Space;
-use crate::tasks::record::Group;
-use crate::tasks::record::tuple::json;
+use crate::tasks::record::tuple::{Junk, json};
+use crate::tasks::record::{Group, check_queue};
 use crate::tuple::{Field, Tuple};
 
 /// The first field of a worker's tuple. Its queue and a [`WorkerInfo`] as JSON follow.
 pub(crate) const WORKER: &str = "task worker";
 pub(crate) const FIELDS: usize = 3;
+const JSON_BYTES_MAX: usize = 4096;
 /// How often a busy worker updates its numbers.
 const UPDATE_EVERY: Duration = Duration::from_secs(1);
 /// Number of times that an idle worker renews its tuple within the TTL, at least.
@@ -77,19 +80,25 @@ pub(crate) fn template(queue: Option<&str>) -> Template {
 
 /// Returns the workers, sorted by queue and name.
 pub(crate) async fn list(space: &Space, queue: Option<&str>) -> Result<Vec<WorkerInfo>, Error> {
-    let all: Vec<_> = space.entries.list(template(queue)).try_collect().await?;
-    let parsed = all.iter().filter_map(|found| match found.tuple.fields() {
-        [_, _, Field::Text(json)] => Some(WorkerInfo {
-            client: found.author(),
-            ..serde_json::from_str(json).ok()?
-        }),
-        _ => None,
-    });
-    let mut workers: Vec<WorkerInfo> = parsed.collect();
-    workers.sort_by(|one, next| (&one.queue, &one.name).cmp(&(&next.queue, &next.name)));
+    let listed = junk::list(&space.entries, template(queue), parse);
+    let mut workers: Vec<_> = listed.try_collect().await?;
+    let key = |worker: &WorkerInfo| (worker.queue.clone(), worker.name.clone(), worker.client);
+    workers.sort_by_cached_key(key);
     // A worker that was cut off writes a new tuple, while its old one may still exist.
-    workers.dedup_by(|one, next| one.name == next.name);
+    workers.dedup_by_key(|worker| key(worker));
     Ok(workers)
+}
+
+pub(crate) fn parse(found: &FoundVersion) -> Result<WorkerInfo, Junk> {
+    let [_, Field::Text(queue), Field::Text(json)] = found.tuple.fields() else {
+        return Err(Junk::Malformed);
+    };
+    let worker: WorkerInfo = serde_json::from_str(json).or(Err(Junk::Malformed))?;
+    if worker.queue != *queue || check_queue(queue).is_err() || json.len() > JSON_BYTES_MAX {
+        return Err(Junk::Malformed);
+    }
+    let client = found.author();
+    Ok(WorkerInfo { client, ..worker })
 }
 
 /// When a worker may conclude that a worker without a tuple is gone. An outage lets all tuples expire. So a worker whose own tuple was

@@ -15,14 +15,18 @@ use ed25519_dalek::SigningKey;
 use futures_util::{Stream, StreamExt, TryStreamExt};
 
 use super::files::Files;
+use super::junk;
 use crate::access::{Access, now_ms};
 use crate::entries::{Entries, TakeOutcome};
 use crate::error::Error;
-use crate::large::reference::is_reference;
+use crate::large::reference::{Reference, is_reference};
 use crate::large::{self, Upload};
 use crate::space::Space;
 use crate::tasks::record::tuple::{self, Phase, Position, Storage, TASK, VERSION};
-use crate::tasks::record::{Event, PLACES_PER_MS, Step, Task, TaskState, Terms, check_queue, step};
+use crate::tasks::record::{
+    DECLINED, Event, History, PLACES_PER_MS, Parent, Status, Step, Task, TaskState, Terms,
+    check_queue, log, step,
+};
 use crate::tuple::Field;
 use crate::{calls, host};
 
@@ -40,12 +44,12 @@ const RECHECK_MAX: Duration = Duration::from_secs(120);
 pub(crate) struct Queue {
     pub(crate) space: Space,
     pub(crate) name: String,
-    /// The only clients whose signatures count. With `None`, nothing is checked, and results are not signed.
+    /// The only clients whose tasks and results count. With `None`, those of all clients do, and results are not signed.
     pub(crate) trusted: Option<Arc<[PublicKey]>>,
     pub(crate) files: Arc<Files>,
 }
 
-/// One version of a task.
+/// One version of a task whose submitter is [verified](Queue::verify).
 #[derive(Clone, Debug)]
 pub(crate) struct Stored {
     pub(crate) version: VersionId,
@@ -70,31 +74,17 @@ pub(crate) enum Applied {
 }
 
 impl Stored {
-    /// Fails with [`Error::Unreadable`] if the tuple is malformed, or has another version.
-    pub(crate) fn of(found: &FoundVersion) -> Result<Self, Error> {
-        match Task::parse(&found.tuple) {
-            Ok(task) => Ok(Self::with(found, task)),
-            Err(why) => Err(Error::Unreadable {
-                signer: found.signer,
-                reason: why.to_string(),
-            }),
-        }
-    }
-
-    pub(crate) fn with(found: &FoundVersion, task: Task) -> Self {
-        Self {
-            version: found.id.clone(),
-            hash: found.hash,
-            author: found.author(),
-            access: access_of(found),
-            extra_bytes: 0,
-            task,
-        }
-    }
-
-    /// Returns the client that has created the entry. Nobody can forge this.
+    /// Returns the client that has created the entry, and has signed the task for it.
     pub(crate) fn submitter(&self) -> PublicKey {
         *self.version.origin()
+    }
+
+    /// Returns the name of the task's log. All runs of a checked task share one name.
+    pub(crate) fn log_name(&self) -> String {
+        match &self.task.terms.parent {
+            Some(Parent::Task(entry, _)) => log::name_of(entry),
+            _ => log::name_of(&self.version),
+        }
     }
 
     /// Returns the content with which a task replaces this version.
@@ -156,10 +146,6 @@ impl Queue {
 
     /// Returns a new task with a new id.
     pub(crate) fn new_task(&self, input: Field, terms: Terms) -> Task {
-        let terms = Terms {
-            nonce: host::random(),
-            ..terms
-        };
         Task::new(&self.name, Self::new_id(), input, terms, self.next_place())
     }
 
@@ -197,19 +183,43 @@ impl Queue {
         self.tasks([(Position::Id, id.into())])
     }
 
-    /// Reads a task by its id. Fails with [`Error::Unreadable`] like [`Stored::of`].
+    /// Reads a task by its id.
     pub(crate) async fn find(&self, id: &str) -> Result<Option<Stored>, Error> {
-        let found = self.entries().find(self.with_id(id), false).await?;
-        found.as_ref().map(Stored::of).transpose()
+        self.find_among(self.with_id(id), |_| true).await
+    }
+
+    /// Reads a matching task that the caller wants. One of this client key comes first, because any client can use any id.
+    pub(crate) async fn find_among(
+        &self,
+        template: Template,
+        is_wanted: impl Fn(&Stored) -> bool,
+    ) -> Result<Option<Stored>, Error> {
+        let entries = self.entries();
+        let verify = |found: &FoundVersion| self.verify(found);
+        let Some(first) = entries.find(template.clone(), false).await? else {
+            return Ok(None);
+        };
+        let mut first = verify(&first).ok().filter(&is_wanted);
+        if let Some(own) = first.take_if(|stored| stored.submitter() == self.me()) {
+            return Ok(Some(own));
+        }
+        let own = template.clone().with_origin(Origin::Creator(self.me()));
+        match Box::pin(junk::find(entries, own, verify, &is_wanted))
+            .await?
+            .or(first)
+        {
+            None => Box::pin(junk::find(entries, template, verify, &is_wanted)).await,
+            found => Ok(found),
+        }
     }
 
     /// Reads the current version of a task or a run. An entry that holds something else now counts as gone.
     pub(crate) async fn current(&self, entry: &VersionId) -> Result<Option<Stored>, Error> {
         let found = self.entries().find_entry(entry, tuple::FIELDS).await?;
-        Ok(found.and_then(|it| self.own(&it)))
+        Ok(found.and_then(|found| self.verify(&found).ok()))
     }
 
-    /// Waits until a task or a run is in this phase, and returns it unless it is malformed. Does not end if the entry is removed.
+    /// Waits until a task or a run is in this phase, and returns it unless it has become junk. Does not end if the entry is removed.
     pub(crate) async fn until_in(
         &self,
         entry: &VersionId,
@@ -218,16 +228,16 @@ impl Queue {
         let template = tuple::template([(Position::Phase, phase.into())]);
         let template = template.with_origin(Origin::Entry(Box::new(entry.at(0))));
         let found = self.entries().find(template, true).await?;
-        Ok(found.and_then(|it| self.own(&it)))
+        Ok(found.and_then(|found| self.verify(&found).ok()))
     }
 
-    /// Lists tasks in the order of their ranks. Skips the tuples that it cannot read.
+    /// Lists tasks in the order of their ranks. Skips junk.
     pub(crate) fn list(
         &self,
         template: Template,
     ) -> impl Stream<Item = Result<Stored, Error>> + Send + use<> {
-        let all = self.entries().list(template);
-        all.try_filter_map(|found| ready(Ok(Stored::of(&found).ok())))
+        let queue = self.clone();
+        junk::list(self.entries(), template, move |found| queue.verify(found))
     }
 
     pub(crate) async fn has_owner(&self, entry: &VersionId) -> Result<bool, Error> {
@@ -235,18 +245,51 @@ impl Queue {
         Ok(found.is_some())
     }
 
-    /// Returns whether there is a match that this client may take.
-    pub(crate) async fn may_take_any(&self, template: Template) -> Result<bool, Error> {
+    /// Returns a match that this client may take.
+    pub(crate) async fn find_takeable(
+        &self,
+        template: Template,
+    ) -> Result<Option<FoundVersion>, Error> {
         let entries = self.entries();
-        let Some(found) = entries.find(template.clone(), false).await? else {
-            return Ok(false);
-        };
-        if entries.may_take(&found) {
-            return Ok(true);
+        let found = entries.find(template.clone(), false).await?;
+        if found.as_ref().is_none_or(|found| entries.may_take(found)) {
+            return Ok(found);
         }
         let decline = TakeCallback::Check(Box::new(|_| false));
-        let taken = entries.take(template, false, decline).await?;
-        Ok(!matches!(taken, TakeOutcome::Absent))
+        Ok(match entries.take(template, false, decline).await? {
+            TakeOutcome::Absent => None,
+            TakeOutcome::Declined(found) | TakeOutcome::Won(found) => Some(found),
+        })
+    }
+
+    /// Returns whether there is a matching task that this client may take.
+    pub(crate) async fn may_take_a_task(&self, template: Template) -> Result<bool, Error> {
+        match self.find_takeable(template.clone()).await? {
+            None => Ok(false),
+            Some(found) if self.verify(&found).is_ok() => Ok(true),
+            Some(_) => {
+                let may_take = |stored: Stored| ready(self.may_take(&stored));
+                Box::pin(self.list(template).try_any(may_take)).await
+            }
+        }
+    }
+
+    /// Returns whether the access list of a task lets this client take it.
+    pub(crate) fn may_take(&self, stored: &Stored) -> bool {
+        let takers = stored.access.take.as_ref();
+        takers.is_none_or(|takers| takers.contains(&self.me()))
+    }
+
+    /// Tells a user who waits for a task why a worker has declined it, once for each worker.
+    pub(crate) fn warn_if_declined(&self, task: &Task) {
+        let History { worker, report, .. } = &task.history;
+        if matches!(task.status, Status::Declined(_))
+            && junk::is_news(self.entries(), &(&self.name, worker), 1)
+        {
+            let id = task.run_of().unwrap_or(&task.id);
+            let reason = report.trim_start_matches(DECLINED).replace('\n', " ");
+            tracing::warn!("worker {worker:?} has declined task {id}: {reason}");
+        }
     }
 
     /// Applies an event to one version, and updates `stored`.
@@ -328,9 +371,27 @@ impl Queue {
         Ok(downloaded.map(|()| value).map_err(|it| it.to_string()))
     }
 
-    fn own(&self, found: &FoundVersion) -> Option<Stored> {
-        let stored = Stored::of(found).ok();
-        stored.filter(|it| it.task.queue == self.name)
+    /// Works like [`download`](Self::download) for a field that the submitter of the task in this entry has chosen. Reads only this
+    /// client's values. Otherwise it could get all values that a worker may read.
+    pub(crate) async fn download_submitted(
+        &self,
+        entry: &VersionId,
+        field: &Field,
+    ) -> Result<Result<Field, String>, Error> {
+        match check_owner(entry, field) {
+            Ok(()) => self.download(field).await,
+            Err(why) => Ok(Err(why)),
+        }
+    }
+}
+
+/// Fails if a field refers to a large value that the submitter of the task in this entry has not uploaded.
+pub(crate) fn check_owner(entry: &VersionId, field: &Field) -> Result<(), String> {
+    match Reference::parse(field) {
+        Some(reference) if reference.author != *entry.origin() => {
+            Err("it refers to a large value of another client".into())
+        }
+        _ => Ok(()),
     }
 }
 

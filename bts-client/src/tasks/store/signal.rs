@@ -25,7 +25,7 @@ use crate::calls;
 use crate::error::Error;
 use crate::large::reference::bytes_of;
 use crate::tasks::record::tuple::{ending_after, ending_with};
-use crate::tasks::record::{Event, Task, TaskState};
+use crate::tasks::record::{Event, TaskState};
 use crate::tuple::{Field, Tuple};
 
 /// The first field of a signal. The queue, the digest of the dependency, and its proof or `false` follow.
@@ -36,7 +36,7 @@ const PROOF: usize = 3;
 /// How long a signal stays after its dependency has succeeded, unless its only dependant succeeds first.
 const KEEP_MS: u64 = 7 * 24 * 3_600_000;
 
-/// The contents of [`Task::dependencies`].
+/// The contents of [`Task::dependencies`](crate::tasks::record::Task::dependencies).
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Dependencies {
     /// The tasks that were not done at the time of the push.
@@ -84,7 +84,7 @@ impl Queue {
 
     /// Writes a signal for a task. It is useless until the task is marked as awaited.
     pub(crate) async fn write_signal(&self, dependency: &Stored) -> Result<Awaited, Error> {
-        let digest = self.digest_of(&dependency.task);
+        let digest = self.digest_of(&dependency.version, &dependency.task);
         let tuple = Tuple(vec![
             SIGNAL.into(),
             self.name.as_str().into(),
@@ -108,10 +108,16 @@ impl Queue {
         }
     }
 
-    /// Returns the dependencies of a task, or `None` if they cannot be read.
-    pub(crate) async fn dependencies_of(&self, task: &Task) -> Result<Option<Dependencies>, Error> {
-        let field = self.download(&task.dependencies).await?.ok();
-        Ok(field.as_ref().and_then(Dependencies::parse))
+    /// Returns the dependencies of a task, or `None` if they cannot be read. Their signals must be entries of its submitter, because a
+    /// worker removes them with its own rights.
+    pub(crate) async fn dependencies_of(
+        &self,
+        stored: &Stored,
+    ) -> Result<Option<Dependencies>, Error> {
+        let field = self.download_submitted(&stored.version, &stored.task.dependencies);
+        let all = field.await?.ok().as_ref().and_then(Dependencies::parse);
+        let is_own = |awaited: &Awaited| awaited.signal.creator() == stored.version.creator();
+        Ok(all.filter(|all| all.list.iter().all(is_own)))
     }
 
     /// Finds out how far a dependency is. A result counts only if this handle would accept it.
@@ -134,7 +140,8 @@ impl Queue {
                 break;
             };
             let current = self.current(entry).await?.map(|it| it.task);
-            let Some(task) = current.filter(|it| self.digest_of(it) == awaited.digest) else {
+            let Some(task) = current.filter(|task| self.digest_of(entry, task) == awaited.digest)
+            else {
                 continue;
             };
             return Ok(match task.state() {
@@ -154,7 +161,7 @@ impl Queue {
         if !ended.task.owes_notice() {
             return Ok(Applied::Impossible);
         }
-        let digest = self.digest_of(&ended.task);
+        let digest = self.digest_of(&ended.version, &ended.task);
         let mut template = self.signals();
         template.patterns[DIGEST] = Pattern::Exact(Field::Bytes(digest.0.into()));
         template.patterns[PROOF] = Pattern::Exact(false.into());

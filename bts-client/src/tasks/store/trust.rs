@@ -1,22 +1,31 @@
 //! Signed tasks and results. Each step of a task is a swap by another client, so the author of a version says nothing about the
 //! input. The submitter and the worker therefore sign their parts themselves (docs/wire.md).
 //!
-//! Authorship never replaces a signature: a client also writes tuples that it has not chosen, for example when it loads a dump.
+//! The *submitter* of a task is the client that has created its entry, and has signed the task for this entry, with its access lists.
+//! Every other tuple is [junk](super::junk). Neither half suffices: any client can copy a signature into a new entry, and can swap a
+//! tuple that another client has created. An entry holds only one push, so no copy of a task is ever a task.
 
+use bts_core::client::Draft;
 use bts_core::codec;
-use bts_core::ids::PublicKey;
+use bts_core::content::NewTuple;
+use bts_core::ids::{PublicKey, VersionId};
+use bts_core::message::FoundVersion;
 use data_encoding::BASE64;
-use ed25519_dalek::{Signature, Signer, VerifyingKey};
+use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::queue::{Queue, Stored};
-use crate::access::Access;
-use crate::tasks::record::tuple::json;
+use super::queue::{Queue, Stored, access_of};
+use crate::access::{Access, now_ms};
+use crate::tasks::record::tuple::{Junk, Storage, json};
 use crate::tasks::record::{Status, Task, Terms};
-use crate::tuple::Field;
+use crate::tuple::{Field, Tuple};
 
 /// The hash of all that one push has decided. A reference to a large value contains the hash of this value.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Decided([u8; 32]);
+
+/// The hash of one push, and of its entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Digest(pub(crate) [u8; 32]);
 
@@ -50,68 +59,97 @@ impl Proof {
 }
 
 impl Queue {
-    pub(crate) fn digest_of(&self, task: &Task) -> Digest {
-        self.digest(&task.id, &task.terms, [&task.input, &task.dependencies])
+    /// Reads a task, a run or a proposal of this queue, if a client has submitted it.
+    pub(crate) fn verify(&self, found: &FoundVersion) -> Result<Stored, Junk> {
+        let task = self.verify_tuple(&found.id, &found.tuple)?;
+        let access = access_of(found);
+        if task.terms.access != hash_of_access(&access) {
+            return Err(Junk::OtherAccess);
+        }
+        Ok(Stored {
+            version: found.id.clone(),
+            hash: found.hash,
+            author: found.author(),
+            access,
+            extra_bytes: 0,
+            task,
+        })
     }
 
-    pub(crate) fn digest(&self, id: &str, terms: &Terms, fields: [&Field; 2]) -> Digest {
-        let entries = self.entries();
-        let queue = (
-            entries.shared.config.cluster.id(),
-            &entries.name,
-            &self.name,
-        );
-        // The terms omit their default values, so their encoding must name the others.
-        Digest(hash(&(queue, id, json(terms), fields)))
+    /// Works like [`verify`](Self::verify) for the event of a watch, which lacks the access lists. So nobody may run this task.
+    pub(crate) fn verify_tuple(&self, entry: &VersionId, tuple: &Tuple) -> Result<Task, Junk> {
+        let task = Task::parse(tuple)?;
+        if task.queue != self.name {
+            return Err(Junk::Malformed);
+        }
+        let decided = self.decided_by(&task);
+        decided.verify(entry, Signed::Task, &task.signature)?;
+        Ok(task)
     }
 
-    /// Signs a task that this client submits with these access lists.
-    pub(crate) fn sign_task(&self, task: &mut Task, access: &Access) {
-        task.terms.access = hash_of_access(access);
-        task.signature = self.sign(self.digest_of(task), Signed::Task);
-    }
-
-    /// Returns a worker's signature. It is empty if this handle verifies nothing, because any client could then choose what it signs.
-    pub(crate) fn sign_result(&self, task: &Task, output: Option<&Field>) -> String {
-        match self.trusted {
-            Some(_) => self.sign(self.digest_of(task), Signed::Result(output.map(hash))),
-            None => String::new(),
+    /// Returns the content of a task that this client submits with these access lists. It is signed once it has an entry.
+    pub(crate) fn draft(
+        &self,
+        mut task: Task,
+        access: Access,
+        content_of: fn(&Task, Storage<'_>) -> NewTuple,
+    ) -> Draft {
+        task.terms.access = hash_of_access(&access);
+        let decided = self.decided_by(&task);
+        let key = self.signing_key();
+        let submitter = self.me();
+        let now = now_ms();
+        let content = move |task: &Task| {
+            let storage = Storage {
+                access: &access,
+                submitter,
+                size: 0,
+                now,
+            };
+            content_of(task, storage)
+        };
+        Draft {
+            unfinished: content(&task),
+            finish: Box::new(move |entry| {
+                task.signature = decided.in_entry(entry).sign(&key, Signed::Task);
+                content(&task)
+            }),
         }
     }
 
-    pub(crate) fn sign(&self, digest: Digest, signed: Signed<'_>) -> String {
-        let key = self.signing_key();
-        let signature = key.sign(&message(digest, signed)).to_bytes();
-        BASE64.encode(&[key.verifying_key().as_bytes(), &signature[..]].concat())
+    pub(crate) fn digest_of(&self, entry: &VersionId, task: &Task) -> Digest {
+        self.decided_by(task).in_entry(entry)
     }
 
-    /// Returns the client that has signed a task, if the signature is valid.
-    pub(crate) fn submitter_of(&self, task: &Task) -> Option<PublicKey> {
-        self.digest_of(task).signer(Signed::Task, &task.signature)
+    pub(crate) fn decided(&self, id: &str, terms: &Terms, fields: [&Field; 2]) -> Decided {
+        let cluster = self.entries().shared.config.cluster.id();
+        // The terms omit their default values, so their encoding must name the others.
+        Decided(hash(&(cluster, &self.name, id, json(terms), fields)))
     }
 
-    /// Returns why this handle must not use the input of a task.
-    pub(crate) fn check_task(&self, task: &Task) -> Result<(), String> {
-        let checked = self.check(|| self.submitter_of(task));
+    /// Returns a worker's signature. It is empty unless this handle names its submitters, because any client could otherwise choose
+    /// what it signs.
+    pub(crate) fn sign_result(&self, claimed: &Stored, output: Option<&Field>) -> String {
+        if self.trusted.is_none() {
+            return String::new();
+        }
+        let digest = self.digest_of(&claimed.version, &claimed.task);
+        digest.sign(&self.signing_key(), Signed::Result(output.map(hash)))
+    }
+
+    /// Returns why this handle must not use the input of the task in this entry.
+    pub(crate) fn check_task(&self, entry: &VersionId) -> Result<(), String> {
+        let checked = self.check(|| Some(*entry.origin()));
         checked.map_err(|why| format!("the task {why}"))
     }
 
-    /// Returns why this handle must not run a task that it has claimed.
-    pub(crate) fn check_claimed(&self, claimed: &Stored) -> Result<(), String> {
-        self.check_task(&claimed.task)?;
-        if self.trusted.is_some() && claimed.task.terms.access != hash_of_access(&claimed.access) {
-            return Err("the task has other access lists than its submitter has signed".into());
-        }
-        Ok(())
-    }
-
     /// Returns why this handle must not use the output of a task that is done.
-    pub(crate) fn check_result(&self, task: &Task) -> Result<(), String> {
+    pub(crate) fn check_result(&self, entry: &VersionId, task: &Task) -> Result<(), String> {
         if self.trusted.is_none() {
             return Ok(());
         }
-        self.check_task(task)?;
-        self.check_proof(self.digest_of(task), &Proof::of(task))
+        self.check_task(entry)?;
+        self.check_proof(self.digest_of(entry, task), &Proof::of(task))
     }
 
     /// Returns why this handle must not believe that a push has succeeded.
@@ -145,6 +183,10 @@ impl Queue {
         cluster.configuration().policy().admits(&client)
     }
 
+    fn decided_by(&self, task: &Task) -> Decided {
+        self.decided(&task.id, &task.terms, [&task.input, &task.dependencies])
+    }
+
     fn check(&self, signer: impl FnOnce() -> Option<PublicKey>) -> Result<(), String> {
         if self.trusted.is_none() {
             return Ok(());
@@ -153,9 +195,34 @@ impl Queue {
     }
 }
 
+impl Decided {
+    /// The id of an entry contains its space.
+    pub(crate) fn in_entry(self, entry: &VersionId) -> Digest {
+        Digest(hash(&(self.0, entry.at(0))))
+    }
+
+    /// Checks that the creator of an entry has signed this push for it.
+    pub(crate) fn verify(
+        self,
+        entry: &VersionId,
+        signed: Signed<'_>,
+        signature: &str,
+    ) -> Result<(), Junk> {
+        match self.in_entry(entry).signer(signed, signature) {
+            Some(signer) if entry.creator() == Some(&signer) => Ok(()),
+            _ => Err(Junk::Unsigned),
+        }
+    }
+}
+
 impl Digest {
+    pub(crate) fn sign(self, key: &SigningKey, signed: Signed<'_>) -> String {
+        let signature = key.sign(&message(self, signed)).to_bytes();
+        BASE64.encode(&[key.verifying_key().as_bytes(), &signature[..]].concat())
+    }
+
     /// Returns the client that has signed this about the push, if the signature is valid.
-    pub(crate) fn signer(self, signed: Signed<'_>, signature: &str) -> Option<PublicKey> {
+    fn signer(self, signed: Signed<'_>, signature: &str) -> Option<PublicKey> {
         let bytes = BASE64.decode(signature.as_bytes()).ok()?;
         let (key, signature) = bytes.split_first_chunk()?;
         let signature = Signature::from_slice(signature).ok()?;
@@ -173,9 +240,9 @@ pub(crate) fn hash_of_access(access: &Access) -> Option<String> {
 
 /// Returns the bytes to sign. They differ from everything else that a client key signs.
 fn message(digest: Digest, signed: Signed<'_>) -> Vec<u8> {
-    [b"BTS signed task 3", &hash(&(digest, signed))[..]].concat()
+    [b"BTS signed task 4", &hash(&(digest, signed))[..]].concat()
 }
 
-fn hash(value: &impl Serialize) -> [u8; 32] {
+pub(super) fn hash(value: &impl Serialize) -> [u8; 32] {
     Sha256::digest(codec::encode(value)).into()
 }

@@ -83,13 +83,12 @@ pub(crate) async fn await_all(
 
 /// Fails if this client cannot rely on a task, or cannot mark it.
 fn check(queue: &Queue, stored: &Stored) -> Result<(), Error> {
-    let takers = stored.access.take.as_ref();
     let checked = match stored.task.state() {
-        TaskState::Done => queue.check_result(&stored.task),
-        _ if takers.is_some_and(|it| !it.contains(&queue.me())) => {
+        TaskState::Done => queue.check_result(&stored.version, &stored.task),
+        _ if !queue.may_take(stored) => {
             Err("its access list does not let this client mark it as awaited".into())
         }
-        _ => queue.check_task(&stored.task),
+        _ => queue.check_task(&stored.version),
     };
     checked.map_err(|why| unusable(&stored.task.id, &why))
 }

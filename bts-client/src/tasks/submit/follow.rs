@@ -2,7 +2,7 @@
 
 use std::collections::{HashSet, VecDeque};
 
-use bts_core::ids::VersionId;
+use bts_core::ids::{PublicKey, VersionId};
 use bts_core::message::FoundVersion;
 use bts_core::template::Template;
 use futures_util::stream::{self, BoxStream};
@@ -20,6 +20,7 @@ const SEEN_MAX: usize = 200_000;
 #[derive(Debug)]
 pub(crate) struct Reported {
     pub(crate) version: VersionId,
+    pub(crate) signer: PublicKey,
     pub(crate) tuple: Tuple,
 }
 
@@ -30,6 +31,7 @@ impl From<FoundVersion> for Reported {
     fn from(found: FoundVersion) -> Self {
         Self {
             version: found.id,
+            signer: found.signer,
             tuple: found.tuple,
         }
     }
@@ -97,6 +99,7 @@ impl Follower {
                 Observed::Event(event) => {
                     return Ok(Reported {
                         version: event.id,
+                        signer: event.signer,
                         tuple: event.tuple,
                     });
                 }

@@ -17,5 +17,5 @@ pub(crate) mod unique;
 pub(crate) use dependencies::{Prerequisites, await_all};
 pub(crate) use follow::{Reported, follow};
 pub(crate) use owner::Owner;
-pub(crate) use push::{check_same, push_unique, write, write_owned};
+pub(crate) use push::{Rivals, check_same, push_unique, write, write_owned};
 pub(crate) use read::{change, result_of, until_ended};

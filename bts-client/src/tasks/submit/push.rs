@@ -3,13 +3,12 @@
 use bts_core::content::NewTuple;
 use bts_core::ids::VersionId;
 use bts_core::message::FoundVersion;
-use bts_core::template::{Origin, Template};
+use bts_core::template::Template;
 
 use super::unique::{Candidate, Pushed, push_once};
 use crate::access::now_ms;
 use crate::error::Error;
 use crate::large;
-use crate::tasks::record::parcel::Parcel;
 use crate::tasks::record::tuple::{
     DEPENDENCIES_BYTES_MAX, INPUT_BYTES_MAX, PROPOSAL, Position, Storage,
 };
@@ -17,6 +16,38 @@ use crate::tasks::record::{Form, Task};
 use crate::tasks::store::files::Scanned;
 use crate::tasks::store::{Queue, Stored, is_temporary};
 use crate::value::is_same_value;
+
+/// The tasks that keep a new one from its id.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Rivals {
+    /// Those of all clients.
+    All,
+    /// Those of this client key, and those that others have submitted for the same job. So no client can take the name of a job away.
+    OfJob,
+    /// Those of this client key.
+    Own,
+}
+
+impl Rivals {
+    pub(crate) fn include(self, queue: &Queue, new: &Task, older: &Stored) -> bool {
+        let is_same_job = || {
+            older.task.terms.job_inputs == new.terms.job_inputs
+                && older.access == queue.entries().options.access
+                && queue.check_task(&older.version).is_ok()
+        };
+        match self {
+            Self::All => true,
+            Self::OfJob => older.submitter() == queue.me() || is_same_job(),
+            Self::Own => older.submitter() == queue.me(),
+        }
+    }
+
+    /// Returns the task that has the id of a new one.
+    pub(crate) async fn holder(self, queue: &Queue, new: &Task) -> Result<Option<Stored>, Error> {
+        let is_rival = |older: &Stored| self.include(queue, new, older);
+        queue.find_among(queue.with_id(&new.id), is_rival).await
+    }
+}
 
 /// Adds a task that has a new id, and returns a version of its entry.
 pub(crate) async fn write(
@@ -39,30 +70,36 @@ pub(crate) async fn write_owned(
             Err(error) if is_temporary(&error) => {}
             written => return written,
         }
-        let own = queue.with_id(&task.id);
-        let own = own.with_origin(Origin::Creator(queue.me()));
-        if let Some(found) = queue.entries().find(own, false).await? {
-            return Ok(found.id);
+        if let Some(written) = Rivals::Own.holder(queue, task).await? {
+            return Ok(written.version);
         }
     }
 }
 
-/// Adds a task unless the queue has one with its id.
+/// Adds a task unless one of these rivals has its id.
 pub(crate) async fn push_unique(
     queue: &Queue,
     task: &Task,
     files: &[Scanned],
-) -> Result<Pushed, Error> {
-    Box::pin(push_once(queue.entries(), &Ordinary { queue, task, files })).await
+    rivals: Rivals,
+) -> Result<Pushed<Stored>, Error> {
+    let new = Ordinary {
+        queue,
+        task,
+        files,
+        rivals,
+    };
+    Box::pin(push_once(queue.entries(), &new)).await
 }
 
 /// Compares a stored task with one that this client wanted to push, and has not [packed](Queue::pack). The inner error says how they differ.
 pub(crate) async fn check_same(
     queue: &Queue,
-    older: &Task,
+    stored: &Stored,
     new: &Task,
 ) -> Result<Result<(), String>, Error> {
-    if let Err(why) = queue.check_task(older) {
+    let older = &stored.task;
+    if let Err(why) = queue.check_task(&stored.version) {
         return Ok(Err(why));
     }
     if older.terms.is_line != new.terms.is_line {
@@ -71,15 +108,17 @@ pub(crate) async fn check_same(
     if (older.terms.form == Form::Files) != (queue.files.form() == Form::Files) {
         return Ok(Err("only one of the two tasks has files".into()));
     }
-    let input = queue.download(&older.input).await?;
-    match input.and_then(|it| Parcel::open(older.terms.form, it)) {
+    match queue
+        .input_of(&stored.version, (older.terms.form, &older.input))
+        .await?
+    {
         Ok(input) if is_same_value(&input.value, &new.input) => {}
         Ok(_) => return Ok(Err("the task has another input".into())),
         Err(why) => return Ok(Err(format!("the task cannot be read ({why})"))),
     }
     // A job has its own rule for changed files.
     if new.terms.job_inputs.is_none()
-        && let Some(changed) = queue.changed_file(older, &new.input).await?
+        && let Some(changed) = queue.changed_file(stored, &new.input).await?
     {
         return Ok(Err(format!(
             "the file {} has changed since its push",
@@ -101,42 +140,41 @@ async fn write_as(
     uploads.extend(queue.upload_files(files, &access.read).await?);
     let dependencies = queue.upload(&mut task.dependencies, DEPENDENCIES_BYTES_MAX, access);
     uploads.extend(dependencies.await?);
-    queue.sign_task(&mut task, access);
-    let storage = Storage {
-        access,
-        submitter: queue.me(),
-        size: 0,
-        now: now_ms(),
-    };
-    large::write(queue.entries(), content_of(&task, storage), uploads).await
+    let draft = queue.draft(task, access.clone(), content_of);
+    large::write_task(queue.entries(), draft, uploads).await
 }
 
 struct Ordinary<'a> {
     queue: &'a Queue,
     task: &'a Task,
     files: &'a [Scanned],
+    rivals: Rivals,
 }
 
 impl Candidate for Ordinary<'_> {
-    type Proposal = Stored;
+    type Task = Stored;
 
     fn proposals(&self) -> Template {
         let id = (Position::Id, self.task.id.as_str().into());
         self.queue.tasks([(Position::Kind, PROPOSAL.into()), id])
     }
 
+    fn entry_of(task: &Stored) -> &VersionId {
+        &task.version
+    }
+
     fn parse(&self, proposal: &FoundVersion) -> Option<Stored> {
-        let stored = Stored::of(proposal).ok();
-        stored.filter(|it| it.task.run_of().is_none())
+        let stored = self.queue.verify(proposal).ok()?;
+        let is_rival = self.rivals.include(self.queue, self.task, &stored);
+        (is_rival && stored.task.run_of().is_none()).then_some(stored)
     }
 
     async fn propose(&self) -> Result<VersionId, Error> {
         write_as(self.queue, self.task.clone(), self.files, Task::proposal).await
     }
 
-    async fn holder(&self) -> Result<Option<FoundVersion>, Error> {
-        let template = self.queue.with_id(&self.task.id);
-        self.queue.entries().find(template, false).await
+    async fn holder(&self) -> Result<Option<Stored>, Error> {
+        self.rivals.holder(self.queue, self.task).await
     }
 
     async fn accepted(&self, proposal: Stored) -> Result<NewTuple, Error> {

@@ -8,6 +8,7 @@ use crate::failed::Failed;
 use crate::tasks::record::parcel::Parcel;
 use crate::tasks::record::tuple::Phase;
 use crate::tasks::record::{Event, FailureReason, Status, Task, TaskState};
+use crate::tasks::store::parcels::Unpacked;
 use crate::tasks::store::{Applied, Queue, Stored, recheck_after};
 use crate::tuple::Field;
 
@@ -22,7 +23,7 @@ pub(crate) async fn until_ended(
         loop {
             sleep(recheck_after(began.elapsed())).await;
             match queue.current(entry).await? {
-                Some(open) if !open.task.is_finished() => {}
+                Some(open) if !open.task.is_finished() => queue.warn_if_declined(&open.task),
                 found => return Ok(found),
             }
         }
@@ -42,16 +43,16 @@ pub(crate) async fn result_of(
 ) -> Result<Option<Result<Field, Failed>>, Error> {
     if let Some(reason) = task.failure_reason() {
         let errors = task.history.errors.clone();
-        return Ok(Some(Err(Failed { reason, errors })));
+        return Ok(Some(Err(Failed::with_errors(reason, errors))));
     }
     if task.status != Status::Done {
         return Ok(None);
     }
-    if let Err(why) = queue.check_result(task) {
+    if let Err(why) = queue.check_result(entry, task) {
         return Ok(Some(Err(Failed::new(FailureReason::Invalid, why))));
     }
-    match output_of(queue, task).await? {
-        Ok(output) => Ok(Some(Ok(output))),
+    match output_of(queue, entry, task).await? {
+        Ok(output) => Ok(Some(output.into_result())),
         Err(_) if queue.current(entry).await?.is_none() => Ok(None),
         Err(reason) => Err(Error::BadValue {
             name: format!("task {}", task.id),
@@ -61,10 +62,14 @@ pub(crate) async fn result_of(
 }
 
 /// Reads the output of a task that is done, and saves its files. The inner error says why that is impossible.
-async fn output_of(queue: &Queue, task: &Task) -> Result<Result<Field, String>, Error> {
+async fn output_of(
+    queue: &Queue,
+    entry: &VersionId,
+    task: &Task,
+) -> Result<Result<Unpacked, String>, Error> {
     let form = task.terms.form;
     let output = queue.download(&task.output).await?;
-    let wanted = queue.wanted_files((form, &task.input), || queue.submitter_of(task));
+    let wanted = queue.wanted_files(entry, (form, &task.input));
     match (output.and_then(|it| Parcel::open(form, it)), wanted.await?) {
         (Ok(output), Ok(wanted)) => queue.unpack(output, &wanted).await,
         (Err(why), _) | (_, Err(why)) => Ok(Err(why)),
@@ -93,8 +98,7 @@ pub(crate) async fn change(
             }
             Applied::Stale => {}
         }
-        let current = queue.current(&stored.version).await?;
-        match current.filter(|it| it.task.terms.nonce == stored.task.terms.nonce) {
+        match queue.current(&stored.version).await? {
             Some(later) => stored = later,
             None => return Ok(None),
         }

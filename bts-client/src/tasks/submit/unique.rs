@@ -6,6 +6,8 @@
 //! If it had become a task, the third step finds that task. All submitters favour the same proposal, so they do not obstruct each
 //! other.
 
+use std::future::ready;
+
 use bts_core::content::NewTuple;
 use bts_core::ids::VersionId;
 use bts_core::message::FoundVersion;
@@ -18,36 +20,41 @@ use crate::tasks::store::CONCURRENT;
 
 /// A task that needs a unique id.
 pub(crate) trait Candidate {
-    /// A proposal that may become a task.
-    type Proposal;
+    /// A verified task or proposal.
+    type Task;
 
     /// Returns the template for all proposals with this id.
     fn proposals(&self) -> Template;
-    fn parse(&self, proposal: &FoundVersion) -> Option<Self::Proposal>;
+    fn entry_of(task: &Self::Task) -> &VersionId;
+    /// Returns a proposal, unless it is junk, or does not compete with this one.
+    fn parse(&self, proposal: &FoundVersion) -> Option<Self::Task>;
     /// Writes a proposal.
     async fn propose(&self) -> Result<VersionId, Error>;
     /// Returns the task that has the id.
-    async fn holder(&self) -> Result<Option<FoundVersion>, Error>;
+    async fn holder(&self) -> Result<Option<Self::Task>, Error>;
     /// Returns the content that turns a proposal into a task.
-    async fn accepted(&self, proposal: Self::Proposal) -> Result<NewTuple, Error>;
+    async fn accepted(&self, proposal: Self::Task) -> Result<NewTuple, Error>;
 }
 
 #[derive(Debug)]
-pub(crate) enum Pushed {
+pub(crate) enum Pushed<T> {
     /// With a version of the new entry.
     New(VersionId),
     /// This task has the id.
-    Existing(Box<FoundVersion>),
+    Existing(Box<T>),
 }
 
-pub(crate) async fn push_once(entries: &Entries, new: &impl Candidate) -> Result<Pushed, Error> {
+pub(crate) async fn push_once<C: Candidate>(
+    entries: &Entries,
+    new: &C,
+) -> Result<Pushed<C::Task>, Error> {
     loop {
         let own = new.propose().await?;
         if settle(entries, new, &own).await? {
             return Ok(Pushed::New(own));
         }
         match new.holder().await? {
-            Some(found) if found.id.at(0) == own.at(0) => return Ok(Pushed::New(own)),
+            Some(found) if C::entry_of(&found).at(0) == own.at(0) => return Ok(Pushed::New(own)),
             Some(found) => return Ok(Pushed::Existing(Box::new(found))),
             // The proposal has expired, or the task that beat it has left the queue.
             None => {}
@@ -59,9 +66,11 @@ pub(crate) async fn push_once(entries: &Entries, new: &impl Candidate) -> Result
 async fn settle(entries: &Entries, new: &impl Candidate, own: &VersionId) -> Result<bool, Error> {
     let mut favoured = own.clone();
     loop {
-        let listed: Vec<_> = entries.list(new.proposals()).try_collect().await?;
-        let parsed = listed.iter().filter_map(|it| Some((it, new.parse(it)?)));
-        let Some((best, proposal)) = parsed.min_by(|one, next| one.0.id.cmp(&next.0.id)) else {
+        let parse = |found: FoundVersion| ready(Ok(new.parse(&found).map(|task| (found, task))));
+        let listed = entries.list(new.proposals()).try_filter_map(parse);
+        let mut others: Vec<_> = listed.try_collect().await?;
+        others.sort_by(|(one, _), (next, _)| next.id.cmp(&one.id));
+        let Some((best, proposal)) = others.pop() else {
             return Ok(false);
         };
         // The listing must begin after the proposal exists.
@@ -69,7 +78,10 @@ async fn settle(entries: &Entries, new: &impl Candidate, own: &VersionId) -> Res
             favoured = best.id.clone();
             continue;
         }
-        let others = listed.iter().filter(|it| it.id != best.id);
+        let others = others
+            .iter()
+            .map(|(found, _)| found)
+            .filter(|found| found.id != best.id);
         let remove = |it: &FoundVersion| {
             let id = it.id.clone();
             let hash = it.hash;

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -97,6 +97,7 @@ pub(super) struct Settings {
     pub(super) slots: usize,
     pub(super) grace: Duration,
     pub(super) until_empty: bool,
+    pub(super) files_from_anybody: bool,
     pub(super) idle_timeout: Option<Duration>,
     pub(super) claim_ttl: Duration,
     pub(super) results_max: u64,
@@ -125,6 +126,7 @@ pub(super) struct Context {
     pub(super) gate: Gate,
     /// Whether another client has taken a reserved task since the claimer's last read.
     pub(super) has_lost_a_race: AtomicBool,
+    pub(super) junk_removed: AtomicU64,
     pub(super) room: Room,
     pub(super) parts: PartCache,
     pub(super) workspaces: Workspaces,
@@ -171,6 +173,7 @@ impl Context {
             line: Arc::new(Line::new(settings.slots)),
             gate: Gate::new(),
             has_lost_a_race: AtomicBool::new(false),
+            junk_removed: AtomicU64::new(0),
             room: Room::new(settings.results_max),
             parts: PartCache::default(),
             workspaces: Workspaces::default(),

@@ -29,7 +29,7 @@ const RENEWALS: u32 = 4;
 pub(super) struct Held {
     pub(super) worker: Arc<Context>,
     pub(super) job: Job,
-    /// The task as it was claimed. Another client may change the input in a later version, so signatures cover this one.
+    /// The task as it was claimed.
     pub(super) claimed: Stored,
     was_declined: bool,
     /// See [`Taken::is_doubtful`].
@@ -46,7 +46,7 @@ pub(super) enum State {
     /// A step of this worker has ended the claim with this version.
     Ended(Stored),
     /// This task has succeeded, and is removed because nobody wants its result.
-    Discarded(Task),
+    Discarded(Stored),
     /// This worker has removed the task without running it.
     Removed,
     /// Another client has ended the claim, or the outcome of this worker's last step is unknown. With the task, if it exists.
@@ -237,16 +237,12 @@ impl Held {
                 Ok(Applied::Removed) => {
                     *state = match event {
                         Event::Remove => State::Removed,
-                        _ => State::Discarded(latest.task.clone()),
+                        _ => State::Discarded(latest.clone()),
                     };
                     return Ok(());
                 }
                 Ok(Applied::Stale) => *state = self.read_again(latest).await?,
                 Err(error) if is_interrupted(&error) => *state = self.read_again(latest).await?,
-                // Another client has protected the task against this worker.
-                Err(Error::Refused { .. }) if latest.access != self.claimed.access => {
-                    *state = State::Lost(None);
-                }
                 Ok(Applied::Impossible) => *state = State::Lost(None),
                 Err(error) => return Err(error),
             }
@@ -286,7 +282,11 @@ impl Held {
         };
         self.add_files(&Vec::from_iter(files.iter().map(|it| it.root)))
             .await?;
-        let sign = || self.worker.queue().sign_result(task, output.as_ref());
+        let sign = || {
+            self.worker
+                .queue()
+                .sign_result(&self.claimed, output.as_ref())
+        };
         let success = Success {
             signature: delivery.answer.unwrap_or_else(sign),
             output: output.clone(),

@@ -90,8 +90,7 @@ impl Job {
         self.0.is_checked
     }
 
-    /// Returns the client that has pushed the task. Unless the worker is [trusting](crate::tasks::Tasks::trusting), another client
-    /// may have changed the input since. Only the submitter can have written its files.
+    /// Returns the client that has [submitted](crate::tasks#submitters) the task. No other client can have chosen its input or its files.
     pub fn submitter(&self) -> PublicKey {
         self.0.submitter
     }

@@ -26,9 +26,9 @@ use crate::error::Error;
 use crate::mutex::lock;
 use crate::tasks::record::tuple::OUTPUT_BYTES_MAX;
 use crate::tasks::record::{
-    Event, Failure, FailureKind, FailureReason, LOST_BEFORE_ALONE, Task, TaskState,
+    Event, Failure, FailureKind, FailureReason, LOST_BEFORE_ALONE, TaskState,
 };
-use crate::tasks::store::{Applied, CONCURRENT, Queue, patiently};
+use crate::tasks::store::{Applied, CONCURRENT, Queue, Stored, patiently};
 use crate::tuple::Field;
 
 /// What the claimer knows about the room for a task.
@@ -361,12 +361,12 @@ async fn tidy_up(worker: &Context, state: State) -> Result<(), Error> {
     let queue = worker.queue();
     let mut written = match state {
         State::Ended(written) => written,
-        State::Discarded(task) => return remove_signals(queue, &task).await,
+        State::Discarded(stored) => return remove_signals(queue, &stored).await,
         State::Holding(_) | State::Removed | State::Lost(_) => return Ok(()),
     };
     let announced = queue.announce(&mut written).await?;
     if written.task.state() == TaskState::Done {
-        remove_signals(queue, &written.task).await?;
+        remove_signals(queue, &written).await?;
     }
     if announced != Applied::Removed && worker.room.note(&written) {
         patiently(|| worker.room.make_room(queue)).await?;
@@ -375,8 +375,8 @@ async fn tidy_up(worker: &Context, state: State) -> Result<(), Error> {
 }
 
 /// Removes the signals that only this task has used.
-async fn remove_signals(queue: &Queue, succeeded: &Task) -> Result<(), Error> {
-    if !succeeded.has_dependencies() {
+async fn remove_signals(queue: &Queue, succeeded: &Stored) -> Result<(), Error> {
+    if !succeeded.task.has_dependencies() {
         return Ok(());
     }
     let all = queue.dependencies_of(succeeded).await?;

@@ -73,8 +73,8 @@ async fn keep_publishing(held: &Held, entries: &mut Vec<Option<Published>>) -> R
 async fn publish_pages(held: &Held, entries: &mut Vec<Option<Published>>) -> Result<(), Error> {
     if entries.is_empty() {
         let queue = held.worker.queue();
-        let all = log::template(&log::name_of(&held.claimed.task));
-        if queue.may_take_any(all.clone()).await? {
+        let all = log::template(&held.claimed.log_name());
+        if queue.find_takeable(all.clone()).await?.is_some() {
             queue.remove_all(all, |_| true).await?;
         }
         entries.resize(PAGES_MAX, None);
@@ -142,7 +142,7 @@ fn content_of(held: &Held, number: u64, bytes: Vec<u8>) -> Option<NewTuple> {
         ..Attributes::default()
     };
     Some(NewTuple {
-        tuple: page.tuple(&log::name_of(&claimed.task)),
+        tuple: page.tuple(&claimed.log_name()),
         attributes: Some(attributes),
     })
 }

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 
+use bts_core::ids::VersionId;
 use futures_util::{StreamExt, stream};
 use tokio::sync::OnceCell;
 
@@ -10,7 +11,7 @@ use crate::error::Error;
 use crate::large::reference::{bytes_of, is_reference, referenced_bytes};
 use crate::mutex::lock;
 use crate::tasks::record::batch;
-use crate::tasks::store::Queue;
+use crate::tasks::store::{Queue, check_owner};
 use crate::tuple::Field;
 
 /// A worker keeps this many bytes of parts, or else those of its latest task. Each part counts with at least [`PART_BYTES_MIN`].
@@ -30,16 +31,20 @@ enum Missing {
 }
 
 impl PartCache {
-    /// Returns the input that a list of parts stands for. The inner error says why it cannot be read.
+    /// Returns the input that the list of parts of the task in this entry stands for. The inner error says why it cannot be read.
     pub(super) async fn join(
         &self,
         queue: &Queue,
+        entry: &VersionId,
         packed: &Field,
     ) -> Result<Result<Field, String>, Error> {
         let items = batch::unpack(packed).and_then(|it| it.into_iter().map(Result::ok).collect());
         let Some::<Vec<Field>>(items) = items else {
             return Ok(Err("its list of parts is malformed".into()));
         };
+        if let Err(why) = items.iter().try_for_each(|item| check_owner(entry, item)) {
+            return Ok(Err(why));
+        }
         let size = referenced_bytes(&items);
         let limit = queue.space.size_limit();
         if size > limit {

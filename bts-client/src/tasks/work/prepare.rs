@@ -19,7 +19,7 @@ use crate::tuple::Field;
 /// Number of dependencies that a worker reads at the same time.
 const DEPENDENCIES_AT_ONCE: usize = 32;
 /// The error of a task that a local worker has claimed, and that is not its own.
-const IMITATED: &str = "another client has forged or changed the task";
+const IMITATED: &str = "it imitates the tasks of another client";
 
 /// A task that may run.
 #[derive(Debug)]
@@ -62,8 +62,9 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
     let queue = worker.queue();
     let task = &claimed.task;
     check_origin(worker, claimed).await?;
+    check_files(worker, claimed).map_err(Obstacle::Declined)?;
     if task.has_dependencies() {
-        Box::pin(check_dependencies(worker, task)).await?;
+        Box::pin(check_dependencies(worker, claimed)).await?;
     }
     // The timer of a blocked task ignores its delay, and any client could have ended a timer.
     let was_blocked = task.has_dependencies() || task.run_of().is_some();
@@ -71,16 +72,17 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
     if is_early && (was_blocked || queue.trusted.is_some()) {
         return Err(Obstacle::Event(Event::Postpone));
     }
-    let input = match queue.download(&task.input).await? {
-        Ok(parts) if task.terms.form == Form::Parts => {
-            Box::pin(worker.parts.join(queue, &parts)).await?
-        }
-        input => input,
-    };
-    let input = input.and_then(|it| Parcel::open(task.terms.form, it));
-    let input = input.map_err(Obstacle::Declined)?;
-    if let Some(obstacle) = obstacle_in_job(worker, task, &input) {
-        return Err(obstacle);
+    let input = queue.input_of(&claimed.version, (task.terms.form, &task.input));
+    let mut input = input.await?.map_err(Obstacle::Declined)?;
+    if task.terms.form == Form::Parts {
+        let joined = Box::pin(worker.parts.join(queue, &claimed.version, &input.value));
+        input.value = joined.await?.map_err(Obstacle::Declined)?;
+    }
+    if !is_in_scope(worker, task, &input) {
+        // Another client may have a job with the same name.
+        return Err(Obstacle::Declined(
+            "it is no input of this worker's job".into(),
+        ));
     }
     let fingerprint = task.run_of().map(|_| input.fingerprint());
     let workspace = match input.manifest {
@@ -89,7 +91,7 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
     };
     let mut own_files = Vec::new();
     if claimed.submitter() == queue.me() && task.run_of().is_none() {
-        let large = Reference::parse(&task.input).filter(|it| it.author == queue.me());
+        let large = Reference::parse(&task.input);
         let brought = workspace.iter().flat_map(|it| it.manifest.files.values());
         own_files.extend(large.map(|it| it.root));
         own_files.extend(brought.filter(|it| !it.is_shared).map(|it| it.root));
@@ -104,8 +106,26 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
     })
 }
 
+/// A client that fills the directory of a task can often run code there. So the user of the worker must have allowed that.
+fn check_files(worker: &Context, claimed: &Stored) -> Result<(), String> {
+    let queue = worker.queue();
+    let submitter = claimed.submitter();
+    let is_named = queue
+        .trusted
+        .as_ref()
+        .is_some_and(|trusted| trusted.contains(&submitter));
+    let is_allowed = submitter == queue.me() || is_named || worker.settings.files_from_anybody;
+    if is_allowed || claimed.task.terms.form != Form::Files {
+        return Ok(());
+    }
+    Err(format!(
+        "it has files, which could run in place of the worker's own code: start the worker with `--from {}`, or with `--files-from-anybody`",
+        queue.name_of(submitter)
+    ))
+}
+
 /// The local worker of a job runs only its inputs.
-fn obstacle_in_job(worker: &Context, task: &Task, input: &Parcel) -> Option<Obstacle> {
+fn is_in_scope(worker: &Context, task: &Task, input: &Parcel) -> bool {
     let Scope::Job {
         inputs,
         are_lines,
@@ -113,19 +133,10 @@ fn obstacle_in_job(worker: &Context, task: &Task, input: &Parcel) -> Option<Obst
         ..
     } = &worker.setup.scope
     else {
-        return None;
+        return true;
     };
     let is_alike = task.terms.form == *form && task.terms.is_line == *are_lines;
-    if !is_alike || !inputs.contains(&Fingerprint::of(&input.value)) {
-        // A failed run would count as this owner's answer.
-        return Some(match task.run_of() {
-            Some(_) => Obstacle::Declined("it is no input of this worker's job".into()),
-            None => imitated(),
-        });
-    }
-    let queue = worker.queue();
-    let is_foreign = *form == Form::Files && queue.submitter_of(task) != Some(queue.me());
-    is_foreign.then(|| Obstacle::Declined("another client has sent its files".into()))
+    is_alike && inputs.contains(&Fingerprint::of(&input.value))
 }
 
 async fn workspace_for(
@@ -133,12 +144,6 @@ async fn workspace_for(
     claimed: &Stored,
     manifest: Manifest,
 ) -> Result<Arc<Workspace>, Obstacle> {
-    // Otherwise a submitter could read all files that this worker may read.
-    if manifest.author != claimed.submitter() {
-        return Err(Obstacle::Declined(
-            "it brings the files of another client".into(),
-        ));
-    }
     // A receipt must show all that the submitter has chosen.
     let has_hidden_choice = manifest.files.values().any(|it| it.is_executable)
         || (manifest.files.is_empty() && manifest.returns.is_empty());
@@ -169,16 +174,19 @@ async fn check_origin(worker: &Context, claimed: &Stored) -> Result<(), Obstacle
         None => Wanted::Yes,
     };
     let checked = match wanted {
-        Wanted::Yes => queue.check_claimed(claimed),
+        Wanted::Yes => queue.check_task(&claimed.version),
         Wanted::No => return Err(Obstacle::Event(Event::Remove)),
         Wanted::NotHere(why) => return Err(Obstacle::Declined(why)),
     };
-    match worker.setup.scope.group() {
-        None => checked.map_err(Obstacle::Declined)?,
-        group if checked.is_err() || task.terms.group != group => return Err(imitated()),
-        Some(_) => {}
+    match (checked, &worker.setup.scope) {
+        (Ok(()), _) => {}
+        (Err(_), Scope::Owner(_)) => {
+            let abort = Event::Abort(FailureReason::Invalid, IMITATED.into());
+            return Err(Obstacle::Event(abort));
+        }
+        (Err(why), _) => return Err(Obstacle::Declined(why)),
     }
-    // Any client could have kept a copy of a signed task.
+    // Any client could have kept the task from ending with its owner.
     if let Some(Parent::Owner(entry)) = &task.terms.parent
         && queue.trusted.is_some()
         && !worker.has_seen_owner(entry).await?
@@ -189,14 +197,15 @@ async fn check_origin(worker: &Context, claimed: &Stored) -> Result<(), Obstacle
 }
 
 /// Goes through the list from its end, because the last dependency usually finishes last.
-async fn check_dependencies(worker: &Context, task: &Task) -> Result<(), Obstacle> {
+async fn check_dependencies(worker: &Context, claimed: &Stored) -> Result<(), Obstacle> {
+    let task = &claimed.task;
     let mut queue = worker.queue().clone();
     let verifies = queue.trusted.is_some();
     if task.history.dependencies_left == 0 && !verifies {
         return Ok(());
     }
     let failed = |error| Obstacle::Event(Event::Abort(FailureReason::Dependency, error));
-    let Some(all) = queue.dependencies_of(task).await? else {
+    let Some(all) = queue.dependencies_of(claimed).await? else {
         return Err(failed("its dependencies cannot be read".into()));
     };
     queue.trusted = all.trusted.as_deref().filter(|_| verifies).map(Into::into);
@@ -236,8 +245,4 @@ fn inputs_of(task: &Task, input: Field) -> Result<Vec<Field>, String> {
         true => Err("the batch is malformed".into()),
         false => Ok(inputs),
     }
-}
-
-fn imitated() -> Obstacle {
-    Obstacle::Event(Event::Abort(FailureReason::Invalid, IMITATED.into()))
 }

@@ -29,7 +29,6 @@ use crate::error::Error;
 use crate::host;
 use crate::mutex::lock;
 use crate::tasks::record::tuple::{Phase, Position, Stage};
-use crate::tasks::store::Stored;
 
 /// How long a worker that ends waits for a function whose job was stopped.
 const CLEAN_UP: Duration = Duration::from_secs(5);
@@ -313,7 +312,7 @@ async fn until_empty(worker: &Context) -> Result<(), Error> {
     loop {
         if worker.won_claims() > 0 {
             pause = EMPTY_PAUSE_MIN;
-        } else if worker.queue().may_take_any(open.clone()).await? {
+        } else if worker.queue().may_take_a_task(open.clone()).await? {
             pause = EMPTY_PAUSE_MAX.min(2 * pause);
         } else {
             return Ok(());
@@ -341,13 +340,12 @@ async fn until_idle(
 
 /// Returns whether the worker has a task, or could claim one that has not just been declined.
 async fn has_work(worker: &Context) -> Result<bool, Error> {
-    let entries = worker.queue().entries();
-    let claimable = entries.list(worker.in_scope(Position::Stage, Stage::Claimable));
-    let mut offered = pin!(claimable.try_filter(|it| ready(entries.may_take(it))));
+    let queue = worker.queue();
+    let claimable = queue.list(worker.in_scope(Position::Stage, Stage::Claimable));
+    let mut offered = pin!(claimable.try_filter(|stored| ready(queue.may_take(stored))));
     // Declined tasks come last.
     let first = offered.try_next().await?;
-    let is_declined = |it: Stored| it.task.is_declined_at(now_ms());
-    let is_wanted = first.is_some_and(|it| !Stored::of(&it).is_ok_and(is_declined));
+    let is_wanted = first.is_some_and(|stored| !stored.task.is_declined_at(now_ms()));
     Ok(is_wanted || worker.won_claims() > 0)
 }
 

@@ -9,7 +9,8 @@ use super::context::{Context, Token};
 use crate::access::{millis, now_ms};
 use crate::clock::uptime;
 use crate::error::Error;
-use crate::tasks::record::{Claimant, Event, Step, Task, Terms};
+use crate::tasks::record::tuple::Junk;
+use crate::tasks::record::{Claimant, Event, Step, Task};
 use crate::tasks::store::{Stored, is_interrupted, next_step};
 
 /// A version that this worker has written.
@@ -24,7 +25,8 @@ pub(super) struct Taken {
     pub(super) sent_at: Duration,
 }
 
-/// Tries to replace a claimable version. Returns `None` if another client was faster, or if `unneeded` ends before the request wins.
+/// Tries to replace a claimable version. Returns `None` if it was junk, if another client was faster, or
+/// if `unneeded` ends before the request wins.
 pub(super) async fn take(
     worker: &Context,
     found: FoundVersion,
@@ -33,7 +35,17 @@ pub(super) async fn take(
     unneeded: impl Future<Output = ()>,
 ) -> Result<Option<Taken>, Error> {
     let queue = worker.queue();
-    let mut taken = successor(worker, &found, token.value, is_ahead);
+    let mut taken = match successor(worker, &found, token.value, is_ahead) {
+        Ok(taken) => taken,
+        Err(junk) => {
+            tokio::select! {
+                biased;
+                removed = Box::pin(remove(worker, &found, junk)) => removed?,
+                () = unneeded => {}
+            }
+            return Ok(None);
+        }
+    };
     let content = taken.stored.next_content(&taken.stored.task);
     let swap = queue
         .entries()
@@ -61,32 +73,49 @@ pub(super) async fn take(
 }
 
 /// Returns what a claimable version becomes.
-fn successor(worker: &Context, found: &FoundVersion, token: u64, is_ahead: bool) -> Taken {
-    let parsed = Stored::of(found).ok();
-    let is_behind = |it: &Stored| it.task.is_declined_at(now_ms());
-    let was_declined = parsed.as_ref().is_some_and(is_behind);
-    let was_lost = |it: &Stored| it.task.claim_token().is_some() || it.task.lost_claims() > 0;
-    let is_doubtful = is_ahead && parsed.as_ref().is_some_and(was_lost);
-    let me = worker.queue().me();
-    let step = parsed.map(|it| next_step(&it, &event_for(worker, &it.task, token, is_ahead), me));
-    let task = match step {
-        Some(Step::Next(task)) => *task,
-        _ => {
-            let queue = worker.queue();
-            let error = format!(
-                "{} has stored a malformed task",
-                queue.name_of(found.signer)
-            );
-            let empty = queue.new_task(false.into(), Terms::default());
-            Task::salvage(&found.tuple, empty, error, now_ms())
-        }
+fn successor(
+    worker: &Context,
+    found: &FoundVersion,
+    token: u64,
+    is_ahead: bool,
+) -> Result<Taken, Junk> {
+    let queue = worker.queue();
+    let mut stored = queue.verify(found)?;
+    let event = event_for(worker, &stored.task, token, is_ahead);
+    let Step::Next(next) = next_step(&stored, &event, queue.me()) else {
+        return Err(Junk::Malformed);
     };
-    Taken {
-        stored: Stored::with(found, task),
-        was_declined,
-        is_doubtful,
+    let earlier = std::mem::replace(&mut stored.task, *next);
+    let was_lost = earlier.claim_token().is_some() || earlier.lost_claims() > 0;
+    Ok(Taken {
+        stored,
+        was_declined: earlier.is_declined_at(now_ms()),
+        is_doubtful: is_ahead && was_lost,
         sent_at: uptime(),
+    })
+}
+
+/// Removes junk. If the worker replaced it instead, it would pay for it, out of the share of a client that has not submitted it.
+async fn remove(worker: &Context, found: &FoundVersion, junk: Junk) -> Result<(), Error> {
+    let queue = worker.queue();
+    match queue
+        .entries()
+        .compare_and_swap(&found.id, found.hash, None)
+        .await
+    {
+        Err(error) if !is_interrupted(&error) => return Err(error),
+        Err(_) | Ok(None) => return Ok(()),
+        Ok(Some(_)) => {}
     }
+    let removed = worker.junk_removed.fetch_add(1, Ordering::Relaxed) + 1;
+    if removed.is_power_of_two() {
+        let writer = queue.name_of(found.signer);
+        tracing::warn!(
+            removed,
+            "removing junk among the tasks, for example one of {writer}: {junk}"
+        );
+    }
+    Ok(())
 }
 
 fn event_for(worker: &Context, task: &Task, token: u64, is_ahead: bool) -> Event {

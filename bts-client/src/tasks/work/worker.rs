@@ -25,6 +25,7 @@ const RESULTS_MAX: u64 = 100_000;
 /// - While its tasks take less than two round trips or 50 ms, it claims up to 64 ahead. It returns those that get no slot within 200 ms
 ///   or two round trips.
 /// - It declines tasks that it cannot convert to `T`, and leaves them to other workers.
+/// - It removes tuples that look like waiting tasks, but that no client has [submitted](crate::tasks#submitters).
 /// - While all its attempts fail and those of another worker do not, it pauses before each claim, because its host may be broken.
 /// - A task that has lost three claims runs alone, and fails after three more. So a task that kills workers fails, but not the
 ///   tasks that ran beside it.
@@ -44,6 +45,7 @@ impl<T, R> Worker<T, R> {
             slots: std::thread::available_parallelism().map_or(1, usize::from),
             grace: GRACE,
             until_empty: false,
+            files_from_anybody: false,
             idle_timeout: None,
             claim_ttl: Lease::TTL_DEFAULT,
             results_max: RESULTS_MAX,
@@ -75,6 +77,15 @@ impl<T, R> Worker<T, R> {
     #[must_use]
     pub fn until_empty(mut self) -> Self {
         self.settings.until_empty = true;
+        self
+    }
+
+    /// Lets the worker run the tasks with [files](crate::tasks::Tasks::with_files) of all clients. A client that fills the directory of
+    /// a task can often run code there, for example by a `Makefile` or a Python module. So by default, a worker declines such a task
+    /// unless its own client key or a [trusted](crate::tasks::Tasks::trusting) client has submitted it.
+    #[must_use]
+    pub fn files_from_anybody(mut self) -> Self {
+        self.settings.files_from_anybody = true;
         self
     }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::future::pending;
 use std::sync::{Arc, Mutex};
 
-use bts_client::tasks::{Outcome, Push};
+use bts_client::tasks::{FailureReason, Outcome, Push};
 
 use bts_client::{Error, ErrorKind};
 
@@ -117,7 +117,7 @@ async fn local_worker_runs_no_imitation() {
         .await
         .expect("no error")
         .expect("a result");
-    assert!(second.is_err_and(|it| it.to_string().contains("forged or changed")));
+    assert!(second.is_err_and(|it| it.reason == FailureReason::Removed));
     assert_eq!(state(&unrelated).await, TaskState::Waiting);
 }
 

@@ -3,6 +3,7 @@
 mod checked;
 mod dependencies;
 mod jobs;
+mod junk;
 mod map;
 mod producers;
 mod terms;
@@ -14,6 +15,8 @@ use std::time::Duration;
 use bts_client::tasks::{Handle, TaskState, Tasks};
 use bts_client::template::Pattern;
 use bts_client::{Client, Field, Space, Template, Tuple};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use crate::setup::{CLUSTER, open};
@@ -31,6 +34,7 @@ const STATE: usize = 4;
 const PHASE: usize = 5;
 const STAGE: usize = 6;
 const GROUP: usize = 7;
+const SUBMITTER: usize = 8;
 const INPUT: usize = 10;
 const OUTPUT: usize = 11;
 const DEPENDENCIES: usize = 12;
@@ -72,6 +76,34 @@ async fn total<T, R>(tasks: &Tasks<T, R>) -> u64 {
 
 async fn until_count<T, R>(tasks: &Tasks<T, R>, state: TaskState, holds: impl Fn(u64) -> bool) {
     until(async || holds(tasks.info().await.expect("counts").count(state))).await;
+}
+
+/// Lets a worker look for tasks until a future is ready. The worker must find nothing to run.
+async fn runs_nothing<T, R, V>(queue: &Tasks<T, R>, meanwhile: impl Future<Output = V>) -> V
+where
+    T: DeserializeOwned,
+    R: Serialize,
+{
+    let worker = queue.worker();
+    tokio::select! {
+        claim = worker.claim() => panic!("{} runs", claim.expect("a quorum").job().id()),
+        output = meanwhile => output,
+    }
+}
+
+/// Waits until no tuple matches.
+async fn until_gone(space: &Space, template: &Template) {
+    until(async || space.raw().rdp(template).await.expect("a quorum").is_none()).await;
+}
+
+/// Changes the tuple of a task within its entry. The new version has no access lists and no timer.
+async fn change(
+    space: &Space,
+    id: &str,
+    to: impl Fn(Tuple) -> Tuple + Send + Sync + 'static,
+) -> Tested {
+    space.raw().swap(having(ID, id), to).await?;
+    Ok(())
 }
 
 fn with(mut tuple: Tuple, changes: Vec<(usize, Field)>) -> Tuple {

@@ -206,47 +206,6 @@ async fn queues_are_listed_and_a_mistyped_name_gets_a_hint() {
 }
 
 #[tokio::test]
-async fn malformed_task_fails_with_its_input_without_reaching_the_program() -> Tested {
-    let (_, space) = connect("malformed").await;
-    let tasks = space.tasks::<u8, u8>("q");
-    tasks.push(1).await?;
-    let genuine = space.take(having(QUEUE, "q")).await?;
-    space
-        .out(with(genuine.clone(), vec![(ID, "../../etc/passwd".into())]))
-        .await?;
-    space
-        .out(edited(
-            genuine.clone(),
-            &["terms", "priority"],
-            json!("urgent"),
-        ))
-        .await?;
-    assert_eq!(
-        tasks
-            .worker()
-            .until_empty()
-            .run(async |it, _| it)
-            .await?
-            .finished,
-        0
-    );
-    let failed: Vec<_> = tasks.list(TaskState::Failed).try_collect().await?;
-    assert!(
-        failed
-            .iter()
-            .any(|it| genuine.0[ID] == it.id.as_str().into())
-    );
-    for task in failed {
-        assert_eq!(
-            (task.reason, task.input),
-            (Some(FailureReason::Invalid), Some(1.into()))
-        );
-        assert!(!task.id.contains('/'));
-    }
-    Ok(())
-}
-
-#[tokio::test]
 async fn task_of_an_unknown_version_stays_untouched() -> Tested {
     let (_, space) = connect("later-version").await;
     let tasks = space.tasks::<u8, u8>("q");
@@ -266,12 +225,7 @@ async fn task_of_an_unknown_version_stays_untouched() -> Tested {
         0
     );
     assert_eq!(space.rd(having(QUEUE, "q")).await?, later);
-    let error = tasks
-        .task(task.id())
-        .info()
-        .await
-        .expect_err("it is unreadable");
-    assert!(error.to_string().contains("another version"), "{error}");
+    assert!(matches!(task.info().await, Err(Error::TaskGone { .. })));
     assert_eq!(total(&tasks).await, 1);
     Ok(())
 }

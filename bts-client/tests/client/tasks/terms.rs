@@ -3,11 +3,11 @@
 use bts_client::Error;
 use bts_client::tasks::{self, Handle, Push, TaskInfo, TaskState, Tasks};
 use bts_client::{Access, Query, Space, Template, Tuple};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{
-    DEPENDENCIES, ID, LONG, STATE, and, as_waiting, connect, connect_as, edited, having, until,
-    with, with_outcome_of,
+    DEPENDENCIES, ID, LONG, STATE, and, as_waiting, change, connect, connect_as, edited, having,
+    runs_nothing, until, until_gone, with, with_outcome_of,
 };
 
 type Outcome<T = ()> = Result<T, Box<dyn std::error::Error>>;
@@ -25,24 +25,6 @@ fn id(id: &str) -> Push {
 
 fn with_id(id: &str) -> Template {
     having(ID, id)
-}
-
-async fn change(
-    bob: &Space,
-    id: &str,
-    to: impl Fn(Tuple) -> Tuple + Send + Sync + 'static,
-) -> Outcome {
-    bob.raw().swap(with_id(id), to).await?;
-    Ok(())
-}
-
-/// Lets a worker look for tasks until a future is ready. The worker must find nothing to run.
-async fn runs_nothing<T>(queue: &Queue, meanwhile: impl Future<Output = T>) -> T {
-    let worker = queue.worker();
-    tokio::select! {
-        claim = worker.claim() => panic!("{} runs", claim.expect("a quorum").job().id()),
-        output = meanwhile => output,
-    }
 }
 
 async fn until_info(task: &Handle<u32>, holds: impl Fn(TaskInfo) -> bool) {
@@ -63,30 +45,22 @@ async fn task_with_changed_settings_does_not_run() -> Outcome {
     let queue = queue.time_limit(LONG);
     let first = queue.push_with(0, id("first").delay(LONG)).await?;
     let options = id("a").delay(LONG).after([&first]);
-    queue.push_with(1, options).await?;
-    let genuine = as_waiting(bob.take(with_id("a")).await?);
-    let with_term = |name, value: Value| edited(genuine.clone(), &["terms", name], value);
-    for forgery in [
-        with_term("limits", json!({})),
-        with_term("priority", json!("high")),
-        with_term("not_before", json!(1)),
-        with_term("nonce", json!(1)),
-        with(genuine.clone(), vec![(DEPENDENCIES, false.into())]),
-    ] {
-        bob.out(forgery).await?;
-        let task = queue.task("a");
-        let is_declined = |it: TaskInfo| {
-            assert!(it.after.is_empty() && it.due.is_none(), "it is accepted");
-            it.report.contains("no valid signature")
-        };
-        runs_nothing(&queue, until_info(&task, is_declined)).await;
-        assert!(task.remove_if(|_| true).await?);
+    let forgeries: [fn(Tuple) -> Tuple; 4] = [
+        |task| edited(task, &["terms", "limits"], json!({})),
+        |task| edited(task, &["terms", "priority"], json!("high")),
+        |task| edited(task, &["terms", "not_before"], json!(1)),
+        |task| with(task, vec![(DEPENDENCIES, false.into())]),
+    ];
+    for forge in forgeries {
+        queue.push_with(1, options.clone()).await?;
+        change(&bob, "a", move |task| forge(as_waiting(task))).await?;
+        runs_nothing(&queue, until_gone(&bob, &with_id("a"))).await;
     }
     Ok(())
 }
 
 #[tokio::test]
-async fn copy_without_the_access_lists_does_not_run() -> Outcome {
+async fn task_without_its_access_lists_does_not_run() -> Outcome {
     let (queue, bob) = start("lists").await;
     let take = Some(vec![connect_as("bob", "lists").await.0.public_key()]);
     let space = connect("lists")
@@ -94,9 +68,8 @@ async fn copy_without_the_access_lists_does_not_run() -> Outcome {
         .1
         .with_access(Access { read: None, take });
     let task = space.tasks::<u32, u32>("q").push(1).await?;
-    bob.out(bob.take(with_id(task.id())).await?).await?;
-    let is_declined = |it: TaskInfo| it.report.contains("other access lists");
-    runs_nothing(&queue, until_info(&queue.task(task.id()), is_declined)).await;
+    change(&bob, task.id(), |task| task).await?;
+    runs_nothing(&queue, until_gone(&bob, &with_id(task.id()))).await;
     Ok(())
 }
 
@@ -194,13 +167,15 @@ async fn result_belongs_to_one_push() -> Outcome {
 }
 
 #[tokio::test]
-async fn old_result_does_not_answer_a_later_push_of_another_input() -> Outcome {
+async fn old_result_does_not_answer_a_later_push() -> Outcome {
     let (queue, bob) = start("squatted").await;
     bob.out(old_result(&queue, &bob, "a").await?).await?;
+    assert!(queue.push_with(1, id("a")).await?.is_new());
     for options in [id("a"), id("a").after(["dropped"])] {
         let other = queue.push_with(2, options.clone()).await;
         assert!(matches!(other, Err(Error::Invalid { .. })));
-        assert_eq!(queue.push_with(1, options).await?.wait().await?, 1);
+        let repeated = queue.push_with(1, options).await?;
+        assert_eq!(repeated.info().await?.state, TaskState::Waiting);
     }
     Ok(())
 }

@@ -9,8 +9,8 @@ use bts_client::{Access, Field, Query, Space, Tuple, template};
 use futures_util::TryStreamExt;
 
 use super::{
-    ID, INPUT, OUTPUT, QUEUE, connect, connect_as, having, state, total, until, with,
-    with_outcome_of,
+    ID, INPUT, KIND, OUTPUT, QUEUE, Tested, change, connect, connect_as, having, state, total,
+    until, until_gone, with, with_outcome_of,
 };
 
 /// Takes the tuple of a task.
@@ -37,29 +37,19 @@ async fn until_declined(tasks: &Tasks<Field, Field>, id: &str, reason: &str) {
 }
 
 #[tokio::test]
-async fn worker_runs_only_the_task_that_a_trusted_client_has_signed() {
+async fn worker_runs_only_the_task_that_a_trusted_client_has_signed() -> Tested {
     let ((_, space), (_, bob)) = (connect("signed").await, connect_as("bob", "signed").await);
-    let (_, elsewhere) = connect("elsewhere").await;
-    let [tasks, other, distant] = [(&space, "q"), (&space, "other"), (&elsewhere, "q")]
-        .map(|(space, name)| space.tasks::<Field, Field>(name).trusting([]));
+    let [tasks, other] = ["q", "other"].map(|name| space.tasks::<Field, Field>(name).trusting([]));
     let id = |id: &str| Push::default().id(id);
-    tasks
-        .push_with(Field::from("work"), id("a"))
-        .await
-        .expect("a task");
-    let genuine = take(&bob, "a").await;
-    let runs = [&tasks, &other, &distant].map(echo);
-    let forged = |position, text: &str| with(genuine.clone(), vec![(position, text.into())]);
-    let forgeries = [
-        (&bob, forged(INPUT, "evil"), &tasks, "a"),
-        (&bob, forged(ID, "b"), &tasks, "b"),
-        (&bob, forged(QUEUE, "other"), &other, "a"),
-        (&elsewhere, genuine.clone(), &distant, "a"),
-    ];
-    for (space, tuple, tasks, id) in forgeries {
-        space.out(tuple).await.expect("a write");
-        until_declined(tasks, id, "no valid signature").await;
+    for (position, text) in [(INPUT, "evil"), (ID, "b"), (QUEUE, "other")] {
+        tasks.push_with(Field::from("work"), id("a")).await?;
+        change(&bob, "a", move |task| {
+            with(task, vec![(position, text.into())])
+        })
+        .await?;
     }
+    let runs = [&tasks, &other].map(echo);
+    until_gone(&bob, &having(KIND, "task")).await;
     let plain = bob.tasks::<&str, Field>("q");
     for (of_bob, reason) in [
         (plain.clone(), "has not named this client"),
@@ -72,12 +62,10 @@ async fn worker_runs_only_the_task_that_a_trusted_client_has_signed() {
         )
         .await;
     }
-    bob.out(genuine).await.expect("a write");
-    assert_eq!(
-        tasks.task("a").wait().await.expect("a result"),
-        "work".into()
-    );
-    assert_eq!(runs.map(|it| it.load(Ordering::Relaxed)), [1, 0, 0]);
+    let genuine = tasks.push_with(Field::from("work"), id("a")).await?;
+    assert_eq!(genuine.wait().await?, "work".into());
+    assert_eq!(runs.map(|it| it.load(Ordering::Relaxed)), [1, 0]);
+    Ok(())
 }
 
 #[tokio::test]
@@ -117,11 +105,13 @@ async fn result_counts_only_for_its_task_and_from_a_trusted_client() {
             .is_err()
     );
 
-    let (first, second) = (take(&bob, ids[0].id()).await, take(&bob, ids[1].id()).await);
-    let moved = with_outcome_of(second, &first);
-    bob.out_all([with(first, vec![(OUTPUT, "evil".into())]), moved])
-        .await
-        .expect("writes");
+    let first = bob.rd(having(ID, ids[0].id())).await.expect("a task");
+    let forged = change(&bob, ids[0].id(), |task| {
+        with(task, vec![(OUTPUT, "evil".into())])
+    });
+    forged.await.expect("a swap");
+    let moved = change(&bob, ids[1].id(), move |task| with_outcome_of(task, &first));
+    moved.await.expect("a swap");
     for task in &ids[..2] {
         assert_eq!(
             refusal(&friendly, task.id()).await,
@@ -153,13 +143,11 @@ async fn task_cannot_be_replayed_after_its_owner_has_ended() {
         .id()
         .to_owned();
     let lease = || template!["task owner", _].template();
-    let copies = [
-        bob.rd(lease()).await.expect("a lease"),
-        take(&bob, &id).await,
-    ];
+    let copy = bob.rd(lease()).await.expect("a lease");
+    change(&bob, &id, |task| task).await.expect("a swap");
     drop(owned);
-    until(async || bob.rdp(lease()).await.expect("an answer").is_none()).await;
-    bob.out_all(copies).await.expect("writes");
+    until_gone(&bob, &lease()).await;
+    bob.out(copy).await.expect("a write");
     let runs = echo(&tasks);
     until(async || total(&tasks).await == 0).await;
     assert_eq!(runs.load(Ordering::Relaxed), 0);

@@ -33,6 +33,10 @@ pub(crate) enum Command {
     /// With --file and --return, workers need no shared file system.
     /// Example: find scans -name '*.tiff' | bts tasks map scans --file {} --return {}.xz
     ///
+    /// With --return, the command first reads all inputs, and refuses two that would return the same file. A returned file replaces
+    /// only one that BTS has saved or that its task has brought, and that is unchanged since. Any other file stays: the returned one
+    /// is then saved as FILE.bts-new, and its input counts as failed.
+    ///
     /// The tasks leave the queue when the command ends, even if it is interrupted. It may sleep for an hour. With --job, the
     /// tasks and their results stay without it, and the same command continues the job later, on any host.
     Map(MapOptions),
@@ -55,7 +59,7 @@ pub(crate) enum Command {
     ///
     /// A task with files (--file or --return of `map` and `push`) runs in a fresh directory below $TMPDIR, which has only these files.
     /// So name your own scripts and data by absolute paths. The submitter chooses all files there, which may include a Makefile or a
-    /// Python module: use --from unless you trust all clients with that.
+    /// Python module. So the worker declines such a task unless its own client or one of --from has pushed it.
     ///
     /// After the first Ctrl-C or SIGTERM, running tasks may finish within --grace. After that time or a second signal, they
     /// return to the queue. To stop a program, the worker sends SIGTERM to it and its children, and SIGKILL 3 seconds later. If
@@ -92,6 +96,8 @@ pub(crate) enum Command {
         /// Save this file, which the push has asked for. The input replaces each {}. Repeat the option for several files
         #[arg(long = "return", value_name = "FILE")]
         returns: Vec<String>,
+        #[command(flatten)]
+        overwrite: Overwrite,
     },
     /// Print the standard error of a task's program, also while it runs
     ///
@@ -178,6 +184,8 @@ pub(crate) struct MapOptions {
     #[command(flatten)]
     pub(super) files: FileOptions,
     #[command(flatten)]
+    pub(super) overwrite: Overwrite,
+    #[command(flatten)]
     pub(super) limits: Limits,
     #[command(flatten)]
     pub(super) checking: Checking,
@@ -192,10 +200,13 @@ pub(crate) struct WorkOptions {
     /// Number of tasks to run at the same time [default: the number of processors]
     #[arg(long, short, value_name = "NUMBER")]
     pub(super) jobs: Option<NonZeroUsize>,
-    /// Run only the tasks that these clients, or this one, have pushed. Each is a name, a public key or a certificate file.
-    /// To protect dependencies too, push with --trust
+    /// Run only the tasks that these clients, or this one, have pushed, and accept their files. Each is a name, a public key or a
+    /// certificate file. To protect dependencies too, push with --trust
     #[arg(long, value_name = "CLIENTS", value_delimiter = ',')]
     pub(super) from: Vec<String>,
+    /// Run the tasks with files of all clients. Each of them can then often run code of its own here
+    #[arg(long, conflicts_with = "from")]
+    pub(super) files_from_anybody: bool,
     /// Exit when all tasks of the queue have finished, except for the runs of other owners
     #[arg(long)]
     pub(super) until_empty: bool,
@@ -272,6 +283,13 @@ pub(crate) struct FileOptions {
 }
 
 #[derive(Debug, Args)]
+pub(crate) struct Overwrite {
+    /// Also replace files that BTS has not written, or that have changed since
+    #[arg(long)]
+    overwrite: bool,
+}
+
+#[derive(Debug, Args)]
 pub(super) struct Checking {
     /// Let each of these clients run each task, and compare their results. Each is a name, a public key or a certificate file
     #[arg(long, value_name = "OWNERS", value_delimiter = ',')]
@@ -340,6 +358,16 @@ impl Limits {
 impl FileOptions {
     pub(crate) fn files(&self) -> Files {
         files_of(&self.sent, &self.returned)
+    }
+}
+
+impl Overwrite {
+    pub(super) fn apply(&self, files: Files) -> Files {
+        if self.overwrite {
+            files.overwriting()
+        } else {
+            files
+        }
     }
 }
 

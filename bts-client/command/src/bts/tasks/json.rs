@@ -42,6 +42,9 @@ pub(crate) fn with_result(
         Err(failed) => {
             object["error"] = failed.to_string().into();
             object["reason"] = failed.reason.name().into();
+            if let Some(result) = &failed.output {
+                object["result"] = field_value(result);
+            }
         }
     }
     if let Some(verdict) = verdict {

@@ -215,9 +215,8 @@ fn queue_of(client: &Client, space: &Space, options: &MapOptions) -> Result<Queu
         .queue(space, &options.queue, options.keep_results);
     let queue = if options.null { queue } else { queue.lines() };
     let queue = super::with_command(queue, &options.program);
-    options
-        .checking
-        .apply(client, queue.with_files(options.files.files()))
+    let files = options.overwrite.apply(options.files.files());
+    options.checking.apply(client, queue.with_files(files))
 }
 
 impl Printer {

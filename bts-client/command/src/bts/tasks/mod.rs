@@ -51,10 +51,12 @@ pub(crate) async fn run(
             receipt,
             checked,
             returns,
+            overwrite,
         } => {
             let queue = reading(queue, *checked || receipt.is_some());
-            let queue = queue.with_files(args::files_of(&[], returns));
-            let waiting = results::wait(&queue, ids, receipt.as_deref(), output);
+            let files = overwrite.apply(args::files_of(&[], returns));
+            let queue = queue.with_files(files.clone());
+            let waiting = results::wait(&queue, ids, &files, receipt.as_deref(), output);
             let naming = OptionFuture::from(
                 returns
                     .is_empty()

@@ -49,6 +49,13 @@ async fn push_lines(
         }
         lines = stream::iter(first).boxed();
     }
+    let files = options.files.files();
+    if files.has_returns() {
+        let all: Vec<_> = lines.collect().await;
+        reading.check()?;
+        files.check_destinations(&all)?;
+        lines = stream::iter(all).boxed();
+    }
     let (mut chunks, mut pushed) = (lines.ready_chunks(LINES), 0);
     while let Some(tasks) = chunks.next().await {
         let handles = queue.push_all_with(tasks, push.clone()).await;

@@ -1,14 +1,15 @@
 //! `bts tasks wait` and `bts tasks results`: print results, which stay in the queue.
 
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
 
-use bts_client::tasks::{Ended, Failed, FailureReason, Finished, QueueInfo, Verdict};
+use bts_client::tasks::{Ended, Failed, FailureReason, Files, Finished, QueueInfo, Verdict};
 use bts_client::text::escape_json;
 use bts_client::text::json::field_value;
 use bts_client::{Error, Field};
-use futures_util::{FutureExt, StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
 use super::json::with_result;
@@ -25,6 +26,7 @@ const QUIET_TIME: Duration = Duration::from_secs(2);
 pub(super) async fn wait(
     queue: &Queue,
     ids: &[String],
+    files: &Files,
     receipt: Option<&Path>,
     output: &Output,
 ) -> Result<Exit, Failure> {
@@ -34,6 +36,7 @@ pub(super) async fn wait(
             "a receipt is for one task, so give one id",
         ));
     }
+    check_destinations(queue, ids, files).await?;
     let wait = |id| async move { (id, queue.task(id).ended().await) };
     let mut results = stream::iter(ids).map(wait).buffered(CONCURRENT);
     let note = async {
@@ -64,23 +67,9 @@ pub(super) async fn wait(
         } = ended?;
         let signed = verdict.as_ref().and_then(|it| it.receipt.as_ref());
         if let Some((signed, path)) = signed.zip(receipt).filter(|_| result.is_ok()) {
-            let saved = std::fs::write(path, signed.to_json());
-            saved.map_err(|error| Failure::cannot("write", path, error))?;
+            save_receipt(files, path, signed.to_json().as_ref())?;
         }
-        match (&result, &verdict) {
-            (Ok(_), None) => {}
-            (Ok(_), Some(verdict)) => output.message(&format!("task {id}: {verdict}")),
-            (Err(_), Some(verdict)) if verdict.is_disputed => output.message(&format!(
-                "task {id} is disputed: {verdict}\n`bts tasks show` has the errors, and with --output-of the outputs. Honest owners differ too if the task is not deterministic"
-            )),
-            (Err(failed), _) if failed.reason == FailureReason::Cancelled => {
-                output.message(&format!("task {id} was cancelled"));
-            }
-            (Err(failed), _) => {
-                let error = terminal::indented(&failed.to_string(), 4);
-                output.message(&format!("task {id} has failed: {error}"));
-            }
-        }
+        print_outcome(id, &result, verdict.as_ref(), output);
         if result.is_err() {
             exit = Exit::NotFound;
         }
@@ -93,6 +82,54 @@ pub(super) async fn wait(
             return Ok(exit);
         }
     }
+}
+
+/// Fails if two of these tasks would return the same file.
+async fn check_destinations(queue: &Queue, ids: &[String], files: &Files) -> Result<(), Error> {
+    let ids = BTreeSet::from_iter(ids);
+    if ids.len() < 2 || !files.has_returns() {
+        return Ok(());
+    }
+    // An input that is too large to be shown can be no part of a name.
+    let input = |id| async move {
+        let info = queue.task(id).info().await?;
+        Ok::<_, Error>(info.input.unwrap_or(info.id.into()))
+    };
+    let inputs = stream::iter(ids).map(input).buffered(CONCURRENT);
+    files.check_destinations(&inputs.try_collect::<Vec<_>>().await?)
+}
+
+fn save_receipt(files: &Files, path: &Path, json: &[u8]) -> Result<(), Failure> {
+    // Writing to a pipe or a terminal destroys nothing.
+    if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+        return std::fs::write(path, json).map_err(|error| Failure::cannot("write", path, error));
+    }
+    Ok(files.save(path, json)?)
+}
+
+/// Says on stderr who agrees, or why a task has no result.
+fn print_outcome(
+    id: &str,
+    result: &Result<Field, Failed>,
+    verdict: Option<&Verdict>,
+    output: &Output,
+) {
+    let message = match (result, verdict) {
+        (Ok(_), None) => return,
+        (Ok(_), Some(verdict)) => format!("task {id}: {verdict}"),
+        (Err(_), Some(verdict)) if verdict.is_disputed => format!(
+            "task {id} is disputed: {verdict}\n`bts tasks show` has the errors, and with --output-of the outputs. Honest owners differ too if the task is not deterministic"
+        ),
+        (Err(failed), _) => {
+            let error = terminal::indented(&failed.to_string(), 4);
+            match failed.reason {
+                FailureReason::Cancelled => format!("task {id} was cancelled"),
+                FailureReason::FileExists => format!("task {id}: {error}"),
+                _ => format!("task {id} has failed: {error}"),
+            }
+        }
+    };
+    output.message(&message);
 }
 
 /// Tells a user who waits without `--return` that the task has files.
@@ -157,7 +194,11 @@ pub(super) fn printed(
 ) -> Vec<u8> {
     match result {
         _ if output.json => json_line(json!({ name.0: field_value(name.1) }), result, verdict),
-        Ok(result) => output.contents(result),
+        Ok(result)
+        | Err(Failed {
+            output: Some(result),
+            ..
+        }) => output.contents(result),
         Err(_) => Vec::new(),
     }
 }

@@ -142,6 +142,9 @@ fn worker(queue: &Queue, options: &WorkOptions) -> Worker<Field, Field> {
     if let Some(timeout) = options.idle_timeout {
         worker = worker.idle_timeout(timeout);
     }
+    if options.files_from_anybody {
+        worker = worker.files_from_anybody();
+    }
     if options.until_empty {
         worker = worker.until_empty();
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use bts_core::client::TakeCallback;
 use bts_core::ids::PublicKey;
+use bts_core::message::FoundVersion;
 use bts_core::template::{Origin, Pattern, Template};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use rand::seq::SliceRandom;
@@ -19,7 +20,7 @@ use crate::error::Error;
 use crate::host;
 use crate::mutex::lock;
 use crate::tasks::record::tuple::{self, Position, Stage, VERSION};
-use crate::tasks::store::{CONCURRENT, Queue, Stored, drops, patiently};
+use crate::tasks::store::{CONCURRENT, Queue, Stored, drops, junk, patiently};
 use crate::tuple::Field;
 use usage::{Admitted, COUNTED_BY, Usage, key_in};
 
@@ -181,10 +182,13 @@ impl Room {
             return Ok(poll.submitters.clone());
         }
         let at = Instant::now();
-        let by_submitter = vec![Position::Submitter as u8];
-        let waiting = queue.entries().count(claimable.clone(), by_submitter);
+        let by_submitter = [Position::Submitter as u8];
+        let verify = |found: &FoundVersion| queue.verify(found).map(drop);
+        let waiting = junk::count(queue.entries(), (claimable.clone(), &by_submitter), verify);
         let (waiting, _) = tokio::try_join!(waiting, self.count(queue))?;
-        let keys = waiting.groups.iter().filter_map(|it| key_in(it.0.first()?));
+        let keys = waiting
+            .iter()
+            .filter_map(|(values, _)| key_in(values.first()?));
         let submitters = Vec::from_iter(keys.filter(|it| queue.admits(*it)));
         Ok(latest.insert(Poll { at, submitters }).submitters.clone())
     }

@@ -3,7 +3,7 @@
 use bts_client::Error;
 use bts_client::tasks::{Push, Stance, TaskState};
 use bts_client::template::Pattern;
-use bts_client::{Authored, Field, Query, Template, Tuple};
+use bts_client::{Access, Authored, Field, Query, Space, Template, Tuple};
 use futures_util::TryStreamExt;
 use serde_json::json;
 use sha2::{Digest, Sha256};
@@ -40,11 +40,14 @@ impl Party {
     async fn swap_run(&self, id: &str, change: impl Fn(Tuple) -> Tuple + Send + Sync + 'static) {
         let any = self.runs_of(id).await.pop().expect("a run").value;
         let template = and(runs(), ID, any.0[ID].clone());
-        self.space
-            .raw()
-            .swap(template, change)
-            .await
-            .expect("a run");
+        let swapped = self.swapper().swap(template, change).await;
+        swapped.expect("a run");
+    }
+
+    /// Returns a handle whose swaps keep the access list of this owner's runs.
+    fn swapper(&self) -> Space {
+        let take = Some(vec![self.key]);
+        self.space.with_access(Access { read: None, take }).raw()
     }
 }
 
@@ -154,10 +157,9 @@ async fn answer_of_another_task_or_owner_is_invalid() -> Outcome {
     kyoto
         .swap_run("new", move |it| with_outcome_of(it, &old))
         .await;
-    // The first swap has dropped the access list of that run, so it must not be the one that eve finds.
     let copied = paris.done_run_of("new").await;
     let waiting = and(runs(), PHASE, "open");
-    eve.space
+    eve.swapper()
         .swap(waiting, move |it| with_outcome_of(it, &copied))
         .await?;
     assert_eq!(
@@ -213,7 +215,8 @@ async fn imitations_neither_occupy_an_id_nor_replace_a_result() -> Outcome {
 async fn owner_cannot_let_another_one_execute_its_run() -> Outcome {
     let [alice, paris, _, _, kyoto, _] = parties("passed-on").await;
     alice.submit("a", &[&paris, &kyoto]).await?;
-    kyoto.swap_run("a", with_evil_input).await;
+    kyoto.runs_of("a").await;
+    kyoto.space.swap(runs(), as_waiting).await?;
     let worker = paris.queue.trusting([alice.key]).worker().until_empty();
     assert_eq!(worker.run(|input, _| async { input }).await?.finished, 1);
     Ok(())
@@ -234,12 +237,12 @@ async fn malicious_submitter_gets_nothing_from_a_worker_that_does_not_serve_it()
     let working = tokio::spawn(worker.run(|input, _| async { input }));
     assert_eq!(task.wait().await?, text("input"));
     until(async || {
-        let copy = eve.queue.task("copy").info().await.expect("a task");
+        let copy = eve.space.rdp(having(ID, "copy")).await.expect("a quorum");
         let error = verdict(&own).await.votes[0]
             .error
             .clone()
             .unwrap_or_default();
-        copy.report.starts_with("declined") && error.contains("has not named this client")
+        copy.is_none() && error.contains("has not named this client")
     })
     .await;
     stopper.stop();

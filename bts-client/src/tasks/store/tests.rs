@@ -1,0 +1,134 @@
+//! Tasks that a malicious submitter signs to make use of the rights of a worker. The public interface cannot write them.
+
+use std::time::Duration;
+
+use bts_cluster::Cluster;
+use bts_core::template::{Pattern, Template};
+use futures_util::TryStreamExt;
+
+use super::signal::{Awaited, Dependencies};
+use super::{Queue, Stored};
+use crate::access::Access;
+use crate::tasks::Outcome;
+use crate::tasks::record::parcel::Manifest;
+use crate::tasks::record::{Form, Status, Task, Terms, batch};
+use crate::tuple::{Field, Tuple};
+use crate::{Client, Config, Space};
+
+type Tested<T = ()> = Result<T, Box<dyn std::error::Error>>;
+
+/// Returns a space of the worker's client, and the queue of the attacker.
+async fn start(cluster: &Cluster) -> Tested<(Space, Queue)> {
+    let open = async |name| -> Tested<Space> {
+        let client = Client::connect(Config::load(cluster.settings(name))?).await?;
+        Ok(client.space("default")?.without_timeout())
+    };
+    Ok((open("alice").await?, Queue::new(&open("eve").await?, "q")))
+}
+
+async fn submit(queue: &Queue, task: Task) -> Tested<Stored> {
+    let draft = queue.draft(task, Access::default(), Task::content);
+    let (entry, _) = queue.entries().write_draft(draft).await?;
+    Ok(queue.current(&entry).await?.ok_or("it is a task")?)
+}
+
+fn only_for(space: &Space) -> Space {
+    let me = Some(vec![space.entries.shared.public_key()]);
+    space.with_access(Access {
+        read: me.clone(),
+        take: me,
+    })
+}
+
+#[tokio::test]
+async fn worker_fetches_only_the_large_values_of_the_submitter() -> Tested {
+    let cluster = Cluster::start(4, &["alice", "eve"])?;
+    let (alice, eve) = start(&cluster).await?;
+    only_for(&alice).out(("secret".repeat(20_000),)).await?;
+    let stored = alice.raw().rd(Template::new(vec![Pattern::Any])).await?;
+    let reference = stored.0[0].clone();
+    let foreign_files = Manifest {
+        author: alice.entries.shared.public_key(),
+        files: [].into(),
+        returns: Vec::new(),
+    };
+    let worker = alice
+        .tasks::<Field, Field>("q")
+        .worker()
+        .files_from_anybody();
+    for (form, input) in [
+        (Form::Value, reference.clone()),
+        (Form::Parts, batch::pack([Ok(reference)])),
+        (Form::Files, foreign_files.with_value(false.into())),
+    ] {
+        let terms = Terms {
+            form,
+            ..Terms::default()
+        };
+        let entry = submit(&eve, eve.new_task(input, terms)).await?.version;
+        let declined = async {
+            loop {
+                let task = eve.current(&entry).await?.ok_or("it stays")?.task;
+                if let Status::Declined(_) = task.status {
+                    return Tested::Ok(task.history.report);
+                }
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::select! {
+            _ = worker.claim() => panic!("the task of the form {form:?} runs"),
+            report = declined => assert!(report?.ends_with("of another client")),
+        }
+    }
+    Ok(())
+}
+
+#[tokio::test]
+async fn worker_removes_only_the_signals_of_the_submitter() -> Tested {
+    let cluster = Cluster::start(4, &["alice", "eve"])?;
+    let (alice, eve) = start(&cluster).await?;
+    let tuple = Tuple(vec![1.into(), 2.into(), 3.into(), 4.into()]);
+    only_for(&alice).out(&tuple).await?;
+    let template = Template::from(tuple);
+    let victim = alice.entries.find(template.clone(), false).await?;
+    let signal = victim.ok_or("a tuple")?.id;
+    let mut task = eve.new_task(false.into(), Terms::default());
+    let awaited = Awaited {
+        id: "a".into(),
+        digest: eve.digest_of(&signal, &task),
+        signal,
+    };
+    let dependencies = Dependencies {
+        list: vec![awaited],
+        trusted: None,
+        are_shared: false,
+    };
+    task.dependencies = dependencies.to_field();
+    submit(&eve, task).await?;
+    let worker = alice.tasks::<Field, Field>("q").worker();
+    let claim = worker.claim().await?;
+    claim.finish(vec![Outcome::Done(false.into())]).await?;
+    assert!(alice.rdp(template).await?.is_some());
+    Ok(())
+}
+
+#[tokio::test]
+async fn task_with_the_same_id_and_terms_has_another_log() -> Tested {
+    let cluster = Cluster::start(4, &["alice", "eve"])?;
+    let (alice, eve) = start(&cluster).await?;
+    let tasks = alice.tasks::<String, String>("q");
+    let run_all = || {
+        let worker = tasks.worker().until_empty();
+        worker.run(async |input, job| (job.log(&input), input).1)
+    };
+    let genuine = tasks.push("genuine".to_owned()).await?;
+    let mut imitation = eve.find(genuine.id()).await?.ok_or("a task")?.task;
+    run_all().await?;
+    imitation.input = "imitated".into();
+    submit(&eve, imitation).await?;
+    assert_eq!(run_all().await?.finished, 1);
+    let parts = tasks.task(genuine.id()).logs(false).await?;
+    let parts: Vec<_> = parts.map_ok(|part| part.bytes).try_collect().await?;
+    assert_eq!(parts, [b"genuine"]);
+    Ok(())
+}
