@@ -39,6 +39,7 @@ mod restore;
 mod secrets;
 mod sessions;
 mod signed_messages;
+mod skipped_swaps;
 mod steps;
 mod stops;
 mod support;

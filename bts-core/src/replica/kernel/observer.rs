@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use crate::content::DecidedTake;
-use crate::ids::{Lsn, PublicKey};
+use crate::ids::{Lsn, PublicKey, SpaceName};
 use crate::replica::kernel::present::PresentContent;
 use crate::tombstones::CreatorSession;
 
@@ -14,6 +14,10 @@ pub(crate) trait Observer {
 
     /// The record `lsn` removed a content.
     fn on_removed(&mut self, _lsn: Lsn, _held: &Arc<PresentContent>) {}
+
+    /// The record `lsn` removes a version without its decision, although the replica has voted for a swap of this version. The swap
+    /// may have won, so its replacement may have existed in this space without ever being present here.
+    fn on_swap_skipped(&mut self, _lsn: Lsn, _space: &SpaceName) {}
 
     /// The replica keeps this decision.
     fn on_decision_kept(&mut self, _decided: &DecidedTake) {}
@@ -42,6 +46,11 @@ impl<A: Observer, B: Observer> Observer for (&mut A, &mut B) {
     fn on_removed(&mut self, lsn: Lsn, held: &Arc<PresentContent>) {
         self.0.on_removed(lsn, held);
         self.1.on_removed(lsn, held);
+    }
+
+    fn on_swap_skipped(&mut self, lsn: Lsn, space: &SpaceName) {
+        self.0.on_swap_skipped(lsn, space);
+        self.1.on_swap_skipped(lsn, space);
     }
 
     fn on_decision_kept(&mut self, decided: &DecidedTake) {

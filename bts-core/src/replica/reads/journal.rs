@@ -35,6 +35,9 @@ struct SpaceJournal {
     removed: BTreeMap<Position, Removal>,
     /// The journal contains all contents that were removed after this record.
     complete_after: Lsn,
+    /// The last record that skipped a swap for which this replica had voted. If the space leaves the journal, `complete_after` of
+    /// the journal covers this record, because the record removed or wrote a content of the space.
+    swap_skipped_at: Lsn,
 }
 
 #[derive(Clone, Debug)]
@@ -125,7 +128,7 @@ impl Journal {
     }
 
     /// Returns true if nothing that matches and that the client may see has arrived after this record. Returns false if something
-    /// has, if the journal has a gap, or if there were too many events to check.
+    /// has, if the journal has a gap, if the replica has skipped a swap (R-4.2d), or if there were too many events to check.
     pub(crate) fn was_empty_since(
         &self,
         since: Lsn,
@@ -141,11 +144,23 @@ impl Journal {
         let (cursor, mut bytes) = (Cursor::at(since), 0);
         let mut events = self.after(space, cursor.after).enumerate();
         self.gap(space, cursor).is_none()
+            && !self.has_skipped_swap_since(since, space)
             && events.all(|(count, item)| {
                 bytes += item.held.bytes();
                 let is_within_limits = count < JOURNAL_REMOVALS_MAX && bytes <= JOURNAL_BYTES_MAX;
                 is_within_limits && (item.is_removal() || !matches(item.held))
             })
+    }
+
+    fn has_skipped_swap_since(&self, since: Lsn, space: &SpaceName) -> bool {
+        let journal = self.spaces.get(space);
+        journal.is_some_and(|journal| journal.swap_skipped_at > since)
+    }
+
+    /// Notes that the replacement of a swap may have existed, although the journal lacks it. This is no gap for watches, because
+    /// the replicas that voted to take the replacement report it.
+    pub(super) fn on_swap_skipped(&mut self, at: Lsn, space: &SpaceName) {
+        self.of(space).swap_skipped_at = at;
     }
 
     pub(super) fn on_written(&mut self, held: Arc<PresentContent>) {

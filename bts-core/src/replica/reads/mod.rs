@@ -193,6 +193,13 @@ impl Observer for Readers {
         self.journal.on_removed(lsn, Arc::clone(held));
     }
 
+    fn on_swap_skipped(&mut self, lsn: Lsn, space: &SpaceName) {
+        // No absence check survives a restart.
+        if !self.is_replaying {
+            self.journal.on_swap_skipped(lsn, space);
+        }
+    }
+
     fn on_missing_record(&mut self, lsn: Lsn) {
         self.journal.on_missing_record(lsn);
     }

@@ -340,6 +340,7 @@ impl DurableState {
         if !self.present.has(id) && decided.take().content != key::UNWRITTEN {
             observer.on_indirect_removal(lsn);
         }
+        self.drop_acceptor(id);
         self.remove_present(lsn, id, observer);
         self.removed.keep(decided, lsn);
         observer.on_decision_kept(decided);
@@ -353,12 +354,14 @@ impl DurableState {
         self.obsolete.extend(records);
     }
 
-    /// Removes the present version of an entry. Drops the votes and promises about that version, and about the version `id`.
+    /// Removes the present version of an entry, with the votes and promises about it. Applying a decision first drops the votes
+    /// in its instance. So if a vote for a swap is left, the replica will never learn whether this swap has won (R-4.2d).
     fn remove_present(&mut self, lsn: Lsn, id: &VersionId, observer: &mut dyn Observer) {
         let present = self.current(id);
-        for version in [id, &present] {
-            self.drop_acceptor(version);
+        if self.swaps.contains(&present) {
+            observer.on_swap_skipped(lsn, present.space());
         }
+        self.drop_acceptor(&present);
         self.obsolete.extend(
             self.expired
                 .remove(&present)
