@@ -121,6 +121,11 @@ impl Contents {
         Ok(())
     }
 
+    /// Returns the hash of the content that an entry or a swap writes.
+    pub(super) fn hash_of(&self, kind: Kind, signed: &SignedBytes) -> ContentHash {
+        ContentHash(self.context.leaf(kind, &signed.signer, &signed.payload))
+    }
+
     /// Returns when the TTL of a content began, and its length in milliseconds. Returns `None` if the content has no TTL, or if it
     /// has a parent that is not removed.
     pub(super) fn ttl_of(&self, stored: &Stored) -> Option<(u64, u64)> {
@@ -149,7 +154,7 @@ impl Contents {
         id: VersionId,
         new: NewTuple,
     ) {
-        let hash = ContentHash(self.context.leaf(kind, &by.signer, &by.payload));
+        let hash = self.hash_of(kind, by);
         self.stored.entry(hash).or_insert(Stored {
             id,
             author,

@@ -25,6 +25,7 @@ pub struct Coverage(BTreeMap<&'static str, u64>);
 /// The marks that a large batch must reach.
 pub const REQUIRED: &[&str] = &[
     "absence proven",
+    "absence check spans a skipped swap",
     "converged at once",
     "converged later",
     "applied",

@@ -333,6 +333,7 @@ impl World {
             self.observer.coverage.mark("configuration skipped");
         }
         self.observer.clear_votes(id);
+        self.restart_absences(id, Lsn(0));
         let node = self.node(id);
         if node.host.liar.is_none() {
             let records = node.host.archives.initial_records(&next);

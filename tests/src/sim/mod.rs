@@ -27,6 +27,8 @@ pub mod watch_check;
 pub mod workload;
 pub mod world;
 
+mod absence_check;
+mod absences;
 mod backups;
 mod change_check;
 mod change_state;
@@ -48,6 +50,7 @@ mod key_check;
 mod key_workload;
 mod links;
 mod operations;
+mod outages;
 mod phases;
 mod power;
 mod secrets;

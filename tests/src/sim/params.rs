@@ -61,6 +61,8 @@ pub struct RunParams {
     /// How often a client's process is replaced by a new one with the same client key. Runs with phases replace none. If this is
     /// not 0, all correct clients that still run close at the end of the run.
     pub successors: u64,
+    /// Number of [outages](super::outages) with which the fault stage begins. Runs with phases have none.
+    pub outages: u64,
     /// Whether clients also use keys, TTLs and watches.
     pub has_keys: bool,
 }
@@ -75,6 +77,10 @@ const SUCCESSORS_PER_MILLE: u64 = 300;
 const RECONFIGURATIONS_PER_MILLE: u64 = 60;
 /// All runs with these seeds do.
 const ALWAYS_RECONFIGURED: std::ops::Range<u64> = 1_000_000_000..2_000_000_000;
+
+const OUTAGES: u64 = 0x07a6;
+/// Runs in 1000 with outages, among those without phases that tolerate a fault.
+const OUTAGES_PER_MILLE: u64 = 200;
 
 const NEW_CLUSTER: u64 = 0xbab1;
 /// Runs in 1000 that begin with a new cluster, among those without phases and with several replicas.
@@ -148,6 +154,7 @@ impl RunParams {
             speeds: Vec::new(),
             first_start: None,
             successors: 0,
+            outages: 0,
             has_keys: false,
         };
         if params.phases.is_some() {
@@ -168,6 +175,7 @@ impl RunParams {
 
     /// Draws the parameters that have random sequences of their own.
     fn draw_variants(&mut self, seed: u64) {
+        self.draw_outages(&mut Rng::new(seed ^ OUTAGES));
         self.draw_successors(&mut Rng::new(seed ^ SUCCESSORS));
         self.draw_first_start(&mut Rng::new(seed ^ NEW_CLUSTER));
         let mut rng = Rng::new(seed ^ THRIFTY);
@@ -248,6 +256,30 @@ impl RunParams {
         limits.contents_per_status = rng.between(1, 3) as usize;
         limits.reply_bytes = rng.between(2_000, 10_000) as usize + 4 * self.workload.padding;
         limits.applied_batch = rng.between(1, 4) as usize;
+    }
+
+    /// Adds outages to some runs. Their clients swap few tuples among many labels, so that reads often find nothing. Their replicas
+    /// rarely have other faults, because decisions are collected only after `n-f` replicas have stored them.
+    fn draw_outages(&mut self, rng: &mut Rng) {
+        if !rng.chance(OUTAGES_PER_MILLE) || self.phases.is_some() || self.setup.faults == 0 {
+            return;
+        }
+        self.outages = rng.between(1, 3);
+        self.workload.keys = rng.between(3, 6);
+        self.workload.operations = 40 * self.outages / self.clients as u64;
+        self.workload.think_us = 30_000 * self.clients as u64;
+        self.workload.shared = !self.workload.trusted;
+        self.workload.weights = Weights {
+            out: 1,
+            read: 1,
+            take: rng.between(1, 4),
+            swap: 12,
+            list: rng.below(2),
+            waiting_per_mille: 0,
+        };
+        if rng.chance(700) {
+            self.replica_faults[0].1 = ReplicaFault::Correct;
+        }
     }
 
     fn draw_successors(&mut self, rng: &mut Rng) {
@@ -392,6 +424,9 @@ impl fmt::Display for RunParams {
                 "  {} times a client is followed by another",
                 self.successors
             )?;
+        }
+        if self.outages > 0 {
+            writeln!(f, "  {} outages", self.outages)?;
         }
         if let Some(phases) = &self.phases {
             return write!(f, "  {phases:?}");

@@ -120,6 +120,7 @@ impl World {
         self.trace.line(now_us, || {
             format!("{id} restarts with {} records", records.len())
         });
+        let last = node.disk.position();
         let mut out = replica::Outputs::default();
         match Replica::restore(options, now, records, &mut out) {
             Ok(machine) => node.machine = Box::new(machine),
@@ -128,6 +129,7 @@ impl World {
                 return None;
             }
         }
+        self.restart_absences(id, last);
         Some(out)
     }
 

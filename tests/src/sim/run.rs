@@ -7,6 +7,7 @@
 //! 3. *Final check*: all correct replicas must converge on the same entries. A client takes the remaining tuples, and the
 //!    history is checked.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
@@ -171,6 +172,7 @@ impl Run {
         self.plan_work(&self.params.workload.clone());
         plan_faults(&self.params, &mut self.rng, &mut self.world);
         self.plan_successors();
+        (0..self.params.outages).for_each(|_| self.outage());
         self.run(self.params.faults_us, |_| false);
     }
 
@@ -427,6 +429,7 @@ fn build_world(params: &RunParams, rng: &mut Rng) -> World {
         setup.add_operators();
     }
     let mut world = World::new(setup);
+    world.absences = Some(BTreeMap::new());
     let configuration = Arc::clone(&world.configuration);
     let adversaries = Adversaries::new(configuration).with_fields(params.workload.fields);
     for number in 0..params.setup.replicas {

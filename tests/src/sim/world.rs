@@ -18,6 +18,7 @@ use bts_core::supervisor::{Supervisor, WriteBatch};
 use bts_core::{client, replica};
 use ed25519_dalek::SigningKey;
 
+use super::absence_check::AbsenceHistory;
 use super::batching_client::BatchingClient;
 use super::change_state::Changes;
 use super::clock::Clock;
@@ -104,6 +105,8 @@ pub struct World {
     pub(super) contents: Contents,
     /// The watch of each client that has begun one.
     pub(super) watches: BTreeMap<usize, WatchCheck>,
+    /// Only random runs check each "still empty", because the work for this grows with the length of a run.
+    pub(super) absences: Option<BTreeMap<ReplicaId, AbsenceHistory>>,
     pub(super) moment: u64,
     pub(super) rng: Rng,
     /// Connections that nobody could dial because of a cut.
@@ -136,6 +139,7 @@ impl World {
             invocations: Vec::new(),
             contents: Contents::new(*configuration.signing_context(), setup.skew_per_mille),
             watches: BTreeMap::new(),
+            absences: None,
             moment: 0,
             undialled: BTreeSet::new(),
             unserved: BTreeSet::new(),
