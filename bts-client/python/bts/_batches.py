@@ -8,7 +8,7 @@ from typing import Any
 
 from . import _pickles
 from ._child import BATCH_TIME, Declined
-from ._pickles import Batch, Call
+from ._pickles import Batch, Call, Copy
 
 # The seconds that a batch should take: several round trips between distant sites.
 _TARGET_TIME = 0.3
@@ -19,23 +19,21 @@ _BYTES_MAX = 256 * 1024
 
 @dataclass
 class Mapped:
-    """The function of one map. Consecutive calls of this object may share a task."""
+    """Stands for the function of one map. Consecutive calls of this object may share a task. Each has a `Copy` as its argument."""
 
-    function: Callable[..., Any]
     batch_size: int = 1
 
-    def __call__(self, *args: Any) -> list[Any]:
+    def __call__(self, copy: Copy) -> list[Any]:
         """Return the result in a list. The iterator empties the list, so that the future does not keep the result alive."""
-        return [self.function(*args)]
+        return [copy()]
 
-    def alone(self, args: tuple[Any, ...]) -> Call:
+    def alone(self, copy: Copy) -> Call:
         """Return an equivalent call that gets a task of its own."""
-        return Batch([(self.function, args, {})]), (), {}
+        return Batch([(copy, (), {})]), (), {}
 
-    def pack(self, arguments: list[tuple[Any, ...]]) -> Call:
+    def pack(self, copies: list[Copy]) -> Call:
         """Return a call that makes the first of these calls, and as many others as the limits allow. See `_run` for its result."""
-        count = _pickles.count_fitting(arguments, _BYTES_MAX)
-        calls: list[Call] = [(self.function, args, {}) for args in arguments[:count]]
+        calls: list[Call] = [(copy, (), {}) for copy in copies[: _count_fitting(copies)]]
         return Batch(calls, functools.partial(_run, calls)), (), {}
 
     def adapt_size(self, planned: int, ran: int, seconds: float) -> None:
@@ -43,6 +41,18 @@ class Mapped:
         fitting = int(ran * _TARGET_TIME / max(seconds, 1e-6))
         grown = ran if ran < planned else max(self.batch_size, 4 * ran)
         self.batch_size = max(min(fitting, grown, _CALLS_MAX), 1)
+
+
+def _count_fitting(copies: list[Copy]) -> int:
+    """Return the length of the longest prefix that adds at most `_BYTES_MAX` to the first call. A call that cannot be pickled stays alone."""
+    parts = {id(part) for part in copies[0].parts}
+    size = 0
+    for count, copy in enumerate(copies):
+        size += sum(len(part.data) for part in copy.parts if id(part) not in parts)
+        parts.update(map(id, copy.parts))
+        if size > _BYTES_MAX or copy.error is not None:
+            return max(count, 1)
+    return len(copies)
 
 
 def _run(calls: list[Call]) -> tuple[list[bytes], float]:

@@ -10,8 +10,8 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Callable
-from concurrent.futures import CancelledError, Future, InvalidStateError
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import CancelledError, Future, InvalidStateError, TimeoutError
 from concurrent.futures.process import BrokenProcessPool
 from dataclasses import dataclass
 from typing import Any
@@ -33,6 +33,8 @@ _CLEAN_UP_TIME = 5.0
 _CAPACITY_MIN, _CAPACITY_MAX = 32, 2048
 # A call fails when it has killed its process this often.
 _DEATHS_MAX = 3
+# After this many bytes of copies, a map reads no more inputs until its calls are sent.
+_COPIED_BYTES_MAX = 256 * 1024 * 1024
 
 
 @dataclass
@@ -90,8 +92,8 @@ class _Future(Future[Any]):
             self.set_result(value) if error is None else self.set_exception(error)
 
 
-# The calls in a batch, each with its future and its arguments.
-_Members = deque[tuple[_Future, tuple[Any, ...]]]
+# The calls in a batch, each with its future.
+_Members = deque[tuple[_Future, _pickles.Copy]]
 
 
 class Dispatcher:
@@ -108,6 +110,7 @@ class Dispatcher:
         place.queue(self._clients[0])
         self._lock = threading.RLock()
         self._unsent: deque[tuple[_Future, _pickles.Call]] = deque()
+        self._all_sent = threading.Condition(self._lock)
         self._sent: set[_Future] = set()
         self._owned: _native.Queue | None = None
         self._wake: Callable[[], object] = lambda: None
@@ -133,6 +136,22 @@ class Dispatcher:
             if len(self._unsent) == 1:
                 self._wake()
         return future
+
+    def copier(self, function: Callable[..., Any]) -> _pickles.Copier:
+        return self._calls.copier(function)
+
+    def copies(self, function: Callable[..., Any], inputs: Iterable[tuple[Any, ...]], timeout: float | None) -> Iterator[_pickles.Copy]:
+        """Copy each call of a map before the next input is read. The caller submits each copy before it asks for the next one."""
+        deadline = None if timeout is None else time.monotonic() + timeout
+        copier = self.copier(function)
+        limit = copier.new_bytes + _COPIED_BYTES_MAX
+        for args in inputs:
+            if copier.new_bytes > limit:
+                limit = copier.new_bytes + _COPIED_BYTES_MAX
+                if not self._wait_until_sent(deadline):
+                    yield _pickles.Copy(function, [], TimeoutError())
+                    return
+            yield copier.copy(args, {})
 
     def capacity(self) -> int:
         return self._place.capacity(self._clients[-1]) if self._place.is_shared else self._processes
@@ -163,6 +182,13 @@ class Dispatcher:
             self._clients[0].close()
         elif self._thread is not threading.current_thread():
             self._thread.join()
+
+    def _wait_until_sent(self, deadline: float | None) -> bool:
+        # A callback of a future runs in the thread that sends.
+        if self._thread is threading.current_thread():
+            return True
+        with self._all_sent:
+            return self._all_sent.wait_for(lambda: not self._unsent, None if deadline is None else deadline - time.monotonic())
 
     def _start(self) -> threading.Thread:
         with contextlib.ExitStack() as stack:
@@ -206,6 +232,7 @@ class Dispatcher:
             with self._lock:
                 futures = [*self._sent, *(future for future, _ in self._unsent)]
                 self._unsent.clear()
+                self._all_sent.notify_all()
                 # This ends the owner, and with it the tasks that are left.
                 self._owned = None
             for future in futures:
@@ -251,6 +278,8 @@ class Dispatcher:
                     self.abort("the program was interrupted")
             while self._unsent and len(self._sent) <= 2 * self._slots and not self.failure:
                 self._send_next(start)
+            if not self._unsent:
+                self._all_sent.notify_all()
             return not self.failure and bool(self._unsent or self._sent or not self._is_finishing)
 
     def _send_next(self, start: Callable[[Any], None]) -> None:
@@ -267,13 +296,13 @@ class Dispatcher:
 
     def _send_batch(self, start: Callable[[Any], None], mapped: Mapped) -> None:
         members = self._take_members(mapped)
-        arguments = [args for _, args in members]
+        call = mapped.pack([copy for _, copy in members])
         batch = _Future()
         for future, _ in members:
             future.add_done_callback(batch.cancel_with)
         batch.add_done_callback(lambda _: self._on_batch_end(batch, mapped, members))
         self._sent.add(batch)
-        start(self._call_batch(batch, mapped, arguments))
+        start(self._call(batch, call))
 
     def _take_members(self, mapped: Mapped) -> _Members:
         # Near the end, all slots should get a part.
@@ -283,13 +312,9 @@ class Dispatcher:
             future, (function, args, _) = self._unsent[0]
             if function is not mapped:
                 break
-            members.append((future, args))
+            members.append((future, args[0]))
             self._unsent.popleft()
         return members
-
-    async def _call_batch(self, batch: _Future, mapped: Mapped, arguments: list[tuple[Any, ...]]) -> None:
-        # Packing runs the user's code for pickling, so it must not hold the lock.
-        await self._call(batch, mapped.pack(arguments))
 
     def _on_batch_end(self, batch: _Future, mapped: Mapped, members: _Members) -> None:
         error = CancelledError() if batch.cancelled() else batch.exception()
@@ -299,14 +324,14 @@ class Dispatcher:
             while outcomes:
                 future, _ = members.popleft()
                 future.complete(*_pickles.loads_outcome(outcomes.pop(0)))
-            self._put_back([(future, (mapped, args, {})) for future, args in members])
+            self._put_back([(future, (mapped, (copy,), {})) for future, copy in members])
         elif len(members) == 1 or batch.cancelled() or self.failure is not None:
             for future, _ in members:
                 future.complete(None, error)
         else:
             # Any call may be to blame.
             mapped.batch_size = 1
-            self._put_back([(future, mapped.alone(args)) for future, args in members])
+            self._put_back([(future, mapped.alone(copy)) for future, copy in members])
         members.clear()
 
     def _put_back(self, calls: list[tuple[_Future, _pickles.Call]]) -> None:

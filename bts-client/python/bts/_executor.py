@@ -85,11 +85,13 @@ class Executor(concurrent.futures.Executor):
     def map(self, fn: Callable[..., _T], *iterables: Iterable[Any], timeout: float | None = None, chunksize: int | None = None, **more: Any) -> Iterator[_T]:
         """Iterate over the results like the built-in `map`.
 
-        A task costs a few milliseconds, so short calls share one. With `chunksize`, each task has that many calls.
+        A task costs a few milliseconds, so short calls share one. Still, each call has its own copy of `fn` as it is now, and of
+        its arguments as they are when the iterables yield them. With `chunksize`, each task has that many calls, which share one copy.
         With `max_tasks_per_child`, the default is one call for each task.
         """
         if chunksize is None and not self._limits_tasks:
-            return _flatten(super().map(Mapped(fn), *iterables, timeout=timeout, **more))
+            copies = self._dispatcher.copies(fn, zip(*iterables), timeout)
+            return _flatten(super().map(Mapped(), copies, timeout=timeout, **more))
         if chunksize is None:
             chunksize = 1
         if chunksize < 1:

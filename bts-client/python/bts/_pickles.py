@@ -3,9 +3,10 @@
 A call is a header and the versions of modules as two lines of JSON, the pickle of the initializer, and several pickles that share
 a memo. The last one is the call itself. The others are its arguments, so that an argument has the same bytes in each call, and the
 cluster can store it once.
+
+Calls that share a task without the caller's wish are a `Copy` each. They share bytes, but no objects.
 """
 
-import contextlib
 import functools
 import io
 import json
@@ -14,8 +15,9 @@ import secrets
 import socket
 import sys
 import time
+import weakref
 from collections import ChainMap
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures.process import BrokenProcessPool, _RemoteTraceback
 from dataclasses import dataclass
 from types import CodeType, FunctionType
@@ -50,6 +52,69 @@ class Batch:
         return self.run() if self.run else [function(*args, **kwargs) for function, args, kwargs in self.calls]
 
 
+@dataclass
+class _Part:
+    """Bytes of a pickle that several copies may share."""
+
+    data: bytes
+
+
+@dataclass
+class Copy:
+    """A call that is pickled already. It arrives as a function without arguments, which unpickles the call and makes it."""
+
+    function: object
+    """Only names the task and its modules."""
+    parts: list[_Part]
+    error: BaseException | None = None
+    """Why the call cannot be pickled."""
+
+    def __call__(self) -> Any:
+        return _call_pickled([part.data for part in self.parts])
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        if self.error is not None:
+            raise self.error
+        return functools.partial, (_call_pickled, [part.data for part in self.parts])
+
+
+class Copier:
+    """Copies calls of one function, which it pickles only once. An object that both the function and an argument have stays one object."""
+
+    def __init__(self, function: Callable[..., Any], shared: "weakref.WeakValueDictionary[bytes, _Part]", shares_globals: bool) -> None:
+        self.new_bytes = 0
+        """The memory that the copies have needed. Equal parts count once."""
+        self._function, self._shared = function, shared
+        self._pickler = _pickler(file := _Parts(), shares_globals)
+        self._start = self._dump(self._pickler, file, [*_values_of((function, (), {})), function])
+
+    def copy(self, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Copy:
+        if self._start.error is not None:
+            return self._start
+        pickler = _pickler(file := _Parts(), shares_globals=False)
+        pickler.memo = self._pickler.memo
+        pickler.globals_ref.update(self._pickler.globals_ref)
+        rest = self._dump(pickler, file, [*_values_in([*args, *kwargs.values()]), (self._function, args, kwargs)])
+        return Copy(self._function, self._start.parts + rest.parts, rest.error)
+
+    def _dump(self, pickler: Any, file: "_Parts", values: list[Any]) -> Copy:
+        try:
+            file.dump(pickler, values)
+        except KeyboardInterrupt:
+            raise
+        except BaseException as error:
+            return Copy(self._function, [], error.with_traceback(None))
+        parts = [self._share(part) for part in file.parts]
+        file.parts.clear()
+        return Copy(self._function, parts)
+
+    def _share(self, data: bytes) -> _Part:
+        if (part := self._shared.get(data)) is None:
+            part = self._shared[data] = _Part(data)
+            self.new_bytes += len(data)
+        return part
+
+
 class Calls:
     """Pickles the calls of one executor. If it `is_remote`, each call carries the initializer."""
 
@@ -59,6 +124,7 @@ class Calls:
         self._token = secrets.token_hex(16)
         self._id = self._token if initializer else None
         self._remote = _dumps((initializer, initargs)) if initializer and is_remote else b""
+        self._shared = weakref.WeakValueDictionary[bytes, _Part]()
         self.initializer: Callable[[], object] | None = None
         """Initializes a local process. It inherits the arguments, which may be locks and queues."""
         if initializer and self._id:
@@ -68,25 +134,26 @@ class Calls:
                 function = initializer
             self.initializer = functools.partial(_initialize, self._id, function, initargs)
 
+    def copier(self, function: Callable[..., Any]) -> Copier:
+        return Copier(function, self._shared, shares_globals=bool(self._id))
+
     def dumps(self, call: Call) -> list[bytes]:
         """Return the parts of a task."""
-        values, parts = list({id(it): it for it in _values_of(call)}.values()), _Parts()
-        name = getattr(values[0], "__qualname__", type(values[0]).__name__) if values else ""
-        header = {"function": str(name)[:100], "python": _PYTHON, "executor": self._id, "initializer": len(self._remote), "arguments": len(values)}
-        versions = _modules.versions(_functions_of(call))
-        parts.write(json.dumps([self._token, versions]).encode() + b"\n")
-        parts.end_part()
-        parts.write(self._remote)
-        pickler = _pickler(parts, shares_globals=bool(self._id))
-        for value in *values, call:
-            parts.end_part()
-            pickler.dump(value)
-        parts.end_part()
-        return [json.dumps({**header, "time": time.time()}).encode() + b"\n", *map(bytes, parts.parts)]
+        functions = list({id(it): it for it in _functions_of(call)}.values())
+        name = getattr(functions[0], "__qualname__", type(functions[0]).__name__) if functions else ""
+        header = {"function": str(name)[:100], "python": _PYTHON, "executor": self._id, "initializer": len(self._remote)}
+        file = _Parts()
+        file.write(json.dumps([self._token, _modules.versions(functions)]).encode() + b"\n")
+        file.end_part()
+        file.write(self._remote)
+        file.end_part()
+        file.dump(_pickler(file, shares_globals=bool(self._id)), [*_values_of(call), call])
+        return [json.dumps({**header, "time": time.time()}).encode() + b"\n", *_join_short(file.parts)]
 
 
 def run(task: Any) -> bytes:
     """Run a call in a worker, and return its outcome. Only the death of the process leads to another attempt."""
+    global _running
     file = io.BytesIO(task if type(task) is bytes else b"")
     try:
         header = json.loads(file.readline())
@@ -97,7 +164,8 @@ def run(task: Any) -> bytes:
     if python != _PYTHON:
         raise Declined(f"the call needs {python}, but the worker on {socket.gethostname()} runs {_PYTHON}: use the same version of Python")
     with _modules.required(versions, executor, header["time"]):
-        return _call(header, versions, file)
+        _running = _Task(header["executor"], file.read(header["initializer"]), versions)
+        return outcome_of(lambda: _call(file))
 
 
 def start_local_process(initializer: Callable[[], object] | None) -> None:
@@ -107,28 +175,38 @@ def start_local_process(initializer: Callable[[], object] | None) -> None:
     _modules.note_start()
 
 
-def _call(header: dict[str, Any], versions: dict[str, str], file: io.BytesIO) -> bytes:
+def _call_pickled(parts: list[bytes]) -> Any:
+    return _call(io.BytesIO(b"".join(parts)))
+
+
+def _call(file: io.BytesIO) -> Any:
+    """Unpickle a call of the running task, and make it."""
     try:
-        function, args, kwargs = _load_call(header, file)
+        with file:
+            function, args, kwargs = _load_call(file)
     except (Stopped, Declined):
         raise
     except ModuleNotFoundError as error:
         raise Declined(f"the worker on {socket.gethostname()} lacks the module {error.name!r}: install it there") from None
     except BaseException as error:
-        broken = BrokenProcessPool(f"the worker on {socket.gethostname()} cannot unpickle or initialize the call: {error!r}")
-        return _dumps_exception(broken, traceback_of(error))
-    _modules.check(versions)
-    return outcome_of(lambda: function(*args, **kwargs))
+        raise BrokenProcessPool(f"the worker on {socket.gethostname()} cannot unpickle or initialize the call: {error!r}") from error
+    _modules.check(_running.versions)
+    return function(*args, **kwargs)
 
 
 def outcome_of(function: Callable[[], Any]) -> bytes:
     """Call a function, and pickle its result or its exception."""
     try:
-        return _VALUE + bytes(cloudpickle.dumps(function(), pickle.HIGHEST_PROTOCOL))
+        return result_of(function)
     except (Stopped, Declined):
         raise
     except BaseException as error:
         return _dumps_exception(error, traceback_of(error))
+
+
+def result_of(function: Callable[[], Any]) -> bytes:
+    """Call a function, and pickle its result as an outcome."""
+    return _VALUE + bytes(cloudpickle.dumps(function(), pickle.HIGHEST_PROTOCOL))
 
 
 def loads_outcome(outcome: bytes) -> tuple[Any, BaseException | None]:
@@ -144,46 +222,24 @@ def loads_outcome(outcome: bytes) -> tuple[Any, BaseException | None]:
         return None, _with_cause(BrokenProcessPool(f"cannot unpickle the outcome of the call: {error!r}"), traceback or traceback_of(error))
 
 
-def count_fitting(values: list[Any], bytes_max: int) -> int:
-    """Return the length of the longest prefix that adds at most `bytes_max` to the pickle of the first value. It is at least 1."""
-    if len(values) == 1:
-        return 1
-    file = _Counter()
-    pickler = _pickler(file, shares_globals=False)
-    count = 1
-    # `Calls.dumps` reports the error when the value is the first one.
-    with contextlib.suppress(BaseException):
-        pickler.dump(values[0])
-        limit = file.size + bytes_max
-        for value in values[1:]:
-            pickler.dump(value)
-            if file.size > limit:
-                break
-            count += 1
-    return count
-
-
 def _with_cause(error: BaseException, traceback: str) -> BaseException:
     # This also works for a frozen dataclass, and fails for anything but an exception.
     vars(BaseException)["__cause__"].__set__(error, _RemoteTraceback(f'\n"""\n{traceback}\n"""'))  # type: ignore[arg-type, unused-ignore]
     return error
 
 
-class _Counter:
-    """A file for a pickler that only counts the bytes."""
-
-    size = 0
-
-    def write(self, data: Any) -> None:
-        self.size += memoryview(data).nbytes
-
-
 class _Parts:
     """A file for a pickler. The data of each large array and each large argument become parts of their own."""
 
     def __init__(self) -> None:
-        self.parts: list[bytes | bytearray] = []
+        self.parts: list[bytes] = []
         self._part = bytearray()
+
+    def dump(self, pickler: Any, values: list[Any]) -> None:
+        """Pickle each value into parts of its own. `pickler` writes to this file."""
+        for value in {id(it): it for it in values}.values():
+            pickler.dump(value)
+            self.end_part()
 
     def write(self, data: Any) -> None:
         view = pickle.PickleBuffer(data).raw()
@@ -194,17 +250,27 @@ class _Parts:
             self._part += view
 
     def end_part(self) -> None:
-        part, self._part = self._part, bytearray()
-        if self.parts and max(len(part), len(self.parts[-1])) < _PART_BYTES_MIN // 2:
-            self.parts[-1] += part
-        elif part:
-            self.parts.append(part)
+        if self._part:
+            self.parts.append(bytes(self._part))
+            self._part.clear()
+
+
+def _join_short(parts: list[bytes]) -> list[bytes]:
+    joined: list[bytes] = []
+    for part in parts:
+        if joined and max(len(part), len(joined[-1])) < _PART_BYTES_MIN // 2:
+            joined[-1] += part
+        else:
+            joined.append(part)
+    return joined
 
 
 def _functions_of(call: Call) -> Iterator[object]:
-    function, args, _ = call
+    function: Any = call[0]
     if function is Batch.__call__:
-        function = args[0]
+        function = call[1][0]
+    if type(function) is Copy:
+        function = function.function
     while type(function) is functools.partial:
         function = function.func
     if type(function) is Batch:
@@ -215,14 +281,31 @@ def _functions_of(call: Call) -> Iterator[object]:
 
 def _values_of(call: Call) -> Iterator[Any]:
     function, args, kwargs = call
-    for value in function, *args, *kwargs.values():
+    return _values_in([function, *args, *kwargs.values()])
+
+
+def _values_in(values: Iterable[Any]) -> Iterator[Any]:
+    for value in values:
         if type(value) is functools.partial:
             yield from _values_of((value.func, value.args, value.keywords))
         elif type(value) is Batch:
             yield from (it for inner in value.calls for it in _values_of(inner))
+        elif type(value) is Copy:
+            yield from (part.data for part in value.parts)
         elif value is not Batch.__call__ and type(value) not in (int, float, bool, type(None)):
             yield value
 
+
+@dataclass
+class _Task:
+    """What all calls of a task need. `executor` is None if there is no initializer."""
+
+    executor: str | None
+    initializer: bytes
+    versions: dict[str, str]
+
+
+_running = _Task(None, b"", {})
 
 # cloudpickle gives each call its own copy of the globals of `__main__`. After an initializer, all calls share its globals instead.
 # For each executor, this has these globals and the names that the initializer uses. Calls do not overwrite those.
@@ -278,19 +361,20 @@ def _initialize(executor: str, function: Any, args: tuple[Any, ...] | None) -> N
     names.extend(variables)
 
 
-def _load_call(header: dict[str, Any], file: io.BytesIO) -> Any:
+def _load_call(file: io.BytesIO) -> Any:
     variables: dict[str, Any] = {}
-    initializer, kept = file.read(header["initializer"]), {}
-    if executor := header["executor"]:
+    kept = {}
+    if executor := _running.executor:
         if executor not in _initialized:
-            _initialize(executor, initializer, None)
+            _initialize(executor, _running.initializer, None)
         variables, names = _initialized[executor] = _initialized.pop(executor)
         kept = {name: variables[name] for name in names if name in variables}
     try:
-        unpickler = pickle.Unpickler(file)
-        for _ in range(header["arguments"]):
-            unpickler.load()
-        return unpickler.load()
+        unpickler, end = pickle.Unpickler(file), len(file.getvalue())
+        call = unpickler.load()
+        while file.tell() < end:
+            call = unpickler.load()
+        return call
     finally:
         variables.update(kept)
 

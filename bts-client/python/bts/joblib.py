@@ -26,7 +26,7 @@ from joblib.parallel import AutoBatchingMixin, FallbackToBackend, LokyBackend, S
 from ._blocking import connect
 from ._dispatcher import Place
 from ._executor import Executor
-from ._pickles import Batch
+from ._pickles import Batch, Call, loads_outcome, result_of
 from ._values import items
 
 # The seconds after which an unused executor ends.
@@ -36,7 +36,7 @@ _IGNORED = {"context", "max_nbytes", "mmap_mode", "prefer", "require", "temp_fol
 
 
 class BtsBackend(AutoBatchingMixin, joblib.ParallelBackendBase):  # type: ignore[misc]
-    """Runs each batch of joblib as one task."""
+    """Runs each batch of joblib as one task. Each call has its own copy of its function, its arguments and its result."""
 
     supports_retrieve_callback = True
     supports_inner_max_num_threads = True
@@ -77,13 +77,23 @@ class BtsBackend(AutoBatchingMixin, joblib.ParallelBackendBase):  # type: ignore
 
     def submit(self, func: Any, callback: Any = None) -> Future[Any]:
         self._workers = self._workers or _idle.take(self._settings)
-        future = self._workers.submit(Batch(func.items, functools.partial(_run, func)))
+        functions = {id(function): function for function, _, _ in func.items}
+        copiers = {key: self._workers._dispatcher.copier(function) for key, function in functions.items()}
+        copies = [copiers[id(function)].copy(args, kwargs) for function, args, kwargs in func.items]
+        calls: list[Call] = [(copy, (), {}) for copy in copies]
+        func.items = [(result_of, (copy,), {}) for copy in copies]
+        future = self._workers.submit(Batch(calls, functools.partial(_run, func)))
         if callback:
             future.add_done_callback(callback)
         return future
 
     def retrieve_result_callback(self, out: Future[Any]) -> Any:
-        self._computed, results = out.result()
+        self._computed, outcomes = out.result()
+        results = []
+        for result, error in map(loads_outcome, outcomes):
+            if error is not None:
+                raise error
+            results.append(result)
         return results
 
     def batch_completed(self, batch_size: int, duration: float) -> None:

@@ -1,6 +1,7 @@
 """`Executor` and its workers. test_suites.py has the tests of other projects."""
 
 import concurrent.futures
+import functools
 import gc
 import multiprocessing
 import os
@@ -36,6 +37,21 @@ class Evil:
 
     def __reduce__(self):
         return os.mkdir, (str(self.path),)
+
+
+class Unloadable:
+    def __reduce__(self):
+        return int, ("x",)
+
+
+class Tally(list):
+    def __call__(self, step):
+        return extend(self, step)
+
+
+def extend(path, step):
+    path.append(step)
+    return sum(path)
 
 
 def refuse(path):
@@ -110,6 +126,16 @@ def test_shared_arguments_have_the_same_parts_in_all_calls():
     assert len(large[0]) == 2 and large[0] == large[1] and data in large[2]
 
 
+def test_copies_share_equal_bytes_in_memory_and_in_the_cluster():
+    calls, table, data = _pickles.Calls(None, (), False), {str(n): n for n in range(5_000)}, bytearray(200_000)
+    copier = calls.copier(functools.partial(print, table))
+    copies = [copier.copy(([n, data],), {}) for n in range(9)]
+    assert copier.new_bytes < 300_000
+    tasks = [calls.dumps(_batches.Mapped().pack(it)) for it in (copies[:1], copies[1:])]
+    large = [[part for part in it if len(part) >= 16 * 1024] for it in tasks]
+    assert len(large[0]) == 2 and large[0] == large[1] and b'"function": "print"' in tasks[0][0]
+
+
 def test_map_batches_short_calls(config, monkeypatch):
     # On a busy machine, no call is short.
     monkeypatch.setattr(_batches, "_TARGET_TIME", 1000)
@@ -123,7 +149,7 @@ def test_map_batches_short_calls(config, monkeypatch):
 
 
 def test_batches_grow_only_while_calls_are_short():
-    mapped = _batches.Mapped(abs)
+    mapped = _batches.Mapped()
     for planned, ran, seconds, size in (1, 1, 5, 1), (1, 1, 0, 4), (4, 4, 0, 16), (1, 1, 0, 16), (16, 9, 0, 9), (9, 9, 1, 2), (999, 999, 0, 1024):
         mapped.adapt_size(planned, ran, seconds)
         assert mapped.batch_size == size
@@ -131,12 +157,13 @@ def test_batches_grow_only_while_calls_are_short():
 
 def test_batches_end_at_their_limits(monkeypatch):
     def count_calls(function, values):
-        batch, _, _ = _batches.Mapped(function).pack([(it,) for it in values])
+        copier = _pickles.Calls(None, (), False).copier(function)
+        batch, _, _ = _batches.Mapped().pack([copier.copy((it,), {}) for it in values])
         outcomes, _ = batch()
         return len(outcomes)
 
     monkeypatch.setattr(_batches, "BATCH_TIME", float("inf"))
-    assert count_calls(len, [bytes(100_000) for _ in range(9)]) == 3
+    assert count_calls(len, [bytes([n]) * 100_000 for n in range(9)]) == 3
     assert count_calls(len, [bytes(1_000_000)] * 9) == 9
     assert count_calls(bytes, [100_000] * 9) == 3
     assert count_calls(id, [1, 2, (it for it in []), 4]) == 2
@@ -155,7 +182,69 @@ def one_batch(monkeypatch):
             return original(executor, *arguments, **settings)
 
     monkeypatch.setattr(bts.Executor, "map", map)
-    monkeypatch.setattr(bts._executor, "Mapped", lambda function: _batches.Mapped(function, batch_size=100))
+    monkeypatch.setattr(bts._executor, "Mapped", lambda *args: _batches.Mapped(*args, batch_size=100))
+
+
+def test_calls_of_a_batch_have_their_own_copies(config, one_batch):
+    path, steps = [1, 2], range(5)
+    with bts.Executor(1) as executor:
+        assert len(set(executor.map(lambda _: bts.current_job().id, steps))) == 1
+        assert list(executor.map(extend, [path] * 5, steps)) == [3, 4, 5, 6, 7]
+        for function in functools.partial(extend, path), lambda step: extend(path, step), Tally(path), Tally(path).__call__:
+            assert list(executor.map(function, steps)) == [3, 4, 5, 6, 7]
+        assert all(executor.map(lambda first, second: first is second[0] is path, [path] * 5, [[path]] * 5))
+        assert list(executor.map(extend, [path] * 4, steps, chunksize=2)) == [3, 4, 5, 8]
+
+
+def test_map_copies_each_input_when_it_reads_it(config, one_batch):
+    def rows(row):
+        for row[0] in range(5):
+            yield row
+
+    with bts.Executor(1) as executor:
+        assert list(executor.map(sum, rows([0]))) == list(range(5))
+
+
+@pytest.mark.parametrize("bad, error", [((it for it in []), TypeError), (Unloadable(), BrokenProcessPool)])
+def test_call_that_cannot_be_copied_spares_the_others_of_its_batch(config, one_batch, tmp_path, bad, error):
+    with bts.Executor(1) as executor:
+        results = executor.map(lambda call: call(), [set, bad, (tmp_path / "last").touch])
+        functions = executor.map(functools.partial(print, bad), range(2))
+    assert next(results) == set() and os.listdir(tmp_path) == ["last"]
+    pytest.raises(error, next, results)
+    pytest.raises(error, next, functions)
+
+
+def test_map_reads_no_more_inputs_while_its_copies_wait(config, monkeypatch, tmp_path):
+    monkeypatch.setattr(bts._dispatcher, "_COPIED_BYTES_MAX", 0)
+    inputs = iter([tmp_path / str(n) for n in range(99)])
+    with bts.Executor(1) as executor:
+        assert list(executor.map(abs, range(9))) == list(range(9))
+        pytest.raises(concurrent.futures.TimeoutError, list, executor.map(block, inputs, timeout=0.5))
+        executor.terminate_workers()
+    assert len(list(inputs)) > 80
+
+
+def test_calls_of_a_joblib_batch_have_their_own_copies(script):
+    process = script("""
+        import bts.joblib, functools, sys
+        from joblib import Parallel, delayed
+
+        def extend(path, step):
+            path.append(step)
+            return sum(path)
+
+        def reuse_result(step):
+            result = vars(sys).setdefault("result", [0])
+            result[0] = step
+            return result
+
+        path = [1, 2]
+        run, bound = Parallel(n_jobs=2, backend="bts", batch_size=4), functools.partial(extend, path)
+        print(run(delayed(extend)(path, n) for n in range(8)) == run(delayed(bound)(n) for n in range(8)) == list(range(3, 11)))
+        print(run(delayed(reuse_result)(n) for n in range(8)) == [[n] for n in range(8)])
+    """)
+    assert process.communicate()[0] == "True\nTrue\n"
 
 
 def test_failing_call_spares_the_others_of_its_batch(config, one_batch, tmp_path, monkeypatch):
