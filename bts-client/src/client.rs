@@ -270,9 +270,7 @@ impl Client {
     /// Returns the public key of a client, given in hexadecimal or by its name in the cluster file. A public key takes
     /// precedence, because a client can choose a name that looks like the public key of another client.
     pub fn public_key_of(&self, text: &str) -> Option<PublicKey> {
-        let cluster = self.cluster();
-        let named = cluster.configuration().policy().names.get(text).copied();
-        text.parse().ok().or(named)
+        self.shared.public_key_of(text)
     }
 
     /// Returns the state of the connection to each replica.
@@ -375,6 +373,12 @@ impl Shared {
         let names = &cluster.configuration().policy().names;
         let (name, _) = names.iter().find(|(_, named)| **named == key)?;
         Some(name.clone())
+    }
+
+    pub(crate) fn public_key_of(&self, text: &str) -> Option<PublicKey> {
+        let cluster = self.cluster();
+        let named = cluster.configuration().policy().names.get(text).copied();
+        text.parse().ok().or(named)
     }
 
     pub(crate) fn call(&self, op: Op, timeout: Timeout) -> Call {

@@ -15,7 +15,7 @@ pub struct Failed {
     /// The errors of the last ten attempts, the latest last. Long ones lack their middle.
     pub errors: Vec<String>,
     /// The result that the task has delivered, if it has failed only because of [`FailureReason::FileExists`].
-    pub output: Option<Field>,
+    pub output: Option<Box<Field>>,
 }
 
 /// Why a task has no result.

@@ -19,4 +19,4 @@ mod settings;
 pub use code::{JoinCode, JoinCodeError, JoinRole};
 pub use describe::Description;
 pub use key::PrivateKey;
-pub use newcomers::{AdmissionError, Newcomers};
+pub use newcomers::{AdmissionError, KEY_DIGITS_MIN, Newcomers};

@@ -7,6 +7,9 @@ use bts_core::ids::PublicKey;
 
 use crate::code::{JoinCode, JoinRole};
 
+/// Commands accept this many first digits of a key in place of a name.
+pub const KEY_DIGITS_MIN: usize = 8;
+
 /// Join codes, grouped by the role that the approver gives them.
 ///
 /// Each option takes exactly one code, and no code is a positional argument. So a quoted text cannot become a further option.
@@ -43,6 +46,10 @@ pub enum AdmissionError {
         "the name {name} is too similar to {other}, the name of another replica or client: choose another name, or remove {other}"
     )]
     NameTaken { name: String, other: String },
+    #[error(
+        "the name {0} could pass for the first digits of a key: choose one that is not hexadecimal"
+    )]
+    NameLikeKey(String),
 }
 
 impl Newcomers {
@@ -89,7 +96,7 @@ pub(crate) fn knows_key(key: &PublicKey, replicas: &[ReplicaInfo], policy: &Poli
         || policy.name_of(key).is_some()
 }
 
-/// Fails if the cluster has the key of a code, or a name that resembles its name.
+/// Fails if the cluster has the key of a code, or if its name could stand for another member.
 pub(crate) fn check_is_new(
     code: &JoinCode,
     replicas: &[ReplicaInfo],
@@ -98,6 +105,9 @@ pub(crate) fn check_is_new(
     let name = code.name.clone();
     if knows_key(&code.key, replicas, policy) {
         return Err(AdmissionError::KeyTaken { name });
+    }
+    if name.len() >= KEY_DIGITS_MIN && name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
+        return Err(AdmissionError::NameLikeKey(name));
     }
     let of_replicas = replicas.iter().map(|replica| &replica.name);
     let mut names = of_replicas.chain(policy.names.keys());
@@ -222,6 +232,9 @@ mod tests {
             for error in refusals(name, 9) {
                 assert!(matches!(error, AdmissionError::NameTaken { .. }), "{name}");
             }
+        }
+        for error in refusals("02020202", 9) {
+            assert_eq!(error, AdmissionError::NameLikeKey("02020202".into()));
         }
         assert!(add(&[client("bob", 8)], &[client("bob", 9)], &[]).is_err());
         assert!(add(&[client("host-i", 8), client("host-l", 9)], &[], &[]).is_ok());

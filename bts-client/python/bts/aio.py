@@ -407,7 +407,7 @@ class Queue:
         For an input that has failed, the map raises `TaskError`, and you can read on. With `return_exceptions`, it yields the error.
 
         job: keep the tasks and their results under this name, without this process. The map submits all inputs when it starts.
-            The same call continues the job later, on any host, and runs no finished input again. Other inputs under the same
+            The same call continues the job later, as ``CLIENT/NAME`` also for another client, and runs no finished input again. Other inputs under the same
             name raise `MalformedError`. Results stay for a week, unless `keep_results` says otherwise.
         """
         return Map(self, inputs, job, return_exceptions)._begin()

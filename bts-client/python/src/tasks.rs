@@ -361,11 +361,8 @@ pub(crate) fn ended(result: Result<Field, Error>) -> Result<Ended, Failure> {
 }
 
 pub(crate) fn errors_of(failed: Failed) -> Errors {
-    (
-        failed.reason.name(),
-        failed.errors,
-        failed.output.map(Value),
-    )
+    let output = failed.output.map(|field| Value(*field));
+    (failed.reason.name(), failed.errors, output)
 }
 
 /// The name of a queue, its workers, its tasks in each state, its dropped results, and the tasks of each job.

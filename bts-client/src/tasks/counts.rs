@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 
 use bts_core::message::FoundVersion;
+use bts_core::template::Origin;
 
 use super::checked::{self, entry};
-use super::record::tuple::{self, Junk, Position, TASK};
+use super::record::tuple::{self, Junk, Phase, Position, TASK};
 use super::record::{TaskState, check_id, check_queue};
 use super::store::junk::{self, Groups, Skipped};
 use super::store::presence::{self, WorkerInfo};
@@ -84,8 +85,8 @@ impl Space {
 #[derive(Debug, Default)]
 pub(super) struct Census {
     pub(super) queues: BTreeMap<String, QueueInfo>,
-    /// The queues with undecided checked tasks.
-    undecided: Vec<String>,
+    /// Whether any client seems to have an undecided checked task.
+    has_undecided: bool,
 }
 
 /// What a census does if junk has more names than the replicas can send.
@@ -120,11 +121,10 @@ impl Census {
         let mut census = Self::default();
         let mut skipped = Skipped::new(entries);
         census.add_tasks(&checked, &mut skipped);
-        let undecided = census
+        census.has_undecided = census
             .queues
             .values()
-            .filter(|it| it.tasks.unfinished() > 0);
-        census.undecided = undecided.map(|it| it.name.clone()).collect();
+            .any(|queue| queue.tasks.unfinished() > 0);
         census.add_tasks(&ordinary, &mut skipped);
         for (fields, number) in workers {
             match &fields[..] {
@@ -201,8 +201,21 @@ pub(super) async fn settled_queues(
     let is_wanted = |name: &str| only.is_none_or(|it| it == name);
     let mut census = Census::take(space, OnOverflow::List).await?;
     let mut has_changed = false;
-    for name in census.undecided.iter().filter(|it| is_wanted(it)) {
-        has_changed |= checked::settle_all(&Queue::new(space, name)).await?;
+    if census.has_undecided {
+        // Other clients can name any number of queues.
+        let undecided = entry::template([(Position::Phase, Phase::Open.into())]);
+        let own = undecided.with_origin(Origin::Author(space.entries.shared.public_key()));
+        let counted = space
+            .entries
+            .count(own, vec![Position::Queue as u8])
+            .await?;
+        for (fields, _) in counted.groups {
+            if let [Field::Text(name)] = &fields[..]
+                && is_wanted(name)
+            {
+                has_changed |= checked::settle_all(&Queue::new(space, name)).await?;
+            }
+        }
     }
     if has_changed {
         census = Census::take(space, OnOverflow::List).await?;

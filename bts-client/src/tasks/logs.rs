@@ -1,18 +1,21 @@
 //! Reads the log of a task.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::pin::pin;
 use std::time::Duration;
 
 use bts_core::ids::{PublicKey, VersionId};
+use bts_core::message::FoundVersion;
 use bts_core::template::Origin;
 use futures_util::future::BoxFuture;
-use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
+use futures_util::{FutureExt, TryStreamExt, stream};
 use tokio::time::sleep;
 
 use super::checked::Tally;
 use super::found::Found;
 use super::record::log::{self, PAGES_MAX, Page};
-use super::store::Queue;
+use super::record::tuple::Junk;
+use super::store::{Queue, junk};
 use crate::error::Error;
 use crate::stream::ResultStream;
 use crate::watch::{Watch, WatchOptions};
@@ -141,7 +144,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Any client can write a page. So this lists those of each owner or trusted worker separately.
+    /// Any client can write a page. So this lists those of each owner or trusted worker separately, and limits each writer.
     async fn pages(&mut self) -> Result<Vec<(PublicKey, Page)>, Error> {
         let authors = match (&self.runs, &self.queue.trusted) {
             (Some(runs), _) => Vec::from_iter(
@@ -157,22 +160,22 @@ impl Reader {
         let mut pages = Vec::new();
         for (origin, run) in authors {
             let template = log::template(&self.name).with_origin(origin);
-            let listed = self
-                .queue
-                .entries()
-                .list(template)
-                .take(ATTEMPTS_MAX * PAGES_MAX);
-            for found in listed.try_collect::<Vec<_>>().await? {
-                let open = |page: Page| match run {
-                    Some(run) => Tally::decrypt_page(&self.queue, run, &page.bytes)
-                        .map(|bytes| Page { bytes, ..page }),
-                    None => Some(page),
-                };
-                pages.extend(
-                    Page::parse(&found.tuple)
-                        .and_then(open)
-                        .map(|it| (found.signer, it)),
-                );
+            let read = |found: &FoundVersion| {
+                let mut page = Page::parse(&found.tuple).ok_or(Junk::Malformed)?;
+                if let Some(run) = run {
+                    let decrypted = Tally::decrypt_page(&self.queue, run, &page.bytes);
+                    page.bytes = decrypted.unwrap_or_default();
+                }
+                Ok((found.signer, page))
+            };
+            let mut listed = pin!(junk::list(self.queue.entries(), template, read));
+            let mut counts = BTreeMap::<PublicKey, usize>::new();
+            while let Some((writer, page)) = listed.try_next().await? {
+                let count = counts.entry(writer).or_default();
+                if *count < ATTEMPTS_MAX * PAGES_MAX && !page.bytes.is_empty() {
+                    *count += 1;
+                    pages.push((writer, page));
+                }
             }
         }
         Ok(pages)

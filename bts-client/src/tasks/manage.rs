@@ -100,9 +100,12 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Removes the tasks of a [job](Self::map_job), whatever their state, and returns their number. Workers stop the running ones.
+    /// These are the tasks of this client key, or with `CLIENT/NAME` those of that client.
     pub async fn remove_job(&self, name: &str) -> Result<u64, Error> {
+        let (submitter, name) = self.queue.job_named(name)?;
         let job = Group::Job(name.into());
-        calls::run(remove_group(&self.queue, &job, |_| true)).await
+        let belongs = |found: &FoundVersion| *found.id.origin() == submitter;
+        calls::run(remove_group(&self.queue, &job, belongs)).await
     }
 
     fn described(

@@ -292,7 +292,7 @@ impl<T, R> Tasks<T, R> {
     }
 
     /// Returns a handle whose workers run only the inputs of its own [`map`](Self::map), and its own [owned](Self::owned) tasks.
-    /// They leave the other tasks of the queue untouched, and let those of imitators fail. The other workers of the queue still get the
+    /// They leave the other tasks of the queue untouched. The other workers of the queue still get the
     /// tasks of this handle.
     ///
     /// Choose `token` at random, and call this before `map` or `owned`. Handles with the same client key and token count as one.
@@ -333,8 +333,7 @@ impl<T, R> Tasks<T, R> {
 
     fn worker_in(&self, scope: work::Scope) -> Worker<T, R> {
         let mut queue = self.queue.without_timeout();
-        // Any client can imitate the field that names an owner or a job. Another client may have begun an ordinary job, whose inputs
-        // the worker compares instead.
+        // Another client may have begun an ordinary job, whose submitter and inputs the worker compares instead.
         let trusts_only_itself = match scope {
             work::Scope::All => false,
             work::Scope::Owner(_) => true,

@@ -5,6 +5,7 @@ use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use bts_certs::KEY_DIGITS_MIN;
 use bts_certs::Newcomers;
 use bts_client::admin::{ApprovalOutcome, Operator};
 use bts_client::{Client, Config, PublicKey};
@@ -20,8 +21,6 @@ use crate::drops::{self, Dropped, Target};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
-/// Minimum number of hexadecimal digits by which `--remove` can name a client key.
-const KEY_DIGITS_MIN: usize = 8;
 /// How often a change says that the replicas are still copying files.
 const COPYING_NOTE_EVERY: Duration = Duration::from_secs(3);
 

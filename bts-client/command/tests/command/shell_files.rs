@@ -91,13 +91,14 @@ fn shell_job_with_a_corrected_script_repeats_only_its_failures() {
 #[test]
 fn shell_submitter_learns_which_option_a_worker_lacks() {
     let site = Site::start();
-    let script = r#"echo text > in; start_bob() { bts --config $site/bob.toml tasks work "$@" -- cat in >> worked 2>> log & w=$!; }
+    let script = r#"echo text > in; mkdir home; start_bob() { env -C home bts --config $site/bob.toml tasks work "$@" -- cat in >> worked 2>> log & w=$!; }
         start_bob q; echo a | push q --id a --file in; echo b | push q --id b --file in --workers bob
         echo c | bts tasks map q --file in > plain 2> plain.log & plain=$!
         echo d | bts tasks map q --job j --file in > job 2> job.log & job=$!
         bts tasks wait q a > a 2> a.log & a=$!; bts tasks wait q b > b 2> b.log & b=$!
         for it in plain job a b; do eventually "grep -e '--from alice.*--files-from-anybody' $it.log"; done
-        kill $w; wait $w; start_bob q --files-from-anybody; wait $plain $job $a $b; cat plain job a b"#;
+        kill $w; wait $w; start_bob q --files-from-anybody
+        eventually '[ $(cat plain job a b | wc -l) = 4 ]'; wait $plain $job $a $b; cat plain job a b"#;
     with_workers(&site, script, "text\ntext\ntext\ntext\n");
 }
 
@@ -121,18 +122,20 @@ fn shell_returned_file_replaces_only_what_bts_has_written_or_sent() {
         map first; map corrected; cat a.out
         echo edited >> a.out; map corrected; map again; grep -c 'a.out.bts-new-2.*--overwrite' errors; cat a.out a.out.bts-new*
         map again --job j; map again --job j --overwrite; cat a.out; ls | grep -c bts-new
-        echo equal > a.out; map equal; map other; echo mine > a.out; map sent --file a.out; cat a.out
+        echo equal > a.out; map equal; map other; echo mine > a.out; chmod 600 a.out; map sent --file a.out; cat a.out; stat -c %a a.out
         echo mine > target; ln -sf target a.out; code bts tasks wait q j:0 --return a.out 2> errors; cat a.out
         echo mine > receipt; echo a | push c --id a --workers alice; bts tasks work c --until-empty -- true > worked
         wait_for() { code bts tasks wait c a --receipt receipt "$@" 2> errors; }
-        wait_for; cat receipt; wait_for --overwrite; cmp receipt receipt.bts-new"#;
+        wait_for; cat receipt; wait_for --overwrite; cmp receipt receipt.bts-new
+        wait_for --return ./receipt; grep -c 'returns a file with this name' errors
+        bts tasks wait c a --receipt /dev/fd/3 3> opened 2> errors; cmp receipt opened"#;
     let printed = [
         "said\ncode 0\nsaid\ncode 0\ncorrected\n",
         "said\ncode 1\nsaid\ncode 1\n1\ncorrected\nedited\ncorrected\nagain\n",
         "said\ncode 1\nsaid\ncode 0\nagain\n2\n",
-        "said\ncode 0\nsaid\ncode 1\nsaid\ncode 0\nsent\n",
+        "said\ncode 0\nsaid\ncode 1\nsaid\ncode 0\nsent\n600\n",
         "said\ncode 1\nmine\n",
-        "code 2\nmine\ncode 0\n",
+        "code 2\nmine\ncode 0\ncode 2\n1\n",
     ];
     step(&site, script, &printed.concat());
 }

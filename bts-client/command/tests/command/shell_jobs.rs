@@ -12,7 +12,7 @@ fn shell_job_is_continued_after_a_crash_listed_and_removed() {
     let script = r#"seq 4 > in; input=in; start map q --job night
         eventually 'grep "is in the queue with 4 inputs" log'; kill -9 $w
         work q -j 1 -- sh -c 'echo $0 >> ran; [ $0 != 3 ] && echo $0 || exit 65' {} > worked 2> log
-        code bob tasks map q --job night < in 2> log; bts tasks ls | tr -s ' '
+        code bob tasks map q --job alice/night < in 2> log; bts tasks ls | tr -s ' '
         seq 5 | code bts tasks map q --job night 2>&1 | cut -c 1-70
         bts tasks retry q; bts tasks rm q night:0 > removed
         bts tasks map q --job night -- echo {} < in 2> log; grep -q missing=1 log; wc -l < ran

@@ -117,8 +117,13 @@ fn up_counter_notices_lost_and_duplicated_tasks() {
     };
     counts(0, 0);
     let task = |state| format!(r#"("task", 1, "demo", _, "{state}"{})"#, ", _".repeat(10));
-    let result = succeeds(home, &["rd", &task("done")]);
-    succeeds(home, &["out", result.trim()]);
+    // The producer cannot tell a further task from a second result.
+    fs::write(home.join("input"), "square 1").expect("a file");
+    let input = fs::File::open(home.join("input")).expect("a file");
+    let pushed = bts_in(home, &["tasks", "push", "demo"])
+        .stdin(input)
+        .output();
+    assert!(pushed.expect("bts runs").status.success());
     counts(0, 1);
     succeeds(home, &["in", &task("running")]);
     counts(1, 1);

@@ -79,7 +79,7 @@ impl Tally {
                 return Ok(Some(tally));
             }
             for run in tally.runs.iter().flatten() {
-                queue.warn_if_declined(&run.task);
+                queue.warn_if_declined(run);
             }
             for (run, answer) in task.roster.round.runs.iter().zip(&tally.answers) {
                 if answer.is_none() && awaited.insert(run.clone()) {

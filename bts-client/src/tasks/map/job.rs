@@ -3,7 +3,8 @@
 //! A job is nothing but its tasks. The task for the input at position `N` has the id `NAME:N`, so no crash and no second submitter can
 //! add it twice. Each task carries the hash of all inputs, so any one of them shows whether a job has the same inputs.
 //!
-//! The task of another client key belongs to a job only if it has this hash, and the same files. Others neither count nor occupy an id.
+//! A job belongs to the client key that has begun it. The tasks of other keys neither count nor occupy an id, unless the user names
+//! such a key. So no client can answer for a job, or block it, by using its name first.
 
 use std::borrow::Borrow;
 use std::convert::Infallible;
@@ -11,6 +12,7 @@ use std::sync::{Arc, Once, OnceLock};
 use std::time::Duration;
 
 use bts_core::codec;
+use bts_core::ids::PublicKey;
 use data_encoding::BASE64;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use serde::Serialize;
@@ -48,6 +50,8 @@ struct Job {
     /// Has the terms of the job.
     tasks: Tasks<Field, Field>,
     name: String,
+    /// The client that has begun the job.
+    submitter: PublicKey,
     /// Tells the user that a shared file has changed.
     warned: Once,
 }
@@ -56,12 +60,12 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// Works like [`map`](Self::map), but the tasks form a *job*, which stays in the queue without this process. Once this
     /// call has returned, you may close the map or the laptop.
     ///
-    /// The same call continues the job, on any host: it pushes the inputs that are missing, and returns all results. No finished
+    /// The same call continues the job, on any host with this client key. Another client names it as `CLIENT/NAME`. The call pushes the inputs that are missing, and returns all results. No finished
     /// input runs again, and a failed one only after a [retry](Self::retry_failed). Each result stays for a week, or
     /// [as long as you say](Self::keep_results), or until you [remove the job](Self::remove_job). Each input is a task with the id
     /// `NAME:POSITION`, beginning with 0. This suits inputs that take seconds or more.
     ///
-    /// Fails with [`Error::Invalid`] if this client key has a job of this name with other inputs, if the name would be no good
+    /// Fails with [`Error::Invalid`] if the job has other inputs, if the named client has no such job, if the name would be no good
     /// [id](crate::tasks::Push::id), if an input cannot be stored, or if this handle is [owned](Self::owned) or keeps no results.
     ///
     /// ```
@@ -98,7 +102,8 @@ impl<T: Serialize, R> Tasks<T, R> {
         let targets = calls::run(job.submit(inputs)).await?;
         let targets = Vec::from_iter(targets.into_iter().zip(kept));
         let scope = Scope::Job {
-            name: name.into(),
+            name: job.name.clone(),
+            submitter: job.submitter,
             inputs: Arc::new(fingerprints.into_iter().collect()),
             are_lines: self.terms.is_line,
             form,
@@ -121,6 +126,7 @@ impl Job {
         inputs: &[Fingerprint],
     ) -> Result<Self, Error> {
         let invalid = Error::invalid("job");
+        let (submitter, name) = tasks.queue.job_named(name)?;
         check_id(name)
             .and(check_id(&format!("{name}:{}", inputs.len())))
             .map_err(&invalid)?;
@@ -136,6 +142,7 @@ impl Job {
         Ok(Self {
             tasks,
             name,
+            submitter,
             warned: Once::new(),
         })
     }
@@ -166,7 +173,7 @@ impl Job {
         Ok(handles.into_iter().map(|it| it.target).collect())
     }
 
-    /// Returns whether the queue has no task of this job. Fails if this client key has a job with this name and other inputs.
+    /// Returns whether the queue has no task of this job. Fails if the job has other inputs, or if the named client has none.
     async fn is_new(&self) -> Result<bool, Error> {
         let queue = &self.tasks.queue;
         let group = Group::Job(self.name.clone());
@@ -174,7 +181,7 @@ impl Job {
         let ordinary = queue.tasks([(Position::Group, group_field(Some(&group)))]);
         let stranger = OnceLock::new();
         let belongs = |older: &Stored| {
-            let belongs = Rivals::OfJob.include(queue, &sample, older);
+            let belongs = older.submitter() == self.submitter;
             if !belongs {
                 stranger.get_or_init(|| older.submitter());
             }
@@ -184,18 +191,23 @@ impl Job {
             queue.find_among(ordinary, belongs),
             entry::find(queue, entry::own_in_group(queue, &group)),
         )?;
-        if let Some(stranger) = stranger.get() {
-            let stranger = queue.name_of(*stranger);
-            tracing::warn!(
-                job = self.name,
-                "skipping the tasks of {stranger}, who has another job with this name"
-            );
+        let name = &self.name;
+        if self.submitter != queue.me() && (ordinary.is_none() || self.tasks.check.is_some()) {
+            let submitter = queue.name_of(self.submitter);
+            let reason =
+                format!("{submitter} has no job {name:?} that another client can continue");
+            return Err(Error::invalid("job")(reason));
         }
         let is_new = ordinary.is_none() && checked.is_none();
+        if let Some(stranger) = stranger.get().filter(|_| is_new) {
+            let stranger = queue.name_of(*stranger);
+            tracing::warn!(
+                "beginning a job of this client: to continue that of {stranger} instead, name it as {stranger}/{name}"
+            );
+        }
         if let Some(older) = &checked {
             check_job(&older.task.terms, &sample)?;
         }
-        // Any client could keep a checked job from its name in this way.
         if let Some(older) = ordinary.filter(|_| self.tasks.check.is_none()) {
             check_job(&older.task.terms, &sample)?;
         }
@@ -240,22 +252,13 @@ impl Job {
             id: format!("{}:{position}", self.name),
             ..self.tasks.new_task(input)
         };
-        let queue = &self.tasks.queue;
-        let mut rivals = Rivals::OfJob;
+        let rivals = Rivals::OwnAnd(self.submitter);
         // A read is far cheaper than a push that finds its id in use.
         if self.tasks.check.is_none()
-            && let Some(older) = rivals.holder(queue, &task).await?
+            && let Some(older) = rivals.holder(&self.tasks.queue, &task.id).await?
+            && Box::pin(self.keeps(&older, &task)).await?
         {
-            check_job(&older.task.terms, &task)?;
-            let stays = match Box::pin(queue.changed_file(&older, &task.input)).await? {
-                None => true,
-                Some(_) if older.submitter() != queue.me() => false,
-                Some(changed) => Box::pin(self.keeps(&older, changed)).await?,
-            };
-            if stays {
-                return self.tasks.older(older, &task).await;
-            }
-            rivals = Rivals::Own;
+            return self.tasks.older(older, &task).await;
         }
         loop {
             match Box::pin(self.tasks.push_unique(&task, rivals)).await {
@@ -265,10 +268,13 @@ impl Job {
         }
     }
 
-    /// Returns whether an older task of this client key stays, although a file has changed since. One that has failed is removed.
-    async fn keeps(&self, older: &Stored, changed: Changed) -> Result<bool, Error> {
+    /// Returns whether the older task for an input stays. One that has failed is removed if its files have changed since.
+    async fn keeps(&self, older: &Stored, new: &Task) -> Result<bool, Error> {
         let queue = &self.tasks.queue;
-        let Changed { name, is_shared } = changed;
+        check_job(&older.task.terms, new)?;
+        let Some(Changed { name, is_shared }) = queue.changed_file(older, &new.input).await? else {
+            return Ok(true);
+        };
         let has_failed = |state| state == TaskState::Failed;
         let removed = Found::from(older.clone()).change(queue, has_failed, Change::Remove);
         if removed.await? != Some(false) {
@@ -277,7 +283,7 @@ impl Job {
         if !is_shared {
             return Err(Error::invalid("job")(format!(
                 "the file {name} has changed since its push: remove the task {} to run it again, or choose another name",
-                older.task.id
+                new.id
             )));
         }
         self.warned.call_once(|| {

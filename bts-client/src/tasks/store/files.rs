@@ -1,8 +1,7 @@
 //! The files of tasks on the submitter's disk: which ones it sends, and which ones come back.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File, Metadata};
-use std::io::{self, Write};
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
@@ -10,6 +9,7 @@ use std::time::SystemTime;
 use sha2::{Digest, Sha256};
 use tokio::sync::OnceCell;
 
+use super::disk::{hash_of_file, metadata_of};
 use super::returned::{Overwrite, Returned, Saved, destination, why_beside};
 use crate::error::Error;
 use crate::large::source::{Bytes, FileKey, Source};
@@ -113,6 +113,15 @@ impl Files {
         Err(Error::invalid("name of a file")(format!(
             "the tasks {one:.200} and {other:.200} would both return {name}: put {{}} into the name, and give each input once"
         )))
+    }
+
+    /// Returns whether the task for this input would return the file at this path. Blocks.
+    pub fn would_return(&self, input: &Field, path: &Path) -> bool {
+        let resolve = |path: &Path| destination(&self.directory.join(path));
+        let names = names_of(&self.returned, input).unwrap_or_default();
+        names
+            .iter()
+            .any(|name| resolve(name.as_path()) == resolve(path))
     }
 
     /// Saves bytes like a [returned](Self::returning) file, such as the receipt of a task. Fails with [`Error::File`] if that is
@@ -223,50 +232,4 @@ impl Scanned {
         };
         Ok(Self { packed, source })
     }
-}
-
-/// Fails unless this is a regular file. Blocks.
-pub(super) fn metadata_of(path: &Path) -> Result<Metadata, Error> {
-    match fs::metadata(path).map_err(Error::file("read", path))? {
-        metadata if metadata.is_file() => Ok(metadata),
-        _ => Err(Error::file("send", path)(
-            "it is no regular file: name each file, or send an archive",
-        )),
-    }
-}
-
-pub(super) fn hash_of_file(path: &Path) -> io::Result<[u8; 32]> {
-    let mut reader = io::BufReader::with_capacity(64 << 10, File::open(path)?);
-    let mut hash = Sha256::new();
-    loop {
-        let bytes = io::BufRead::fill_buf(&mut reader)?;
-        if bytes.is_empty() {
-            return Ok(hash.finalize().into());
-        }
-        hash.update(bytes);
-        let length = bytes.len();
-        io::BufRead::consume(&mut reader, length);
-    }
-}
-
-pub(crate) fn is_executable(metadata: &Metadata) -> bool {
-    #[cfg(unix)]
-    return std::os::unix::fs::MetadataExt::mode(metadata) & 0o100 != 0;
-    #[cfg(not(unix))]
-    return {
-        let _ = metadata;
-        false
-    };
-}
-
-/// Lets those execute a new file who may read it, if that is `wanted`.
-pub(crate) fn make_executable(file: &File, wanted: bool) -> io::Result<()> {
-    #[cfg(unix)]
-    if wanted {
-        use std::os::unix::fs::PermissionsExt;
-        let mode = file.metadata()?.permissions().mode();
-        file.set_permissions(fs::Permissions::from_mode(mode | (mode & 0o444) >> 2))?;
-    }
-    let _ = (file, wanted);
-    Ok(())
 }

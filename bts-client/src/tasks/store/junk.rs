@@ -9,13 +9,14 @@ use std::fmt::Display;
 use std::future::ready;
 use std::pin::pin;
 
+use bts_core::codec;
 use bts_core::ids::PublicKey;
 use bts_core::message::FoundVersion;
 use bts_core::template::Template;
 use futures_util::{Stream, TryStreamExt};
 use serde::Serialize;
+use sha2::{Digest, Sha256};
 
-use super::trust::hash;
 use crate::calls;
 use crate::entries::Entries;
 use crate::error::Error;
@@ -139,7 +140,7 @@ pub(crate) async fn count(
 /// polls does not repeat its warnings.
 pub(super) fn is_news(entries: &Entries, topic: &impl Serialize, number: u64) -> bool {
     let client = &entries.shared;
-    let key = hash(&(&entries.name, topic));
+    let key = Sha256::digest(codec::encode(&(&entries.name, topic))).into();
     let is_news = client.check_process().is_ok() && client.warned.get(&key) < Some(number);
     if is_news {
         client.warned.set(key, number);

@@ -3,11 +3,12 @@
 //! | module | contents |
 //! |---|---|
 //! | `queue` | tasks |
-//! | `files`, `parcels`, `returned` | the files that tasks bring and return |
+//! | `files`, `parcels`, `returned`, `disk` | the files that tasks bring and return |
 //! | `trust`, `junk` | who has submitted a task or delivered a result, and how to skip all other tuples |
 //! | `signal` | the entries that tell dependants how a task has ended |
 //! | `presence`, `drops` | what workers say about themselves, and about the results that they have dropped |
 
+pub(crate) mod disk;
 pub(crate) mod drops;
 pub(crate) mod files;
 pub(crate) mod junk;

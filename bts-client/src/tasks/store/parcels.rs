@@ -8,7 +8,8 @@ use std::sync::Arc;
 use bts_core::ids::{PublicKey, VersionId};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
-use super::files::{Pattern, Scanned, is_executable, make_executable, metadata_of, names_of};
+use super::disk::{is_executable, make_executable, metadata_of};
+use super::files::{Pattern, Scanned, names_of};
 use super::queue::{Queue, Stored};
 use super::returned::{Returned, Saved, is_saved, why_beside};
 use crate::error::Error;
@@ -48,7 +49,7 @@ impl Unpacked {
             return Ok(self.value);
         }
         Err(Failed {
-            output: Some(self.value),
+            output: Some(Box::new(self.value)),
             ..Failed::new(FailureReason::FileExists, self.conflicts.join("\n"))
         })
     }

@@ -24,8 +24,8 @@ use crate::large::{self, Upload};
 use crate::space::Space;
 use crate::tasks::record::tuple::{self, Phase, Position, Storage, TASK, VERSION};
 use crate::tasks::record::{
-    DECLINED, Event, History, PLACES_PER_MS, Parent, Status, Step, Task, TaskState, Terms,
-    check_queue, log, step,
+    DECLINED, Event, PLACES_PER_MS, Parent, Status, Step, Task, TaskState, Terms, check_queue, log,
+    step,
 };
 use crate::tuple::Field;
 use crate::{calls, host};
@@ -142,6 +142,20 @@ impl Queue {
     pub(crate) fn name_of(&self, key: PublicKey) -> String {
         let name = self.entries().shared.name_of(key);
         name.unwrap_or_else(|| key.to_string())
+    }
+
+    /// Returns the client key and the name of the job that the user means by `NAME` or `CLIENT/NAME`.
+    pub(crate) fn job_named<'a>(&self, text: &'a str) -> Result<(PublicKey, &'a str), Error> {
+        let Some((client, name)) = text.split_once('/') else {
+            return Ok((self.me(), text));
+        };
+        let key = self.entries().shared.public_key_of(client);
+        let unknown =
+            || format!("{client:?} in {text:?} is neither the name nor the public key of a client");
+        Ok((
+            key.ok_or_else(unknown).map_err(Error::invalid("job"))?,
+            name,
+        ))
     }
 
     /// Returns a new task with a new id.
@@ -280,15 +294,25 @@ impl Queue {
         takers.is_none_or(|takers| takers.contains(&self.me()))
     }
 
-    /// Tells a user who waits for a task why a worker has declined it, once for each worker.
-    pub(crate) fn warn_if_declined(&self, task: &Task) {
-        let History { worker, report, .. } = &task.history;
-        if matches!(task.status, Status::Declined(_))
-            && junk::is_news(self.entries(), &(&self.name, worker), 1)
+    /// Tells a user who waits for a task why a worker has declined it, once for each worker. Only the author cannot be forged.
+    pub(crate) fn warn_if_declined(&self, stored: &Stored) {
+        let task = &stored.task;
+        if let (Status::Declined(_), Some(author)) = (&task.status, stored.author)
+            && !task.history.is_passed_on
+            && junk::is_news(
+                self.entries(),
+                &(&self.name, author, &task.history.worker),
+                1,
+            )
         {
+            let client = self.name_of(author);
             let id = task.run_of().unwrap_or(&task.id);
-            let reason = report.trim_start_matches(DECLINED).replace('\n', " ");
-            tracing::warn!("worker {worker:?} has declined task {id}: {reason}");
+            let reason = task
+                .history
+                .report
+                .trim_start_matches(DECLINED)
+                .replace('\n', " ");
+            tracing::warn!("a worker of {client} has declined task {id}: {reason}");
         }
     }
 

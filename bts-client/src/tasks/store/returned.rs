@@ -12,7 +12,7 @@ use bts_link::{hex, xdg};
 use sha2::{Digest, Sha256};
 use tempfile::TempPath;
 
-use super::files::hash_of_file;
+use super::disk::{self, hash_of_file};
 use crate::tasks::record::parcel::Packed;
 
 /// Follows the name of a file that stays, in the name of the returned one.
@@ -119,6 +119,7 @@ impl Returned {
 
     /// Gives the file its name, or one beside it. `sent` is the hash of the file that its task has brought under this name.
     pub(super) fn finish(self, sent: Option<Hash>, overwrite: Overwrite) -> io::Result<Saved> {
+        self.inherit_permissions()?;
         self.file.sync_all()?;
         let path = self.path.clone();
         let sha256 = self.sha256;
@@ -139,6 +140,20 @@ impl Returned {
             warn_of_record(&error);
         }
         Ok(Saved::InPlace)
+    }
+
+    /// The user may have hidden the older file from others.
+    fn inherit_permissions(&self) -> io::Result<()> {
+        #[cfg(unix)]
+        if let Some(older) = fs::metadata(&self.path).ok().filter(fs::Metadata::is_file) {
+            use std::os::unix::fs::PermissionsExt;
+            let is_executable = disk::is_executable(&self.file.metadata()?);
+            let mode = older.permissions().mode() & 0o666;
+            self.file
+                .set_permissions(fs::Permissions::from_mode(mode))?;
+            disk::make_executable(&self.file, is_executable)?;
+        }
+        Ok(())
     }
 
     /// Replaces nothing, because the user may not have looked at an earlier such file yet.

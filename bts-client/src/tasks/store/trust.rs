@@ -243,6 +243,6 @@ fn message(digest: Digest, signed: Signed<'_>) -> Vec<u8> {
     [b"BTS signed task 4", &hash(&(digest, signed))[..]].concat()
 }
 
-pub(super) fn hash(value: &impl Serialize) -> [u8; 32] {
+fn hash(value: &impl Serialize) -> [u8; 32] {
     Sha256::digest(codec::encode(value)).into()
 }

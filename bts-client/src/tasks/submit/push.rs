@@ -1,7 +1,7 @@
 //! Writes new tasks.
 
 use bts_core::content::NewTuple;
-use bts_core::ids::VersionId;
+use bts_core::ids::{PublicKey, VersionId};
 use bts_core::message::FoundVersion;
 use bts_core::template::Template;
 
@@ -17,35 +17,26 @@ use crate::tasks::store::files::Scanned;
 use crate::tasks::store::{Queue, Stored, is_temporary};
 use crate::value::is_same_value;
 
-/// The tasks that keep a new one from its id.
+/// The submitters whose tasks keep a new one from its id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rivals {
-    /// Those of all clients.
     All,
-    /// Those of this client key, and those that others have submitted for the same job. So no client can take the name of a job away.
-    OfJob,
-    /// Those of this client key.
-    Own,
+    /// This client key and that one, which may be the same.
+    OwnAnd(PublicKey),
 }
 
 impl Rivals {
-    pub(crate) fn include(self, queue: &Queue, new: &Task, older: &Stored) -> bool {
-        let is_same_job = || {
-            older.task.terms.job_inputs == new.terms.job_inputs
-                && older.access == queue.entries().options.access
-                && queue.check_task(&older.version).is_ok()
-        };
+    fn include(self, queue: &Queue, task: &Stored) -> bool {
         match self {
             Self::All => true,
-            Self::OfJob => older.submitter() == queue.me() || is_same_job(),
-            Self::Own => older.submitter() == queue.me(),
+            Self::OwnAnd(other) => [queue.me(), other].contains(&task.submitter()),
         }
     }
 
-    /// Returns the task that has the id of a new one.
-    pub(crate) async fn holder(self, queue: &Queue, new: &Task) -> Result<Option<Stored>, Error> {
-        let is_rival = |older: &Stored| self.include(queue, new, older);
-        queue.find_among(queue.with_id(&new.id), is_rival).await
+    /// Returns the task that has this id.
+    pub(crate) async fn holder(self, queue: &Queue, id: &str) -> Result<Option<Stored>, Error> {
+        let is_rival = |task: &Stored| self.include(queue, task);
+        queue.find_among(queue.with_id(id), is_rival).await
     }
 }
 
@@ -70,7 +61,7 @@ pub(crate) async fn write_owned(
             Err(error) if is_temporary(&error) => {}
             written => return written,
         }
-        if let Some(written) = Rivals::Own.holder(queue, task).await? {
+        if let Some(written) = Rivals::OwnAnd(queue.me()).holder(queue, &task.id).await? {
             return Ok(written.version);
         }
     }
@@ -165,7 +156,7 @@ impl Candidate for Ordinary<'_> {
 
     fn parse(&self, proposal: &FoundVersion) -> Option<Stored> {
         let stored = self.queue.verify(proposal).ok()?;
-        let is_rival = self.rivals.include(self.queue, self.task, &stored);
+        let is_rival = self.rivals.include(self.queue, &stored);
         (is_rival && stored.task.run_of().is_none()).then_some(stored)
     }
 
@@ -174,7 +165,7 @@ impl Candidate for Ordinary<'_> {
     }
 
     async fn holder(&self) -> Result<Option<Stored>, Error> {
-        self.rivals.holder(self.queue, self.task).await
+        self.rivals.holder(self.queue, &self.task.id).await
     }
 
     async fn accepted(&self, proposal: Stored) -> Result<NewTuple, Error> {

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bts_core::ids::VersionId;
-use bts_core::template::Template;
+use bts_core::ids::{PublicKey, VersionId};
+use bts_core::template::{Origin, Template};
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -51,9 +51,10 @@ pub(crate) enum Scope {
     All,
     /// Those that its own client has signed with this token.
     Owner(u64),
-    /// Those of this job that have one of these inputs, which are lines or not, and have files or not.
+    /// Those that its own client or the submitter has pushed for this job, and that have one of these inputs, which are lines or not, and have files or not.
     Job {
         name: String,
+        submitter: PublicKey,
         inputs: Arc<BTreeSet<Fingerprint>>,
         are_lines: bool,
         form: Form,
@@ -193,8 +194,14 @@ impl Context {
     pub(super) fn in_scope(&self, position: Position, field: impl Into<Field>) -> Template {
         let group = self.setup.scope.group();
         let group = group.map(|it| (Position::Group, group_field(Some(&it))));
-        self.queue()
-            .work(group.into_iter().chain([(position, field.into())]))
+        let fields = group.into_iter().chain([(position, field.into())]);
+        let me = self.queue().me();
+        let origin = match self.setup.scope {
+            Scope::Job { submitter, .. } if submitter == me => Origin::Creator(me),
+            Scope::Owner(_) => Origin::Creator(me),
+            Scope::Job { .. } | Scope::All => Origin::Any,
+        };
+        self.queue().work(fields).with_origin(origin)
     }
 
     pub(super) fn info(&self) -> WorkerInfo {

@@ -18,8 +18,6 @@ use crate::tuple::Field;
 
 /// Number of dependencies that a worker reads at the same time.
 const DEPENDENCIES_AT_ONCE: usize = 32;
-/// The error of a task that a local worker has claimed, and that is not its own.
-const IMITATED: &str = "it imitates the tasks of another client";
 
 /// A task that may run.
 #[derive(Debug)]
@@ -78,8 +76,7 @@ pub(super) async fn prepare(worker: &Context, claimed: &Stored) -> Result<Ready,
         let joined = Box::pin(worker.parts.join(queue, &claimed.version, &input.value));
         input.value = joined.await?.map_err(Obstacle::Declined)?;
     }
-    if !is_in_scope(worker, task, &input) {
-        // Another client may have a job with the same name.
+    if !is_in_scope(worker, claimed, &input) {
         return Err(Obstacle::Declined(
             "it is no input of this worker's job".into(),
         ));
@@ -125,8 +122,9 @@ fn check_files(worker: &Context, claimed: &Stored) -> Result<(), String> {
 }
 
 /// The local worker of a job runs only its inputs.
-fn is_in_scope(worker: &Context, task: &Task, input: &Parcel) -> bool {
+fn is_in_scope(worker: &Context, claimed: &Stored, input: &Parcel) -> bool {
     let Scope::Job {
+        submitter,
         inputs,
         are_lines,
         form,
@@ -135,8 +133,10 @@ fn is_in_scope(worker: &Context, task: &Task, input: &Parcel) -> bool {
     else {
         return true;
     };
-    let is_alike = task.terms.form == *form && task.terms.is_line == *are_lines;
-    is_alike && inputs.contains(&Fingerprint::of(&input.value))
+    let terms = &claimed.task.terms;
+    let is_alike = terms.form == *form && terms.is_line == *are_lines;
+    let belongs = [worker.queue().me(), *submitter].contains(&claimed.submitter());
+    belongs && is_alike && inputs.contains(&Fingerprint::of(&input.value))
 }
 
 async fn workspace_for(
@@ -173,18 +173,12 @@ async fn check_origin(worker: &Context, claimed: &Stored) -> Result<(), Obstacle
         Some(_) => worker.setup.runs.is_wanted(queue, claimed).await?,
         None => Wanted::Yes,
     };
-    let checked = match wanted {
-        Wanted::Yes => queue.check_task(&claimed.version),
+    match wanted {
+        Wanted::Yes => queue
+            .check_task(&claimed.version)
+            .map_err(Obstacle::Declined)?,
         Wanted::No => return Err(Obstacle::Event(Event::Remove)),
         Wanted::NotHere(why) => return Err(Obstacle::Declined(why)),
-    };
-    match (checked, &worker.setup.scope) {
-        (Ok(()), _) => {}
-        (Err(_), Scope::Owner(_)) => {
-            let abort = Event::Abort(FailureReason::Invalid, IMITATED.into());
-            return Err(Obstacle::Event(abort));
-        }
-        (Err(why), _) => return Err(Obstacle::Declined(why)),
     }
     // Any client could have kept the task from ending with its owner.
     if let Some(Parent::Owner(entry)) = &task.terms.parent

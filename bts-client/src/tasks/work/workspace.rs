@@ -21,7 +21,8 @@ use crate::large::source::Bytes;
 use crate::mutex::lock;
 use crate::tasks::record::parcel::{FileName, Manifest, Packed, check_size};
 use crate::tasks::store::Queue;
-use crate::tasks::store::files::{Scanned, is_executable, make_executable};
+use crate::tasks::store::disk::{is_executable, make_executable};
+use crate::tasks::store::files::Scanned;
 use crate::tasks::store::parcels::FILES_AT_ONCE;
 
 /// A worker keeps this many shared files, as far as they fit into this many times its size limit.

@@ -24,7 +24,7 @@ async fn job_outlives_its_submitter_and_runs_no_finished_input_again() -> Tested
         .await?
         .finish(vec![Outcome::Done(0)])
         .await?;
-    let mut again = tasks.map_job("night", 0..20).await?;
+    let mut again = tasks.map_job("alice/night", 0..20).await?;
     let runs = Arc::new(AtomicU32::new(0));
     let counted = Arc::clone(&runs);
     tokio::spawn(
@@ -42,7 +42,8 @@ async fn job_outlives_its_submitter_and_runs_no_finished_input_again() -> Tested
     again.close().await;
     assert_eq!(runs.load(Ordering::Relaxed), 19);
     assert_eq!(tasks.info().await?.jobs["night"].count(TaskState::Done), 20);
-    assert_eq!(tasks.remove_job("night").await?, 20);
+    assert_eq!(tasks.remove_job("night").await?, 1);
+    assert_eq!(tasks.remove_job("alice/night").await?, 19);
     assert_eq!(total(&tasks).await, 0);
     Ok(())
 }

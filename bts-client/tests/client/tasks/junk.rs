@@ -88,23 +88,73 @@ async fn junk_neither_occupies_an_id_nor_hides_a_task() -> Tested {
 }
 
 #[tokio::test]
-async fn job_of_another_client_with_other_inputs_is_skipped() -> Tested {
+async fn job_leaves_that_of_another_client_with_its_name_alone() -> Tested {
     let [alice, bob] = spaces("namesake").await;
     let tasks: Texts = alice.tasks("q");
     let of_bob: Texts = bob.tasks("q");
-    drop(
-        of_bob
-            .map_job("night", ["x", "y"].map(String::from))
-            .await?,
-    );
+    let inputs = ["a", "b"].map(String::from);
+    drop(of_bob.map_job("night", &inputs).await?);
     let junk = bob.rd(having(ID, "night:0")).await?;
     bob.out(with(junk, vec![(VERSION, 2.into())])).await?;
+    let missing = of_bob.map_job("alice/night", &inputs).await;
+    assert!(matches!(missing, Err(Error::Invalid { .. })));
 
-    let job = tasks.map_job("night", ["a", "b"].map(String::from)).await?;
-    assert_eq!(echo_all(&tasks).await?, 4);
-    assert_eq!(job.try_collect::<Vec<_>>().await?, ["a", "b"]);
-    assert_eq!(tasks.task("night:0").wait().await?, "a");
-    assert_eq!(of_bob.task("night:0").wait().await?, "x");
+    let job = tasks.map_job("night", &inputs).await?;
+    let local = tasks.worker_for(&job).until_empty();
+    assert_eq!(local.run(async |input, _| input + "!").await?.finished, 2);
+    assert_eq!(job.try_collect::<Vec<_>>().await?, ["a!", "b!"]);
+    assert_eq!(echo_all(&tasks).await?, 2);
+    assert_eq!(tasks.task("night:0").wait().await?, "a!");
+    assert_eq!(tasks.remove_job("night").await?, 2);
+    assert_eq!(of_bob.task("night:0").wait().await?, "a");
+    Ok(())
+}
+
+#[tokio::test]
+async fn pages_of_another_client_hide_no_log() -> Tested {
+    let [alice, bob] = spaces("pages").await;
+    let tasks: Texts = alice.tasks("q");
+    let task = tasks.push("a".to_owned()).await?;
+    let worker = tasks.worker().until_empty();
+    worker
+        .run(async |input, job| (job.log("genuine"), input).1)
+        .await?;
+    let page = bob
+        .rd(template!["task log", _, _, _, _, _].template())
+        .await?;
+    let mut junk = vec![with(page.clone(), vec![(2, "malformed".into())]); 900];
+    junk.extend(vec![with(page, vec![(5, vec![7u8].into())]); 900]);
+    bob.out_all(junk).await?;
+    let parts: Vec<_> = task.logs(false).await?.try_collect().await?;
+    assert!(parts.iter().any(|part| part.bytes == b"genuine"));
+    Ok(())
+}
+
+#[tokio::test]
+async fn listing_does_not_visit_the_queues_that_junk_names() -> Tested {
+    let (client, alice) = connect("many-queues").await;
+    let (_, bob) = connect_as("bob", "many-queues").await;
+    let junk = |number| {
+        (
+            "checked task",
+            1,
+            format!("q{number}"),
+            "a",
+            "waiting",
+            "open",
+            false,
+            0,
+            0,
+            0,
+            0,
+        )
+    };
+    bob.out_all((0..200).map(junk)).await?;
+    let before = client.received_bytes();
+    assert_eq!(alice.queues().await?.len(), 200);
+    // The counts of the four replicas have about 20 bytes for each queue.
+    let received = client.received_bytes() - before;
+    assert!(received < 4 * 200 * 30, "{received}");
     Ok(())
 }
 

@@ -42,8 +42,8 @@ async fn worker_runs_only_the_task_that_a_trusted_client_has_signed() -> Tested 
     let [tasks, other] = ["q", "other"].map(|name| space.tasks::<Field, Field>(name).trusting([]));
     let id = |id: &str| Push::default().id(id);
     for (position, text) in [(INPUT, "evil"), (ID, "b"), (QUEUE, "other")] {
-        tasks.push_with(Field::from("work"), id("a")).await?;
-        change(&bob, "a", move |task| {
+        let task = tasks.push(Field::from("work")).await?;
+        change(&bob, task.id(), move |task| {
             with(task, vec![(position, text.into())])
         })
         .await?;

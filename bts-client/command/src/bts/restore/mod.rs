@@ -34,7 +34,7 @@ pub(crate) struct Restore {
 }
 
 impl Restore {
-    /// `settings` are those of this computer's client, and need not exist.
+    /// `settings` are those of this computer's client, and need not exist unless the user has named them.
     pub(crate) fn run(&self, settings: &Path, output: &Output) -> Result<Exit, Failure> {
         let saved = Backup::open(&self.file).map_err(failure)?;
         let planned = self.plan(&saved, settings, output)?;
@@ -71,8 +71,14 @@ impl Restore {
     fn plan(&self, saved: &Backup, settings: &Path, output: &Output) -> Result<Cluster, Failure> {
         let file = Cluster::load(&self.cluster);
         let file = file.map_err(|error| Failure::new(Exit::Usage, error))?;
-        let client = Config::load(settings).ok();
-        let client = client.map(|config| config.cluster().unchanged());
+        let client = match Config::load(settings) {
+            Ok(config) => Some(config.cluster().unchanged()),
+            Err(error) if settings != Config::default_path() => return Err(error.into()),
+            Err(_) => {
+                output.message("this computer has no usable client, so changes after the backup count only if the cluster file has them");
+                None
+            }
+        };
         let sources = Sources::new(saved.cluster().unchanged(), file.unchanged(), client);
         let plan = sources.plan(self.choices);
         let differences = sources.differences(plan.as_ref().ok());

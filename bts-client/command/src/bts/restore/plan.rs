@@ -48,19 +48,17 @@ pub(super) enum Conflict {
 }
 
 impl Sources {
-    /// Ignores `client` unless it knows a change that the others lack.
+    /// Ignores `client` unless it knows a change after the backup. The number of the file proves nothing, because a rehearsal of a
+    /// restore gives it a number above all later changes.
     pub(super) fn new(
         backup: ConfigurationChange,
         file: ConfigurationChange,
         client: Option<ConfigurationChange>,
     ) -> Self {
-        let is_newest = |client: &ConfigurationChange| {
-            let follows = |other: &ConfigurationChange| client.number > other.number;
-            client.cluster == backup.cluster
-                && follows(&backup)
-                && (file.cluster != backup.cluster || follows(&file))
+        let is_later = |client: &ConfigurationChange| {
+            client.cluster == backup.cluster && client.number > backup.number && *client != file
         };
-        let client = client.filter(is_newest);
+        let client = client.filter(is_later);
         Self {
             backup,
             file,
@@ -400,7 +398,7 @@ mod tests {
         };
         assert_eq!(clients(0, source(6, &[1])), keys(&[1]));
         assert_eq!(clients(0, source(4, &[1])), keys(&[1, 2]));
-        assert_eq!(clients(7, source(6, &[1])), keys(&[1, 2]));
+        assert_eq!(clients(7, source(6, &[1])), keys(&[1]));
         let foreign = ConfigurationChange {
             cluster: ClusterId([2; 32]),
             ..source(6, &[1])

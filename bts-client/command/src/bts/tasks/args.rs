@@ -38,7 +38,7 @@ pub(crate) enum Command {
     /// is then saved as FILE.bts-new, and its input counts as failed.
     ///
     /// The tasks leave the queue when the command ends, even if it is interrupted. It may sleep for an hour. With --job, the
-    /// tasks and their results stay without it, and the same command continues the job later, on any host.
+    /// tasks and their results stay without it, and the same command continues the job later, on any host with this client key.
     Map(MapOptions),
     /// Run a program for each task of a queue. Start this command on any number of hosts
     ///
@@ -157,7 +157,7 @@ pub(crate) enum Command {
         queue: String,
         #[arg(required_unless_present = "job", value_name = "ID")]
         ids: Vec<String>,
-        /// Remove all tasks of this job instead, and stop the running ones
+        /// Remove all tasks of this job instead, and stop the running ones. CLIENT/NAME names the job of another client
         #[arg(long, value_name = "NAME", conflicts_with = "ids")]
         job: Option<String>,
     },
@@ -169,7 +169,7 @@ pub(crate) enum Command {
 pub(crate) struct MapOptions {
     pub(super) queue: String,
     /// Keep the tasks and their results under this name, for a week after each has finished. With the same inputs, continue
-    /// the job that has this name
+    /// the job that has this name. CLIENT/NAME continues the job of another client
     #[arg(long, value_name = "NAME")]
     pub(super) job: Option<String>,
     /// How long the results of the job stay [default: 604800, a week]

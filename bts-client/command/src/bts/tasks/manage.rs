@@ -106,8 +106,9 @@ pub(super) async fn remove_job(queue: &Queue, job: &str, output: &Output) -> Res
     match queue.remove_job(job).await? {
         0 => {
             let name = queue.name();
-            let message =
-                format!("queue {name:?} has no job {job:?}: `bts tasks ls` lists the jobs");
+            let message = format!(
+                "queue {name:?} has no job {job:?}: `bts tasks ls` lists the jobs, and CLIENT/NAME names that of another client"
+            );
             Err(Failure::new(Exit::Usage, message))
         }
         removed => Change::Remove.report_all(queue, removed, output).await,

@@ -94,7 +94,7 @@ pub(super) async fn run(
         bar: bar.clone(),
         output: *output,
         failed: 0,
-        job: options.job.clone().map(|it| (it, 0)),
+        job: options.job.as_deref().map(first_id),
         silent: BTreeMap::new(),
         has_warned: false,
         has_warned_of_command: false,
@@ -156,6 +156,12 @@ async fn start(
     );
     above(bar, || output.message(&message));
     Ok(map)
+}
+
+/// Returns the two parts of the first id of the job `NAME` or `CLIENT/NAME`.
+fn first_id(job: &str) -> (String, u64) {
+    let name = job.split_once('/').map_or(job, |(_, name)| name);
+    (name.into(), 0)
 }
 
 fn interruption(options: &MapOptions) -> Failure {

@@ -18,7 +18,6 @@ use std::ffi::OsString;
 
 use bts_client::tasks::{QueueInfo, Tasks};
 use bts_client::{Client, Field, Space};
-use futures_util::future::OptionFuture;
 
 pub(crate) use args::Command;
 
@@ -55,14 +54,7 @@ pub(crate) async fn run(
         } => {
             let queue = reading(queue, *checked || receipt.is_some());
             let files = overwrite.apply(args::files_of(&[], returns));
-            let queue = queue.with_files(files.clone());
-            let waiting = results::wait(&queue, ids, &files, receipt.as_deref(), output);
-            let naming = OptionFuture::from(
-                returns
-                    .is_empty()
-                    .then(|| results::name_files(&queue, &ids[0], output)),
-            );
-            tokio::join!(biased; naming, waiting).1
+            results::wait(queue, ids, &files, receipt.as_deref(), output).await
         }
         Command::Logs { queue, id, follow } => {
             logs::run(client, &named(queue).task(id), *follow, output).await

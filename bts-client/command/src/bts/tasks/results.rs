@@ -1,6 +1,8 @@
 //! `bts tasks wait` and `bts tasks results`: print results, which stay in the queue.
 
 use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::Write;
 use std::path::Path;
 use std::pin::pin;
 use std::time::Duration;
@@ -22,8 +24,27 @@ use crate::pipe;
 const CONCURRENT: usize = 16;
 /// How long `wait` waits before it checks that the queue has a worker.
 const QUIET_TIME: Duration = Duration::from_secs(2);
+/// The paths of files that a process has open.
+const DESCRIPTORS: [&str; 4] = ["/dev/stdout", "/dev/stderr", "/dev/fd", "/proc/self/fd"];
 
 pub(super) async fn wait(
+    queue: Queue,
+    ids: &[String],
+    files: &Files,
+    receipt: Option<&Path>,
+    output: &Output,
+) -> Result<Exit, Failure> {
+    let queue = queue.with_files(files.clone());
+    let naming = async {
+        if !files.has_returns() {
+            name_files(&queue, &ids[0], output).await;
+        }
+    };
+    let printing = print_ends(&queue, ids, files, receipt, output);
+    tokio::join!(biased; naming, printing).1
+}
+
+async fn print_ends(
     queue: &Queue,
     ids: &[String],
     files: &Files,
@@ -36,7 +57,7 @@ pub(super) async fn wait(
             "a receipt is for one task, so give one id",
         ));
     }
-    check_destinations(queue, ids, files).await?;
+    check_destinations(queue, ids, files, receipt).await?;
     let wait = |id| async move { (id, queue.task(id).ended().await) };
     let mut results = stream::iter(ids).map(wait).buffered(CONCURRENT);
     let note = async {
@@ -84,10 +105,15 @@ pub(super) async fn wait(
     }
 }
 
-/// Fails if two of these tasks would return the same file.
-async fn check_destinations(queue: &Queue, ids: &[String], files: &Files) -> Result<(), Error> {
+/// Fails if two of these tasks would return the same file, or one would return the file of the receipt.
+async fn check_destinations(
+    queue: &Queue,
+    ids: &[String],
+    files: &Files,
+    receipt: Option<&Path>,
+) -> Result<(), Failure> {
     let ids = BTreeSet::from_iter(ids);
-    if ids.len() < 2 || !files.has_returns() {
+    if !files.has_returns() || (ids.len() < 2 && receipt.is_none()) {
         return Ok(());
     }
     // An input that is too large to be shown can be no part of a name.
@@ -96,15 +122,23 @@ async fn check_destinations(queue: &Queue, ids: &[String], files: &Files) -> Res
         Ok::<_, Error>(info.input.unwrap_or(info.id.into()))
     };
     let inputs = stream::iter(ids).map(input).buffered(CONCURRENT);
-    files.check_destinations(&inputs.try_collect::<Vec<_>>().await?)
+    let inputs: Vec<_> = inputs.try_collect().await?;
+    if let Some(path) = receipt.filter(|path| files.would_return(&inputs[0], path)) {
+        let why = "the task returns a file with this name: choose another one for the receipt";
+        return Err(Failure::cannot("write", path, why));
+    }
+    Ok(files.check_destinations(&inputs)?)
 }
 
 fn save_receipt(files: &Files, path: &Path, json: &[u8]) -> Result<(), Failure> {
-    // Writing to a pipe or a terminal destroys nothing.
-    if path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
-        return std::fs::write(path, json).map_err(|error| Failure::cannot("write", path, error));
+    let is_descriptor = DESCRIPTORS.iter().any(|prefix| path.starts_with(prefix));
+    if !is_descriptor && !path.metadata().is_ok_and(|metadata| !metadata.is_file()) {
+        return Ok(files.save(path, json)?);
     }
-    Ok(files.save(path, json)?)
+    // Appending to a pipe, a terminal or a file that the shell has opened destroys nothing.
+    let opened = File::options().append(true).open(path);
+    let written = opened.and_then(|mut file| file.write_all(json));
+    written.map_err(|error| Failure::cannot("write", path, error))
 }
 
 /// Says on stderr who agrees, or why a task has no result.
@@ -133,7 +167,7 @@ fn print_outcome(
 }
 
 /// Tells a user who waits without `--return` that the task has files.
-pub(super) async fn name_files(queue: &Queue, id: &str, output: &Output) {
+async fn name_files(queue: &Queue, id: &str, output: &Output) {
     let returns = queue.task(id).info().await.map(|it| it.returns);
     if let Some(first) = returns.unwrap_or_default().first() {
         output.message(&format!(
@@ -194,12 +228,11 @@ pub(super) fn printed(
 ) -> Vec<u8> {
     match result {
         _ if output.json => json_line(json!({ name.0: field_value(name.1) }), result, verdict),
-        Ok(result)
-        | Err(Failed {
-            output: Some(result),
-            ..
-        }) => output.contents(result),
-        Err(_) => Vec::new(),
+        Ok(result) => output.contents(result),
+        Err(failed) => match &failed.output {
+            Some(result) => output.contents(result),
+            None => Vec::new(),
+        },
     }
 }
 

@@ -58,7 +58,22 @@ fn restore_from_a_stale_cluster_file_grants_more_only_on_request() -> Outcome {
 #[test]
 fn restore_keeps_an_exclusion_that_only_the_operator_remembers() -> Outcome {
     let mut site = start()?;
-    site.expect("ann backup all && ann admin change --remove eve", 0, "done");
+    // A rehearsal gives the cluster file a number above that of the exclusion.
+    let rehearse =
+        "cp cluster.toml copy.toml && ann restore all --cluster copy.toml --data-dir copy";
+    let exclude = "ann admin change --remove eve";
+    site.expect(
+        &format!("ann backup all && {rehearse} && {exclude}"),
+        0,
+        "done",
+    );
+    let stale = "restore all --cluster copy.toml --data-dir new --dry-run";
+    site.expect(
+        &format!("ann {stale} | tr -s ' '"),
+        0,
+        "yes yes no no client eve",
+    );
+    site.expect(&format!("bts --config typo.toml {stale}"), 2, "typo.toml");
     let shown = restore(&mut site, "")?;
     site.expect("eve rdp '(_)'", 4, "");
     assert!(shown.contains("yes yes no no client eve"), "{shown}");
