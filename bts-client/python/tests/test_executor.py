@@ -483,7 +483,7 @@ def test_protected_task_does_not_break_the_executor(other, name):
     with bts.connect(other) as mallory, bts.Executor(queue="q", space=name) as executor:
         future = executor.submit(abs, 1)
         mallory.space(name, takers=["producer"]).swap(["task", *[...] * 14], list)
-        assert not future.cancel() and executor.submit(abs, 2).cancel() and not future.done()
+        assert "removed the call" in str(future.exception()) and executor.submit(abs, 2).cancel()
         executor.terminate_workers()
 
 

@@ -112,10 +112,7 @@ impl Census {
         let (ordinary, checked, workers, dropped) = tokio::try_join!(
             count(tasks, &by, verify_ordinary),
             count(entry::template([]), &entry::COUNTED_BY, verify_checked),
-            count(presence::template(None), &[1], |_, found| presence::parse(
-                found
-            )
-            .map(drop)),
+            count(presence::template(None), &[1], verify_worker),
             drops::count(space),
         )?;
         let mut census = Self::default();
@@ -129,7 +126,7 @@ impl Census {
         for (fields, number) in workers {
             match &fields[..] {
                 [Field::Text(name)] if check_queue(name).is_ok() => {
-                    census.queue(name).workers = number
+                    census.queue(name).workers = number;
                 }
                 _ => skipped.add_unseen(number),
             }
@@ -171,6 +168,10 @@ fn verify_ordinary(space: &Space, found: &FoundVersion) -> Result<(), Junk> {
 
 fn verify_checked(space: &Space, found: &FoundVersion) -> Result<(), Junk> {
     entry::Entry::verify(&queue_of(space, found)?, found).map(drop)
+}
+
+fn verify_worker(_: &Space, found: &FoundVersion) -> Result<(), Junk> {
+    presence::parse(found).map(drop)
 }
 
 fn queue_of(space: &Space, found: &FoundVersion) -> Result<Queue, Junk> {

@@ -44,13 +44,13 @@ impl Skipped {
         }
     }
 
-    /// Counts a tuple that this client has written.
+    /// Counts a tuple of this writer.
     pub(crate) fn add(&mut self, writer: PublicKey, why: impl Display) {
         self.number += 1;
         self.example.get_or_insert_with(|| {
             let name = self.entries.shared.name_of(writer);
             let name = name.unwrap_or_else(|| writer.to_string());
-            format!("for example one of {name}: {why}")
+            format!("for example a tuple by {name}: {why}")
         });
     }
 

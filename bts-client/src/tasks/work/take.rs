@@ -112,7 +112,7 @@ async fn remove(worker: &Context, found: &FoundVersion, junk: Junk) -> Result<()
         let writer = queue.name_of(found.signer);
         tracing::warn!(
             removed,
-            "removing junk among the tasks, for example one of {writer}: {junk}"
+            "removing junk among the tasks, for example a tuple by {writer}: {junk}"
         );
     }
     Ok(())
