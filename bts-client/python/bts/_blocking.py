@@ -388,13 +388,13 @@ class Queue:
         For an input that has failed, the map raises `TaskError`, and you can read on. With `return_exceptions`, it yields the error.
 
         job: keep the tasks and their results under this name, without this process. The map submits all inputs when it starts.
-            The same call continues the job later, as ``CLIENT/NAME`` also for another client, and runs no finished input again. Other inputs under the same
+            The same call continues the job later, and ``CLIENT/NAME`` collects that of another client. It runs no finished input again. Other inputs under the same
             name raise `MalformedError`. Results stay for a week, unless `keep_results` says otherwise.
         """
         return Map(self, inputs, job, return_exceptions)._begin()
 
     def remove_job(self, job: str) -> int:
-        """Remove the tasks and results of a job, and return their number. Workers stop the running tasks."""
+        """Remove the tasks and results of this client's job, or of ``CLIENT/NAME``, and return their number. Workers stop the running tasks."""
         return cast(int, wait(self._native.remove_job(job)))
 
     def task(self, id: str) -> Handle:

@@ -3,8 +3,8 @@
 //! A job is nothing but its tasks. The task for the input at position `N` has the id `NAME:N`, so no crash and no second submitter can
 //! add it twice. Each task carries the hash of all inputs, so any one of them shows whether a job has the same inputs.
 //!
-//! A job belongs to the client key that has begun it. The tasks of other keys neither count nor occupy an id, unless the user names
-//! such a key. So no client can answer for a job, or block it, by using its name first.
+//! A job belongs to the client key that has begun it. The tasks of other keys neither count nor occupy an id. So no client can
+//! answer for a job, or block it, by using its name first. Another client can collect and run the tasks of a job, but adds none.
 
 use std::borrow::Borrow;
 use std::convert::Infallible;
@@ -60,10 +60,12 @@ impl<T: Serialize, R> Tasks<T, R> {
     /// Works like [`map`](Self::map), but the tasks form a *job*, which stays in the queue without this process. Once this
     /// call has returned, you may close the map or the laptop.
     ///
-    /// The same call continues the job, on any host with this client key. Another client names it as `CLIENT/NAME`. The call pushes the inputs that are missing, and returns all results. No finished
+    /// The same call continues the job, on any host with this client key: it pushes the inputs that are missing, and returns all results. No finished
     /// input runs again, and a failed one only after a [retry](Self::retry_failed). Each result stays for a week, or
     /// [as long as you say](Self::keep_results), or until you [remove the job](Self::remove_job). Each input is a task with the id
     /// `NAME:POSITION`, beginning with 0. This suits inputs that take seconds or more.
+    ///
+    /// The name `CLIENT/NAME` collects the job of another client. This pushes nothing, so a missing input counts as failed.
     ///
     /// Fails with [`Error::Invalid`] if the job has other inputs, if the named client has no such job, if the name would be no good
     /// [id](crate::tasks::Push::id), if an input cannot be stored, or if this handle is [owned](Self::owned) or keeps no results.
@@ -147,8 +149,12 @@ impl Job {
         })
     }
 
+    fn is_own(&self) -> bool {
+        self.submitter == self.tasks.queue.me()
+    }
+
     /// Pushes the inputs that are missing. Only the first steps have a timeout.
-    async fn submit(&mut self, inputs: Vec<Field>) -> Result<Vec<Target>, Error> {
+    async fn submit(&mut self, inputs: Vec<Field>) -> Result<Vec<Option<Target>>, Error> {
         self.tasks.queue.check_destinations(&inputs).await?;
         if self.is_new().await? {
             self.tasks.queue.check_files(&inputs).await?;
@@ -162,7 +168,7 @@ impl Job {
         self.tasks.queue = self.tasks.queue.without_timeout();
         let pushes = stream::iter(inputs).map(|it| self.push(it));
         handles.extend(pushes.buffered(CONCURRENT).try_collect::<Vec<_>>().await?);
-        let missing = handles.iter().filter(|it| it.is_new()).count();
+        let missing = handles.iter().flatten().filter(|it| it.is_new()).count();
         if 0 < missing && missing < handles.len() {
             tracing::warn!(
                 job = self.name,
@@ -170,7 +176,8 @@ impl Job {
                 "these inputs run now: they had not been submitted, have failed with older files, or their results have expired or were removed"
             );
         }
-        Ok(handles.into_iter().map(|it| it.target).collect())
+        let target = |handle: Option<Handle<Field>>| Some(handle?.target);
+        Ok(handles.into_iter().map(target).collect())
     }
 
     /// Returns whether the queue has no task of this job. Fails if the job has other inputs, or if the named client has none.
@@ -192,18 +199,20 @@ impl Job {
             entry::find(queue, entry::own_in_group(queue, &group)),
         )?;
         let name = &self.name;
-        if self.submitter != queue.me() && (ordinary.is_none() || self.tasks.check.is_some()) {
+        if !self.is_own() && (ordinary.is_none() || self.tasks.check.is_some()) {
             let submitter = queue.name_of(self.submitter);
-            let reason =
-                format!("{submitter} has no job {name:?} that another client can continue");
+            let reason = format!("{submitter} has no job {name:?} that another client can collect");
             return Err(Error::invalid("job")(reason));
         }
         let is_new = ordinary.is_none() && checked.is_none();
         if let Some(stranger) = stranger.get().filter(|_| is_new) {
             let stranger = queue.name_of(*stranger);
             tracing::warn!(
-                "beginning a job of this client: to continue that of {stranger} instead, name it as {stranger}/{name}"
+                "beginning a job of this client: to collect that of {stranger} instead, name it as {stranger}/{name}"
             );
+        }
+        if !self.is_own() {
+            return Ok(false);
         }
         if let Some(older) = &checked {
             check_job(&older.task.terms, &sample)?;
@@ -221,7 +230,7 @@ impl Job {
     /// Passes on the results of these tasks, which have these inputs.
     async fn run(
         &self,
-        targets: Vec<(Target, Field)>,
+        targets: Vec<(Option<Target>, Field)>,
         scope: &Scope,
         outputs: mpsc::Sender<Ended<Field>>,
         news: &News,
@@ -246,24 +255,30 @@ impl Job {
         }
     }
 
-    /// Pushes an input, unless the job has it.
-    async fn push(&self, (position, input): (usize, Field)) -> Result<Handle<Field>, Error> {
+    /// Pushes an input, unless the job has it. Returns `None` if the job of another client lacks it.
+    async fn push(
+        &self,
+        (position, input): (usize, Field),
+    ) -> Result<Option<Handle<Field>>, Error> {
         let task = Task {
             id: format!("{}:{position}", self.name),
             ..self.tasks.new_task(input)
         };
-        let rivals = Rivals::OwnAnd(self.submitter);
+        let rivals = Rivals::Only(self.submitter);
         // A read is far cheaper than a push that finds its id in use.
         if self.tasks.check.is_none()
             && let Some(older) = rivals.holder(&self.tasks.queue, &task.id).await?
             && Box::pin(self.keeps(&older, &task)).await?
         {
-            return self.tasks.older(older, &task).await;
+            return self.tasks.older(older, &task).await.map(Some);
+        }
+        if !self.is_own() {
+            return Ok(None);
         }
         loop {
             match Box::pin(self.tasks.push_unique(&task, rivals)).await {
                 Err(error) if is_interrupted(&error) => {}
-                pushed => return pushed,
+                pushed => return pushed.map(Some),
             }
         }
     }
@@ -275,7 +290,7 @@ impl Job {
         let Some(Changed { name, is_shared }) = queue.changed_file(older, &new.input).await? else {
             return Ok(true);
         };
-        let has_failed = |state| state == TaskState::Failed;
+        let has_failed = |state| state == TaskState::Failed && self.is_own();
         let removed = Found::from(older.clone()).change(queue, has_failed, Change::Remove);
         if removed.await? != Some(false) {
             return Ok(false);
@@ -294,11 +309,12 @@ impl Job {
 
     async fn read(
         &self,
-        (target, input): (Target, Field),
+        (target, input): (Option<Target>, Field),
         news: &News,
     ) -> Result<Ended<Field>, Error> {
         let queue = &self.tasks.queue.for_input(&input)?;
-        if let Some(found) = target.find(queue, "").await?
+        if let Some(target) = target
+            && let Some(found) = target.find(queue, "").await?
             && let Some(finished) = found.until_ended(queue).await?
             && let Some(ended) = news.read(queue, self.tasks.command, &finished).await?
         {

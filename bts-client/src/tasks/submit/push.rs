@@ -21,21 +21,20 @@ use crate::value::is_same_value;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Rivals {
     All,
-    /// This client key and that one, which may be the same.
-    OwnAnd(PublicKey),
+    Only(PublicKey),
 }
 
 impl Rivals {
-    fn include(self, queue: &Queue, task: &Stored) -> bool {
+    fn include(self, task: &Stored) -> bool {
         match self {
             Self::All => true,
-            Self::OwnAnd(other) => [queue.me(), other].contains(&task.submitter()),
+            Self::Only(submitter) => task.submitter() == submitter,
         }
     }
 
     /// Returns the task that has this id.
     pub(crate) async fn holder(self, queue: &Queue, id: &str) -> Result<Option<Stored>, Error> {
-        let is_rival = |task: &Stored| self.include(queue, task);
+        let is_rival = |task: &Stored| self.include(task);
         queue.find_among(queue.with_id(id), is_rival).await
     }
 }
@@ -61,7 +60,7 @@ pub(crate) async fn write_owned(
             Err(error) if is_temporary(&error) => {}
             written => return written,
         }
-        if let Some(written) = Rivals::OwnAnd(queue.me()).holder(queue, &task.id).await? {
+        if let Some(written) = Rivals::Only(queue.me()).holder(queue, &task.id).await? {
             return Ok(written.version);
         }
     }
@@ -156,7 +155,7 @@ impl Candidate for Ordinary<'_> {
 
     fn parse(&self, proposal: &FoundVersion) -> Option<Stored> {
         let stored = self.queue.verify(proposal).ok()?;
-        let is_rival = self.rivals.include(self.queue, &stored);
+        let is_rival = self.rivals.include(&stored);
         (is_rival && stored.task.run_of().is_none()).then_some(stored)
     }
 

@@ -51,7 +51,7 @@ pub(crate) enum Scope {
     All,
     /// Those that its own client has signed with this token.
     Owner(u64),
-    /// Those that its own client or the submitter has pushed for this job, and that have one of these inputs, which are lines or not, and have files or not.
+    /// Those that this submitter has pushed for this job, and that have one of these inputs, which are lines or not, and have files or not.
     Job {
         name: String,
         submitter: PublicKey,
@@ -195,11 +195,10 @@ impl Context {
         let group = self.setup.scope.group();
         let group = group.map(|it| (Position::Group, group_field(Some(&it))));
         let fields = group.into_iter().chain([(position, field.into())]);
-        let me = self.queue().me();
         let origin = match self.setup.scope {
-            Scope::Job { submitter, .. } if submitter == me => Origin::Creator(me),
-            Scope::Owner(_) => Origin::Creator(me),
-            Scope::Job { .. } | Scope::All => Origin::Any,
+            Scope::All => Origin::Any,
+            Scope::Owner(_) => Origin::Creator(self.queue().me()),
+            Scope::Job { submitter, .. } => Origin::Creator(submitter),
         };
         self.queue().work(fields).with_origin(origin)
     }

@@ -135,7 +135,7 @@ fn is_in_scope(worker: &Context, claimed: &Stored, input: &Parcel) -> bool {
     };
     let terms = &claimed.task.terms;
     let is_alike = terms.form == *form && terms.is_line == *are_lines;
-    let belongs = [worker.queue().me(), *submitter].contains(&claimed.submitter());
+    let belongs = claimed.submitter() == *submitter;
     belongs && is_alike && inputs.contains(&Fingerprint::of(&input.value))
 }
 

@@ -15,7 +15,7 @@ async fn job_outlives_its_submitter_and_runs_no_finished_input_again() -> Tested
     drop(first);
     client.close().await;
 
-    let tasks = connect_as("bob", "job").await.1.tasks::<u32, u32>("q");
+    let tasks = queue::<u32, u32>("job").await;
     // The submitter has crashed before it had pushed this input.
     assert!(tasks.task("night:7").remove_if(|_| true).await?);
     tasks
@@ -24,7 +24,7 @@ async fn job_outlives_its_submitter_and_runs_no_finished_input_again() -> Tested
         .await?
         .finish(vec![Outcome::Done(0)])
         .await?;
-    let mut again = tasks.map_job("alice/night", 0..20).await?;
+    let mut again = tasks.map_job("night", 0..20).await?;
     let runs = Arc::new(AtomicU32::new(0));
     let counted = Arc::clone(&runs);
     tokio::spawn(
@@ -42,9 +42,35 @@ async fn job_outlives_its_submitter_and_runs_no_finished_input_again() -> Tested
     again.close().await;
     assert_eq!(runs.load(Ordering::Relaxed), 19);
     assert_eq!(tasks.info().await?.jobs["night"].count(TaskState::Done), 20);
-    assert_eq!(tasks.remove_job("night").await?, 1);
-    assert_eq!(tasks.remove_job("alice/night").await?, 19);
+    assert_eq!(tasks.remove_job("night").await?, 20);
     assert_eq!(total(&tasks).await, 0);
+    Ok(())
+}
+
+#[tokio::test]
+async fn another_client_collects_a_job_that_it_names_and_adds_nothing() -> Tested {
+    let tasks = queue::<u32, u32>("job-collected").await;
+    let of_bob = connect_as("bob", "job-collected")
+        .await
+        .1
+        .tasks::<u32, u32>("q");
+    drop(tasks.map_job("night", [1, 2]).await?);
+    drop(of_bob.map_job("night", [7, 8]).await?);
+    assert!(tasks.task("night:1").remove_if(|_| true).await?);
+    let other_inputs = of_bob.map_job("alice/night", [7, 8]).await;
+    assert!(matches!(other_inputs, Err(Error::Invalid { .. })));
+
+    let mut job = of_bob.map_job("alice/night", [1, 2]).await?;
+    let local = of_bob.worker_for(&job).until_empty();
+    assert_eq!(local.run(async |number, _| number).await?.finished, 1);
+    assert_eq!(job.next().await.transpose()?, Some(1));
+    assert!(matches!(
+        job.next().await,
+        Some(Err(Error::InputFailed { .. }))
+    ));
+    assert_eq!(of_bob.remove_job("alice/night").await?, 1);
+    assert_eq!(of_bob.task("night:0").info().await?.worker, None);
+    assert_eq!(total(&tasks).await, 2);
     Ok(())
 }
 

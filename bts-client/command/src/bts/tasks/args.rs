@@ -169,7 +169,7 @@ pub(crate) enum Command {
 pub(crate) struct MapOptions {
     pub(super) queue: String,
     /// Keep the tasks and their results under this name, for a week after each has finished. With the same inputs, continue
-    /// the job that has this name. CLIENT/NAME continues the job of another client
+    /// the job that has this name. CLIENT/NAME collects the job of another client, and pushes nothing
     #[arg(long, value_name = "NAME")]
     pub(super) job: Option<String>,
     /// How long the results of the job stay [default: 604800, a week]
