@@ -112,7 +112,7 @@ async fn job_leaves_that_of_another_client_with_its_name_alone() -> Tested {
 
 #[tokio::test]
 async fn pages_of_another_client_hide_no_log() -> Tested {
-    let [alice, bob] = spaces("pages").await;
+    let (_cluster, [alice, bob]) = own_cluster().await?;
     let tasks: Texts = alice.tasks("q");
     let task = tasks.push("a".to_owned()).await?;
     let worker = tasks.worker().until_empty();
@@ -160,10 +160,7 @@ async fn listing_does_not_visit_the_queues_that_junk_names() -> Tested {
 
 #[tokio::test]
 async fn more_names_than_a_count_may_have_stop_no_job_and_no_listing() -> Tested {
-    // So much data would slow down the tests that share a cluster.
-    let cluster = bts_cluster::Cluster::start(1, &["alice", "bob"])?;
-    let alice = open(&cluster, "alice", "s").await.1.with_timeout(PATIENCE);
-    let bob = open(&cluster, "bob", "s").await.1.with_timeout(PATIENCE);
+    let (_cluster, [alice, bob]) = own_cluster().await?;
     let tasks: Texts = alice.tasks("q");
     let task = with(tuple_of(&bob, "junk").await?, vec![(STAGE, "held".into())]);
     let named = |number: u32| {

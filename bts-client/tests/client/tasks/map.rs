@@ -29,7 +29,9 @@ async fn map_input_that_is_declined_holds_up_no_other_of_its_batch() -> Tested {
 
 #[tokio::test]
 async fn map_batches_short_inputs_and_gives_each_its_own_outcome() {
-    let tasks = queue::<u64, u64>("map").await;
+    // The size of a batch follows from the time that it takes, which includes a round trip.
+    let (_cluster, [space, _]) = own_cluster().await.expect("a cluster");
+    let tasks = space.tasks::<u64, u64>("q");
     let runs = Arc::new(Mutex::new(Vec::new()));
     let noted = Arc::clone(&runs);
     let worker = tasks.clone().backoff(SHORT).worker();

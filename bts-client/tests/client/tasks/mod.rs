@@ -15,6 +15,7 @@ use std::time::Duration;
 use bts_client::tasks::{Handle, TaskState, Tasks};
 use bts_client::template::Pattern;
 use bts_client::{Client, Field, Space, Template, Tuple};
+use bts_cluster::Cluster;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -50,6 +51,14 @@ async fn connect(space: &str) -> (Client, Space) {
 async fn connect_as(name: &str, space: &str) -> (Client, Space) {
     let (client, space) = open(&CLUSTER, name, space).await;
     (client, space.with_timeout(PATIENCE))
+}
+
+/// Returns a cluster of one replica, with the spaces of alice and bob. It is for tests that cause much load, or need quick answers.
+async fn own_cluster() -> Tested<(Cluster, [Space; 2])> {
+    let cluster = Cluster::start(1, &["alice", "bob"])?;
+    let space = async |name| open(&cluster, name, "s").await.1.with_timeout(PATIENCE);
+    let spaces = [space("alice").await, space("bob").await];
+    Ok((cluster, spaces))
 }
 
 async fn queue<T, R>(space: &str) -> Tasks<T, R> {
