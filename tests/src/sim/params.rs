@@ -61,7 +61,7 @@ pub struct RunParams {
     /// How often a client's process is replaced by a new one with the same client key. Runs with phases replace none. If this is
     /// not 0, all correct clients that still run close at the end of the run.
     pub successors: u64,
-    /// Number of [outages](super::outages) with which the fault stage begins. Runs with phases have none.
+    /// Number of outages (see `outages.rs`) with which the fault stage begins. Runs with phases have none.
     pub outages: u64,
     /// Whether clients also use keys, TTLs and watches.
     pub has_keys: bool,
