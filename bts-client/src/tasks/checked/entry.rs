@@ -14,7 +14,7 @@ use crate::access::{Access, now_ms};
 use crate::error::Error;
 use crate::tasks::record::tuple::{Junk, Position, group_field, propose};
 use crate::tasks::record::{Group, check_queue};
-use crate::tasks::store::{Decided, Queue, Signed, access_of, hash_of_access, junk};
+use crate::tasks::store::{Decided, Queue, Signed, hash_of_access, junk, verify_access};
 use crate::tuple::Field;
 
 /// The positions by which checked tasks are counted: the queue, the state and the group.
@@ -118,10 +118,7 @@ impl Entry {
         if found.author().as_ref() != found.id.creator() || check_queue(&queue.name).is_err() {
             return Err(Junk::Malformed);
         }
-        let access = access_of(found);
-        if task.terms.access != hash_of_access(&access) {
-            return Err(Junk::OtherAccess);
-        }
+        let access = verify_access(found, &task.terms)?;
         Ok(Self {
             version: found.id.clone(),
             hash: found.hash,

@@ -22,7 +22,7 @@ mod tests;
 mod trust;
 
 pub(crate) use queue::{
-    Applied, CONCURRENT, OWNER, OWNER_FIELDS, Queue, Stored, access_of, check_owner,
-    is_interrupted, is_temporary, next_step, patiently, recheck_after,
+    Applied, CONCURRENT, OWNER, OWNER_FIELDS, Queue, Stored, check_owner, is_interrupted,
+    is_temporary, next_step, patiently, recheck_after,
 };
-pub(crate) use trust::{Decided, Signed, hash_of_access};
+pub(crate) use trust::{Decided, Signed, hash_of_access, verify_access};

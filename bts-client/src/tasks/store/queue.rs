@@ -428,14 +428,6 @@ pub(crate) fn next_step(stored: &Stored, event: &Event, me: PublicKey) -> Step {
     next
 }
 
-pub(crate) fn access_of(found: &FoundVersion) -> Access {
-    let attributes = found.attributes.as_ref();
-    Access {
-        read: attributes.and_then(|it| it.read.clone()),
-        take: attributes.and_then(|it| it.take.clone()),
-    }
-}
-
 /// Returns whether a long pause of this client or of the cluster has ended an operation. It can take no effect from now on.
 pub(crate) fn is_interrupted(error: &Error) -> bool {
     matches!(error.reason(), Error::Forgotten | Error::UploadStalled)

@@ -15,7 +15,7 @@ use ed25519_dalek::{Signature, Signer, SigningKey, VerifyingKey};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest as _, Sha256};
 
-use super::queue::{Queue, Stored, access_of};
+use super::queue::{Queue, Stored};
 use crate::access::{Access, now_ms};
 use crate::tasks::record::tuple::{Junk, Storage, json};
 use crate::tasks::record::{Status, Task, Terms};
@@ -62,10 +62,7 @@ impl Queue {
     /// Reads a task, a run or a proposal of this queue, if a client has submitted it.
     pub(crate) fn verify(&self, found: &FoundVersion) -> Result<Stored, Junk> {
         let task = self.verify_tuple(&found.id, &found.tuple)?;
-        let access = access_of(found);
-        if task.terms.access != hash_of_access(&access) {
-            return Err(Junk::OtherAccess);
-        }
+        let access = verify_access(found, &task.terms)?;
         Ok(Stored {
             version: found.id.clone(),
             hash: found.hash,
@@ -230,6 +227,19 @@ impl Digest {
         let verified = verifier.verify_strict(&message(self, signed), &signature);
         verified.is_ok().then_some(PublicKey(*key))
     }
+}
+
+/// Returns the access lists of a version, if they are those that its terms name.
+pub(crate) fn verify_access(found: &FoundVersion, terms: &Terms) -> Result<Access, Junk> {
+    let attributes = found.attributes.as_ref();
+    let access = Access {
+        read: attributes.and_then(|attributes| attributes.read.clone()),
+        take: attributes.and_then(|attributes| attributes.take.clone()),
+    };
+    if terms.access != hash_of_access(&access) {
+        return Err(Junk::OtherAccess);
+    }
+    Ok(access)
 }
 
 /// Returns the value for [`Terms::access`].
