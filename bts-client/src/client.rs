@@ -415,7 +415,7 @@ impl Shared {
         function: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Error> {
         self.check_process()?;
-        let done = self.runtime.spawn_blocking(function).await;
+        let done = host::blocking(&self.runtime, function).await;
         crate::calls::note_progress();
         done.map_err(|error| match error.try_into_panic() {
             Ok(panic) => std::panic::resume_unwind(panic),

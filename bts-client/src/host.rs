@@ -7,6 +7,7 @@
 
 use std::fmt::Debug;
 use std::future::poll_fn;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
@@ -19,7 +20,9 @@ use futures_util::future::Either;
 use rand::distr::{Distribution, StandardUniform};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
+use tokio::task::JoinError;
 
 tokio::task_local! {
     static HOST: Arc<dyn SimulatedHost>;
@@ -33,6 +36,8 @@ pub trait SimulatedHost: Debug + Send + Sync {
     fn since_1970(&self) -> Duration;
     /// Returns new random bytes.
     fn seed(&self) -> [u8; 32];
+    /// Returns the directory that stands for `~/.local/state/bts`.
+    fn state_dir(&self) -> PathBuf;
     /// Is ready unless the process sleeps or has crashed.
     fn poll_awake(&self, context: &mut Context<'_>) -> Poll<()>;
     /// Begins to connect to all replicas.
@@ -71,6 +76,22 @@ pub fn within<F: Future>(
 /// Returns the current host, if it is simulated.
 pub(crate) fn simulated() -> Option<Arc<dyn SimulatedHost>> {
     HOST.try_with(Arc::clone).ok()
+}
+
+/// Returns the directory in which the library keeps state for the user of this host.
+pub(crate) fn state_dir() -> PathBuf {
+    simulated().map_or_else(bts_link::xdg::state_dir, |host| host.state_dir())
+}
+
+/// Runs a function that may wait for the disk on a thread of this runtime. A simulated host has no other thread.
+pub(crate) async fn blocking<T: Send + 'static>(
+    runtime: &Handle,
+    function: impl FnOnce() -> T + Send + 'static,
+) -> Result<T, JoinError> {
+    match simulated() {
+        Some(_) => Ok(function()),
+        None => runtime.spawn_blocking(function).await,
+    }
 }
 
 /// Lets a future that is about to be spawned run on the current host.

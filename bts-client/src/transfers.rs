@@ -1,13 +1,10 @@
-//! What a client and its handles keep for the transfers of large values, and requests about files to all replicas.
+//! What a client and its handles keep for the transfers of large values.
 
 use std::fmt;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use bts_core::file::{FileReply, FileRequest};
 use bts_link::FileLink;
-use futures_util::Stream;
-use futures_util::stream::FuturesUnordered;
 
 use crate::mutex::lock;
 
@@ -35,16 +32,4 @@ impl Transfers {
     pub(crate) fn close(&self) {
         lock(&self.links).take();
     }
-}
-
-/// Sends a request on each link. Yields the position of each link with its reply, or with `None` if its connection has ended.
-pub(crate) fn ask_all(
-    links: &[FileLink],
-    request: &FileRequest,
-) -> impl Stream<Item = (usize, Option<FileReply>)> + Unpin + use<> {
-    let ask = |(position, link): (usize, &FileLink)| {
-        let reply = link.request(request.clone());
-        async move { (position, reply.await.ok()) }
-    };
-    FuturesUnordered::from_iter(links.iter().enumerate().map(ask))
 }

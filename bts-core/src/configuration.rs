@@ -14,6 +14,9 @@ use crate::hash::{Digest, Domain, FileId, Hasher};
 use crate::ids::{ClusterId, PublicKey, ReplicaId, SpaceName};
 use crate::quorum::{ClusterSize, ClusterSizeError};
 
+/// The name under which the policy lists a space, or `None` for all spaces that it does not list.
+pub(crate) type Zone = Option<SpaceName>;
+
 /// The clients that have a right.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Allow {
@@ -148,9 +151,28 @@ impl Policy {
         self.named(space).map_or(&self.others, |(_, rules)| rules)
     }
 
+    pub(crate) fn zone_of(&self, space: &SpaceName) -> Zone {
+        self.named(space).map(|(name, _)| name.clone())
+    }
+
+    /// Returns how many of `total` bytes a zone may use, given what the zones use. Half of the total is divided equally among the
+    /// zones. The other half is for the zones that need it first.
+    pub(crate) fn zone_limit<'a>(
+        &self,
+        zone: &Zone,
+        total: u64,
+        used: impl Iterator<Item = (&'a Zone, u64)>,
+    ) -> u64 {
+        let half = total / 2;
+        let share = half / (self.spaces.len() as u64 + 1);
+        let others = used.filter(|(other, _)| *other != zone);
+        let borrowed = others.map(|(_, bytes)| bytes.saturating_sub(share));
+        share + half.saturating_sub(borrowed.sum())
+    }
+
     /// Returns the name and the rules under which the policy lists a space. The spaces `s#keys` and `s#files` belong to `s`,
     /// unless the policy names them.
-    pub(crate) fn named(&self, space: &SpaceName) -> Option<(&SpaceName, &SpacePolicy)> {
+    fn named(&self, space: &SpaceName) -> Option<(&SpaceName, &SpacePolicy)> {
         let own = self.spaces.get_key_value(space);
         own.or_else(|| self.spaces.get_key_value(space.base()))
     }

@@ -104,7 +104,12 @@ impl Evidence {
             }
             Kind::Promise => self.conflict_of(|it: PromisePayload| (it.id, it.ballot)),
             Kind::Entry => self.conflict_of(|entry: EntryPayload| (entry.id, Ballot::ZERO)),
-            Kind::Take | Kind::Snapshot | Kind::Inherited | Kind::Approval | Kind::Wish => None,
+            Kind::Take
+            | Kind::Snapshot
+            | Kind::Inherited
+            | Kind::Approval
+            | Kind::Wish
+            | Kind::Storage => None,
         }
     }
 

@@ -97,8 +97,8 @@ pub enum Domain {
     KeyName = 14,
     /// A tuple that replicas report to a watch.
     Watched = 15,
-    /// The blocks of a large value, and the name of its file.
-    Block = 16,
+    /// The name of the file of a large value.
+    FileName = 16,
 }
 
 /// A hash that is being computed. It covers the length of each part, so two different lists of parts have different hashes.

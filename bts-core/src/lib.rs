@@ -15,6 +15,7 @@ pub mod generation;
 pub mod hash;
 pub mod ids;
 pub mod invalid;
+pub mod keeper;
 pub mod key;
 pub mod limits;
 pub mod message;

@@ -34,6 +34,22 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is in the state {{ $labels.state }}. Its /readyz says what to do."
 
+      - alert: BtsFilesLost
+        expr: bts_files{state="lost"} > 0
+        for: 2m
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} finds {{ $value }} files on no replica. Start all replicas, and see `bts status`."
+
+      - alert: BtsFileRepairStalled
+        expr: bts_file_bytes{state="lacking"} > 0 and delta(bts_file_bytes{state="lacking"}[5m]) >= 0
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} lacks {{ $value | humanize1024 }}B of files, and does not catch up. Erase no disk."
+
       - alert: BtsReplicaNotReady
         expr: bts_ready == 0 unless ignoring (state) bts_state{state="standby"} == 1
         for: 15m

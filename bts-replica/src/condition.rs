@@ -3,7 +3,7 @@
 use bts_core::peer_wals::WalVerdict;
 use bts_core::reconfiguration::Condition;
 
-use crate::files::Keeper;
+use crate::files::Files;
 use crate::monitor::Monitor;
 use crate::reconfiguration::History;
 use crate::shared::Shared;
@@ -19,7 +19,7 @@ pub(crate) fn condition(
     history: &History,
     is_young: bool,
     running: &Shared,
-    files: &Keeper,
+    files: &Files,
     monitor: &Monitor,
 ) -> Condition {
     let (sizes, capacity, lacks_capacity) = {
@@ -42,7 +42,7 @@ pub(crate) fn condition(
         expected_pause_ms: expected_pause.as_millis() as u64,
         has_lost_records: *running.wal_verdict.borrow() == WalVerdict::Rejected,
         lacks_capacity,
-        is_copying_files: files.is_copying(),
+        is_copying_files: files.summary().inherited.files > 0,
         wants_renewal: is_due && running.started.elapsed() >= settings.generation,
         allows_stop: !is_young && !is_last,
     }

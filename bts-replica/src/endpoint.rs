@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 use crate::condition::condition;
 use crate::connection::{HELLO_BYTES_MAX, NoHello, Waiting, read_hello, reply_and_close, serve};
 use crate::event_log::EventKind;
-use crate::files::Keeper;
+use crate::files::Files;
 use crate::handshake::{CHANGING, check_cluster};
 use crate::host::Host;
 use crate::monitor::Monitor;
@@ -42,7 +42,7 @@ pub(crate) struct ServerState {
     /// The replica. `None` while it replays its log, has stopped, or is on standby.
     pub(crate) running: Option<Arc<Shared>>,
     pub(crate) began: Began,
-    pub(crate) files: Arc<Keeper>,
+    pub(crate) files: Arc<Files>,
 }
 
 /// When the current generation began at this replica.

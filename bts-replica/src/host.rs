@@ -98,7 +98,8 @@ impl Host {
         self.lacks_room_for_change = sizes
             .zip(limit)
             .is_some_and(|(it, limit)| it.lacks_room_for_change(limit.archived));
-        self.capacity = sizes.map(|it| Capacity::of(total(it), settings));
+        let division = sizes.and_then(|_| history.divide_disk());
+        self.capacity = division.map(|division| Capacity::of(division.store_bytes, settings));
         self.is_disk_filling = sizes.is_some_and(|it| is_filling(it, total(it)));
     }
 }

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use crate::driver::{Driver, Opened};
 use crate::endpoint::{Began, Endpoint, ServerState, listen};
-use crate::files::Keeper;
+use crate::files::Files;
 use crate::host::{Capacity, keep_measuring};
 use crate::monitor::{Monitor, Phase, serve_http};
 use crate::peers::keep_connected;
@@ -57,7 +57,7 @@ pub async fn run<M: StateMachine>(
     let handshakes = SessionRegistry::new(settings.connections);
     let (mut reconfiguration, history) = recover(settings, &monitor).await?;
     let history = Arc::new(history);
-    let files = Keeper::new(Arc::clone(&history), monitor.host.subscribe());
+    let files = Files::open(Arc::clone(&history), monitor.host.subscribe());
     let mut keeping = JoinSet::new();
     keeping.spawn(Arc::clone(&files).run());
     let state = watch::Sender::new(ServerState {
@@ -262,8 +262,9 @@ impl Process {
         instructions: &mut Instructions<'_, impl Future<Output = ()> + Unpin>,
     ) -> Result<(Option<Instruction>, M), RunError> {
         self.enter(Phase::Replaying);
-        let mut settings = self.state.borrow().history.settings.clone();
-        let opened = open_store(&mut settings)?;
+        let history = Arc::clone(&self.state.borrow().history);
+        let mut settings = history.settings.clone();
+        let opened = open_store(&mut settings, &history)?;
         let incarnation = opened.incarnation;
         let shared = Arc::new(Shared::new(settings, incarnation));
         log_identity(&shared, incarnation);
@@ -271,7 +272,7 @@ impl Process {
         let factory = MachineFactory { options, make };
         let mut driver = Driver::start(shared.clone(), opened, factory, self.monitor.clone())?;
         driver.paused_ttls = self.paused_ttls.take();
-        driver.anchors.keeper = Some(Arc::clone(&self.state.borrow().files));
+        driver.files = Some(Arc::clone(&self.state.borrow().files));
         self.state.send_modify(|state| {
             state.running = Some(shared.clone());
             if matches!(state.began, Began::NotYet) {
@@ -350,7 +351,7 @@ fn allow_all_files() {
 }
 
 /// Opens the store of the current configuration. Sets the clients' quota, whose default depends on the store's disk space.
-fn open_store(settings: &mut Settings) -> Result<Opened, StoreError> {
+fn open_store(settings: &mut Settings, history: &History) -> Result<Opened, StoreError> {
     let quota = settings.storage.stored_bytes_per_client;
     let Durability::Sync(data_dir) = &settings.durability else {
         if let Some(quota) = quota {
@@ -371,7 +372,12 @@ fn open_store(settings: &mut Settings) -> Result<Opened, StoreError> {
     let (mut store, found) = DiskStore::open(&dir, &owner)?;
     log_state_at_open(&dir, &store, &found);
     let limit = data_dir.store_limit(settings);
-    let capacity = Capacity::of(store.limit_disk_space(limit)?, settings);
+    let most = store.limit_disk_space(limit)?;
+    let division = history.divide_disk();
+    let capacity = Capacity::of(
+        division.map_or(most, |division| division.store_bytes),
+        settings,
+    );
     settings.limits.stored_bytes_per_client = capacity.quota_bytes;
     settings.limits.store_bytes = capacity.store_bytes;
     Ok(Opened {

@@ -43,10 +43,10 @@ pub(crate) const CLIENT_BYTES_MIN: u64 = 1 << 20;
 ///
 /// [limits]                                  # optional, like each setting below
 /// waiting_bytes_per_client = 16777216       # memory for the waiters and absence checks of one client key
-/// store_bytes = 8589934592                  # default: a third of the memory; at most the disk divided by n+4
+/// store_bytes = 8589934592                  # default: a third of the memory; at most half of the disk divided by n+4
 /// stored_bytes_per_client = 2147483648      # quota of a client key in a zone; default: about a tenth of store_bytes
-/// file_bytes = 500000000000                 # disk space for files; default: half of what the store does not need
-/// file_bytes_per_client = 100000000000      # quota of a client key for files; default: half of file_bytes
+/// file_bytes = 500000000000                 # room for uploads; default and maximum: about half of what the store does not need
+/// file_bytes_per_client = 100000000000      # quota of a client key for files in a zone; default: half of file_bytes
 /// sessions = 4096                           # connected client sessions
 /// sessions_per_client = 256                 # connected sessions of one client key
 ///
@@ -97,7 +97,7 @@ pub struct StorageLimits {
     pub store_bytes: Option<u64>,
     /// Bytes that one client key may have stored.
     pub stored_bytes_per_client: Option<u64>,
-    /// Disk space for the files of all clients, and of one client key.
+    /// Disk space for the files of all clients, and of one client key in one zone.
     pub file_bytes: Option<u64>,
     #[allow(missing_docs)]
     pub file_bytes_per_client: Option<u64>,

@@ -76,6 +76,21 @@ tests:
         exp_samples:
           - { labels: '{alertname="BtsDiskSlow", instance="c"}', value: 1 }
 
+  - name: files are lost or not repaired, and a repair that gets on raises no alert
+    interval: 1m
+    input_series:
+      - { series: 'bts_files{job="bts", instance="a", state="lost"}', values: 2x12 }
+      - { series: 'bts_files{job="bts", instance="b", state="lost"}', values: 0x12 }
+      - { series: 'bts_file_bytes{job="bts", instance="b", state="lacking"}', values: 9000x12 }
+      - { series: 'bts_file_bytes{job="bts", instance="c", state="lacking"}', values: 9000-100x12 }
+      - { series: 'bts_file_bytes{job="bts", instance="d", state="lacking"}', values: 0x12 }
+    promql_expr_test:
+      - expr: count by (alertname, instance, peer) (ALERTS{alertstate="firing"})
+        eval_time: 12m
+        exp_samples:
+          - { labels: '{alertname="BtsFilesLost", instance="a"}', value: 1 }
+          - { labels: '{alertname="BtsFileRepairStalled", instance="b"}', value: 1 }
+
   - name: slow trends
     interval: 1m
     input_series:

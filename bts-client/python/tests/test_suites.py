@@ -119,7 +119,7 @@ def test_scikit_learn_with_a_large_array(config, client):
     with joblib.parallel_config(backend="bts", n_jobs=2):
         assert values() == expected
         # The array is stored once.
-        assert 0 < sum(size for _, _, size in client.space("default#files").rd_all("file", ..., ...)) < 2 * X.nbytes
+        assert 0 < sum(size for _, _, size, _ in client.space("default#files").rd_all("file", ..., ..., ...)) < 2 * X.nbytes
     bts.joblib._idle = bts.joblib._Idle()
 
 

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use bts_core::codec::DATA_VERSION;
 use bts_core::reconfiguration::RestoreError;
 
+use super::lost::LostFile;
 use crate::admin::AdminError;
 
 /// Why a backup or a restore failed.
@@ -21,6 +22,11 @@ pub enum BackupError {
     Unavailable,
     #[error("too few replicas deliver the files of large values: see `bts status`, and try again")]
     FilesUnavailable,
+    #[error(
+        "no backup was made, because files are lost: see `When files are lost` in docs/operations.md{}",
+        String::from_iter(.0.iter().map(|file| format!("\n  {file}")))
+    )]
+    FilesLost(Vec<LostFile>),
     #[error("{} exists: name a new file", .0.display())]
     Exists(PathBuf),
     #[error("{} is not a complete backup", .0.display())]

@@ -1,6 +1,6 @@
 //! The file of a backup: a line that names the format, and then parts. Each part has its hash (32 bytes), its length (8 bytes,
 //! big-endian) and its bytes. The first part is the header. Then come the large values, each with its name in place of a hash, and
-//! the manifest and the chunks of an initial state.
+//! the manifest and the chunks of an initial state. The part of a lost value that the operator has left out is empty.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -64,11 +64,12 @@ impl Writer {
             .map_err(failed(&self.path))
     }
 
-    /// Removes everything from this offset on.
-    pub(super) fn truncate(&mut self, offset: u64) -> Result<(), BackupError> {
-        let cut = self.file.as_file().set_len(offset);
-        let moved = cut.and_then(|()| self.file.seek(SeekFrom::Start(offset)));
-        moved.map(drop).map_err(failed(&self.path))
+    /// Replaces the last part, which begins at `start`, by the note that the backup lacks this value.
+    pub(super) fn omit_value(&mut self, file: &FileRef, start: u64) -> Result<(), BackupError> {
+        let cut = self.file.as_file().set_len(start);
+        let moved = cut.and_then(|()| self.file.seek(SeekFrom::Start(start)));
+        moved.map_err(failed(&self.path))?;
+        self.add(omission_of(file), &[])
     }
 
     /// Makes the file durable under its name. Returns its length.
@@ -124,12 +125,18 @@ impl Backup {
     }
 
     /// Returns the bytes of a large value, as a replica stores them.
-    pub(super) fn stored(&self, value: &FileRef) -> Option<impl Read> {
+    pub(super) fn stored(&self, value: &FileRef) -> Result<impl Read, Unreadable> {
         let part = part_of(value);
+        let offset = self.offsets.get(&part).ok_or(Unreadable(part))?;
         let mut file = &self.file;
         // If this fails, the wrong bytes show.
-        let _ = file.seek(SeekFrom::Start(*self.offsets.get(&part)?));
-        Some(file.take(part.length))
+        let _ = file.seek(SeekFrom::Start(*offset));
+        Ok(file.take(part.length))
+    }
+
+    /// Returns whether the operator has made the backup without this value.
+    pub(super) fn omits(&self, value: &FileRef) -> bool {
+        self.has(omission_of(value))
     }
 
     /// Returns the cluster of which this is a backup.
@@ -161,6 +168,13 @@ fn part_of(value: &FileRef) -> FileId {
     FileId {
         hash: value.name(),
         length: value.root.stored_bytes(),
+    }
+}
+
+fn omission_of(value: &FileRef) -> FileId {
+    FileId {
+        length: 0,
+        ..part_of(value)
     }
 }
 

@@ -2,7 +2,8 @@
 //!
 //! A file stays for as long as a small tuple in the space `NAME#files` names it, its *anchor*. No client has to clean up, because the
 //! TTL of an entry can start when another entry, its *parent*, is removed. During the upload, the anchor is a lease, which
-//! expires if the writer dies. Afterwards, the parent of the anchor is the tuple with the reference.
+//! expires if the writer dies. Afterwards it has the signatures of the replicas that have stored the file, and its parent is the tuple
+//! with the reference.
 
 pub(crate) mod reference;
 pub(crate) mod source;
@@ -13,9 +14,9 @@ use std::time::Duration;
 
 use bts_core::client::{Draft, TakeCallback};
 use bts_core::content::NewTuple;
-use bts_core::file::Root;
+use bts_core::file::{Anchor, Root};
 use bts_core::ids::{ContentHash, PublicKey, VersionId};
-use bts_core::template::{Origin, Template};
+use bts_core::template::{Origin, Pattern, Template};
 use futures_util::{StreamExt, TryStreamExt, stream};
 
 use crate::access::{Access, WriteOptions};
@@ -27,7 +28,7 @@ use crate::lease::Lease;
 use crate::tuple::{Field, Tuple, TupleError};
 use reference::{Reference, bytes_of, is_reference, referenced_bytes};
 use source::{Bytes, FileKey, Source};
-use transfer::{Reader, Unread};
+use transfer::{Reader, Stored, Unread};
 
 /// Number of anchors of one tuple that the client changes at the same time.
 const CONCURRENT: usize = 16;
@@ -45,8 +46,10 @@ const ROOM_PAUSE: Duration = Duration::from_secs(1);
 pub(crate) struct Upload {
     anchor: Attached,
     lease: Lease,
-    /// The replicas of which a quorum has stored the file.
-    replicas: Vec<PublicKey>,
+    stored: Stored,
+    /// The bytes and the TTL of the lease, in case the upload has to be repeated.
+    source: Arc<Source>,
+    lease_ttl: Option<Duration>,
 }
 
 /// The lease of an upload in progress, and the anchor that it leaves when it is dropped. So an interrupted upload can resume.
@@ -135,10 +138,10 @@ async fn try_upload(
     let by_length = FILE_TTL + Duration::from_secs(root.length / BYTES_PER_SECOND_OF_TTL);
     let mut leasing = space.clone();
     leasing.lease_ttl = lease_ttl.or(Some(by_length.min(Lease::TTL_MAX)));
-    let written = Lease::write(&leasing, root.anchor_tuple()).await;
+    let written = Lease::write(&leasing, Anchor::lease(root)).await;
     let (entry, lease) = written.map_err(stalled)?;
     let lost = lease.lost();
-    let lingering = anchor_options(&leasing, None).apply(root.anchor_tuple());
+    let lingering = anchor_options(&leasing, None).apply(Anchor::lease(root));
     let mut unfinished = Unfinished(Some((lease, lingering)));
     let sent = tokio::select! {
         biased;
@@ -147,13 +150,15 @@ async fn try_upload(
     };
     let is_interrupted = matches!(sent, Err(Error::Timeout { .. } | Error::Closed));
     let lease = unfinished.0.take_if(|_| !is_interrupted);
-    let replicas = sent?;
+    let stored = sent?;
     let (lease, _) = lease.expect("the upload was not interrupted");
     let space = space.clone();
     Ok(Upload {
         anchor: Attached { space, entry, root },
         lease,
-        replicas,
+        stored,
+        source: Arc::clone(source),
+        lease_ttl,
     })
 }
 
@@ -311,18 +316,26 @@ impl Upload {
         self
     }
 
-    /// Keeps the file until this version of an entry is removed. Success proves that the anchor has not expired.
-    pub(crate) async fn attach(self, parent: VersionId) -> Result<Attached, Error> {
-        let space = &self.anchor.space;
-        let last = anchor_options(space, Some(parent)).apply(self.anchor.root.anchor_tuple());
-        let ended = self.lease.end(Some(last), space.timeout).await;
-        ended.map_err(stalled)?;
-        // New replicas may have looked for the file before the old ones had it.
-        if space.shared.cluster().configuration().keys() != self.replicas {
+    /// Keeps the file until this version of an entry is removed. Success proves that the file is stored.
+    pub(crate) async fn attach(mut self, parent: VersionId) -> Result<Attached, Error> {
+        loop {
+            let space = &self.anchor.space;
+            let stored = Anchor::tuple(self.anchor.root, &self.stored.certificate);
+            let stored = anchor_options(space, Some(parent.clone())).apply(stored);
+            let Err(error) = self.lease.end(Some(stored), space.timeout).await else {
+                return Ok(self.anchor);
+            };
+            let is_outdated =
+                *space.shared.cluster().configuration().signing_context() != self.stored.context;
+            if !is_outdated || !matches!(error, Error::Refused { .. }) {
+                return Err(stalled(error));
+            }
+            // A renewal or a change has voided the signatures. The replicas that hold the file only sign again.
+            let repeated = try_upload(space, self.lease_ttl, &self.source, true);
+            let repeated = Box::pin(repeated).await?;
             self.anchor.discard_in_background();
-            return Err(Error::UploadStalled);
+            self = repeated;
         }
-        Ok(self.anchor)
     }
 }
 
@@ -336,7 +349,7 @@ impl Attached {
 
     /// Removes an anchor to which no tuple will refer. If this fails, it disappears with its parent.
     pub(crate) async fn discard(self) {
-        let anchor = Template::from(self.root.anchor_tuple());
+        let anchor = Template::new(vec![Pattern::Any; Anchor::FIELDS]);
         let anchor = anchor.with_origin(Origin::Entry(Box::new(self.entry.at(0))));
         let _ = self.space.take(anchor, false, TakeCallback::any()).await;
     }

@@ -8,8 +8,10 @@ use std::sync::{Arc, Mutex};
 use bts_core::file::{BLOCK_BYTES, Block, ChainBuilder, FILE_BYTES_MAX, Links, Root};
 use chacha20::ChaCha20;
 use chacha20::cipher::{KeyIvInit, StreamCipher};
+use tokio::runtime::Handle;
 
 use crate::error::Error;
+use crate::host;
 use crate::mutex::lock;
 
 /// Encrypts one file. The file needs no tag, because its root always travels with this key in an authenticated value.
@@ -108,7 +110,7 @@ impl Source {
         };
         match *self.bytes {
             Bytes::Memory(_) => read(),
-            _ => tokio::task::spawn_blocking(read)
+            _ => host::blocking(&Handle::current(), read)
                 .await
                 .unwrap_or(Err(Error::Closed)),
         }

@@ -8,14 +8,18 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use bts_core::configuration::Configuration;
+use bts_core::crypto::sign::SigningContext;
 use bts_core::file::{
-    BLOCK_BYTES, Chain, FileRef, FileRefusal, FileReply, FileReport, FileRequest, absent_at,
+    BLOCK_BYTES, Chain, FileRef, FileRefusal, FileReply, FileReport, FileRequest, Lacking,
+    StorageCertificate, StorageSignature,
 };
 use bts_core::ids::{PublicKey, ReplicaId, VersionId};
 use bts_core::message::Refused;
 use bts_core::quorum::reached_by;
+use bts_core::verified::Verifier;
 use bts_link::cluster::Cluster;
-use bts_link::{Download, FileLink};
+use bts_link::{Download, FileLink, ask_all};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use sha2::{Digest, Sha256};
@@ -34,7 +38,7 @@ use crate::entries::Entries;
 use crate::error::{Effect, Error};
 use crate::host;
 use crate::mutex::lock;
-use crate::transfers::{Progress, ask_all};
+use crate::transfers::Progress;
 
 /// The pause after a failure doubles within these limits.
 const PAUSE_MIN: Duration = Duration::from_millis(10);
@@ -47,22 +51,37 @@ const QUOTA_KNOWN_FOR: Duration = Duration::from_secs(60);
 /// Number of blocks that wait for the reader.
 const BLOCKS_AHEAD: usize = 8;
 
-/// The disk space that large values and the files of tasks use, in all spaces together.
+/// The disk space that large values and the files of tasks use, in all zones together.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct FileUsage {
     /// The bytes that are charged to this client, if any are. Operators see all clients, or the 256 with the most bytes.
     pub clients: BTreeMap<PublicKey, u64>,
-    /// The bytes that each client may use.
+    /// The bytes that each client may use in each zone.
     pub quota_bytes: u64,
 }
 
 /// Why the bytes of a file are not there.
 #[derive(Debug)]
 pub(crate) enum Unread {
-    /// A quorum says that the file does not exist, or that this client may not read it.
+    /// The file does not exist, is lost, or this client may not read it.
     Absent,
     Failed(Error),
+}
+
+/// The signatures of a quorum that has stored a file.
+#[derive(Debug)]
+pub(super) struct Stored {
+    pub(super) certificate: StorageCertificate,
+    /// The replicas and the initial state for which the signatures count.
+    pub(super) context: SigningContext,
+}
+
+/// A file that is to be sent to all replicas.
+struct Sending {
+    anchor: VersionId,
+    source: Arc<Source>,
+    may_be_stored: bool,
 }
 
 /// Reads one file.
@@ -182,20 +201,24 @@ fn show_progress(entries: &Entries, blocks: u64, length: u64) {
     }
 }
 
-/// Sends a file until a quorum has stored it. Returns the replicas of that configuration. `may_be_stored` saves the bytes of a short file
+/// Sends a file until a quorum has stored it. `may_be_stored` saves the bytes of a short file
 /// that the replicas probably have.
 pub(super) async fn send(
     entries: &Entries,
     anchor: VersionId,
     source: Arc<Source>,
     may_be_stored: bool,
-) -> Result<Vec<PublicKey>, Error> {
+) -> Result<Stored, Error> {
     let own = entries.clone();
+    let upload = Sending {
+        anchor,
+        source,
+        may_be_stored,
+    };
     let sending = async move {
         loop {
-            let upload = (&anchor, &source, may_be_stored);
-            if let Some(replicas) = send_to_all(&own, upload).await? {
-                return Ok(replicas);
+            if let Some(stored) = send_to_all(&own, &upload).await? {
+                return Ok(stored);
             }
         }
     };
@@ -203,31 +226,32 @@ pub(super) async fn send(
 }
 
 /// Returns `None` if the configuration ends first.
-async fn send_to_all(
-    entries: &Entries,
-    upload: (&VersionId, &Arc<Source>, bool),
-) -> Result<Option<Vec<PublicKey>>, Error> {
+async fn send_to_all(entries: &Entries, upload: &Sending) -> Result<Option<Stored>, Error> {
     let (cluster, links) = links(&entries.shared);
     let configuration = cluster.configuration();
     let size = configuration.size();
-    let length = upload.1.root().length;
+    let length = upload.source.root().length;
     let standings = Vec::from_iter(links.iter().map(|_| Mutex::new(Standing::default())));
     let mut senders = FuturesUnordered::new();
-    for (link, standing) in links.iter().zip(&standings) {
-        senders.push(send_to(link, upload, standing));
+    for ((replica, link), standing) in configuration.replicas().zip(&links).zip(&standings) {
+        let signed = send_to((configuration, replica), link, upload, standing);
+        senders.push(async move { (replica, signed.await) });
     }
+    let mut certificate = StorageCertificate::default();
     let mut checks = interval(CHECK_EVERY);
     let mut reached = 0;
-    while links.len() - senders.len() < size.quorum() {
+    while certificate.0.len() < size.quorum() {
         tokio::select! {
             biased;
-            Some(stored) = senders.next() => {
-                stored?;
+            Some((replica, signature)) = senders.next() => {
+                certificate.0.insert(replica, signature?);
                 continue;
             }
             _ = checks.tick() => {}
         }
-        if entries.shared.cluster().configuration().number() != configuration.number() {
+        let latest = Arc::clone(entries.shared.cluster().configuration());
+        if (latest.number(), latest.genesis()) != (configuration.number(), configuration.genesis())
+        {
             return Ok(None);
         }
         let now = Vec::from_iter(standings.iter().map(|it| *lock(it)));
@@ -242,7 +266,10 @@ async fn send_to_all(
     }
     calls::note_progress();
     show_progress(entries, u64::MAX, length);
-    Ok(Some(configuration.keys().into()))
+    Ok(Some(Stored {
+        certificate,
+        context: *configuration.signing_context(),
+    }))
 }
 
 /// Fails if more than `spare` replicas refuse for a reason that does not pass at once. One of them is then correct.
@@ -265,13 +292,19 @@ fn check_refusals(standings: &[Standing], spare: usize) -> Result<(), Error> {
     }
 }
 
-/// Sends a file to one replica, until it has stored it.
+/// Sends a file to one replica, until it has signed for it in this configuration.
 async fn send_to(
+    (configuration, replica): (&Arc<Configuration>, ReplicaId),
     link: &FileLink,
-    (anchor, source, may_be_stored): (&VersionId, &Arc<Source>, bool),
+    upload: &Sending,
     standing: &Mutex<Standing>,
-) -> Result<(), Error> {
+) -> Result<StorageSignature, Error> {
+    let Sending { anchor, source, .. } = upload;
     let root = source.root();
+    let is_valid = |signature: StorageSignature| {
+        let verifier = Verifier::new(Arc::clone(configuration));
+        signature.is_valid(&verifier, replica, anchor, root)
+    };
     let put = |block| {
         let anchor = anchor.clone();
         link.request(FileRequest::Put {
@@ -281,7 +314,7 @@ async fn send_to(
         })
     };
     // `None` until the replica has said which block it needs.
-    let mut next = (root.blocks() == 1 && !may_be_stored).then_some(0);
+    let mut next = (root.blocks() == 1 && !upload.may_be_stored).then_some(0);
     let mut pending = VecDeque::new();
     let mut pause = PAUSE_MIN;
     loop {
@@ -294,9 +327,9 @@ async fn send_to(
         }
         let (sent, reply) = pending.pop_front().unwrap_or_else(|| (None, put(None)));
         let answer = match reply.await {
-            Ok(FileReply::Stored) => {
+            Ok(FileReply::Stored(signature)) if is_valid(signature) => {
                 *lock(standing) = Standing::accepted(root.blocks());
-                return Ok(());
+                return Ok(signature);
             }
             Ok(FileReply::Has(blocks)) if sent < Some(blocks) && blocks < root.blocks() => {
                 *lock(standing) = Standing::accepted(blocks);
@@ -367,7 +400,7 @@ async fn receive(
     while !chain.is_complete() {
         let (cluster, links) = links(&entries.shared);
         let configuration = cluster.configuration();
-        let is_absent = |it: &_| absent_at(it, configuration) >= configuration.size().quorum();
+        let is_absent = |lacking: &Lacking| lacking.is_missing(configuration);
         let mut download = Download::new(file.clone(), chain, links);
         while !download.chain().is_complete()
             && entries.shared.cluster().configuration().number() == configuration.number()
@@ -386,7 +419,12 @@ async fn receive(
             if is_absent(lacking) {
                 return Err(Unread::Absent);
             }
-            let answer = |key| lacking.get(key).map_or(Answer::None, |_| Answer::Accepted);
+            let answer = |key| {
+                lacking
+                    .0
+                    .get(key)
+                    .map_or(Answer::None, |_| Answer::Accepted)
+            };
             check_timeout(entries, configuration.keys().iter().map(answer))?;
             sleep(pause).await;
             pause = PAUSE_MAX.min(2 * pause);
@@ -396,26 +434,23 @@ async fn receive(
     Ok(())
 }
 
-/// Writes a stored file into a local one, whose name is for error messages. Returns the local file, and the SHA-256 hash of its bytes.
+/// Writes a stored file into a local one, whose name is for error messages. Also adds the bytes to `hash`, and returns both.
 pub(crate) async fn save(
     entries: &Entries,
     reference: Reference,
     (mut file, name): (File, &Path),
-) -> Result<(File, [u8; 32]), Unread> {
+    mut hash: Option<Sha256>,
+) -> Result<(File, Option<Sha256>), Unread> {
     let mut reader = Reader::start(entries, reference)?;
-    let mut hash = Sha256::new();
     while let Some(bytes) = reader.next().await? {
         let write = move || {
-            hash.update(&bytes);
+            hash.iter_mut().for_each(|hash| hash.update(&bytes));
             file.write_all(&bytes).map(|()| (file, hash))
         };
-        (file, hash) = entries
-            .shared
-            .blocking(write)
-            .await?
-            .map_err(Error::file("write", name))?;
+        let written = entries.shared.blocking(write).await?;
+        (file, hash) = written.map_err(Error::file("write", name))?;
     }
-    Ok((file, hash.finalize().into()))
+    Ok((file, hash))
 }
 
 /// Asks the replicas how much room files use.

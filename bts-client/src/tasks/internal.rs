@@ -13,6 +13,8 @@ use crate::calls;
 use crate::error::Error;
 use crate::space::Space;
 use crate::tuple::Field;
+#[cfg(feature = "admin")]
+use crate::tuple::Tuple;
 
 /// Returns whether queues use the tuples that have this first field and this number of fields.
 #[doc(hidden)]
@@ -30,6 +32,22 @@ pub fn is_internal(first: &Field, fields: usize) -> bool {
         OWNER => fields == OWNER_FIELDS,
         _ => false,
     }
+}
+
+/// Returns the queue and the id in a tuple that looks like a task or one of its runs. Nothing is verified.
+#[cfg(feature = "admin")]
+pub(crate) fn queue_and_id(task: &Tuple) -> Option<(&str, &str)> {
+    let text = |position: tuple::Position| match task.fields().get(position as usize)? {
+        Field::Text(text) => Some(text.as_str()),
+        _ => None,
+    };
+    let is_task = match text(tuple::Position::Kind)? {
+        TASK | RUN | PROPOSAL => task.arity() == FIELDS,
+        checked::CHECKED | checked::PROPOSAL => task.arity() == checked::FIELDS,
+        _ => false,
+    };
+    let names = text(tuple::Position::Queue).zip(text(tuple::Position::Id));
+    names.filter(|_| is_task)
 }
 
 /// Returns whether queues wait with this template. Those of workers match tasks and runs, so they name no first field.

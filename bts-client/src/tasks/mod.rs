@@ -80,6 +80,8 @@ pub use counts::{QueueInfo, StateCounts};
 pub use found::Ended;
 pub use handle::Handle;
 pub use info::TaskInfo;
+#[cfg(feature = "admin")]
+pub(crate) use internal::queue_and_id;
 pub use internal::{is_internal, is_internal_template};
 pub use logs::LogPart;
 pub use map::{Map, MapProgress};

@@ -39,6 +39,8 @@ pub enum Kind {
     Inherited = 8,
     /// The approval of a change, by an operator.
     Approval = 9,
+    /// The statement of a replica that it has stored a file.
+    Storage = 10,
 }
 
 /// The cluster and the configuration that signatures cover. Signatures of clients cover the cluster but not the configuration, so
@@ -66,6 +68,7 @@ impl SigningContext {
             | Kind::Commit
             | Kind::Promise
             | Kind::Snapshot
+            | Kind::Storage
             | Kind::Wish => self.configuration.0,
         };
         Hasher::new(Domain::Leaf)

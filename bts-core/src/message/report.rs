@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use super::AntiEntropyProgress;
 use crate::codec;
 use crate::evidence::Evidence;
+use crate::file::FileSummary;
 use crate::ids::{ClientId, PublicKey, ReplicaId, SpaceName};
 use crate::limits::{
     REPLICAS_MAX, REPORTED_LIMITS_MAX, REPORTED_PROBLEMS_MAX, REPORTED_WAITERS_MAX,
@@ -60,6 +61,8 @@ pub struct StatusReport {
     pub clock_ms: u64,
     /// The last pause since the process of the replica started. The driver adds it.
     pub last_pause: Option<Pause>,
+    /// The stored files that the replica holds and lacks. The driver adds it.
+    pub files: FileSummary,
     /// The progress of anti-entropy with each connected peer.
     pub anti_entropy: Vec<AntiEntropyProgress>,
 }
@@ -103,8 +106,14 @@ impl StatusReport {
     /// Returns whether the replica has caught up with `quorum - 1` connected peers. Together they form a quorum, so a correct one
     /// of them has stored each entry that was acknowledged before they connected.
     pub fn is_caught_up(&self, quorum: usize) -> bool {
-        let peers = self.anti_entropy.iter().filter(|peer| peer.is_caught_up);
-        peers.count() + 1 >= quorum
+        AntiEntropyProgress::is_caught_up(&self.anti_entropy, quorum)
+    }
+}
+
+impl AntiEntropyProgress {
+    /// See [`StatusReport::is_caught_up`].
+    pub(crate) fn is_caught_up(peers: &[Self], quorum: usize) -> bool {
+        peers.iter().filter(|peer| peer.is_caught_up).count() + 1 >= quorum
     }
 }
 

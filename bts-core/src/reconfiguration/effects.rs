@@ -80,7 +80,7 @@ pub enum Obstacle {
     #[error("the replica has restarted several times meanwhile: check its memory")]
     Restarts,
     #[error(
-        "the replica still copies files from the previous replicas, and no further one can be removed before: keep those running"
+        "the replica still lacks files from before the last change: keep the previous replicas running, and see `bts status`"
     )]
     CopyingFiles,
 }
@@ -199,7 +199,7 @@ pub struct Condition {
     pub has_lost_records: bool,
     /// The replica lacks disk space for a change. It wishes for no stop, but obeys the wishes of others.
     pub lacks_capacity: bool,
-    /// The replica has yet to copy files that it has inherited. It wishes for no change that removes a replica.
+    /// The replica has yet to copy files that it has inherited. It wishes for no change of the replicas.
     pub is_copying_files: bool,
     /// The generation has lasted long enough, and a renewal would free enough bytes.
     pub wants_renewal: bool,

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::merge::MergedState;
 use super::selection::Selection;
 use crate::content::{NewTuple, TakeRequest};
+use crate::file::Anchor;
 use crate::generation::Generation;
 use crate::ids::{ContentHash, EntryKind, KeyId};
 use crate::key;
@@ -17,9 +18,7 @@ impl MergedState {
         let mut next = ending.configuration().generation();
         next.number += 1;
         next.first_recent = ending.configuration().initial_generation();
-        let mut removed = RemovedRanges::from_ranges(std::mem::take(&mut self.removed));
-        self.drop_selected(ending, drops, &mut removed);
-        self.removed = removed.into_ranges().collect();
+        self.drop_selected(ending, drops);
         self.forget_before(next)
     }
 
@@ -35,16 +34,20 @@ impl MergedState {
     }
 
     /// Removes the selected replacements of tuples and values of logs, and deletes the selected keys as if they had expired.
-    fn drop_selected(
-        &mut self,
-        ending: &Verifier,
-        drops: &[Selection],
-        removed: &mut RemovedRanges,
-    ) {
+    pub(super) fn drop_selected(&mut self, ending: &Verifier, drops: &[Selection]) {
+        let mut removed = RemovedRanges::from_ranges(std::mem::take(&mut self.removed));
+        let (files, drops): (BTreeSet<_>, BTreeSet<_>) = drops
+            .iter()
+            .partition(|selection| matches!(selection, Selection::File(_)));
+        let is_selected_anchor = |swap: &TakeRequest| {
+            let anchor = files.first().and_then(|_| Anchor::written_by(swap));
+            anchor.is_some_and(|anchor| files.contains(&Selection::File(anchor.file.name())))
+        };
         let is_selected = |swap: &&Verified<TakeRequest>| {
-            let contains =
-                |it: &Selection| it.contains(&swap.id, &swap.client, swap.replacement_attributes());
-            !swap.deletes_key() && drops.iter().any(contains)
+            let contains = |it: &&Selection| {
+                it.contains(&swap.id, &swap.client, swap.replacement_attributes())
+            };
+            is_selected_anchor(swap) || (!swap.deletes_key() && drops.iter().any(contains))
         };
         let swaps = self.swapped.iter().filter_map(|id| self.last_take(id));
         for swap in swaps.filter(is_selected).cloned().collect::<Vec<_>>() {
@@ -63,6 +66,7 @@ impl MergedState {
             self.swapped.insert(id.next());
             self.recovered.insert(id, ending.unsigned(expiry));
         }
+        self.removed = removed.into_ranges().collect();
     }
 
     /// Forgets the deleted keys whose take requests are all old, and raises the floor above their versions. A key stays while its

@@ -3,7 +3,7 @@
 //! Merkle tree whose root is part of the new configuration. So replicas can verify old decisions without knowing earlier
 //! configurations.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::archive::{ArchiveWriter, List, Manifest, Note, ranges_in};
@@ -13,13 +13,12 @@ use super::selection::Selection;
 use crate::codec;
 use crate::configuration::{Configuration, Genesis};
 use crate::consensus::certificate::{QuorumCertificate, Statement, VoteKind};
-use crate::content::{Decision, EntryPayload, TakeRequest};
+use crate::content::{Decision, TakeRequest};
 use crate::crypto::batch::Tree;
-use crate::crypto::sign::{SignedBytes, SigningContext};
-use crate::file::{Anchor, FileRef};
+use crate::crypto::sign::SigningContext;
 use crate::generation::Generation;
-use crate::hash::{Domain, FileId, Hasher};
-use crate::ids::{Ballot, VersionId};
+use crate::hash::{Domain, Hasher};
+use crate::ids::Ballot;
 use crate::replica::Record;
 use crate::verified::{Verified, Verifier};
 
@@ -107,35 +106,6 @@ pub fn read_initial_state<E: From<Unreadable>>(
         ranges_in(&bytes).try_for_each(|entry| log(&Record::encode_entry(&bytes[entry])))?;
     }
     Ok(())
-}
-
-/// Returns the files that the anchors in an initial state name.
-pub fn anchored_files(state: FileId, files: &dyn Files) -> Result<BTreeSet<FileRef>, Unreadable> {
-    let manifest = Manifest::read(state, files)?;
-    let mut latest = BTreeMap::<VersionId, (u64, Option<Anchor>)>::new();
-    for signed in manifest.items::<SignedBytes>(List::Winners, files) {
-        let take = codec::decode_payload::<TakeRequest>(&signed?.payload).ok();
-        let Some(take) = take.filter(|it| it.id.space().holds_files()) else {
-            continue;
-        };
-        let id = take.id.next();
-        let anchor = take.replacement.and_then(|new| {
-            Anchor::in_version(&id, take.client, &new.tuple, new.attributes.as_ref())
-        });
-        let known = latest.entry(id.at(0)).or_default();
-        if id.version() > known.0 {
-            *known = (id.version(), anchor);
-        }
-    }
-    let mut anchors = Vec::from_iter(latest.into_values().filter_map(|it| it.1));
-    for signed in manifest.items::<SignedBytes>(List::Entries, files) {
-        let signed = signed?;
-        let entry = codec::decode_payload::<EntryPayload>(&signed.payload).ok();
-        anchors.extend(entry.and_then(|it| {
-            Anchor::in_version(&it.id, signed.signer, &it.tuple, it.attributes.as_ref())
-        }));
-    }
-    Ok(anchors.into_iter().map(|it| it.file).collect())
 }
 
 /// Returns the Merkle tree over the decisions with these winners.

@@ -8,7 +8,7 @@
 //! | The replicas agree on one change and one initial state, or on giving up. | `agreement.rs`, `attempt.rs`, `bounded_merge.rs` |
 //! | The new replicas fetch this state, and start. | `files.rs`, `source.rs` |
 //! | For a light change or a backup, the replicas only agree, and keep serving. | `light.rs` |
-//! | An operator merges snapshots into a backup, and starts the cluster again from it. | `backup.rs`, `restore.rs` |
+//! | An operator merges snapshots into a backup, and starts the cluster again from it. | `backup.rs`, `saved.rs`, `restore.rs` |
 //!
 //! [`Reconfigurer`] is the state machine that takes these steps. It runs beside the [`Replica`](crate::replica::Replica), which
 //! knows little about changes: after a full one, the driver stops the old `Replica`, and starts a new one.
@@ -20,6 +20,7 @@ mod attempt;
 mod backup;
 mod bounded_merge;
 mod change;
+mod copy_progress;
 mod effects;
 mod files;
 mod forget;
@@ -30,6 +31,7 @@ mod merge;
 mod merge_error;
 mod reconfigurer;
 mod restore;
+mod saved;
 mod selection;
 mod snapshot;
 mod snapshots;
@@ -44,15 +46,17 @@ pub use change::{
     ConfigurationChange, InvalidChange, Resumption, SignedChange, StopOutcome, Successor,
     Transition, Transitions,
 };
+pub use copy_progress::CopyProgress;
 pub use effects::{
     Action, ChangeReply, ChangeRequest, Condition, Input, Obstacle, Outputs, StopReport,
     StoppedStatus, Wish, Wishes,
 };
 pub use files::{Download, DownloadProgress, FileName, FileOp, Files, PartLength, Unreadable};
-pub use initial_state::{anchored_files, read_initial_state};
+pub use initial_state::read_initial_state;
 pub use merge::{MergedState, merge};
 pub use merge_error::MergeError;
 pub use reconfigurer::{Reconfigurer, Stored};
 pub use restore::{RestoreError, restore};
+pub use saved::SavedState;
 pub use selection::Selection;
 pub use snapshot::{Snapshot, sign_snapshot, write_snapshot};

@@ -376,13 +376,13 @@ impl Reconfigurer {
         approved.filter(|it| it.change.is_light(self.configuration()))
     }
 
-    /// Returns whether the approved change could remove the last correct replicas that have a file.
+    /// Returns whether the approved change could cut the replicas off from the last ones that have a file.
     fn waits_for_files(&self) -> bool {
-        let removes_one = |it: &SignedChange| {
-            let stays = |key: &PublicKey| it.change.replicas.iter().any(|it| it.key == *key);
-            !self.configuration().keys().iter().all(stays)
+        let has_other_replicas = |approved: &SignedChange| {
+            let next = approved.change.replicas.iter().map(|replica| &replica.key);
+            !next.eq(self.configuration().keys())
         };
-        self.condition.is_copying_files && self.approvals.approved.iter().any(removes_one)
+        self.condition.is_copying_files && self.approvals.approved.iter().any(has_other_replicas)
     }
 
     /// A serving replica polls all replicas while it has a wish.

@@ -7,16 +7,17 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
-use super::archive::{ArchiveWriter, List, Manifest, Note};
+use super::archive::{ArchiveWriter, List, Manifest};
 use super::files::{Files, Unreadable};
 use super::merge::MergedState;
+use super::saved::SavedState;
+use super::selection::Selection;
 use crate::configuration::{Configuration, Genesis};
 use crate::content::{Attributes, NewTuple, TakeRequest};
 use crate::generation::Generation;
 use crate::ids::{ContentHash, EntryKind, KeyId, PublicKey};
 use crate::key;
 use crate::time::Span;
-use crate::tombstones::RemovedRanges;
 use crate::verified::Verifier;
 
 /// 1 January 2026, as the time since 1970. Generations count the minutes since then, and versions the microseconds.
@@ -35,17 +36,20 @@ pub enum RestoreError {
 }
 
 /// Reads the initial state of `saved` from `backup`, and stores that of the new generation in `target`. `now` is the time since
-/// 1970. The backup is trusted: its signatures are not checked again.
+/// 1970. The backup is trusted: its signatures are not checked again. `omitted` selects the files that it lacks.
 pub fn restore(
     saved: &Arc<Configuration>,
     now: Span,
+    omitted: &[Selection],
     backup: &dyn Files,
     target: &dyn Files,
 ) -> Result<Genesis, RestoreError> {
-    let trusting = Verifier::assume_verified_signatures(Arc::clone(saved));
-    let manifest = saved.genesis().map(|it| Manifest::read(it.state, backup));
-    let manifest = manifest.transpose()?.unwrap_or_default();
-    let mut state = read_decisions(&manifest, &trusting, backup)?;
+    let SavedState {
+        trusting,
+        manifest,
+        decisions: mut state,
+    } = SavedState::read(saved, backup)?;
+    state.drop_selected(&trusting, omitted);
     let (micros, before) = (now.less(EPOCH).as_micros(), saved.generation());
     let number = (micros / MINUTE_MICROS).max(before.number + 1);
     let next = Generation {
@@ -70,32 +74,6 @@ pub fn restore(
     rewrite_replacements(&mut state, &trusting, next.key_floor);
     let next = state.forget_before(next);
     Ok(state.store(next, saved.signing_context(), target))
-}
-
-/// Reads everything of an initial state except its entries and watermarks.
-fn read_decisions(
-    manifest: &Manifest,
-    trusting: &Verifier,
-    files: &dyn Files,
-) -> Result<MergedState, Unreadable> {
-    let (mut state, mut removed) = (MergedState::default(), RemovedRanges::default());
-    for note in manifest.items(List::Notes, files) {
-        if let Note::Removed(session, ranges) = note? {
-            for (first, last) in ranges {
-                removed.insert_range(&session, first, last);
-            }
-        }
-    }
-    for take in manifest.items(List::Winners, files) {
-        let take = trusting.take_of_any_age(take?).ok();
-        state.decided.extend(take.map(|it| (it.id.clone(), it)));
-    }
-    state.swapped = state
-        .replacements()
-        .filter(|id| !removed.contains(id))
-        .collect();
-    state.removed = removed.into_ranges().collect();
-    Ok(state)
 }
 
 /// Ends the leases among the present replacements, and moves each key above `floor`. The new version of a key follows from an

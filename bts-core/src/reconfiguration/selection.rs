@@ -23,10 +23,13 @@ pub enum Selection {
         name_hash: Digest,
         below: u64,
     },
+    /// The stored anchors of the file with this [name](crate::file::FileRef::name). The tuples that refer to the file stay.
+    File(Digest),
 }
 
 impl Selection {
-    /// Returns whether this selects a version that `author` has written with these attributes.
+    /// Returns whether this selects a version that `author` has written with these attributes. Only its tuple shows whether a
+    /// version is an anchor, so this is false for a file.
     pub fn contains(
         &self,
         id: &VersionId,
@@ -58,7 +61,7 @@ impl Selection {
                     && key.name_hash == *name_hash
                     && key.index < *below
             }
-            (Self::Keys { .. }, EntryKind::Tuple) => false,
+            (Self::Keys { .. }, EntryKind::Tuple) | (Self::File(_), _) => false,
         }
     }
 }

@@ -35,8 +35,8 @@ use crate::crypto::sign::SignedBytes;
 use crate::file::Anchor;
 use crate::ids::{ClientId, ContentHash, Lsn, PublicKey, ReplicaId, RequestId, VersionId};
 use crate::message::{
-    ClientBody, ClientRequest, FetchReply, FetchTarget, PeerMessage, Refused, ReplyBody,
-    StatusReport, TakeMessage,
+    AntiEntropyProgress, ClientBody, ClientRequest, FetchReply, FetchTarget, PeerMessage, Refused,
+    ReplyBody, StatusReport, TakeMessage,
 };
 use crate::time::{Span, Time};
 use crate::{counters, key};
@@ -45,7 +45,7 @@ pub use context::DiskState;
 pub use expiry::RemainingTtls;
 pub use kernel::{BadRecord, DecodedRecord, Outgoing, Record, Unreplayable, WalReader};
 pub use options::{Limits, Options};
-pub use outputs::{Event, Outputs, Principal};
+pub use outputs::{EntryAnchors, Event, Outputs, Principal, Timeliness};
 pub use report::Charges;
 
 use context::{Context, Deferred, Need, PageRequest};
@@ -324,12 +324,18 @@ impl Replica {
         all.filter(|id| id.space().holds_files()).map(|id| id.at(0))
     }
 
-    /// Returns the anchors in the current version of an entry. There are several only if its creator is faulty.
-    pub fn anchors_in(&self, entry: &VersionId) -> Vec<Anchor> {
+    /// Returns the anchors in the current version of an entry.
+    pub fn anchors_in(&self, entry: &VersionId) -> EntryAnchors {
         let state = self.ctx.state();
         let current = state.current(entry);
         let contents = state.contents(&current);
-        contents.filter_map(|it| Anchor::of(&it)).collect()
+        EntryAnchors {
+            entry: entry.at(0),
+            anchors: contents
+                .filter_map(|content| Anchor::of(&content))
+                .collect(),
+            lsn: self.ctx.kernel.last_lsn(),
+        }
     }
 
     /// Returns the versions whose decisions are kept, and their winners.
@@ -650,9 +656,17 @@ impl Replica {
     }
 
     fn note_if_anchor(&mut self, id: &VersionId) {
-        if id.space().holds_files() {
-            self.ctx.effects.report(Event::AnchorChanged(id.at(0)));
+        if !id.space().holds_files() {
+            return;
         }
+        let passes = self.repair.anti_entropy.progress(self.ctx.connected);
+        let timeliness = if AntiEntropyProgress::is_caught_up(&passes, self.ctx.size.quorum()) {
+            Timeliness::Current
+        } else {
+            Timeliness::Late
+        };
+        let changed = Event::AnchorChanged(id.at(0), timeliness);
+        self.ctx.effects.report(changed);
     }
 
     /// Handles a decision that a peer has applied and logged.

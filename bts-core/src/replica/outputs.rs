@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use super::kernel::{Outgoing, Record};
 use super::timers::{Timer, Timers};
 use crate::evidence::Evidence;
+use crate::file::Anchor;
 use crate::ids::{ClientId, Lsn, ReplicaId, VersionId};
 use crate::invalid::InvalidMessage;
 use crate::time::Time;
@@ -46,7 +47,26 @@ pub enum Event {
         why: String,
     },
     /// The [anchors](super::Replica::anchors_in) in this entry may have changed. The change may not be durable yet.
-    AnchorChanged(VersionId),
+    AnchorChanged(VersionId, Timeliness),
+}
+
+/// When a replica has learnt of a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Timeliness {
+    Current,
+    /// The replica was catching up with its peers, so the change may be much older.
+    Late,
+}
+
+/// The anchors in the current version of an entry.
+#[derive(Clone, Debug)]
+pub struct EntryAnchors {
+    /// Version 0 of the entry.
+    pub entry: VersionId,
+    /// There are several only if its creator is faulty.
+    pub anchors: Vec<Anchor>,
+    /// The anchors are durable once this record is.
+    pub lsn: Lsn,
 }
 
 /// The effects of handlers that do not depend on the disk. Records and messages pass through the kernel.

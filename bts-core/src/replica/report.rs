@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::context::Context;
 use super::reads::Readers;
 use super::repair::Repair;
+use crate::file::FileSummary;
 use crate::ids::{ClientId, PublicKey, SpaceName};
 use crate::limits::{GROUPS_PER_PAGE_ENTRY, REPORTED_LIMITS_MAX};
 use crate::message::{NearLimit, SpacesPage, StatusReport};
@@ -57,6 +58,7 @@ pub(super) fn summary(ctx: &Context, readers: &Readers, repair: &Repair) -> Stat
         problems: Vec::new(),
         clock_ms: 0,
         last_pause: None,
+        files: FileSummary::default(),
         anti_entropy: repair.anti_entropy.progress(ctx.connected),
     }
 }

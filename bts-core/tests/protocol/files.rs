@@ -1,11 +1,12 @@
-//! Chains of blocks, anchors, and an exhaustive check of the rule by which a replica calls a file absent.
+//! Chains of blocks, and exhaustive checks of what readers and replicas conclude from `f` lies.
 
 use bts_core::configuration::{Configuration, Policy};
 use bts_core::file::{
-    BLOCK_BYTES, Block, Chain, ChainBuilder, FileRef, FileRefusal, FileReply, FileReport,
-    FileRequest, Inheritance, Lack, Lacking, Root, is_absent,
+    BLOCK_BYTES, Block, Chain, ChainBuilder, FileCount, FileRef, FileRefusal, FileReply,
+    FileReport, FileRequest, FileSummary, Lack, Lacking, Root, StorageSignature,
 };
 use bts_core::ids::{ClusterId, PublicKey};
+use bts_core::keeper::Limits;
 
 use crate::samples::{Named, Samples};
 
@@ -29,24 +30,34 @@ impl Samples {
                 },
             ),
             ("file.get", FileRequest::Get(file, 0)),
-            ("file.pin", FileRequest::Pin),
+            ("file.pin", FileRequest::Pin(7)),
+            ("file.unpin", FileRequest::Unpin),
             ("file.ask_report", FileRequest::Report),
         ]
     }
 
     pub(crate) fn file_replies(&self) -> Vec<Named<FileReply>> {
+        let count = |files, bytes| FileCount { files, bytes };
+        let summary = FileSummary {
+            held: count(9, 900_000),
+            arriving: count(4, 400),
+            lacking: count(3, 300),
+            inherited: count(2, 200),
+            lost: count(1, 100),
+        };
         let report = FileReport {
             used_bytes: vec![(*self.entry.id.origin(), 70_000)],
             quota_bytes: 1 << 30,
-            has_files: true,
-            uncopied_bytes: 9,
+            initial_generation: 7,
+            summary,
+            lost: vec![file(3).0.hash],
         };
         vec![
             ("file.has", FileReply::Has(2)),
-            ("file.stored", FileReply::Stored),
+            ("file.stored", FileReply::Stored(StorageSignature([7; 64]))),
             ("file.block", FileReply::Block(file(3).1.remove(0))),
             ("file.lacks", FileReply::Lacks(Lack::Absent)),
-            ("file.pinned", FileReply::Pinned(7)),
+            ("file.done", FileReply::Done),
             ("file.report", FileReply::Report(report)),
             (
                 "file.refused",
@@ -94,63 +105,60 @@ fn r813_chain_accepts_only_the_blocks_of_its_file() {
     assert!(!accepts(Root { length, ..root }, &blocks[..2]), "a prefix");
 }
 
-fn key(number: u32) -> PublicKey {
-    PublicKey([number as u8; 32])
+fn configuration(replicas: u8, faults: usize) -> Configuration {
+    let keys = (0..replicas).map(|number| PublicKey([number; 32]));
+    let policy = Policy::default();
+    Configuration::new(ClusterId([0; 32]), 0, keys.collect(), faults, policy).expect("a legal size")
 }
 
-fn configuration(first: u32) -> Configuration {
-    let keys = (first..first + 4).map(key).collect();
-    Configuration::new(ClusterId([0; 32]), 0, keys, 1, Policy::default()).expect("a configuration")
-}
-
-/// Returns all answers that may have arrived when the replicas in `correct_holders` have a file. Only liars call it absent.
-fn answers(replicas: u32, correct_holders: u32, liars: u32) -> impl Iterator<Item = Lacking> {
-    let sets = (0..1u32 << replicas).filter(move |it| it & correct_holders == 0);
-    sets.map(move |set| {
-        let answer = |it: u32| match liars >> it & 1 {
-            1 => (key(it), Lack::Absent),
-            _ => (key(it), Lack::Unsettled),
-        };
-        (0..replicas)
-            .filter(|it| set >> it & 1 == 1)
-            .map(answer)
-            .collect()
-    })
-}
-
-/// Replicas 0 to 3 have acknowledged a file, and then 0 to 4 of them are replaced. Each configuration has up to one liar.
-#[test]
-fn r815_no_correct_replica_calls_an_acknowledged_file_absent() {
-    let previous = configuration(0);
-    for replaced in 0..=4 {
-        let current = configuration(replaced);
-        let inherited = match replaced {
-            0 => Inheritance::Copied,
-            _ => Inheritance::From(&previous),
-        };
-        let is_tolerated = |liars: &u32| {
-            (liars & 0b1111).count_ones() <= 1 && (liars >> replaced).count_ones() <= 1
-        };
-        for liars in (0..1 << (replaced + 4)).filter(is_tolerated) {
-            for acknowledged in (0..16u32).filter(|it| it.count_ones() >= 3) {
-                let mut all = answers(replaced + 4, acknowledged & !liars, liars);
-                assert_eq!(all.find(|it| is_absent(it, &current, inherited)), None);
+/// Returns all combinations of answers from the replicas that lack a stored file or lie: all but `q-f`.
+fn answers(configuration: &Configuration) -> Vec<Lacking> {
+    let size = configuration.size();
+    let mut all = vec![Lacking::default()];
+    for key in &configuration.keys()[size.quorum() - size.faults()..] {
+        for silent in all.clone() {
+            for lack in [Lack::Absent, Lack::Behind, Lack::Lost] {
+                let mut answered = silent.clone();
+                answered.0.insert(*key, lack);
+                all.push(answered);
             }
         }
     }
-    let mut after_restore = answers(4, 0b0001, 0b0010);
-    assert!(!after_restore.any(|it| is_absent(&it, &previous, Inheritance::Unknown)));
+    all
 }
 
 #[test]
-fn r815_correct_replicas_suffice_to_call_a_file_absent() {
-    let (previous, current) = (configuration(0), configuration(2));
-    let from = Inheritance::From(&previous);
-    let mut lacking = Lacking::from([1, 2, 3, 4].map(|it| (key(it), Lack::Unsettled)));
-    assert!(is_absent(&lacking, &current, from));
-    // The replaced replicas are gone, but others have asked them before.
-    lacking.remove(&key(1));
-    assert!(!is_absent(&lacking, &current, from));
-    lacking.extend([3, 4].map(|it| (key(it), Lack::Absent)));
-    assert!(is_absent(&lacking, &current, from));
+fn r815_r817_nobody_gives_up_a_file_that_its_correct_signers_hold() {
+    for (replicas, faults) in [(1, 0), (4, 1), (5, 1), (6, 1), (7, 2), (8, 2)] {
+        let configuration = configuration(replicas, faults);
+        let last = configuration.keys().last().expect("a replica");
+        for mut lacking in answers(&configuration) {
+            assert!(!lacking.is_missing(&configuration) && !lacking.is_lost(&configuration));
+            // A replica that fetches the file does not ask itself.
+            if lacking.0.remove(last).is_some() {
+                assert!(!lacking.may_be_lost(&configuration), "{lacking:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn r815_r817_correct_replicas_suffice_to_call_a_file_absent_or_lost() {
+    let configuration = configuration(4, 1);
+    let from = |count, lack| {
+        let keys = configuration.keys().iter().take(count);
+        Lacking(keys.map(|key| (*key, lack)).collect())
+    };
+    assert!(from(3, Lack::Absent).is_missing(&configuration));
+    assert!(from(2, Lack::Behind).may_be_lost(&configuration));
+    assert!(from(3, Lack::Lost).is_lost(&configuration));
+    // The replica that is down may have the file.
+    assert!(!from(3, Lack::Lost).is_missing(&configuration));
+}
+
+/// Each of four replicas may accept uploads that only one other correct replica has charged for.
+#[test]
+fn r819_uploads_leave_room_for_all_stored_files() {
+    let size = configuration(4, 1).size();
+    assert_eq!(Limits::total_bytes_max(1000, size), 500);
 }

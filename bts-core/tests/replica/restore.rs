@@ -35,6 +35,7 @@ fn restored(seconds: u64) -> Result<World, RestoreError> {
     let genesis = restore(
         &saved.configuration,
         Span::from_millis(seconds * 1000),
+        &[],
         &backup,
         &files,
     )?;

@@ -4,7 +4,6 @@
 //! disconnects a client that does not read its answers. The driver drops messages if a peer's queue is full, because the protocol
 //! repeats them.
 
-mod anchors;
 mod answers;
 mod observing;
 mod spans;
@@ -17,6 +16,7 @@ use std::time::Duration;
 
 use bts_core::codec;
 use bts_core::ids::{ClientId, PublicKey, ReplicaId};
+use bts_core::keeper;
 use bts_core::message::PeerMessage;
 use bts_core::peer_wals::WalVerdict;
 use bts_core::replica::{Event, Input, Outgoing, Outputs, Principal, RemainingTtls, Unreplayable};
@@ -27,6 +27,7 @@ use bts_link::cluster::Cluster;
 use tokio::time::{Instant, sleep_until};
 
 use crate::event_log::EventKind;
+use crate::files::Files;
 use crate::handshake::WalPositions;
 use crate::monitor::Monitor;
 use crate::shared::{
@@ -36,7 +37,6 @@ use crate::state_machine::{MachineFactory, Start, StateMachine};
 use crate::store::StoreError;
 use crate::writer::Writer;
 
-use anchors::Anchors;
 use observing::Observations;
 pub(crate) use storing::Opened;
 
@@ -74,7 +74,8 @@ pub(crate) struct Driver<M, F> {
     /// Bytes of answers that were queued since the queue limits were checked.
     unchecked_bytes: usize,
     observed: Observations,
-    pub(crate) anchors: Anchors,
+    /// `None` only in tests.
+    pub(crate) files: Option<Arc<Files>>,
     /// The timers of the previous generation. They pause until the replica serves, because clients cannot renew leases before.
     pub(crate) paused_ttls: Option<RemainingTtls>,
 }
@@ -110,7 +111,7 @@ where
             muted: BTreeMap::new(),
             unchecked_bytes: 0,
             paused_ttls: None,
-            anchors: Anchors::default(),
+            files: None,
             shared,
         })
     }
@@ -348,7 +349,7 @@ where
                         "enough peers have accepted the write-ahead log: this replica starts to vote and to serve clients"
                     );
                     self.shared.wal_verdict.send_replace(WalVerdict::Accepted);
-                    self.anchors.pass_all(&self.machine);
+                    self.start_keeper();
                     self.observed.monitor.end_pause(self.observed.usage.bytes);
                     if let Some(ttls) = self.paused_ttls.take() {
                         self.supervisor.on_input(Input::ResumeTtls(ttls));
@@ -433,7 +434,12 @@ where
                     self.muted.insert(peer, Instant::now() + MUTE_FOR);
                 }
             }
-            Event::AnchorChanged(entry) => self.anchors.on_changed(entry, &self.machine),
+            Event::AnchorChanged(entry, timeliness) => {
+                if let Some(replica) = self.machine.replica() {
+                    let anchors = replica.anchors_in(&entry);
+                    self.tell_keeper(keeper::Input::Changed(anchors, timeliness));
+                }
+            }
             Event::Refused { by, why } => {
                 let (key, who) = self.name(by);
                 event_log.record(EventKind::RequestRefused, key, &who, &why);
@@ -452,6 +458,22 @@ where
                 };
                 event_log.record(EventKind::Contradicted, key, &who, &why);
             }
+        }
+    }
+
+    /// Passes all anchors of a machine that has just been restored to the keeper of files.
+    fn start_keeper(&self) {
+        if self.machine.lies_about_files() {
+            self.files.iter().for_each(|files| files.begin_lying());
+        } else if let Some(replica) = self.machine.replica() {
+            let configuration = &self.factory.options.configuration;
+            self.tell_keeper(keeper::Input::started(configuration, replica));
+        }
+    }
+
+    fn tell_keeper(&self, input: keeper::Input) {
+        if let Some(files) = &self.files {
+            files.handle(input);
         }
     }
 

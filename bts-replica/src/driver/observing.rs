@@ -162,6 +162,7 @@ where
         let cluster = &self.shared.cluster();
         let may_know = |key: &_| cluster.configuration().may_know(&client.key, key);
         let sample = self.sample(report.clone(), may_know);
+        report.files = sample.report.files;
         report.problems = self.observed.monitor.problems(cluster, sample);
         let is_tunneled = |peer: &_| {
             self.peers
@@ -176,7 +177,10 @@ where
     }
 
     /// Returns the state of the replica, with warnings only about the client keys that pass the filter.
-    fn sample(&self, report: StatusReport, is_shown: impl Fn(&PublicKey) -> bool) -> Sample {
+    fn sample(&self, mut report: StatusReport, is_shown: impl Fn(&PublicKey) -> bool) -> Sample {
+        if let Some(files) = &self.files {
+            report.files = files.summary();
+        }
         let clock_error = |peer| self.observed.clock_errors_ms.get(peer).copied();
         let writing_for = self.observed.write_began.map(|began| began.elapsed());
         Sample {

@@ -1,6 +1,7 @@
 //! Runs the supervisor's jobs on the store, and restores the machine from the store.
 
 use bts_core::ids::Incarnation;
+use bts_core::keeper;
 use bts_core::peer_wals::Peers;
 use bts_core::replica::{Outputs, Unreplayable};
 use bts_core::supervisor::Job;
@@ -33,7 +34,6 @@ where
     /// Passes the machine's records to the supervisor, and begins the next job if there is one.
     pub(super) fn start_job(&mut self) {
         let now = self.now();
-        self.anchors.on_records(&self.out);
         self.supervisor.append(&mut self.out);
         self.supervisor.save_peers(now, SAVE_PEERS_INTERVAL);
         if let Some(job) = self.supervisor.next_job(now) {
@@ -50,7 +50,9 @@ where
                 if let Some(began) = write_began {
                     self.observed.monitor.on_wal_sync(began.elapsed());
                 }
-                self.anchors.on_synced(last, &self.machine);
+                if let Some(last) = last {
+                    self.tell_keeper(keeper::Input::Synced(last));
+                }
                 self.supervisor.on_synced(self.now(), last, disk);
             }
             Some(Done::Probed(disk)) => {
@@ -83,7 +85,7 @@ where
         let (machine, position) = self.factory.make(&mut *store, now, &mut self.out)?;
         self.machine = machine;
         if self.takes_part() {
-            self.anchors.pass_all(&self.machine);
+            self.start_keeper();
         }
         self.writer = Writer::start(store)?;
         self.supervisor

@@ -3,72 +3,81 @@
 //! A file has its [name](FileRef::name) in hexadecimal, with the suffix `.part` until it is whole and durable. It consists of its
 //! blocks, each after the hash that it carries.
 
-use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
-use bts_core::file::{Block, Chain, FileRef, LINK_BYTES, Root, VerifiedBlock, stored_offset};
+use bts_core::file::{
+    Block, Chain, FileRef, FileRefusal, LINK_BYTES, Root, VerifiedBlock, stored_offset,
+};
 use bts_core::hash::Digest;
+use bts_core::keeper::{Disk, Held, Listed, Listing};
 
-use super::index::Held;
 use crate::store::{StoreError, io_error, sync_dir};
 
 /// The name of the directory within the data directory.
-pub(super) const DIRECTORY: &str = "files";
+const DIRECTORY: &str = "files";
 const PART_SUFFIX: &str = ".part";
-/// Says for which replicas this one has copied all inherited files.
-const MARKER: &str = "copied";
 /// A part is synced after this many blocks, so that the sync of the write-ahead log never waits for much data.
 const SYNC_BLOCKS: u64 = 128;
 
 #[derive(Debug)]
-pub(super) struct Disk(pub(super) PathBuf);
+pub(super) struct Directory(PathBuf);
 
-/// What a listing shows of a file.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Listed {
-    pub(super) is_whole: bool,
-    pub(super) bytes: u64,
-}
-
-/// The result of reading a block.
-pub(super) enum Found {
-    Block(Block),
-    Nothing,
-    /// The replica had the whole file, but the block does not match its hash.
-    Damage,
-}
-
-impl Disk {
-    /// Finds out how much of a file is there. A part counts up to its first wrong block.
-    pub(super) fn examine(&self, file: &FileRef) -> io::Result<Held> {
+impl Disk for Directory {
+    fn examine(&self, file: &FileRef) -> Result<Held, FileRefusal> {
         let name = file.name();
-        if let Ok(whole) = fs::metadata(self.whole(&name)) {
-            if whole.len() == file.root.stored_bytes() {
-                // The process may have crashed just after the rename.
-                sync_dir(&self.0)?;
-                return Ok(Held::Whole);
-            }
-            self.demote(&name)?;
-        }
-        let mut chain = Chain::new(file.root);
-        let Some(mut part) = if_found(File::open(self.part(&name)))? else {
-            return Ok(Held::Part(chain));
-        };
-        while next_block(&mut part, file.root, &mut chain).is_some() {}
-        let part = self.open_part(&name)?;
-        part.set_len(stored_offset(chain.index()).min(file.root.stored_bytes()))?;
-        self.finish_if_complete(&name, &part, chain)
+        self.verify(&name, file.root).map_err(refusal(&name))
     }
 
-    /// Writes a block. `chain` has just accepted it.
-    pub(super) fn append(
+    fn append(
         &self,
         name: &Digest,
         block: VerifiedBlock,
         chain: Chain,
-    ) -> io::Result<Held> {
+    ) -> Result<Held, FileRefusal> {
+        self.write_block(name, block, chain).map_err(refusal(name))
+    }
+
+    fn read(&self, file: &FileRef, index: u64) -> Result<Option<Block>, FileRefusal> {
+        let name = file.name();
+        let block = self.read_block(&name, file.root, index);
+        block.map_err(refusal(&name))
+    }
+
+    fn delete(&self, name: &Digest) -> Result<(), FileRefusal> {
+        for path in [self.whole(name), self.part(name)] {
+            if_found(fs::remove_file(path)).map_err(refusal(name))?;
+        }
+        Ok(())
+    }
+}
+
+impl Directory {
+    pub(super) fn within(data_dir: &Path) -> Self {
+        Self(data_dir.join(DIRECTORY))
+    }
+
+    pub(super) fn parent(&self) -> &Path {
+        self.0.parent().unwrap_or(&self.0)
+    }
+
+    pub(super) fn sync(&self) -> io::Result<()> {
+        if_found(sync_dir(&self.0)).map(drop)
+    }
+
+    /// Turns a file into a part, unless all its blocks are right. The blocks after a wrong one stay, because a peer may need them.
+    fn verify(&self, name: &Digest, root: Root) -> io::Result<Held> {
+        if_found(fs::rename(self.whole(name), self.part(name)))?;
+        let mut chain = Chain::new(root);
+        let Some(mut part) = if_found(File::open(self.part(name)))? else {
+            return Ok(Held::Part(chain));
+        };
+        while !chain.is_complete() && next_block(&mut part, root, &mut chain).is_some() {}
+        self.finish_if_complete(name, &self.open_part(name)?, chain)
+    }
+
+    fn write_block(&self, name: &Digest, block: VerifiedBlock, chain: Chain) -> io::Result<Held> {
         let mut part = self.open_part(name)?;
         if part.metadata()?.len() < block.stored_offset() {
             return Err(io::Error::other("a part of the file has disappeared"));
@@ -84,40 +93,28 @@ impl Disk {
     }
 
     /// Reads a block of a whole file or of a part, and checks it against the hash that the previous block carries.
-    pub(super) fn read(&self, file: &FileRef, index: u64) -> io::Result<Found> {
-        let name = file.name();
-        let (mut opened, otherwise) = match if_found(File::open(self.whole(&name)))? {
-            Some(whole) => (whole, Found::Damage),
-            None => match if_found(File::open(self.part(&name)))? {
-                Some(part) => (part, Found::Nothing),
-                None => return Ok(Found::Nothing),
-            },
+    fn read_block(&self, name: &Digest, root: Root, index: u64) -> io::Result<Option<Block>> {
+        let opened = match if_found(File::open(self.whole(name)))? {
+            None => if_found(File::open(self.part(name)))?,
+            whole => whole,
         };
-        let mut link = file.root.hash;
+        let Some(mut opened) = opened else {
+            return Ok(None);
+        };
+        let mut link = root.hash;
         if let Some(previous) = index.checked_sub(1) {
             opened.seek(SeekFrom::Start(stored_offset(previous)))?;
             if opened.read_exact(&mut link.0).is_err() {
-                return Ok(otherwise);
+                return Ok(None);
             }
             opened.seek(SeekFrom::Start(stored_offset(index)))?;
         }
-        let mut chain = Chain::at(file.root, index, link);
-        let block = next_block(&mut opened, file.root, &mut chain);
-        Ok(block.map_or(otherwise, |it| Found::Block(it.into_block())))
+        let block = next_block(&mut opened, root, &mut Chain::at(root, index, link));
+        Ok(block.map(VerifiedBlock::into_block))
     }
 
-    /// Turns a damaged file into a part.
-    pub(super) fn demote(&self, name: &Digest) -> io::Result<()> {
-        if_found(fs::rename(self.whole(name), self.part(name))).map(drop)
-    }
-
-    pub(super) fn delete(&self, name: &Digest) -> io::Result<()> {
-        if_found(fs::remove_file(self.whole(name)))?;
-        if_found(fs::remove_file(self.part(name))).map(drop)
-    }
-
-    pub(super) fn list(&self) -> io::Result<BTreeMap<Digest, Listed>> {
-        let mut all = BTreeMap::new();
+    pub(super) fn list(&self) -> io::Result<Listing> {
+        let mut all = Listing::new();
         for entry in if_found(fs::read_dir(&self.0))?.into_iter().flatten() {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
@@ -135,22 +132,11 @@ impl Disk {
         Ok(all)
     }
 
-    pub(super) fn marker(&self) -> Option<String> {
-        fs::read_to_string(self.0.join(MARKER)).ok()
-    }
-
-    pub(super) fn set_marker(&self, text: &str) -> io::Result<()> {
-        self.create()?;
-        let mut marker = File::create(self.0.join(MARKER))?;
-        marker.write_all(text.as_bytes())?;
-        marker.sync_all()?;
-        sync_dir(&self.0)
-    }
-
     fn finish_if_complete(&self, name: &Digest, part: &File, chain: Chain) -> io::Result<Held> {
         if !chain.is_complete() {
             return Ok(Held::Part(chain));
         }
+        part.set_len(chain.root().stored_bytes())?;
         part.sync_data()?;
         fs::rename(self.part(name), self.whole(name))?;
         sync_dir(&self.0)?;
@@ -191,13 +177,13 @@ pub fn restore_file(
     file: &FileRef,
     mut stored: impl Read,
 ) -> Result<(), StoreError> {
-    let disk = Disk(data_dir.join(DIRECTORY));
+    let disk = Directory::within(data_dir);
     let name = file.name();
     let mut chain = Chain::new(file.root);
     while !chain.is_complete() {
         let damaged = || StoreError::Other("the backup is truncated or damaged".into());
         let block = next_block(&mut stored, file.root, &mut chain).ok_or_else(damaged)?;
-        let appended = disk.append(&name, block, chain);
+        let appended = disk.write_block(&name, block, chain);
         appended.map_err(io_error(&disk.part(&name), "write"))?;
     }
     Ok(())
@@ -212,6 +198,17 @@ fn next_block(stored: &mut impl Read, root: Root, chain: &mut Chain) -> Option<V
     stored.read_exact(&mut block.next.0).ok()?;
     stored.read_exact(&mut block.bytes).ok()?;
     chain.accept(block)
+}
+
+/// Returns the function that logs a failed access to a file, and tells the keeper about it.
+fn refusal(name: &Digest) -> impl Fn(io::Error) -> FileRefusal {
+    move |error| match error.kind() {
+        ErrorKind::StorageFull | ErrorKind::QuotaExceeded => FileRefusal::DiskFull,
+        _ => {
+            tracing::error!("cannot access the file {name}: {error}");
+            FileRefusal::DiskFailed
+        }
+    }
 }
 
 fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {

@@ -110,18 +110,20 @@ fn routes(monitor: &Monitor) -> Router {
     let check = |passes: fn(State) -> bool| {
         let monitor = monitor.clone();
         get(move || async move {
-            let (state, warnings) = monitor.health(&monitor.status(), false);
+            let status = monitor.status();
+            let (state, warnings) = monitor.health(&status, false);
             let code = match passes(state) {
                 true => StatusCode::OK,
                 false => StatusCode::SERVICE_UNAVAILABLE,
             };
             let (name, meaning) = state.describe();
+            let files = status.describe_files().unwrap_or_default();
             let warnings = warnings
                 .iter()
                 .map(|(_, text)| format!("warning: {text}\n"));
             (
                 code,
-                format!("{name}: {meaning}\n{}", String::from_iter(warnings)),
+                format!("{name}: {meaning}\n{files}{}", String::from_iter(warnings)),
             )
         })
     };

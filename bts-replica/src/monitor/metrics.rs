@@ -4,6 +4,7 @@ use std::fmt::Result;
 use std::time::UNIX_EPOCH;
 
 use bts_core::counters;
+use bts_core::file::{FileCount, FileSummary};
 use bts_core::ids::PublicKey;
 use bts_core::message::{Pause, PauseCause};
 use prometheus_client::collector::Collector;
@@ -27,6 +28,7 @@ impl Collector for Monitor {
         if let Phase::Running(sample) = &status.phase {
             out.peers(&status, sample)?;
             out.gauges(sample)?;
+            out.files(sample.report.files)?;
             out.counters(sample)?;
         }
         Ok(())
@@ -153,6 +155,22 @@ impl Metrics<'_> {
         usage.free.map_or(Ok(()), free)
     }
 
+    fn files(&mut self, files: FileSummary) -> Result {
+        let states = [
+            ("held", files.held),
+            ("arriving", files.arriving),
+            ("lacking", files.lacking),
+            ("lost", files.lost),
+        ];
+        let by_state = |value: fn(FileCount) -> u64| {
+            states.map(|(state, count)| ([("state", state)], integer(value(count))))
+        };
+        let help = "Stored files that this replica holds and lacks. The arriving ones are new. The lost ones are among those that it lacks";
+        self.family("bts_files", help, by_state(|count| count.files))?;
+        let help = "Length of the files that this replica holds, and of the parts that it lacks";
+        self.family("bts_file_bytes", help, by_state(|count| count.bytes))
+    }
+
     fn counters(&mut self, sample: &Sample) -> Result {
         let report = &sample.report;
         let of = |wanted: &str| {
@@ -194,11 +212,7 @@ impl Metrics<'_> {
     }
 
     fn gauge(&mut self, name: &str, help: &str, value: u64) -> Result {
-        self.one(
-            name,
-            help,
-            &ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX)),
-        )
+        self.one(name, help, &integer(value))
     }
 
     fn one(&mut self, name: &str, help: &str, metric: &impl EncodeMetric) -> Result {
@@ -222,4 +236,8 @@ impl Metrics<'_> {
 
 fn flag(value: bool) -> ConstGauge<i64> {
     ConstGauge::new(value.into())
+}
+
+fn integer(value: u64) -> ConstGauge<i64> {
+    ConstGauge::new(i64::try_from(value).unwrap_or(i64::MAX))
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use bts_core::file::{FileCount, FileSummary};
 use bts_core::ids::{PublicKey, ReplicaId};
 use bts_core::message::StatusReport;
 use bts_core::peer_wals::WalVerdict;
@@ -78,6 +79,8 @@ pub(super) enum State {
     DiskHeadroom,
     NoQuorum,
     CatchingUp,
+    FilesLost,
+    FetchingFiles,
 }
 
 impl Status {
@@ -87,6 +90,19 @@ impl Status {
             id: cluster.configuration().replica_of(&PublicKey(own.key)),
             phase,
         }
+    }
+
+    /// Returns a line about the stored files, if there are any.
+    pub(super) fn describe_files(&self) -> Option<String> {
+        let Phase::Running(sample) = &self.phase else {
+            return None;
+        };
+        let files = sample.report.files;
+        let count = |count: FileCount| format!("{} ({} bytes)", count.files, count.bytes);
+        let [held, arriving, lacking, lost] =
+            [files.held, files.arriving, files.lacking, files.lost].map(count);
+        (files != FileSummary::default())
+            .then(|| format!("files: holds {held}, is fetching {arriving}, lacks {lacking}, of which lost {lost}\n"))
     }
 
     pub(super) fn state(&self, host: &Host) -> State {
@@ -127,6 +143,8 @@ impl Sample {
             (self.peers.len() + 1 < quorum, State::NoQuorum),
             (matches!(self.disk, DiskState::Low(_)), State::DiskHeadroom),
             (!self.report.is_caught_up(quorum), State::CatchingUp),
+            (self.report.files.lost.files > 0, State::FilesLost),
+            (self.report.files.lacking.files > 0, State::FetchingFiles),
         ];
         let first = conditions.into_iter().find(|(holds, _)| *holds);
         first.map_or(State::Ready, |(_, state)| state)
@@ -134,7 +152,7 @@ impl Sample {
 }
 
 impl State {
-    pub(super) const ALL: [Self; 13] = [
+    pub(super) const ALL: [Self; 15] = [
         Self::Ready,
         Self::Starting,
         Self::Standby,
@@ -148,6 +166,8 @@ impl State {
         Self::DiskHeadroom,
         Self::NoQuorum,
         Self::CatchingUp,
+        Self::FilesLost,
+        Self::FetchingFiles,
     ];
 
     /// Returns the label of the state, and what the state means.
@@ -155,7 +175,7 @@ impl State {
         match self {
             Self::Ready => (
                 "ready",
-                "this replica serves, reaches a quorum, and has caught up",
+                "this replica serves, reaches a quorum, has caught up, and holds all files",
             ),
             Self::Starting => ("starting", "this replica is replaying its write-ahead log"),
             Self::Standby => (
@@ -198,6 +218,14 @@ impl State {
             Self::CatchingUp => (
                 "catching_up",
                 "this replica is fetching what it has missed: wait before you stop another one",
+            ),
+            Self::FilesLost => (
+                "files_lost",
+                "some stored files are at no replica that answers: start all replicas, also removed ones, or see `When files are lost` in docs/operations.md",
+            ),
+            Self::FetchingFiles => (
+                "fetching_files",
+                "this replica lacks stored files: wait before you stop or erase another one",
             ),
         }
     }

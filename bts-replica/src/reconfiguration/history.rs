@@ -1,6 +1,8 @@
 //! The current configuration of a replica, and the transitions that have led to it.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use bts_core::ids::PublicKey;
 use bts_core::reconfiguration::{Stored, Transition, Transitions};
@@ -8,7 +10,7 @@ use bts_link::cluster::{Cluster, ReplicaInfo};
 
 use super::data_dir::DataDir;
 use crate::settings::{Durability, Settings};
-use crate::store::{Sizes, StoreError, sizes};
+use crate::store::{Division, Sizes, StoreError, free_bytes, sizes};
 
 #[derive(Clone, Debug)]
 pub(crate) struct History {
@@ -19,6 +21,8 @@ pub(crate) struct History {
     pub(super) replicas: BTreeMap<PublicKey, ReplicaInfo>,
     /// The last configuration that had other replicas than the current one.
     pub(crate) previous: Option<Cluster>,
+    /// The bytes of the files on the disk, at their last audit. All clones share it.
+    pub(crate) file_bytes: Arc<AtomicU64>,
 }
 
 impl History {
@@ -27,6 +31,7 @@ impl History {
             replicas: replicas_of(&settings.cluster).collect(),
             transitions: Transitions::default(),
             previous: None,
+            file_bytes: Arc::default(),
             settings,
         }
     }
@@ -85,6 +90,15 @@ impl History {
     /// Measures the store of the current configuration. Returns `None` if there is none.
     pub(crate) fn sizes(&self) -> Option<Sizes> {
         sizes(&self.dir()?.store(self.store_number())).ok()
+    }
+
+    /// Divides the disk between the store and the files. Returns `None` if there is no data directory. Blocks.
+    pub(crate) fn divide_disk(&self) -> Option<Division> {
+        let dir = self.dir()?;
+        let log_bytes = self.sizes().map_or(0, |sizes| sizes.used);
+        let on_disk = free_bytes(&dir.0).ok()?.saturating_add(log_bytes);
+        let limit = dir.store_limit(&self.settings);
+        Some(limit.divide(on_disk, self.file_bytes.load(Ordering::Relaxed)))
     }
 
     pub(super) fn add(&mut self, transition: &Transition) {

@@ -33,12 +33,32 @@ pub(crate) struct StoreLimit {
     pub(crate) replicas: u64,
 }
 
+/// The disk space from which the quotas for tuples follow, and that for all files.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Division {
+    pub(crate) store_bytes: u64,
+    pub(crate) file_bytes: u64,
+}
+
 impl StoreLimit {
     /// Returns the limit if the log and the free disk space have this many bytes together.
     pub(crate) fn with(self, on_disk: u64) -> u64 {
         let share = on_disk.saturating_add(self.archived) / (self.replicas + FURTHER_COPIES);
         let limit = self.bytes.unwrap_or(u64::MAX).min(on_disk);
         limit.min(share.max(STORE_BYTES_MIN))
+    }
+
+    /// Divides the disk, of which files use `files` bytes. The store and its copies get at most half. The result does not depend on
+    /// what either uses, so that tuples and files cannot take each other's room.
+    pub(crate) fn divide(self, on_disk: u64, files: u64) -> Division {
+        let all = on_disk.saturating_add(self.archived).saturating_add(files);
+        let copies = self.replicas + FURTHER_COPIES;
+        let share = (all / 2 / copies).max(STORE_BYTES_MIN);
+        let store_bytes = self.with(on_disk).min(share);
+        Division {
+            store_bytes,
+            file_bytes: all - store_bytes.saturating_mul(copies).min(all / 2),
+        }
     }
 }
 
@@ -146,5 +166,22 @@ mod tests {
         assert_eq!(limit(Some(500), 0, 2400), 300);
         assert_eq!(limit(Some(100), 0, 2400), 100);
         assert_eq!(limit(None, 0, 60), 48);
+    }
+
+    #[test]
+    fn r819_division_of_the_disk_does_not_depend_on_its_use() {
+        let divide = |setting: Option<u64>, archived: u64, files: u64| {
+            let limit = StoreLimit {
+                bytes: setting.map(|mib| mib << 20),
+                archived: archived << 20,
+                replicas: 4,
+            };
+            let division = limit.divide((3200 - archived - files) << 20, files << 20);
+            (division.store_bytes >> 20, division.file_bytes >> 20)
+        };
+        for (archived, files) in [(0, 0), (200, 0), (0, 1600), (200, 1600)] {
+            assert_eq!(divide(None, archived, files), (200, 1600));
+            assert_eq!(divide(Some(100), archived, files), (100, 2400));
+        }
     }
 }

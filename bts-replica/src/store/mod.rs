@@ -57,7 +57,7 @@ pub(crate) use ballast::release_ballast;
 pub(crate) use directory::sync_dir;
 use directory::{Directory, OsDirectory};
 pub(crate) use disk::{DiskStore, StateAtOpen};
-pub(crate) use disk_space::{STORE_BYTES_MIN, StoreLimit, headroom_of};
+pub(crate) use disk_space::{Division, STORE_BYTES_MIN, StoreLimit, headroom_of};
 pub use error::StoreError;
 pub(crate) use format::StoreIdentity;
 pub(crate) use locked_dir::{Contents, LockedDir, check_version, io_error};

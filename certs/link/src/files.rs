@@ -14,8 +14,8 @@ use bts_core::file::{
 };
 use bts_core::ids::PublicKey;
 use bts_core::message::HelloRole;
-use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use futures_util::{Stream, StreamExt};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
@@ -255,7 +255,7 @@ impl Download {
             turn_ends: Instant::now(),
             pending: VecDeque::new(),
             patience: PATIENCE_MIN,
-            lacking: Lacking::new(),
+            lacking: Lacking::default(),
         };
         download.next_turn();
         download
@@ -293,6 +293,23 @@ impl Download {
         self.ask_others(late, gives_up).await
     }
 
+    /// Asks all replicas for the next block, and waits for each until it answers or its connection ends, which it does after a minute
+    /// of silence. So a slow replica with the only copy does not make the file count as lost. Cancel-safe.
+    pub async fn ask_all_patiently(&mut self) -> Option<VerifiedBlock> {
+        self.pending.clear();
+        self.lacking = Lacking::default();
+        let request = FileRequest::Get(self.file.clone(), self.chain.index());
+        let mut replies = ask_all(&self.links, &request);
+        let began = Instant::now();
+        while let Some((index, reply)) = replies.next().await {
+            if let Some(block) = self.accept(index, reply) {
+                self.on_race_won(index, began);
+                return Some(block);
+            }
+        }
+        None
+    }
+
     fn request_ahead(&mut self) {
         if self.pending.is_empty() && Instant::now() >= self.turn_ends {
             self.next_turn();
@@ -315,7 +332,7 @@ impl Download {
         let drawbacks = |index: &usize| {
             let link = &self.links[*index];
             let is_avoided = *link.avoided_until() > now;
-            (self.lacking.contains_key(&link.replica()), is_avoided)
+            (self.lacking.0.contains_key(&link.replica()), is_avoided)
         };
         self.source = after.min_by_key(drawbacks).unwrap_or(0);
         self.turn_ends = now + TURN;
@@ -344,12 +361,7 @@ impl Download {
             let Some(block) = self.accept(index, reply) else {
                 continue;
             };
-            self.patience = PATIENCE_MIN.max(4 * began.elapsed());
-            if index != source {
-                self.pending.clear();
-                self.source = index;
-                self.turn_ends = Instant::now() + TURN;
-            }
+            self.on_race_won(index, began);
             return Some(block);
         }
         // On a slow link, no block may arrive in time.
@@ -361,16 +373,26 @@ impl Download {
         None
     }
 
+    /// Continues with the replica that has answered a request of the time `began` first.
+    fn on_race_won(&mut self, winner: usize, began: Instant) {
+        self.patience = PATIENCE_MIN.max(4 * began.elapsed());
+        if winner != self.source {
+            self.pending.clear();
+            self.source = winner;
+            self.turn_ends = Instant::now() + TURN;
+        }
+    }
+
     fn accept(&mut self, index: usize, reply: Option<FileReply>) -> Option<VerifiedBlock> {
         let replica = self.links[index].replica();
         match reply {
             Some(FileReply::Lacks(lack)) => {
-                self.lacking.insert(replica, lack);
+                self.lacking.0.insert(replica, lack);
                 return None;
             }
             Some(FileReply::Block(block)) => {
                 if let Some(block) = self.chain.accept(block) {
-                    self.lacking.remove(&replica);
+                    self.lacking.0.remove(&replica);
                     return Some(block);
                 }
                 if *self.links[index].avoided_until() <= Instant::now() {
@@ -386,4 +408,16 @@ impl Download {
     fn avoid(&self, index: usize) {
         *self.links[index].avoided_until() = Instant::now() + AVOIDED_FOR;
     }
+}
+
+/// Sends a request on each link. Yields the position of each link with its reply, or with `None` if its connection has ended.
+pub fn ask_all(
+    links: &[FileLink],
+    request: &FileRequest,
+) -> impl Stream<Item = (usize, Option<FileReply>)> + Unpin + use<> {
+    let ask = |(position, link): (usize, &FileLink)| {
+        let reply = link.request(request.clone());
+        async move { (position, reply.await.ok()) }
+    };
+    FuturesUnordered::from_iter(links.iter().enumerate().map(ask))
 }

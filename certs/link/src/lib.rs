@@ -39,7 +39,7 @@ pub mod xdg;
 
 pub use authority::{ChainError, describe_authority, read_authorities};
 pub use dial::{Authenticated, ReplicaDialer};
-pub use files::{Download, Exchange, FileLink, PendingReply};
+pub use files::{Download, Exchange, FileLink, PendingReply, ask_all};
 pub use frame::{FrameDecoder, FrameError};
 pub use greeting::Versions;
 pub use identity::{CertificateError, Identity, Role, from_hex, hex, is_usable_name, replica_name};

@@ -18,6 +18,7 @@ pub mod edit;
 pub mod extra_messages;
 pub mod false_snapshots;
 pub mod fault_kind;
+pub mod file_liar;
 mod keys;
 pub mod knowledge;
 pub mod liar;

@@ -3,9 +3,9 @@
 
 mod check_history;
 mod fuzz_seeds;
-mod library;
 mod model;
 mod mutants;
+mod runs;
 mod sim;
 
 use std::process::ExitCode;
@@ -19,7 +19,10 @@ use clap::Parser;
 #[derive(Debug, Parser)]
 enum Command {
     Sim(sim::Arguments),
-    Library(library::Arguments),
+    /// Simulates files with lying replicas, a hostile client and the procedures of an operator, one run per seed.
+    Files(runs::Arguments),
+    /// Simulates workers, submitters and locks of the client library, one run per seed.
+    Library(runs::Arguments),
     Model(model::Arguments),
     Mutants(mutants::Arguments),
     #[command(subcommand)]
@@ -36,7 +39,8 @@ fn main() -> std::io::Result<ExitCode> {
     let program = std::env::current_exe()?;
     Ok(match Command::parse() {
         Command::Sim(it) => sim::run(it),
-        Command::Library(it) => library::run(it),
+        Command::Files(it) => runs::run("files", it, bts_tests::sim::files::run),
+        Command::Library(it) => runs::run("library", it, bts_tests::library::run),
         Command::Model(it) => model::run(it),
         Command::Mutants(it) => mutants::run(it),
         Command::Run(it) => block_on(it.run(&program)),

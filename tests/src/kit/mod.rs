@@ -7,6 +7,7 @@ pub mod messages;
 pub mod node;
 pub mod parts;
 pub mod rng;
+pub mod runs;
 pub mod tuples;
 
 /// Returns the size of a check. `cargo test` runs the short form, and `cargo test --release` the long one.

@@ -1,135 +1,120 @@
-//! Stands for the disks on which the replicas keep files. The anchors are those of the real replicas. The correct replicas share one
-//! copy of each file, as if they repaired each other at once. Tests with processes cover the real disks.
+//! A submitter and a worker of tasks with files and logs. Their files are real ones, in temporary directories.
 
-use std::collections::BTreeMap;
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
 
-use bts_core::file::{
-    Block, Chain, FileRef, FileRefusal, FileReply, FileReport, FileRequest, Lack,
-};
-use bts_core::ids::{PublicKey, ReplicaId, VersionId};
-use bts_core::replica::Replica;
+use bts_client::Error;
+use bts_client::tasks::{Files, Job, Outcome, Push};
+use futures_util::TryStreamExt;
+use futures_util::future::join_all;
+use tokio::time::sleep;
 
-use crate::sim::world::World;
+use super::lab::{Faults, Lab, Program, Queue};
+use super::workers::serve_until_collected;
 
-#[derive(Debug)]
-pub(super) struct Files {
-    liar: Option<ReplicaId>,
-    quota_bytes: u64,
-    /// The client key of each process.
-    keys: BTreeMap<usize, PublicKey>,
-    stored: BTreeMap<FileRef, Stored>,
+/// The name of the queue.
+pub(super) const WITH_FILES: &str = "with-files";
+/// The name of the file that all tasks bring.
+const MODEL: &str = "model";
+
+/// Runs the worker until the collection has ended. A task returns its own file, followed by the shared one.
+pub(super) async fn work(lab: Arc<Lab>) {
+    let program = async |program: Program| {
+        let lab = Arc::clone(&program.lab);
+        let queue: Queue = program.space.tasks(WITH_FILES);
+        let worker = queue.worker().slots(2).files_from_anybody();
+        let worker = worker.claim_ttl(lab.plan.claim_ttl());
+        let stopper = worker.stopper();
+        let serving = worker.run(move |name, job| run(Arc::clone(&lab), name, job));
+        serve_until_collected(&program.lab, &stopper, serving).await;
+    };
+    lab.run_to_end("w2", Faults::SleepsAndCrashes, program)
+        .await;
 }
 
-#[derive(Debug)]
-struct Stored {
-    chain: Chain,
-    blocks: Vec<Block>,
-    /// The entries that have named the file.
-    anchors: Vec<VersionId>,
+async fn run(lab: Arc<Lab>, name: String, job: Job) -> Outcome<String> {
+    let directory = job.directory().expect("a task with files");
+    let read = |name: &str| fs::read(directory.join(name)).expect("the task has brought it");
+    let output = [read(&name), read(MODEL)].concat();
+    job.log(first_line(&name));
+    sleep(lab.up_to(4)).await;
+    job.log("done\n");
+    fs::write(directory.join(format!("{name}.out")), output).expect("a temporary directory");
+    lab.ledger().note_progress();
+    Outcome::Done(name)
 }
 
-impl Files {
-    pub(super) fn new(liar: Option<ReplicaId>, quota_bytes: u64) -> Self {
-        Self {
-            liar,
-            quota_bytes,
-            keys: BTreeMap::new(),
-            stored: BTreeMap::new(),
-        }
-    }
-
-    pub(super) fn admit(&mut self, process: usize, key: PublicKey) {
-        self.keys.insert(process, key);
-    }
-
-    /// Returns the reply of a replica to a process, unless the replica is down.
-    pub(super) fn answer(
-        &mut self,
-        world: &World,
-        (process, to): (usize, ReplicaId),
-        request: &FileRequest,
-    ) -> Option<FileReply> {
-        if self.liar == Some(to) {
-            return Some(bts_replica::lie_about_files(request));
-        }
-        let replica = world.running_replica(to)?;
-        let client = *self.keys.get(&process)?;
-        Some(match request {
-            FileRequest::Put {
-                anchor,
-                root,
-                block,
-            } => {
-                let mut anchors = replica.anchors_in(anchor).into_iter();
-                match anchors.find(|it| it.file.root == *root) {
-                    Some(found) => self.put(replica, (found.file, anchor), block.as_ref()),
-                    None => FileReply::Refused(FileRefusal::NotYet),
-                }
+/// Pushes the tasks, and checks their returned files and their logs.
+pub(super) async fn submit(lab: Arc<Lab>) {
+    let program = async |program: Program| {
+        let lab = &program.lab;
+        let directory = lab.scratch().join("submitter");
+        fs::create_dir(&directory).expect("a temporary directory");
+        let model = write_file(lab, &directory.join(MODEL));
+        let files = Files::default().within(&directory).sending(MODEL);
+        let files = files.sending("{}").returning("{}.out");
+        let queue = program.space.without_timeout().tasks(WITH_FILES);
+        let queue = queue
+            .keep_results(Duration::from_secs(3600))
+            .attempts(20)
+            .with_files(files);
+        let run = |number| run_one(lab, &queue, (&directory, &model), format!("scan-{number}"));
+        for ended in join_all((0..lab.plan.with_files).map(run)).await {
+            match ended.as_ref().map_err(Error::reason) {
+                Ok(()) => {}
+                // A submitter may sleep through its upload, and a worker through all attempts.
+                Err(Error::UploadStalled | Error::Forgotten) if lab.plan.faults > 0 => {}
+                Err(error) => lab
+                    .ledger()
+                    .violate(format!("a task with files succeeds: {error}")),
             }
-            FileRequest::Get(file, index) => {
-                let stored = self
-                    .stored
-                    .get(file)
-                    .filter(|it| it.is_anchored(replica, file));
-                match stored.and_then(|it| it.blocks.get(*index as usize)) {
-                    Some(block) => FileReply::Block(block.clone()),
-                    None => FileReply::Lacks(Lack::Absent),
-                }
-            }
-            FileRequest::Pin => FileReply::Refused(FileRefusal::Forbidden),
-            FileRequest::Report => FileReply::Report(FileReport {
-                used_bytes: vec![(client, self.used(replica, client))],
-                quota_bytes: self.quota_bytes,
-                ..FileReport::default()
-            }),
-        })
-    }
-
-    fn put(
-        &mut self,
-        replica: &Replica,
-        (file, anchor): (FileRef, &VersionId),
-        block: Option<&(u64, Block)>,
-    ) -> FileReply {
-        let quota = self.quota_bytes;
-        let is_charged = self
-            .stored
-            .get(&file)
-            .is_some_and(|it| it.is_anchored(replica, &file));
-        if !is_charged && self.used(replica, file.author) + file.root.charged_bytes() > quota {
-            return FileReply::Refused(FileRefusal::QuotaFull { quota });
         }
-        let chain = Chain::new(file.root);
-        let stored = self.stored.entry(file).or_insert_with(|| Stored {
-            chain,
-            blocks: Vec::new(),
-            anchors: Vec::new(),
-        });
-        if !stored.anchors.contains(anchor) {
-            stored.anchors.push(anchor.clone());
-        }
-        if let Some((_, block)) = block.filter(|it| it.0 == stored.chain.index()) {
-            let block = stored.chain.accept(block.clone());
-            stored
-                .blocks
-                .push(block.expect("the client is correct").into_block());
-        }
-        match stored.chain.is_complete() {
-            true => FileReply::Stored,
-            false => FileReply::Has(stored.chain.index()),
-        }
-    }
-
-    fn used(&self, replica: &Replica, client: PublicKey) -> u64 {
-        let own = self.stored.iter().filter(|it| it.0.author == client);
-        let charged = own.filter(|(file, it)| it.is_anchored(replica, file));
-        charged.map(|it| it.0.root.charged_bytes()).sum()
-    }
+    };
+    lab.run("alice", Faults::Sleeps, program).await;
 }
 
-impl Stored {
-    fn is_anchored(&self, replica: &Replica, file: &FileRef) -> bool {
-        let mut anchors = self.anchors.iter().flat_map(|it| replica.anchors_in(it));
-        anchors.any(|it| it.file == *file)
+async fn run_one(
+    lab: &Lab,
+    queue: &Queue,
+    (directory, model): (&Path, &[u8]),
+    name: String,
+) -> Result<(), Error> {
+    sleep(lab.up_to(40)).await;
+    let own = write_file(lab, &directory.join(&name));
+    let options = Push::default().id(&name);
+    let task = queue.push_with(name.clone(), options).await?;
+    sleep(lab.up_to(20)).await;
+    task.wait().await?;
+    let returned = fs::read(directory.join(format!("{name}.out")));
+    if returned.ok() != Some([&own, model].concat()) {
+        lab.ledger()
+            .violate(format!("a result comes with its files: {name}"));
     }
+    let parts: Vec<_> = task.logs(false).await?.try_collect().await?;
+    let log = Vec::from_iter(parts.into_iter().flat_map(|part| part.bytes));
+    let whole = first_line(&name) + "done\n";
+    // A log never delays its task for long, so faults may cut it short.
+    let is_right =
+        whole.as_bytes().starts_with(&log) && (log.len() == whole.len() || lab.plan.faults > 0);
+    if !is_right {
+        lab.ledger()
+            .violate(format!("a task has its own log: {name}"));
+    }
+    lab.ledger().mark("task with files and a log");
+    lab.ledger().note_progress();
+    task.remove().await.map(drop)
+}
+
+fn first_line(name: &str) -> String {
+    format!("working on {name}\n")
+}
+
+/// Creates a file of up to three blocks, and returns its bytes.
+fn write_file(lab: &Lab, path: &Path) -> Vec<u8> {
+    let mut rng = lab.rng();
+    let bytes = rng.bytes().repeat(rng.one_of([0, 1, 2048, 5000]));
+    fs::write(path, &bytes).expect("a temporary directory");
+    bytes
 }

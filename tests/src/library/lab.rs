@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::future::poll_fn;
+use std::path::Path;
 use std::pin::pin;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::Poll;
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use bts_client::tasks::Tasks;
 use bts_client::{Client, Config, PublicKey, Space};
+use tempfile::TempDir;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -36,6 +38,7 @@ pub(super) struct Lab {
     rng: Mutex<Rng>,
     ledger: Mutex<Ledger>,
     processes: Mutex<Vec<(Arc<Process>, Faults)>>,
+    scratch: TempDir,
 }
 
 /// The faults that may hit a process.
@@ -73,11 +76,17 @@ impl Lab {
             orders,
             ledger: Mutex::new(ledger),
             processes: Mutex::default(),
+            scratch: TempDir::with_prefix("bts-library-").expect("a temporary directory"),
         }
     }
 
     pub(super) fn now(&self) -> Duration {
         self.began.elapsed()
+    }
+
+    /// Returns the directory for the files of the programs.
+    pub(super) fn scratch(&self) -> &Path {
+        self.scratch.path()
     }
 
     pub(super) fn ledger(&self) -> MutexGuard<'_, Ledger> {
@@ -213,6 +222,7 @@ impl Lab {
             self.began,
             self.rng(),
             orders,
+            self.scratch().join(name),
         ));
         all.push((Arc::clone(&process), faults));
         process

@@ -13,7 +13,7 @@
 //! | `plan` | what a seed decides |
 //! | `network`, `process`, `lab` | the replicas, the machine of each program, and what the programs share |
 //! | `ledger` | what has really happened to each input, and the checks |
-//! | `workers`, `pushes`, `maps`, `checked`, `locks`, `hostile` | the programs |
+//! | `workers`, `pushes`, `maps`, `checked`, `files`, `locks`, `hostile` | the programs |
 //! | `faults`, `stages` | the course of a run |
 
 mod checked;
@@ -31,15 +31,11 @@ mod pushes;
 mod stages;
 mod workers;
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Range;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
-use std::thread;
-use std::time::Duration;
+use std::sync::Arc;
 
 use tokio::runtime::{Builder, Runtime};
 
+use crate::kit::runs::{Detail, Report};
 use crate::sim::seeds::catch_panic;
 use lab::Lab;
 use network::Network;
@@ -47,39 +43,6 @@ use plan::Plan;
 
 /// Whether a seed always produces the same run. This needs `--cfg tokio_unstable`, which `.cargo/config.toml` sets.
 pub const IS_REPLAYABLE: bool = cfg!(tokio_unstable);
-
-/// Which events a run prints.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
-pub enum Detail {
-    /// None.
-    #[default]
-    Nothing,
-    /// The plan, the faults, and the calls and attempts of the programs.
-    Programs,
-    /// Also each message.
-    Messages,
-}
-
-/// The result of a run.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Report {
-    /// The first violation, which has ended the run.
-    pub violation: Option<String>,
-    /// The situations that the run has reached.
-    pub coverage: BTreeSet<&'static str>,
-    /// The number of events in the network.
-    pub events: u64,
-    pub simulated: Duration,
-}
-
-/// The results of many runs.
-#[derive(Debug, Default)]
-pub struct Batch {
-    pub violations: u64,
-    /// The number of runs that have reached each situation.
-    pub coverage: BTreeMap<&'static str, u64>,
-    pub simulated: Duration,
-}
 
 /// Executes the run of a seed. A panic counts as a violation.
 pub fn run(seed: u64, detail: Detail) -> Report {
@@ -89,34 +52,6 @@ pub fn run(seed: u64, detail: Detail) -> Report {
         violation: Some(panic),
         ..Report::default()
     })
-}
-
-/// Executes runs on `jobs` threads, and passes each violation to `tell`, with its seed.
-pub fn run_all(
-    seeds: Range<u64>,
-    jobs: usize,
-    detail: Detail,
-    tell: impl Fn(u64, &str) + Sync,
-) -> Batch {
-    let next = AtomicU64::new(seeds.start);
-    let all = Mutex::new(Batch::default());
-    let work = || {
-        let own = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-        for seed in own.take_while(|seed| *seed < seeds.end) {
-            let report = run(seed, detail);
-            let mut batch = all.lock().expect("not poisoned");
-            batch.simulated += report.simulated;
-            for situation in report.coverage {
-                *batch.coverage.entry(situation).or_default() += 1;
-            }
-            if let Some(violation) = report.violation {
-                batch.violations += 1;
-                tell(seed, &violation);
-            }
-        }
-    };
-    thread::scope(|scope| (0..jobs.max(1)).for_each(|_| _ = scope.spawn(work)));
-    all.into_inner().expect("not poisoned")
 }
 
 fn runtime(seed: u64) -> Runtime {

@@ -9,7 +9,8 @@ use bts_client::Config;
 use bts_client::host::LinkEvent;
 use bts_core::client::{Input, Outputs};
 use bts_core::configuration::ReplicaInfo;
-use bts_core::ids::{ClientId, ReplicaId};
+use bts_core::ids::{ClientId, PublicKey, ReplicaId};
+use bts_core::keeper::Limits;
 use bts_core::message::ClientRequest;
 use bts_core::time::{Span, Time};
 use bts_link::Exchange;
@@ -17,12 +18,13 @@ use bts_link::cluster::Cluster;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until};
 
-use super::files::Files;
 use super::plan::{CLIENTS, EPOCH, Plan};
 use crate::adversary::Adversaries;
+use crate::adversary::file_liar::FileLiar;
 use crate::kit::machine::ClientMachine;
 use crate::kit::node::{Envelope, Message, Node, replica};
 use crate::kit::rng::Rng;
+use crate::sim::file_hosts::FileSetup;
 use crate::sim::setup::{Setup, public};
 use crate::sim::world::World;
 
@@ -52,7 +54,8 @@ pub(super) struct Network {
     orders: mpsc::UnboundedReceiver<Order>,
     /// The number of each process's client in the world.
     clients: BTreeMap<usize, usize>,
-    files: Files,
+    /// The client key of each process.
+    keys: BTreeMap<usize, PublicKey>,
 }
 
 /// Stands for a client of the library in the world, and passes its inputs on.
@@ -80,6 +83,10 @@ impl Network {
             world.add_replica_machine(number, machine, false);
             world.add_change_liar(number, kind);
         }
+        world.add_keepers(file_setup(plan), BTreeMap::new());
+        if plan.liar.is_some() {
+            world.add_file_liar(ReplicaId(LIAR), FileLiar::draw(&mut Rng::new(plan.seed)));
+        }
         world.connect_all(1_000);
         let (sender, orders) = mpsc::unbounded_channel();
         let network = Self {
@@ -88,10 +95,7 @@ impl Network {
             began: Instant::now(),
             orders,
             clients: BTreeMap::new(),
-            files: Files::new(
-                plan.liar.as_ref().map(|_| ReplicaId(LIAR)),
-                plan.quota_bytes(),
-            ),
+            keys: BTreeMap::new(),
         };
         (network, sender)
     }
@@ -138,7 +142,7 @@ impl Network {
                 let proxy = Box::new(Proxy { cluster, events });
                 let client = self.world.add_client_machine(proxy, identity, true);
                 self.clients.insert(process, client);
-                self.files.admit(process, identity.key);
+                self.keys.insert(process, identity.key);
                 self.world.connect_client(client, 5_000);
             }
             Order::Send(process, to, request) => self.world.send(Envelope {
@@ -147,12 +151,13 @@ impl Network {
                 message: Message::Request(Arc::unwrap_or_clone(request)),
             }),
             Order::File(process, to, exchange) => {
-                if let Some(reply) =
-                    self.files
-                        .answer(&self.world, (process, to), &exchange.request)
-                {
-                    exchange.answer(reply);
-                }
+                let asker = (self.world.new_connection(), self.keys[&process]);
+                let request = exchange.request.clone();
+                self.world.ask_about_files(asker, to, request, |_, reply| {
+                    if let Some(reply) = reply {
+                        exchange.answer(reply);
+                    }
+                });
             }
             Order::CutOff(process, time) => {
                 if let Some(client) = self.clients.get(&process) {
@@ -213,6 +218,20 @@ fn setup(plan: &Plan) -> Setup {
     let epoch_ms = EPOCH.as_secs() * 1000;
     setup.wall_clocks_ms = epoch_ms..epoch_ms + 1000;
     setup
+}
+
+fn file_setup(plan: &Plan) -> FileSetup {
+    FileSetup {
+        limits: Limits {
+            disk_bytes: 1 << 40,
+            total_bytes: 1 << 38,
+            client_bytes: plan.quota_bytes(),
+        },
+        job_us: 1_000,
+        failures_per_mille: 0,
+        block_us: 5_000,
+        audit_us: 60_000_000,
+    }
 }
 
 fn cluster_of(world: &World) -> Cluster {

@@ -34,6 +34,8 @@ pub(super) struct Plan {
     pub(super) checked: u64,
     /// How many tasks Bob pushes at once. Most are so short that workers claim ahead.
     pub(super) burst: u64,
+    /// How many tasks have files and logs.
+    pub(super) with_files: u64,
     pub(super) lockers: usize,
     pub(super) has_hostile_client: bool,
     pub(super) faults: u64,
@@ -92,6 +94,10 @@ impl Plan {
             faults: rng.sometimes(900, 1, 8),
             burst: match pressure {
                 Pressure::None => rng.sometimes(150, 6, 30),
+                _ => 0,
+            },
+            with_files: match (length, pressure) {
+                (Length::Minutes, Pressure::None) => rng.sometimes(250, 1, 3),
                 _ => 0,
             },
         }

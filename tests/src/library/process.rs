@@ -1,5 +1,6 @@
 //! A simulated process, which can sleep and crash between any two polls of its futures.
 
+use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
@@ -28,6 +29,7 @@ pub(super) struct Process {
     state: Mutex<State>,
     crashed: Notify,
     orders: mpsc::UnboundedSender<Order>,
+    state_dir: PathBuf,
 }
 
 #[derive(Debug)]
@@ -46,6 +48,7 @@ impl Process {
         began: Instant,
         rng: Rng,
         orders: mpsc::UnboundedSender<Order>,
+        state_dir: PathBuf,
     ) -> Self {
         Self {
             number,
@@ -55,6 +58,7 @@ impl Process {
             state: Mutex::new(State::Awake),
             crashed: Notify::new(),
             orders,
+            state_dir,
         }
     }
 
@@ -115,6 +119,10 @@ impl SimulatedHost for Process {
 
     fn seed(&self) -> [u8; 32] {
         self.rng.lock().expect("not poisoned").bytes()
+    }
+
+    fn state_dir(&self) -> PathBuf {
+        self.state_dir.clone()
     }
 
     fn poll_awake(&self, context: &mut Context<'_>) -> Poll<()> {

@@ -7,6 +7,7 @@ use bts_client::Error;
 use bts_client::tasks::TaskState;
 use bts_client::template::Pattern;
 use bts_client::{Field, Query, Template, Tuple};
+use bts_core::file::Anchor;
 use futures_util::TryStreamExt;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -14,7 +15,7 @@ use tokio::time::sleep;
 use super::lab::{CHECKED, Faults, Lab, Program};
 use super::ledger::{Behavior, Input, Submission};
 use super::plan::{Pressure, WORKERS};
-use super::{checked, faults, hostile, locks, maps, pushes, workers};
+use super::{checked, faults, files, hostile, locks, maps, pushes, workers};
 
 /// After the faults, no planned delay, back-off or pause is longer than this, in a run of minutes.
 const IDLE_MAX: Duration = Duration::from_secs(150);
@@ -34,6 +35,9 @@ pub(super) async fn run(lab: &Arc<Lab>) {
     for name in WORKERS.into_iter().filter(|_| lab.plan.checked > 0) {
         workers.spawn(checked::owner(Arc::clone(lab), name));
     }
+    if lab.plan.with_files > 0 {
+        workers.spawn(files::work(Arc::clone(lab)));
+    }
     tokio::select! {
         () = submit_and_collect(lab) => {}
         () = standstill(lab) => return,
@@ -49,6 +53,9 @@ async fn submit_and_collect(lab: &Arc<Lab>) {
     others.spawn(maps::map(new()));
     others.spawn(checked::submit(new()));
     others.spawn(locks::compete(new()));
+    if lab.plan.with_files > 0 {
+        others.spawn(files::submit(new()));
+    }
     if lab.plan.pressure == Pressure::UnreadResults {
         others.spawn(pushes::watch_drops(new()));
     }
@@ -160,6 +167,10 @@ async fn remove_the_rest(program: Program) {
                 }
             }
             if is_last_round {
+                if program.lab.plan.with_files > 0 {
+                    let with_files = program.space.tasks::<String, String>(files::WITH_FILES);
+                    with_files.clear().await?;
+                }
                 return program.space.tasks::<String, String>(CHECKED).clear().await;
             }
             sleep(program.lab.plan.scaled(Duration::from_secs(5))).await;
@@ -183,7 +194,7 @@ fn is_of_map(program: &Program, task: &bts_client::tasks::TaskInfo) -> bool {
     number.is_some_and(|it| ledger.inputs[it].submission == Submission::Mapped)
 }
 
-/// Checks that the space is empty, apart from the tuples of the hostile client.
+/// Checks that the space and the disks are empty, apart from the tuples of the hostile client.
 async fn check_what_is_left(program: Program) {
     let lab = &program.lab;
     let has_orphans = lab.ledger().coverage.contains("map crashed");
@@ -213,7 +224,10 @@ async fn check_what_is_left(program: Program) {
 async fn left_over(program: &Program) -> Result<Option<String>, Error> {
     let mallory = Some(program.lab.key_of("mallory"));
     let anchors = program.client.space("lab#files").expect("a good name");
-    for (space, arities) in [(&program.space, &hostile::ARITIES[..]), (&anchors, &[3])] {
+    for (space, arities) in [
+        (&program.space, &hostile::ARITIES[..]),
+        (&anchors, &[Anchor::FIELDS]),
+    ] {
         for fields in arities {
             let any = Template::new(vec![Pattern::Any; *fields]).with_author();
             let mut all = space.raw().rd_all(any).await?.into_iter();
@@ -224,7 +238,9 @@ async fn left_over(program: &Program) -> Result<Option<String>, Error> {
             }
         }
     }
-    Ok(None)
+    let mut users = program.client.file_usage().await?.clients.into_keys();
+    let user = users.find(|key| Some(*key) != mallory);
+    Ok(user.map(|key| format!("files of {key}")))
 }
 
 /// Returns whether a tuple is a report that expires after days.

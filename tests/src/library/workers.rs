@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bts_client::tasks::{Job, Outcome};
+use bts_client::Error;
+use bts_client::tasks::{Job, Outcome, Stopper, Worked};
 use tokio::time::sleep;
 
 use super::lab::{Faults, Lab, Program, Queue};
@@ -32,6 +33,15 @@ pub(super) async fn work(program: &Program, queue: Queue, slots: usize) {
     let stopper = worker.stopper();
     let own = program.clone();
     let serving = worker.run(move |input, job| run(own.clone(), input, job));
+    serve_until_collected(lab, &stopper, serving).await;
+}
+
+/// Awaits a worker, and stops it when the collection has ended.
+pub(super) async fn serve_until_collected(
+    lab: &Lab,
+    stopper: &Stopper,
+    serving: impl Future<Output = Result<Worked, Error>>,
+) {
     let stopping = async {
         lab.after_collection().await;
         stopper.stop();

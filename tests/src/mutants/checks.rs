@@ -7,14 +7,21 @@ use serde::{Deserialize, Serialize};
 
 use super::{Findings, Mutant, Package};
 use crate::directed;
-use crate::library::{self, Detail};
+use crate::kit::runs::Detail;
+use crate::library;
 use crate::model::gc::{self, GcBounds, Replacement};
 use crate::model::instance::{self, Bounds};
 use crate::model::merge::{self, MergeBounds};
 use crate::model::search::Verdict;
+use crate::sim::files;
 use crate::sim::params::RunParams;
 use crate::sim::run::Run;
 use crate::sim::seeds::catch_panic;
+
+/// The rules that only runs with files can see broken.
+const FILE_RULES: [&str; 7] = [
+    "R-8.13", "R-8.14", "R-8.15", "R-8.16", "R-8.17", "R-8.18", "R-8.19",
+];
 
 /// How long the checks search for a violation.
 #[derive(Clone, Copy, Debug, Args, Serialize, Deserialize)]
@@ -44,6 +51,13 @@ pub fn run_checks(mutant: Option<&Mutant>, budget: SearchBudget) -> Findings {
         let mut findings = Findings::default();
         seeds(&mut findings, budget, began, |seed| {
             library::run(seed, Detail::Nothing).violation
+        });
+        return findings;
+    }
+    if mutant.is_some_and(|mutant| FILE_RULES.contains(&mutant.rule.as_str())) {
+        let mut findings = Findings::default();
+        seeds(&mut findings, budget, began, |seed| {
+            files::run(seed, Detail::Nothing).violation
         });
         return findings;
     }

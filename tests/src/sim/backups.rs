@@ -84,7 +84,7 @@ impl World {
     }
 
     /// Lets the snapshots arrive in a random order, until they suffice.
-    fn merge_backup(&self, backup: &Backup, rng: &mut Rng) -> Option<Genesis> {
+    pub(super) fn merge_backup(&self, backup: &Backup, rng: &mut Rng) -> Option<Genesis> {
         let mut merge = BackupMerge::new(&backup.next);
         let mut snapshots = Vec::from_iter(&backup.snapshots);
         rng.shuffle(&mut snapshots);
@@ -132,7 +132,7 @@ fn generation_of(record: &Record) -> Option<u64> {
     of_entry.or_else(|| Some(take_in(record)?.generation))
 }
 
-fn take_in(record: &Record) -> Option<TakeRequest> {
+pub(super) fn take_in(record: &Record) -> Option<TakeRequest> {
     let signed = match record {
         Record::FirstVote(take) | Record::CommitVote(_, take) => take,
         Record::Decided(decision) => &decision.take,

@@ -287,6 +287,7 @@ impl World {
             holds
                 || is_taken
                 || !node.correct
+                || node.lost
                 || node.host.newest_store > within.initial_generation()
         };
         self.members(within).iter().filter(may_hold).count()

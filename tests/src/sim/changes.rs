@@ -251,7 +251,7 @@ impl World {
         self.node(ReplicaId(number)).host.liar = Some(liar);
     }
 
-    fn info_of(&self, id: ReplicaId) -> ReplicaInfo {
+    pub(super) fn info_of(&self, id: ReplicaId) -> ReplicaInfo {
         ReplicaInfo {
             name: id.to_string(),
             address: String::new(),
@@ -307,7 +307,7 @@ impl World {
         }
     }
 
-    fn keep_asking_for_backup(&mut self, ending: ConfigurationId) {
+    pub(super) fn keep_asking_for_backup(&mut self, ending: ConfigurationId) {
         if self.configuration.id() == ending {
             let operator = public(&self.setup.operator_key(THIEF));
             for id in self.members(&self.configuration) {
@@ -321,7 +321,7 @@ impl World {
 
     /// Plans the approvals of a group. Either each operator sends its approval to all replicas, or one of them sends both
     /// approvals to a single replica.
-    fn plan_approvals(
+    pub(super) fn plan_approvals(
         &mut self,
         group: [u16; 2],
         change: &ConfigurationChange,

@@ -236,7 +236,7 @@ impl Coverage {
             Event::Forged { .. } => "forgery detected",
             Event::Equivocation(_) => "equivocation",
             Event::Refused { .. } => "refused",
-            Event::AnchorChanged(_) => return,
+            Event::AnchorChanged(..) => return,
         });
     }
 

@@ -123,6 +123,7 @@ impl World {
                 });
             }
         }
+        self.show_anchors(id, &out.events);
         self.arm(Node::Replica(id));
     }
 

@@ -122,6 +122,7 @@ impl World {
 
     fn drive_host(&mut self, id: ReplicaId, input: Input) {
         let (now_us, renewed) = (self.now_us(), self.changes.check.renewed.last().copied());
+        let is_copying_files = self.is_copying_files(id);
         let node = self.node(id);
         let asker = match &input {
             Input::Request(from, _) => Some(*from),
@@ -137,7 +138,7 @@ impl World {
         let condition = Condition {
             has_lost_records: node.wal_verdict() == WalVerdict::Rejected,
             lacks_capacity: false,
-            is_copying_files: false,
+            is_copying_files,
             expected_pause_ms: 0,
             allows_stop: true,
             wants_renewal: renewed
@@ -232,6 +233,7 @@ impl World {
             }
             Action::Enter(_) => {
                 self.stop_replica(id);
+                self.reconfigure_keeper(id);
                 self.dial_all_of(id);
             }
             Action::Continue { saves, .. } => self.continue_replica(id, saves),
@@ -295,6 +297,7 @@ impl World {
         self.trace(|| format!("{id} continues"));
         self.end_links_of(Node::Replica(id));
         self.supervise(id, replica::Input::Reconfigured(next));
+        self.reconfigure_keeper(id);
         if saves && is_correct {
             let snapshot = self.snapshot(id);
             self.on_saved(id, snapshot);

@@ -6,6 +6,7 @@
 //! * [`world`]: the simulated cluster and its events. Most private modules contain parts of it.
 //! * [`network`], [`disk`], [`clock`]: the environment of the state machines.
 //! * [`run`], [`params`], [`workload`]: random runs, each determined by a seed.
+//! * [`file_hosts`], [`file_disk`], [`files`]: the files of the replicas, and random runs with files.
 //! * [`observer`], [`coverage`]: check and count all messages.
 
 pub mod batching_client;
@@ -15,6 +16,9 @@ mod convergence;
 pub mod coverage;
 pub mod disk;
 pub mod fault_parameters;
+pub mod file_disk;
+pub mod file_hosts;
+pub mod files;
 pub mod network;
 pub mod observer;
 pub mod params;
@@ -39,6 +43,7 @@ mod cpu;
 mod driver;
 mod events;
 mod faults;
+mod fetches;
 mod first_start;
 mod handshakes;
 mod host;
@@ -46,6 +51,7 @@ mod hosts;
 mod inputs;
 mod intercepts;
 mod invocation;
+mod keepers;
 mod key_check;
 mod key_workload;
 mod links;

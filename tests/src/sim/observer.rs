@@ -256,7 +256,7 @@ impl Observer {
                         None => self.trusts(&accused),
                     }
                 }
-                Event::Refused { .. } | Event::AnchorChanged(_) => false,
+                Event::Refused { .. } | Event::AnchorChanged(..) => false,
             };
             if accused {
                 self.violations

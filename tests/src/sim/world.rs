@@ -3,7 +3,7 @@
 //!
 //! Other files contain parts of [`World`]: `driver` passes inputs to the state machines, `wal_writes` stores their records,
 //! `links` changes connections, `handshakes` accepts or refuses new ones, `power` crashes and restarts machines, `hosts` runs the
-//! reconfigurers, and `operations` records what clients do.
+//! reconfigurers, `keepers` and `fetches` handle files, and `operations` records what clients do.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -26,12 +26,13 @@ use super::contents::Contents;
 use super::cpu::Cpu;
 use super::disk::Disk;
 use super::events::{Event, EventQueue, Notice};
+use super::file_hosts::Keepers;
 use super::host::Host;
 use super::intercepts::Intercepts;
 use super::invocation::Invocation;
 use super::network::{Delivery, Link, Network};
 use super::observer::Observer;
-use super::setup::{Setup, client_id};
+use super::setup::{Setup, client_id, public};
 use super::timing::{Tick, Timing};
 use super::trace::Trace;
 use super::watch_check::WatchCheck;
@@ -96,6 +97,8 @@ pub struct World {
     /// The configuration with which all processes start.
     pub(super) first: Arc<Configuration>,
     pub(super) changes: Changes,
+    /// `None` if the world has no files.
+    pub(super) keepers: Option<Keepers<Self>>,
     pub network: Network,
     pub observer: Observer,
     pub trace: Trace,
@@ -128,7 +131,11 @@ pub struct World {
 impl World {
     /// Creates a cluster without replicas and clients.
     pub fn new(setup: Setup) -> Self {
-        let configuration = setup.configuration();
+        Self::starting_in(setup.configuration(), setup)
+    }
+
+    /// Works like [`new`](Self::new), but all processes start with this configuration.
+    pub(super) fn starting_in(configuration: Arc<Configuration>, setup: Setup) -> Self {
         let mut rng = Rng::new(setup.seed);
         Self {
             network: Network::new(setup.conditions, rng.fork()),
@@ -153,6 +160,7 @@ impl World {
             healing: false,
             first: Arc::clone(&configuration),
             changes: Changes::default(),
+            keepers: None,
             configuration,
             rng,
             setup,
@@ -174,8 +182,10 @@ impl World {
     ) {
         let disk = self.settled_disk(ReplicaId(number));
         let key = self.setup.replica_key(number);
+        let is_member = self.first.replica_of(&public(&key)).is_some();
+        let store = u64::from(is_member) * self.first.initial_generation();
         let node = ReplicaNode {
-            host: Host::start(key, &self.first, Default::default(), 0),
+            host: Host::start(key, &self.first, Default::default(), store),
             machine,
             correct,
             alive: true,

@@ -280,8 +280,8 @@ async fn durable_quota_grows_when_the_disk_is_cleaned() -> Result<(), Box<dyn st
     }
     let mut deployment = Deployment::new(1, 0, 2).durable();
     let data = deployment.data_of(ReplicaId(0));
-    assert!(deployment.mount_small_disk(0, 400));
-    fs::write(data.join(".hog"), vec![1; 330 << 20])?;
+    assert!(deployment.mount_small_disk(0, 800));
+    fs::write(data.join(".hog"), vec![1; 730 << 20])?;
     let cluster = Cluster::start(NODE, deployment, &[]).await;
     let space = cluster.client(1).await.space("jobs")?;
     fs::remove_file(data.join(".hog"))?;

@@ -1,12 +1,15 @@
-//! The files of large values on the disks of the replicas.
+//! The files of large values on the disks of the replicas.
 
 use std::fs;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use bts_client::admin::Operator;
+use bts_client::backup::{self, IfLost};
 use bts_client::{Client, Error, ReplicaId, Space, template};
-use bts_core::file::{FileRef, FileRefusal, FileReply, FileRequest, Lack, Root};
+use bts_core::file::{
+    Anchor, BLOCK_BYTES, ChainBuilder, FileRef, FileRefusal, FileReply, FileRequest, Lack, Root,
+};
 use bts_core::ids::SpaceName;
 use bts_link::FileLink;
 use bts_tests::faulty::Behavior;
@@ -35,8 +38,7 @@ fn on_disk(cluster: &Cluster, replica: u16) -> Vec<PathBuf> {
         .into_iter()
         .flatten()
         .flatten();
-    let all = all.map(|it| it.path());
-    all.filter(|it| !it.ends_with("copied")).collect()
+    all.map(|entry| entry.path()).collect()
 }
 
 async fn whole_file(cluster: &Cluster, replica: u16) -> PathBuf {
@@ -55,6 +57,16 @@ async fn until_empty(cluster: &Cluster) {
             .then_some(())
     };
     until("no replica has a file", is_empty).await;
+}
+
+fn link(cluster: &Cluster, client: usize, to: u16) -> FileLink {
+    let replicas = cluster.deployment().cluster();
+    let replica = replicas.replica(ReplicaId(to)).expect("a replica");
+    FileLink::open(&cluster.deployment().client(client), replicas, replica)
+}
+
+async fn ask(link: &FileLink, request: FileRequest) -> FileReply {
+    link.request(request).await.expect("a reply")
 }
 
 async fn read(cluster: &Cluster) -> Result<Vec<u8>, Error> {
@@ -111,7 +123,7 @@ async fn file_survives_the_replacement_of_one_replica_after_another() -> Outcome
         let mut change = operator.cluster().unchanged();
         change.replicas[usize::from(old)] = cluster.add_replica(4 + old);
         operator.approve(change).await?;
-        assert_eq!(operator.wait_for_files(|_| {}).await, Vec::<String>::new());
+        operator.wait_for_files(|_| {}).await?;
         assert_eq!(on_disk(&cluster, 4 + old).len(), 1);
         cluster.kill(&[old]);
         client.space("files")?.count(template![_]).await?;
@@ -121,6 +133,124 @@ async fn file_survives_the_replacement_of_one_replica_after_another() -> Outcome
         .rd(template!["scan", ?Vec<u8>])
         .await?;
     assert!(found.1 == value);
+    Ok(())
+}
+
+#[tokio::test]
+async fn files_survive_the_repair_of_one_disk_after_another() -> Outcome {
+    const FILES: usize = 8;
+    let mut cluster = Cluster::start(NODE, deployment(), &[]).await;
+    let values = Vec::from_iter((0..FILES).map(|_| random(1_000_000)));
+    let space = cluster.space(1, "files").await;
+    space
+        .out_all(values.iter().map(|value| ("scan", value)))
+        .await?;
+    let mut operator = Operator::connect(&cluster.deployment().config(0)).await?;
+    for replica in 0..4 {
+        // Its peers can notice the loss of its log only if they have met it.
+        let (link, generation) = (link(&cluster, 0, replica), u64::from(replica));
+        let serves = async || match link.request(FileRequest::Report).await {
+            Ok(FileReply::Report(report)) if report.initial_generation >= generation => Some(()),
+            _ => None,
+        };
+        until("the replica serves", serves).await;
+        cluster.kill(&[replica]);
+        fs::remove_dir_all(cluster.deployment().data_of(ReplicaId(replica)))?;
+        cluster.restart(replica);
+        cluster.wait_for_log(replica, "LOST RECORDS").await;
+        operator.approve(operator.cluster().unchanged()).await?;
+        operator.wait_for_files(|_| {}).await?;
+        let whole = on_disk(&cluster, replica).into_iter();
+        assert_eq!(
+            whole.filter(|path| path.extension().is_none()).count(),
+            FILES
+        );
+    }
+    let found = space.rd_all(template!["scan", ?Vec<u8>]).await?;
+    assert!(found.len() == FILES && found.iter().all(|(_, value)| values.contains(value)));
+    Ok(())
+}
+
+#[tokio::test]
+async fn file_goes_although_a_backup_always_runs() -> Outcome {
+    let cluster = Cluster::start(NODE, deployment(), &[]).await;
+    let mut operator = Operator::connect(&cluster.deployment().config(0)).await?;
+    let links = [0, 1, 2, 3].map(|replica| link(&cluster, 0, replica));
+    let pin = async |generation| {
+        for link in &links {
+            let pinned = async || {
+                (ask(link, FileRequest::Pin(generation)).await == FileReply::Done).then_some(())
+            };
+            until("the replica pins its files", pinned).await;
+        }
+    };
+    let space = space_of(&cluster.client(1).await);
+    space.out(("scan", random(100_000))).await?;
+    pin(0).await;
+    backup::save(
+        &mut operator,
+        &cluster.deployment().path().join("all"),
+        IfLost::Fail,
+    )
+    .await?;
+    // The next backup has asked for its pins, but has not begun.
+    pin(1).await;
+    space.take(template!["scan", _]).await?;
+    until_empty(&cluster).await;
+    Ok(())
+}
+
+#[tokio::test]
+async fn partial_uploads_burden_only_their_author() -> Outcome {
+    let limits = "file_bytes = 4000000";
+    let mut cluster = Cluster::start(NODE, deployment().with_limits(limits), &[]).await;
+    let value = random(200_000);
+    cluster
+        .space(1, "files")
+        .await
+        .out(("scan", &value))
+        .await?;
+    let anchors = cluster.space(2, "files#files").await.raw();
+    for replica in 0..4 {
+        let bytes = random(1_900_000);
+        let mut builder = ChainBuilder::default();
+        bytes
+            .chunks(BLOCK_BYTES)
+            .for_each(|block| builder.push(block));
+        let links = builder.finish();
+        let put = FileRequest::Put {
+            anchor: anchors.out(Anchor::lease(links.root())).await?.0,
+            root: links.root(),
+            block: Some((0, links.block(0, bytes[..BLOCK_BYTES].into()))),
+        };
+        let link = link(&cluster, 2, replica);
+        let is_taken = async || (ask(&link, put.clone()).await == FileReply::Has(1)).then_some(());
+        until("the replica takes the first block", is_taken).await;
+    }
+    let mut operator = Operator::connect(&cluster.deployment().config(0)).await?;
+    let mut change = operator.cluster().unchanged();
+    change.replicas[3] = cluster.add_replica(4);
+    operator.approve(change).await?;
+    operator.wait_for_files(|_| {}).await?;
+    assert_eq!(
+        on_disk(&cluster, 4).len(),
+        1,
+        "only the stored file is copied"
+    );
+    backup::save(
+        &mut operator,
+        &cluster.deployment().path().join("all"),
+        IfLost::Fail,
+    )
+    .await?;
+    // The author can free its files, although it has no room left.
+    anchors.take_up_to(4, template![_, _, 1_900_000, _]).await?;
+    let is_freed = async || {
+        (0..3)
+            .all(|replica| on_disk(&cluster, replica).len() == 1)
+            .then_some(())
+    };
+    until("the parts are deleted", is_freed).await;
     Ok(())
 }
 
@@ -214,23 +344,18 @@ async fn file_is_closed_to_a_client_that_knows_its_hash() -> Outcome {
     space.out(("scan", random(100_000))).await?;
     whole_file(&cluster, 0).await;
     let anchors = writer.space("files#files")?;
-    let (_, hash, length) = anchors.rd(template!["file", ?Vec<u8>, ?u64]).await?;
+    let (_, hash, length, _) = anchors.rd(template!["file", ?Vec<u8>, ?u64, _]).await?;
     let hash = bts_core::hash::Digest(hash[..].try_into()?);
     let file = FileRef {
         space: SpaceName::new("files#files")?,
         author: writer.public_key(),
         root: Root { hash, length },
     };
-    let replicas = cluster.deployment().cluster();
-    let ask = async |client, request| {
-        let replica = replicas.replica(ReplicaId(0)).expect("a replica");
-        let link = FileLink::open(&cluster.deployment().client(client), replicas, replica);
-        link.request(request).await.expect("a reply")
-    };
+    let ask = async |client, request| ask(&link(&cluster, client, 0), request).await;
     let get = FileRequest::Get(file, 0);
     assert!(matches!(ask(1, get.clone()).await, FileReply::Block(_)));
     assert_eq!(ask(2, get).await, FileReply::Lacks(Lack::Absent));
     let refused = FileReply::Refused(FileRefusal::Forbidden);
-    assert_eq!(ask(2, FileRequest::Pin).await, refused);
+    assert_eq!(ask(2, FileRequest::Pin(0)).await, refused);
     Ok(())
 }

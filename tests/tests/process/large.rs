@@ -41,7 +41,10 @@ fn files(client: &Client) -> Space {
 async fn until_anchors(client: &Client, count: u64) {
     let anchors = client.space("files#files").expect("a name");
     let has_them = async || {
-        let found = anchors.count(template![_, _, _]).await.expect("a quorum");
+        let found = anchors
+            .count(template![_, _, _, _])
+            .await
+            .expect("a quorum");
         (found == count).then_some(())
     };
     until("the anchors are as expected", has_them).await;
@@ -160,7 +163,7 @@ async fn large_value_resists_a_malicious_client() -> Outcome {
         .with_access(readers)
         .out(("file", &value))
         .await?;
-    let anchor = template![_, _, _];
+    let anchor = template![_, _, _, _];
     assert_eq!(evil.space("files#files")?.count(&anchor).await?, 0);
     assert!(reader.space("files#files")?.inp(&anchor).await?.is_none());
     assert!(files(&reader).rd(&query).await?.1 == value);

@@ -1,14 +1,16 @@
 //! Short runs of the simulation of the client library. For long runs, use `cargo run --release -p bts-tests -- library --seeds 10000`.
 
+use bts_tests::kit::runs::{Detail, run_all};
 use bts_tests::kit::short_or_long;
-use bts_tests::library::{self, Detail};
+use bts_tests::library;
 
 const SEEDS: u64 = short_or_long(6, 200);
 
 #[test]
 fn library_seeds_hold() {
     let tell = |seed, violation: &str| panic!("seed {seed}: {violation}");
-    let batch = library::run_all(1..SEEDS + 1, 1, Detail::Nothing, tell);
+    let run = |seed| library::run(seed, Detail::Nothing);
+    let batch = run_all(1..SEEDS + 1, 1, run, tell);
     assert!(
         batch.coverage.len() >= 8,
         "hardly anything happened: {:?}",

@@ -2,6 +2,7 @@
 
 mod cost;
 mod directed;
+mod files;
 mod fuzz;
 mod library;
 mod memory;

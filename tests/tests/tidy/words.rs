@@ -77,7 +77,7 @@ const MAY_ASSUME_VERIFIED: &[&str] = &[
     "reconfiguration/snapshot.rs",      // winners that f+1 snapshots name
     "reconfiguration/held_entries.rs",  // entries that f+1 snapshots contain
     "reconfiguration/initial_state.rs", // the state that the configuration names
-    "reconfiguration/restore.rs",       // the backup that an operator has chosen
+    "reconfiguration/saved.rs",         // the backup that an operator has chosen
 ];
 
 #[test]

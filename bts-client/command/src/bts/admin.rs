@@ -1,6 +1,6 @@
 //! `bts admin`: changes of a cluster by its operators.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::num::NonZeroU16;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 use bts_certs::KEY_DIGITS_MIN;
 use bts_certs::Newcomers;
 use bts_client::admin::{ApprovalOutcome, Operator};
+use bts_client::backup::{self, LostFile};
 use bts_client::{Client, Config, PublicKey};
 use bts_core::configuration::{Allow, Policy, SpacePolicy};
 use bts_core::quorum::ClusterSize;
-use bts_core::reconfiguration::ConfigurationChange;
+use bts_core::reconfiguration::{ConfigurationChange, Selection};
 use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::describe_authority;
 use clap::Subcommand;
@@ -40,7 +41,7 @@ pub(crate) enum Admin {
     /// the change only adds clients or rights. Otherwise they wait until it is complete. A new replica must be running already.
     ///
     /// Without options, the cluster gets a new configuration with the same replicas and clients. A replica that has lost its data
-    /// then gets a new copy.
+    /// then gets a new copy. After such a repair, and after a change of the replicas, the command waits until the files are copied.
     Change(ChangeArgs),
 }
 
@@ -58,6 +59,9 @@ pub(crate) struct ChangeArgs {
     /// Trim a log: drop only its values below this index
     #[arg(long, value_name = "INDEX", requires = "drop")]
     below: Option<u64>,
+    /// Give up the files that no replica has any more. Their tuples and tasks stay unreadable
+    #[arg(long)]
+    drop_lost_files: bool,
     /// Number of replicas that may be faulty [default: the maximum if --add-replica or --remove changes the number of replicas]
     #[arg(long, value_name = "F")]
     faults: Option<usize>,
@@ -88,6 +92,10 @@ pub(crate) async fn run(
             return Ok(Exit::Done);
         }
     };
+    let mut lost_files = Vec::new();
+    if options.drop_lost_files {
+        lost_files = find_lost_files(&mut operator).await?;
+    }
     let usage = |why| Failure::new(Exit::Usage, why);
     let policy = operator.cluster().configuration().policy();
     let drops = options.drop.iter();
@@ -98,50 +106,68 @@ pub(crate) async fn run(
         .into_iter()
         .flatten()
         .collect();
+    let selections = drops.iter().map(|dropped| dropped.selection.clone());
+    let files = lost_files.iter().map(|file| Selection::File(file.name));
     let change = ConfigurationChange {
-        drops: drops.iter().map(|it| it.selection.clone()).collect(),
+        drops: selections.chain(files).collect(),
         ..options.of(operator.cluster()).map_err(usage)?
     };
     let number = change.number;
     print_change(operator.cluster(), &change, output)?;
     print_drops(config, &drops, policy, options.dry_run, output).await?;
+    output.lines(
+        lost_files
+            .iter()
+            .map(|file| format!("  drop a lost file: {file}")),
+    )?;
     if options.dry_run {
         output.line(&describe_pause(&operator, &change))?;
         return Ok(Exit::Done);
     }
-    let replicas = operator.cluster().configuration().keys().to_vec();
     if let ApprovalOutcome::Pending { given, needed } = operator.approve(change).await? {
         output.line(&format!(
             "{given} of {needed} approvals: ask another operator to run the same command"
         ))?;
         return Ok(Exit::Done);
     }
-    if operator.cluster().configuration().keys() != replicas {
-        wait_for_files(&operator, output).await;
-    }
+    wait_for_files(&operator, output).await?;
     output.line(&format!(
         "done: the cluster serves in configuration {number}"
     ))?;
     Ok(Exit::Done)
 }
 
-/// Keeps the operator from turning off a removed replica while the others copy files from it.
-async fn wait_for_files(operator: &Operator, output: &Output) {
+/// Returns the files that a change may drop. Fails if there are none.
+async fn find_lost_files(operator: &mut Operator) -> Result<Vec<LostFile>, Failure> {
+    let found = backup::lost_files(operator).await;
+    let found = found.map_err(crate::backup::failure)?;
+    if found.is_empty() {
+        let why = "no file is lost, so nothing was changed: see `bts status`";
+        return Err(Failure::new(Exit::NotFound, why));
+    }
+    Ok(found)
+}
+
+/// Keeps the operator from erasing a disk, or from turning off a removed replica, while replicas copy their files.
+async fn wait_for_files(operator: &Operator, output: &Output) -> Result<(), Failure> {
     let mut shown_at = Instant::now();
-    let show = |bytes| {
-        if shown_at.elapsed() >= COPYING_NOTE_EVERY {
-            shown_at = Instant::now();
-            output.message(&format!(
-                "the cluster serves, but keep all replicas running, also removed ones: they have {} of files left to copy",
-                HumanBytes(bytes)
-            ));
+    let show = |left: &BTreeMap<String, u64>| {
+        if left.is_empty() || shown_at.elapsed() < COPYING_NOTE_EVERY {
+            return;
         }
-    };
-    for name in operator.wait_for_files(show).await {
+        shown_at = Instant::now();
+        let describe = |(name, bytes): (&String, &u64)| format!("{name} {}", HumanBytes(*bytes));
         output.message(&format!(
-            "{name} has not copied all files, and counts as faulty until it has: start it before the next change"
+            "the cluster serves, but keep all replicas running, also removed ones. Files left to copy: {}",
+            Vec::from_iter(left.iter().map(describe)).join(", ")
+        ));
+    };
+    for (name, why) in operator.wait_for_files(show).await?.0 {
+        output.message(&format!(
+            "{name} counts as faulty until it has all files, and {why}: erase no disk until `bts status --ready` succeeds"
         ));
     }
+    Ok(())
 }
 
 fn print_change(

@@ -128,6 +128,7 @@ impl Dropped {
                 };
                 named.map(size).collect()
             }
+            Selection::File(_) => unreachable!("`--drop` names no file"),
             Selection::Keys { space, below, .. } => {
                 let keys = client
                     .space(space.keys().as_str())
@@ -155,6 +156,7 @@ pub(crate) fn title(
 ) -> String {
     match selection {
         Selection::Client(key) => format!("drop the data of client {}", client(key)),
+        Selection::File(name) => format!("drop the lost file {name}"),
         Selection::Space(space) => format!("drop space {:?}", space.base()),
         Selection::Keys { space, below, .. } => {
             let part = (*below < u64::MAX).then(|| format!(" below index {below}"));

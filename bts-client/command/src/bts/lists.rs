@@ -36,7 +36,7 @@ pub(crate) async fn spaces(client: &Client, output: &Output) -> Result<Exit, Fai
         let charged = charges(client, &files.clients);
         output.lines([
             "",
-            &format!("files on disk: {charged}; each client may use {quota}"),
+            &format!("files on disk: {charged}; each client may use {quota} in each zone"),
         ])?;
     }
     Ok(exit)

@@ -3,16 +3,20 @@
 //! A replica reports how many entries it has compared with each peer. The peer's own report says how many entries the peer has.
 
 use bts_client::ReplicaStatus;
+use bts_core::file::{FileCount, FileSummary};
 use bts_core::message::{AntiEntropyProgress, StatusReport};
+use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
-/// Whether a replica has the entries that its peers have.
+/// Whether a replica has the entries and the files that its peers have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Progress {
-    /// The replica has [caught up](StatusReport::is_caught_up) with `q - 1` peers.
+    /// The replica has [caught up](StatusReport::is_caught_up) with `q - 1` peers, and holds all stored files.
     UpToDate,
     /// The replica is catching up. Contains the estimated percentage.
     CatchingUp(u64),
+    /// The replica has caught up, but lacks files. Contains the percentage of the bytes that it holds.
+    LacksFiles(u64),
     /// The replica is connected to fewer than `q - 1` peers.
     CutOff,
 }
@@ -21,7 +25,7 @@ impl Progress {
     /// Returns the progress of the replica that sent `report`.
     pub(crate) fn of(report: &StatusReport, replicas: &[ReplicaStatus], quorum: usize) -> Self {
         if report.is_caught_up(quorum) {
-            return Self::UpToDate;
+            return Self::of_files(report.files);
         }
         let done = |pass: &AntiEntropyProgress| percent(pass, replicas);
         let mut done: Vec<_> = report.anti_entropy.iter().map(done).collect();
@@ -31,10 +35,19 @@ impl Progress {
         last.map_or(Self::CutOff, |percent| Self::CatchingUp(*percent))
     }
 
+    fn of_files(FileSummary { held, lacking, .. }: FileSummary) -> Self {
+        if lacking.files == 0 {
+            return Self::UpToDate;
+        }
+        let all = u128::from(held.bytes) + u128::from(lacking.bytes);
+        Self::LacksFiles((u128::from(held.bytes) * 100 / all.max(1)).min(99) as u64)
+    }
+
     pub(crate) fn shown(self) -> String {
         match self {
             Self::UpToDate => "up to date".into(),
             Self::CatchingUp(percent) => format!("catching up, {percent}%"),
+            Self::LacksFiles(percent) => format!("{percent}% of files"),
             Self::CutOff => "cut off".into(),
         }
     }
@@ -43,6 +56,7 @@ impl Progress {
         let (state, percent) = match self {
             Self::UpToDate => ("up to date", Some(100)),
             Self::CatchingUp(percent) => ("catching up", Some(percent)),
+            Self::LacksFiles(percent) => ("lacks files", Some(percent)),
             Self::CutOff => ("cut off", None),
         };
         json!({ "state": state, "percent": percent })
@@ -82,6 +96,34 @@ pub(crate) fn describe(replica: &ReplicaStatus, progress: Progress) -> Option<St
         pass.fetching,
         pass.maybe_removed
     ))
+}
+
+/// Says how many files a replica holds and lacks: `holds 3 files (12.00 MiB), lacks 1 (4.00 MiB)`.
+pub(crate) fn describe_files(files: FileSummary) -> String {
+    let FileSummary {
+        held,
+        arriving,
+        lacking,
+        lost,
+        ..
+    } = files;
+    let noun = if held.files == 1 { "file" } else { "files" };
+    let mut text = format!("holds {} {noun} ({})", held.files, HumanBytes(held.bytes));
+    for (words, count) in [
+        ("is fetching", arriving),
+        ("lacks", lacking),
+        ("no replica has", lost),
+    ] {
+        if count.files > 0 {
+            text += &format!(", {words} {} ({})", count.files, HumanBytes(count.bytes));
+        }
+    }
+    text
+}
+
+pub(crate) fn files_as_json(files: FileSummary) -> Value {
+    let count = |count: FileCount| json!({ "files": count.files, "bytes": count.bytes });
+    json!({ "held": count(files.held), "arriving": count(files.arriving), "lacking": count(files.lacking), "lost": count(files.lost) })
 }
 
 pub(crate) fn as_json(progress: &[AntiEntropyProgress]) -> Value {

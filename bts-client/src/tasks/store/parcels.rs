@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use bts_core::ids::{PublicKey, VersionId};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use sha2::{Digest, Sha256};
 
 use super::disk::{is_executable, make_executable, metadata_of};
 use super::files::{Pattern, Scanned, names_of};
@@ -275,8 +276,9 @@ impl Queue {
         (name, manifest, file): (&FileName, &Manifest, &Packed),
         to: (File, &Path),
     ) -> Result<Result<File, String>, Error> {
-        match transfer::save(self.entries(), manifest.reference(file), to).await {
-            Ok((local, sha256)) if sha256 == file.sha256 => Ok(Ok(local)),
+        let reference = manifest.reference(file);
+        match transfer::save(self.entries(), reference, to, Some(Sha256::new())).await {
+            Ok((local, Some(hash))) if hash.clone().finalize()[..] == file.sha256 => Ok(Ok(local)),
             Ok(_) => Ok(Err(format!("the file {name} does not match its hash"))),
             Err(Unread::Absent) => Ok(Err(format!("the replicas lack the file {name}"))),
             Err(Unread::Failed(error)) => Err(error),

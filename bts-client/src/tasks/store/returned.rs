@@ -8,11 +8,12 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Seek, Write};
 use std::path::{Path, PathBuf};
 
-use bts_link::{hex, xdg};
+use bts_link::hex;
 use sha2::{Digest, Sha256};
 use tempfile::TempPath;
 
 use super::disk::{self, hash_of_file};
+use crate::host;
 use crate::tasks::record::parcel::Packed;
 
 /// Follows the name of a file that stays, in the name of the returned one.
@@ -113,7 +114,7 @@ impl Returned {
             sha256,
             path: path.into(),
             hidden,
-            record: xdg::state_dir().join("saved"),
+            record: host::state_dir().join("saved"),
         })
     }
 
@@ -282,7 +283,7 @@ fn occupant_of(path: &Path) -> io::Result<Occupant> {
 fn warn_of_record(error: &io::Error) {
     static WARNED: std::sync::Once = std::sync::Once::new();
     WARNED.call_once(|| {
-        let directory = xdg::state_dir();
+        let directory = host::state_dir();
         tracing::warn!(%error, "cannot note the saved files in {directory:?}, so replacing them will need --overwrite");
     });
 }

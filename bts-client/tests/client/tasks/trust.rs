@@ -221,7 +221,7 @@ async fn large_part_is_stored_once_and_ends_with_its_tasks() {
         space.tasks::<Field, Field>("q").trusting([]),
         client.space("parts#files").expect("a name"),
     );
-    let count = async || anchors.count(template![_, _, _]).await.expect("a count");
+    let count = async || anchors.count(template![_, _, _, _]).await.expect("a count");
     assert!(matches!(
         tasks.push_parts(Vec::new()).await,
         Err(Error::Invalid { .. })

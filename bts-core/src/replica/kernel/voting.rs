@@ -15,7 +15,6 @@ use std::ops::Deref;
 use super::Kernel;
 use super::outbox::{DurableVote, Outgoing};
 use super::record::Mutation;
-use crate::codec;
 use crate::consensus::certificate::{ValidQuorumCertificate, VerifiedVote, VoteBatch};
 use crate::consensus::instance::JustifiedProposal;
 use crate::consensus::promise::{PromisePayload, SignedPromise};
@@ -25,13 +24,14 @@ use crate::ids::{Ballot, ReplicaSet, VersionId};
 use crate::limits::TAKES_PER_PROMISE_MAX;
 use crate::message::PeerMessage;
 use crate::verified::Verified;
+use crate::{codec, file};
 
 /// A take request whose content the replica holds. If it is an expiry request, `q` replicas have announced the expiry,
 /// and the replica has computed the same request. A verified request is not enough for a vote, because anybody can make an
 /// expiry request.
 pub(crate) struct VotableTake(Verified<TakeRequest>);
 
-/// A [`VotableTake`] that the policy allows.
+/// A [`VotableTake`] that the policy and the rules for anchors allow.
 pub(crate) struct FirstVotableTake(Verified<TakeRequest>);
 
 /// The result of an attempt to give a first vote.
@@ -153,8 +153,10 @@ impl Kernel {
     pub(crate) fn is_first_votable(&self, take: &Verified<TakeRequest>) -> bool {
         let policy = self.configuration().policy();
         let attributes = self.state.attributes(&take.id, &take.content);
+        let replaced = || self.state.content(&take.id, &take.content);
         attributes.is_some_and(|attributes| policy.allows(take, attributes.as_ref()))
             && !self.is_unagreed_expiry(take)
+            && file::allows_swap(&self.verifier, take, replaced)
     }
 
     /// Returns whether this is a request for an expiry that fewer than `q` replicas have announced, or a forged expiry request.

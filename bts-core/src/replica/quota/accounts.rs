@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::configuration::Configuration;
+use crate::configuration::{Configuration, Zone};
 use crate::content::DecidedTake;
 use crate::ids::{ContentHash, Lsn, PublicKey, SpaceName};
 use crate::limits::{
@@ -19,9 +19,6 @@ use crate::replica::kernel::{Observer, PresentContent};
 use crate::replica::options::Limits;
 use crate::replica::quota::{charge_of_decision, charge_of_replacement};
 use crate::tombstones::CreatorSession;
-
-/// The name under which the policy lists a space, or `None` for all spaces that it does not list.
-type Zone = Option<SpaceName>;
 
 /// A kind of bytes in an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -253,8 +250,7 @@ impl Accounts {
     }
 
     fn zone_of(&self, space: &SpaceName) -> Zone {
-        let named = self.configuration.policy().named(space);
-        named.map(|(name, _)| name.clone())
+        self.configuration.policy().zone_of(space)
     }
 
     fn used_by(&self, zone: &Zone) -> u64 {
@@ -262,15 +258,11 @@ impl Accounts {
         u64::try_from(used).unwrap_or(0)
     }
 
-    /// Returns how much a zone may store, or `None` if it is the only one. Half of the store is divided equally among the zones. The
-    /// other half is for the zones that need it first.
+    /// Returns how much a zone may store, or `None` if it is the only one.
     fn limit_of(&self, zone: &Zone) -> Option<u64> {
-        let named = self.configuration.policy().spaces.len() as u64;
-        let half = self.store_bytes / 2;
-        let share = half / (named + 1);
-        let others = self.zones.keys().filter(|other| *other != zone);
-        let borrowed = others.map(|other| self.used_by(other).saturating_sub(share));
-        (named > 0).then(|| share + half.saturating_sub(borrowed.sum()))
+        let policy = self.configuration.policy();
+        let used = self.zones.keys().map(|zone| (zone, self.used_by(zone)));
+        (!policy.spaces.is_empty()).then(|| policy.zone_limit(zone, self.store_bytes, used))
     }
 }
 

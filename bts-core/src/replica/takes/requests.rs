@@ -124,7 +124,10 @@ impl Instances {
             });
         }
         let Some(allowed) = ctx.kernel.first_votable(&take) else {
-            let why = format!("no right to take {}, or to insert its replacement", take.id);
+            let mut why = format!("no right to take {}, or to insert its replacement", take.id);
+            if take.id.space().holds_files() {
+                why += ", which must name the same file, and may have only a current certificate";
+            }
             return Err(Refused::Forbidden(why).into());
         };
         let own = take.client == from.key && take.session == from.session;

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 
 use crate::authors::short_name;
-use crate::progress::Progress;
+use crate::progress::{Progress, describe_files};
 use crate::status;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -97,6 +97,7 @@ fn overview(
             "address": replica.address,
             "state": status::state(replica),
             "data": report.map(|it| Progress::of(it, replicas, size.quorum()).shown()),
+            "files": report.map(|report| describe_files(report.files)),
             "lied": proofs.iter().any(|proof| proof.key() == replica.key),
             "samples": charts.samples,
         })

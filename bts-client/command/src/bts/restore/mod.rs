@@ -38,6 +38,9 @@ impl Restore {
     pub(crate) fn run(&self, settings: &Path, output: &Output) -> Result<Exit, Failure> {
         let saved = Backup::open(&self.file).map_err(failure)?;
         let planned = self.plan(&saved, settings, output)?;
+        for file in saved.omitted_files().map_err(failure)? {
+            output.message(&format!("the backup was made without a lost file: {file}"));
+        }
         if self.dry_run {
             output.message("nothing was written: run the command without --dry-run to restore");
             return Ok(Exit::Done);

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use bts_client::{Client, LinkState, PublicKey, ReplicaStatus};
+use bts_core::file::FileSummary;
 use bts_core::limits::{CLOCK_TOLERANCE_MS, REPLICAS_MAX};
 use bts_core::message::{Pause, Problem, StatusReport};
 use bts_link::hex;
@@ -246,11 +247,27 @@ fn as_text(
     lines.extend(replicas.iter().filter_map(tunneled_links));
     let catching_up = |one| progress::describe(one, progress(one)?);
     lines.extend(replicas.iter().filter_map(catching_up));
+    lines.extend(files(replicas));
     lines.extend(
         accusations
             .iter()
             .map(|accusation| describe(accusation, replicas)),
     );
+    lines
+}
+
+/// Returns one line for each group of replicas that hold and lack the same amount of files, unless they know none.
+fn files(replicas: &[ReplicaStatus]) -> Vec<String> {
+    let mut groups = BTreeMap::<_, Vec<_>>::new();
+    for (index, report) in reports(replicas) {
+        if report.files != FileSummary::default() {
+            let group = groups.entry(progress::describe_files(report.files));
+            group.or_default().push(replicas[index].replica.to_string());
+        }
+    }
+    let line = |(text, group): (_, Vec<String>)| format!("{}: {text}", group.join(", "));
+    let mut lines = Vec::from_iter(groups.into_iter().map(line));
+    lines.sort();
     lines
 }
 
@@ -384,6 +401,7 @@ fn report_as_json(report: &StatusReport) -> Value {
         "version": report.version,
         "uptime_us": report.uptime_us,
         "entries": report.entries,
+        "files": progress::files_as_json(report.files),
         "kept_decisions": report.kept_decisions,
         "waiters": report.waiters,
         "sessions": report.sessions,

@@ -1,5 +1,6 @@
 //! `bts backup` and `bts restore` (R-9.12, R-9.13).
 
+mod files;
 mod rights;
 mod tasks;
 
@@ -109,26 +110,6 @@ async fn backup_keeps_every_kind_of_data_and_ends_leases() -> Outcome {
     site.expect("ann backup again && ann admin change", 0, "done");
     site.expect("bob --space shop key get motd", 0, "hello");
     Ok(())
-}
-
-#[test]
-fn backup_is_not_delayed_by_anchors_without_files() {
-    let mut site = Site::create(durable(4, &["ann", "eve"], &["ann"]));
-    site.threads = Some(Cluster::open_with_faulty(site.path(), 4, 0).expect("settings"));
-    site.expect(
-        "head -c 200000 /dev/urandom > in; ann out '(1)' --file in",
-        0,
-        "",
-    );
-    site.stop(3);
-    let anchors =
-        r#"seq -f '("file", x"%064g", 100000)' 300 | eve --raw --space 'default#files' load -"#;
-    site.expect(anchors, 0, "300 tuples loaded");
-    site.expect(
-        "ann backup all && [ $(wc -c < all) -gt 200000 ]",
-        0,
-        "saved",
-    );
 }
 
 fn refuses_damaged_files(site: &Site) -> Outcome {

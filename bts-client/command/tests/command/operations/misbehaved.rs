@@ -6,7 +6,7 @@ use bts_client::{Access, template};
 
 use crate::site::{Outcome, Site};
 
-const ANCHORS: &str = "ann --space 'files#files' count '(_, _, _)'";
+const ANCHORS: &str = "ann --space 'files#files' count '(_, _, _, _)'";
 
 /// Lets eve break the lock `deploy`, the counter `builds`, the key `owner` and the log `events`, which alice has used.
 async fn break_keys(site: &Site) -> Outcome {

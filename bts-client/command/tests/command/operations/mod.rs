@@ -81,7 +81,11 @@ async fn operations_writer_can_free_what_it_has_given_to_others() -> Outcome {
     let lock = space.mutex("m").lock().await?;
     assert_eq!(space.purge_own().await?, 3);
     lock.release().await?;
-    site.until("alice --space s#files count '(_, _, _)' | grep -x 1", 0, "");
+    site.until(
+        "alice --space s#files count '(_, _, _, _)' | grep -x 1",
+        0,
+        "",
+    );
     assert_eq!(
         space.rd(template!["audit", ?Vec<u8>]).await?.1.len(),
         100_000
@@ -107,7 +111,7 @@ fn operations_writer_can_free_the_files_of_tasks_that_others_keep() {
         site.expect("seq 9 > in; echo x | alice tasks push q --file in", 0, "");
         site.expect(&format!("eve --raw swapp '{task}' '{kept}'"), 0, "");
         site.expect("alice purge --mine", 0, "1\n");
-        site.expect("alice --space default#files count '(_, _, _)'", 0, "0\n");
+        site.expect("alice --space default#files count '(_, _, _, _)'", 0, "0\n");
         site.expect("eve purge --mine", 0, "1\n");
     }
 }

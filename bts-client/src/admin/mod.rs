@@ -16,23 +16,25 @@
 //! # Ok(()) }
 //! ```
 
+mod files;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bts_core::crypto::sign::Signer;
-use bts_core::file::{FileReply, FileRequest};
 use bts_core::hash::Digest;
 use bts_core::ids::PublicKey;
 use bts_core::quorum::{ClusterSize, reached_by};
+use bts_core::reconfiguration::CopyProgress;
 use bts_core::reconfiguration::{
     ChangeReply, ChangeRequest, ConfigurationChange, InvalidChange, Selection, SignedChange,
 };
 use bts_core::verified::Verifier;
 use bts_link::cluster::{Cluster, ReplicaInfo};
 use bts_link::toml_file::{FileError, TomlFile};
-use bts_link::{FileLink, LinkError, LocalIdentity, Poller, Role};
-use futures_util::StreamExt;
+use bts_link::{LinkError, LocalIdentity, Poller, Role};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout_at};
@@ -40,7 +42,6 @@ use tokio::time::{Instant, sleep, timeout_at};
 use crate::config::{Config, OPERATION_TIMEOUT};
 use crate::driver::connection::printable;
 use crate::error::ErrorKind;
-use crate::transfers::ask_all;
 use crate::transitions::{Follower, Shown};
 
 /// Pause between two requests to a replica.
@@ -59,6 +60,8 @@ pub struct Operator {
     /// The replicas that report too little disk space for a change.
     lacking_resources: Vec<String>,
     expected_pause: Option<Duration>,
+    /// The wait for the copies of files after the last change, if it needs one.
+    copies: Option<CopyProgress>,
 }
 
 /// A change of the cluster. Begin one with [`Operator::change`] or [`Operator::change_to`].
@@ -102,7 +105,7 @@ pub struct Pending {
 pub enum ApprovalOutcome {
     /// Further operators must approve the same change.
     Pending { given: usize, needed: usize },
-    /// The cluster runs in the new configuration.
+    /// The cluster runs in the new configuration. After a repair or with other replicas, [wait for the files](Operator::wait_for_files).
     Done,
 }
 
@@ -135,6 +138,11 @@ pub enum AdminError {
         "the change is not confirmed, but your approval may have arrived: check with `bts admin show`; {0}"
     )]
     Incomplete(Unanswered),
+    /// The change is made, but these replicas may lack files. A removed replica may have the only copy.
+    #[error(
+        "the change is made, but not all files are copied: keep all replicas running, also removed ones, and erase no disk until `bts status --ready` succeeds; {0}"
+    )]
+    FilesNotCopied(Unanswered),
     /// The replicas have not agreed on the instant of a backup in time.
     #[error("the replicas have not agreed on a backup in time, so raise the timeout: {0}")]
     NoBackup(Unanswered),
@@ -152,7 +160,7 @@ impl AdminError {
             Self::Invalid(_) => ErrorKind::Invalid,
             Self::NotAnOperator(_) | Self::Superseded(_) => ErrorKind::Refused,
             Self::NoQuorum(_) | Self::NotStarted(_) => ErrorKind::NoQuorum,
-            Self::Incomplete(_) | Self::NoBackup(_) => ErrorKind::Timeout,
+            Self::Incomplete(_) | Self::FilesNotCopied(_) | Self::NoBackup(_) => ErrorKind::Timeout,
             Self::Link(_) | Self::LackOfResources(_) => ErrorKind::Other,
         }
     }
@@ -182,12 +190,6 @@ impl From<LinkError> for AdminError {
     }
 }
 
-/// How an operator waits for the copies of files: the timeout of a report, the pause between two, and how long the last `f` replicas
-/// may make no progress.
-const FILES_REPLY_TIMEOUT: Duration = Duration::from_secs(5);
-const FILES_POLL_PAUSE: Duration = Duration::from_millis(500);
-const FILES_STALL_TIME: Duration = Duration::from_secs(15);
-
 /// The replicas that did not give the expected reply, by name, with the reasons.
 #[derive(Clone, Debug, Default)]
 pub struct Unanswered(pub BTreeMap<String, String>);
@@ -216,6 +218,7 @@ impl Operator {
             change_timeout: config.timeout.duration().unwrap_or(OPERATION_TIMEOUT),
             lacking_resources: Vec::new(),
             expected_pause: None,
+            copies: None,
         };
         let is_known = |reply: &ChangeReply| {
             matches!(reply, ChangeReply::Serving { .. } | ChangeReply::Stopped(_))
@@ -295,6 +298,7 @@ impl Operator {
                 self.lacking_resources.join(", "),
             ));
         }
+        self.copies = None;
         let polled = match self.probe_next_replicas(&approved.change).await? {
             Some(ended) => Polled::Ended(ended),
             None => {
@@ -307,7 +311,11 @@ impl Operator {
                 given: approvals_in(&replies, ending.size()),
                 needed: ending.policy().approvals_needed(),
             }),
-            Polled::Ended(decided) if decided == hash => self.wait_until_serving().await,
+            Polled::Ended(decided) if decided == hash => {
+                let next = Arc::clone(self.cluster.configuration());
+                self.copies = CopyProgress::after(&ending, &approved.change, next);
+                self.wait_until_serving().await
+            }
             Polled::Ended(_) => Err(AdminError::Superseded(
                 self.cluster.configuration().number(),
             )),
@@ -365,27 +373,27 @@ impl Operator {
         }
     }
 
-    /// Asks for a backup, and waits until a generation begins with one that has all earlier operations (R-9.12).
-    pub(crate) async fn begin_backup(&mut self) -> Result<(), AdminError> {
-        loop {
-            // While `n-f` replicas serve a generation, no later one can have begun.
-            self.catch_up(self.change_timeout, is_serving).await?;
-            let before = self.cluster.configuration().clone();
-            let cluster = self.cluster.clone();
-            let replicas = self.replicas();
-            let request = ChangeRequest::Backup(before.id());
-            let never: (usize, Expected) = (1, |_| false);
-            let polled =
-                self.poll_generation((&cluster, &replicas), request, self.change_timeout, never);
-            if let Some(Polled::TimedOut(unanswered)) = polled.await? {
-                return Err(AdminError::NoBackup(unanswered));
-            }
-            // Otherwise a change or a renewal has come first.
-            let after = self.cluster.configuration();
-            if after.terms() == before.terms() && after.genesis() == before.genesis() {
-                return Ok(());
-            }
+    /// Waits until `n-f` replicas serve a generation. No later one can have begun, so its end comes after all earlier operations.
+    pub(crate) async fn prepare_backup(&mut self) -> Result<(), AdminError> {
+        self.check_is_operator()?;
+        self.catch_up(self.change_timeout, is_serving).await?;
+        Ok(())
+    }
+
+    /// Asks for a backup, and waits until the generation ends (R-9.12). Returns false if a change or a renewal has come first.
+    pub(crate) async fn begin_backup(&mut self) -> Result<bool, AdminError> {
+        let before = self.cluster.configuration().clone();
+        let cluster = self.cluster.clone();
+        let replicas = self.replicas();
+        let request = ChangeRequest::Backup(before.id());
+        let never: (usize, Expected) = (1, |_| false);
+        let polled =
+            self.poll_generation((&cluster, &replicas), request, self.change_timeout, never);
+        if let Some(Polled::TimedOut(unanswered)) = polled.await? {
+            return Err(AdminError::NoBackup(unanswered));
         }
+        let after = self.cluster.configuration();
+        Ok(after.terms() == before.terms() && after.genesis() == before.genesis())
     }
 
     /// Returns a poller for each replica.
@@ -398,66 +406,12 @@ impl Operator {
             .collect::<Result<_, _>>()?)
     }
 
-    pub(crate) fn check_is_operator(&self) -> Result<(), AdminError> {
+    fn check_is_operator(&self) -> Result<(), AdminError> {
         let me = PublicKey(self.identity.identity().key);
         let policy = self.cluster.configuration().policy();
         match policy.operators.contains(&me) {
             true => Ok(()),
             false => Err(InvalidChange::NotAnOperator(me).into()),
-        }
-    }
-
-    /// Returns a link for files to each replica.
-    pub(crate) fn file_links(&self) -> Vec<FileLink> {
-        let open = |(_, replica)| FileLink::open(&self.identity, &self.cluster, replica);
-        self.cluster.replicas().map(open).collect()
-    }
-
-    /// Waits until the replicas have copied the files that they have inherited in a change. Only then may you turn off a replica that
-    /// was removed, or erase another one. Clients do not wait for this. `show` gets the bytes that are left, about once a second.
-    ///
-    /// Returns the names of the at most `f` replicas that do not answer, or make no progress.
-    pub async fn wait_for_files(&self, mut show: impl FnMut(u64)) -> Vec<String> {
-        let links = self.file_links();
-        let needed = self.cluster.configuration().size().all_but_f();
-        let mut left_before = u64::MAX;
-        let mut progress_at = Instant::now();
-        loop {
-            let mut replies = ask_all(&links, &FileRequest::Report);
-            let deadline = Instant::now() + FILES_REPLY_TIMEOUT;
-            let mut reports = BTreeMap::new();
-            let mut is_starting = false;
-            while let Ok(Some((position, reply))) = timeout_at(deadline, replies.next()).await {
-                match reply {
-                    Some(FileReply::Report(report)) => {
-                        drop(reports.insert(links[position].replica(), report))
-                    }
-                    Some(_) => is_starting = true,
-                    None => {}
-                }
-                if reports.values().filter(|it| !it.has_files).count() >= needed {
-                    return Vec::new();
-                }
-            }
-            let left = reports
-                .values()
-                .map(|it| it.uncopied_bytes)
-                .fold(0, u64::saturating_add);
-            if left != left_before {
-                left_before = left;
-                progress_at = Instant::now();
-            }
-            reports.retain(|_, it| it.uncopied_bytes == 0);
-            let may_go_on = (left > 0 || is_starting) && progress_at.elapsed() < FILES_STALL_TIME;
-            if reports.len() >= needed && !may_go_on {
-                let behind = self
-                    .replicas()
-                    .into_iter()
-                    .filter(|it| !reports.contains_key(&it.key));
-                return behind.map(|it| it.name).collect();
-            }
-            show(left);
-            sleep(FILES_POLL_PAUSE).await;
         }
     }
 

@@ -1,16 +1,15 @@
-//! Simulates programs that use the client library: `cargo run --release -p bts-tests -- library --seeds 1000`. Prints each
-//! violation with the command that replays it, and then `N runs, V violations`.
+//! The commands `library` and `files`: `cargo run --release -p bts-tests -- library --seeds 1000`. Each prints each violation with the
+//! command that replays it, and then `N runs, V violations`.
 
 use std::num::NonZero;
 use std::process::ExitCode;
 use std::thread;
 use std::time::Instant;
 
-use bts_tests::library::{self, Detail};
+use bts_tests::kit::runs::{Detail, Report, run_all};
 use bts_tests::process::exit_code;
 use clap::Parser;
 
-/// Simulates workers, submitters and locks of the client library, one run per seed.
 #[derive(Debug, Parser)]
 pub(crate) struct Arguments {
     /// Number of seeds.
@@ -30,15 +29,21 @@ pub(crate) struct Arguments {
     coverage: bool,
 }
 
-pub(crate) fn run(arguments: Arguments) -> ExitCode {
+/// Executes the runs of the command with this name.
+pub(crate) fn run(
+    name: &str,
+    arguments: Arguments,
+    simulate: fn(u64, Detail) -> Report,
+) -> ExitCode {
     let began = Instant::now();
     let cores = thread::available_parallelism().map_or(1, NonZero::get);
     let seeds = arguments.from..arguments.from + arguments.seeds;
     let jobs = arguments.jobs.unwrap_or(cores);
-    let batch = library::run_all(seeds, jobs, arguments.trace, |seed, violation| {
+    let simulate = |seed| simulate(seed, arguments.trace);
+    let batch = run_all(seeds, jobs, simulate, |seed, violation| {
         println!("seed {seed}: {violation}");
         println!(
-            "replay: cargo run --release -p bts-tests -- library --seeds 1 --from {seed} --trace"
+            "replay: cargo run --release -p bts-tests -- {name} --seeds 1 --from {seed} --trace"
         );
     });
     if arguments.coverage {

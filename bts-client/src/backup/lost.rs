@@ -1,0 +1,90 @@
+//! Names lost files by the tuples and tasks that refer to them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use bts_core::configuration::Policy;
+use bts_core::file::FileRef;
+use bts_core::hash::Digest;
+use bts_core::ids::VersionId;
+use bts_core::reconfiguration::{Files, SavedState, Unreadable};
+
+use crate::large::reference::Reference;
+use crate::text::{escape, show_tuple};
+use crate::tuple::{Field, Tuple};
+
+/// A description shows at most this many characters of a tuple.
+const TUPLE_CHARACTERS_MAX: usize = 200;
+
+/// The files of a state, each with the entries that refer to it.
+pub(super) type StoredFiles = BTreeMap<FileRef, BTreeSet<VersionId>>;
+
+/// A file that was stored, but that no reachable replica has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LostFile {
+    #[doc(hidden)]
+    pub name: Digest,
+    /// The space of its tuples or tasks.
+    pub space: String,
+    /// The name of the client that has written it, or else its key.
+    pub author: String,
+    /// Its length.
+    pub bytes: u64,
+    /// The tuples and tasks that refer to it, such as `the tuple ("scan", 17, "...")` or `the task "a" of the queue "ocr"`.
+    pub owners: Vec<String>,
+}
+
+/// Describes these files of a state.
+pub(super) fn describe(
+    lost: &StoredFiles,
+    state: &SavedState,
+    archive: &dyn Files,
+    policy: &Policy,
+) -> Result<Vec<LostFile>, Unreadable> {
+    let entries = lost.values().flatten().cloned().collect();
+    let tuples = state.tuples_of(&entries, archive)?;
+    let describe = |(file, parents): (&FileRef, &BTreeSet<VersionId>)| {
+        let name = policy.name_of(&file.author);
+        let owners = parents.iter().filter_map(|parent| tuples.get(parent));
+        LostFile {
+            name: file.name(),
+            space: file.space.base().into(),
+            author: name.map_or_else(|| file.author.to_string(), String::from),
+            bytes: file.root.length,
+            owners: owners.map(describe_owner).collect(),
+        }
+    };
+    Ok(lost.iter().map(describe).collect())
+}
+
+fn describe_owner(tuple: &Tuple) -> String {
+    #[cfg(feature = "tasks")]
+    if let Some((queue, id)) = crate::tasks::queue_and_id(tuple) {
+        return format!(
+            "the task {id:.TUPLE_CHARACTERS_MAX$?} of the queue {queue:.TUPLE_CHARACTERS_MAX$?}"
+        );
+    }
+    let shorten = |field: &Field| match Reference::parse(field) {
+        Some(_) => Field::from("..."),
+        None => field.clone(),
+    };
+    let shown = show_tuple(&tuple.fields().iter().map(shorten).collect());
+    format!("the tuple {shown:.TUPLE_CHARACTERS_MAX$}")
+}
+
+impl fmt::Display for LostFile {
+    /// `3145728 bytes by alice in the space default, for the tuple ("scan", 17, "...")`
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { bytes, author, .. } = self;
+        write!(
+            f,
+            "{bytes} bytes by {author} in the space {}",
+            escape(&self.space)
+        )?;
+        match &self.owners[..] {
+            [] => f.write_str(", to which no tuple refers"),
+            owners => write!(f, ", for {}", owners.join(" and ")),
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Copies the files of a backup. The replicas keep them meanwhile, although clients may remove their tuples.
+
+use std::collections::BTreeSet;
+use std::convert::Infallible;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bts_core::configuration::Configuration;
+use bts_core::file::{Block, Chain, FileRef, FileReply, FileRequest};
+use bts_link::{Download, FileLink, ask_all};
+use futures_util::{StreamExt, TryStreamExt, stream};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::error::BackupError;
+use super::file::Writer;
+use crate::admin::Operator;
+use crate::mutex::lock;
+
+/// A pin ends with its connection, and a connection ends after a minute without a request.
+const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(10);
+/// How long the operator waits for the replies to a pin, and for the last `f` of them.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(5);
+const STRAGGLER_TIMEOUT: Duration = Duration::from_millis(200);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Number of files that are requested at the same time, so that a short one does not cost a round trip.
+const FILES_AT_ONCE: usize = 32;
+
+/// The connections on which the replicas have pinned their files.
+pub(super) struct Pins {
+    links: Vec<FileLink>,
+    configuration: Arc<Configuration>,
+    timeout: Duration,
+    /// When a block of any file last arrived.
+    progress_at: Mutex<Instant>,
+}
+
+/// What a download yields next.
+enum Next {
+    Block(Block),
+    End,
+    /// `q` replicas call the file lost, and none that can be reached delivers the block.
+    Lost,
+}
+
+impl Pins {
+    /// Lets `n-f` replicas pin their files, and then ends their generation for a backup.
+    pub(super) async fn begin_backup(operator: &mut Operator) -> Result<Self, BackupError> {
+        let began = Instant::now();
+        loop {
+            operator.prepare_backup().await?;
+            let pins = Self {
+                links: operator.file_links(),
+                configuration: Arc::clone(operator.cluster().configuration()),
+                timeout: operator.timeout(),
+                progress_at: Mutex::new(Instant::now()),
+            };
+            let pin = FileRequest::Pin(pins.configuration.generation().number);
+            if pins.is_done_by_enough(&pin).await {
+                if operator.begin_backup().await? {
+                    return Ok(pins);
+                }
+            } else if began.elapsed() > pins.timeout {
+                return Err(BackupError::FilesUnavailable);
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Keeps the connections, and so the pins, until the work has ended.
+    pub(super) async fn keep_during<T>(&self, work: impl Future<Output = T>) -> T {
+        tokio::select! {
+            output = work => output,
+            never = self.keep() => match never {},
+        }
+    }
+
+    async fn keep(&self) -> Infallible {
+        loop {
+            sleep(KEEP_ALIVE_EVERY).await;
+            let replies = ask_all(&self.links, &FileRequest::Report);
+            let _ = timeout(REPLY_TIMEOUT, replies.count()).await;
+        }
+    }
+
+    /// A replica that misses this request releases its files when the connection ends.
+    pub(super) async fn release(self) {
+        self.is_done_by_enough(&FileRequest::Unpin).await;
+    }
+
+    /// Adds stored files to the backup. Returns the lost ones, for which the backup notes that it lacks them.
+    pub(super) async fn copy_all(
+        &self,
+        files: Vec<FileRef>,
+        to: &mut Writer,
+    ) -> Result<BTreeSet<FileRef>, BackupError> {
+        let begin = async |file: FileRef| {
+            let mut download = self.download(&file);
+            let first = self.next(&mut download).await?;
+            Ok::<_, BackupError>((file, download, first))
+        };
+        let mut begun = pin!(stream::iter(files).map(begin).buffered(FILES_AT_ONCE));
+        let mut lost = BTreeSet::new();
+        while let Some((file, mut download, mut next)) = begun.try_next().await? {
+            let start = to.begin_value(&file)?;
+            while let Next::Block(block) = next {
+                to.add_block(&block)?;
+                next = self.next(&mut download).await?;
+            }
+            if let Next::Lost = next {
+                to.omit_value(&file, start)?;
+                lost.insert(file);
+            }
+        }
+        Ok(lost)
+    }
+
+    /// Reads stored files, and returns the lost ones.
+    pub(super) async fn find_lost(
+        &self,
+        files: Vec<FileRef>,
+    ) -> Result<BTreeSet<FileRef>, BackupError> {
+        let if_lost = async |file: FileRef| {
+            let mut download = self.download(&file);
+            loop {
+                match self.next(&mut download).await? {
+                    Next::Block(_) => {}
+                    Next::End => return Ok::<_, BackupError>(None),
+                    Next::Lost => return Ok(Some(file)),
+                }
+            }
+        };
+        let read = stream::iter(files)
+            .map(if_lost)
+            .buffer_unordered(FILES_AT_ONCE);
+        let lost: Vec<_> = read.try_collect().await?;
+        Ok(lost.into_iter().flatten().collect())
+    }
+
+    fn download(&self, file: &FileRef) -> Download {
+        Download::new(file.clone(), Chain::new(file.root), self.links.clone())
+    }
+
+    /// Fails if the next block is not lost, but no block of any file arrives within the timeout.
+    async fn next(&self, download: &mut Download) -> Result<Next, BackupError> {
+        if download.chain().is_complete() {
+            return Ok(Next::End);
+        }
+        let is_lost = |download: &Download| download.lacking().is_lost(&self.configuration);
+        let mut failing_since = None;
+        loop {
+            let mut block = download.next(|_| false).await;
+            // What the replicas call lost may be at one that is slow, or has just returned.
+            if block.is_none() && is_lost(download) {
+                block = download.ask_all_patiently().await;
+            }
+            if let Some(block) = block {
+                *lock(&self.progress_at) = Instant::now();
+                return Ok(Next::Block(block.into_block()));
+            }
+            if is_lost(download) {
+                return Ok(Next::Lost);
+            }
+            let failing_since = *failing_since.get_or_insert_with(Instant::now);
+            if failing_since.max(*lock(&self.progress_at)).elapsed() > self.timeout {
+                return Err(BackupError::FilesUnavailable);
+            }
+            sleep(RETRY_PAUSE).await;
+        }
+    }
+
+    /// Sends a request to all replicas. Returns whether `n-f` have replied `Done`.
+    async fn is_done_by_enough(&self, request: &FileRequest) -> bool {
+        let needed = self.configuration.size().all_but_f();
+        let mut replies = ask_all(&self.links, request);
+        let mut done = 0;
+        let mut patience = REPLY_TIMEOUT;
+        while let Ok(Some((_, reply))) = timeout(patience, replies.next()).await {
+            done += usize::from(reply == Some(FileReply::Done));
+            if done >= needed {
+                patience = STRAGGLER_TIMEOUT;
+            }
+        }
+        done >= needed
+    }
+}

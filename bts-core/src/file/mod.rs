@@ -1,0 +1,52 @@
+//! Files: large values that replicas keep on their disks, outside the [`Replica`](crate::replica::Replica).
+//! The [`keeper`](crate::keeper) decides which of them a replica has.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `chain` | the blocks of a file, and their hashes |
+//! | `anchor` | the versions that keep a file, and the certificate which proves that replicas have stored it |
+//! | `message` | the requests and replies on a connection for files |
+//! | `verdict` | what readers and operators conclude from the answers of replicas |
+
+mod anchor;
+mod chain;
+mod message;
+mod verdict;
+
+use serde::{Deserialize, Serialize};
+
+use crate::codec;
+use crate::hash::{Digest, Domain, Hasher};
+use crate::ids::{PublicKey, SpaceName};
+
+pub(crate) use anchor::allows_swap;
+pub use anchor::{Anchor, AnchorState, StorageCertificate, StorageSignature};
+pub use chain::{
+    BLOCK_BYTES, Block, Chain, ChainBuilder, LINK_BYTES, Links, Root, VerifiedBlock, stored_offset,
+};
+pub use message::{
+    FRAME_BYTES_MAX, FileCount, FileRefusal, FileReply, FileReport, FileRequest, FileSummary, Lack,
+    REPORTED_CLIENTS_MAX, REPORTED_LOST_MAX,
+};
+pub use verdict::{Lacking, lost_files};
+
+/// Maximum length of a file, in bytes.
+pub const FILE_BYTES_MAX: u64 = 1 << 40;
+
+/// Identifies a file. Equal bytes of two authors, or in two spaces, are two files. So a file reveals nothing about the data of other
+/// clients.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct FileRef {
+    /// The space of its anchors.
+    pub space: SpaceName,
+    pub author: PublicKey,
+    pub root: Root,
+}
+
+impl FileRef {
+    /// Returns the name under which replicas and backups store the file.
+    pub fn name(&self) -> Digest {
+        let hasher = Hasher::new(Domain::FileName);
+        hasher.part(&codec::encode(self)).finish()
+    }
+}

@@ -1,0 +1,454 @@
+//! The state of each file, and the sums and queues that follow from these states.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::disk::{Held, Listed};
+use super::{Connection, Limits};
+use crate::configuration::{Policy, Zone};
+use crate::file::{
+    Anchor, AnchorState, BLOCK_BYTES, Block, Chain, FileCount, FileRef, FileRefusal, FileSummary,
+    Lack, REPORTED_CLIENTS_MAX,
+};
+use crate::hash::Digest;
+use crate::ids::{PublicKey, VersionId};
+use crate::time::{Span, Time};
+
+/// A replica waits this long before it fetches a file that was just stored. The last blocks of the writer may still arrive.
+const FETCH_DELAY: Span = Span::from_millis(3_000);
+/// A replica that lacks a new file is not ready once it has fetched no block of any file for this long.
+pub(super) const OVERDUE_AFTER: Span = Span::from_millis(30_000);
+/// The pause after a fetch that has brought nothing doubles within these limits.
+const PAUSE_MIN: Span = Span::from_millis(250);
+const PAUSE_MAX: Span = Span::from_millis(30_000);
+
+/// A file that an anchor names, or that is still on the disk.
+#[derive(Debug)]
+pub(super) struct File {
+    pub(super) id: FileRef,
+    pub(super) zone: Zone,
+    /// The number of its anchors, and of those that are stored.
+    anchors: usize,
+    stored_anchors: usize,
+    /// The number of anchors that let each client read the file. `None` stands for all clients.
+    readers: BTreeMap<Option<PublicKey>, u64>,
+    /// The number of backups that need the file.
+    pub(super) pins: usize,
+    /// `None` until the disk was examined.
+    pub(super) held: Option<Held>,
+    /// Whether the replica has given the file room on the disk. Some of its bytes may then be there.
+    pub(super) has_room: bool,
+    pub(super) job: JobState,
+    /// When the last job that changed the file has ended. Earlier observations of the disk may be out of date.
+    pub(super) changed_at: Time,
+    /// The blocks that wait for the disk. A running `Append` is for the first.
+    pub(super) writes: VecDeque<Write>,
+    /// The index of the block at which the running fetch began.
+    pub(super) fetch_from: Option<u64>,
+    /// Exists while the file is stored and the replica lacks it.
+    pub(super) repair: Option<Repair>,
+}
+
+/// The job that changes or examines a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum JobState {
+    Idle,
+    Appending,
+    /// The job examines or deletes the file.
+    Running,
+    /// The last job has failed. The next one waits for a write or an audit.
+    Failed,
+}
+
+/// A request to store a block.
+#[derive(Debug)]
+pub(super) struct Write {
+    pub(super) connection: Connection,
+    pub(super) supplier: Supplier,
+    pub(super) block: Option<(u64, Block)>,
+}
+
+/// The source of a block.
+#[derive(Debug)]
+pub(super) enum Supplier {
+    /// The author, for the anchor in this entry.
+    Writer(VersionId),
+    Peer,
+}
+
+#[derive(Debug)]
+pub(super) struct Repair {
+    pub(super) urgency: Urgency,
+    pub(super) is_lost: bool,
+    /// When the next fetch may begin. Files are fetched in this order.
+    due: Time,
+    pause: Span,
+}
+
+/// What the lack of a stored file means for the replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Urgency {
+    /// The file was stored while the replica served. The replica stays ready until this time, and then while it gets blocks.
+    Recent(Time),
+    /// The replica is not ready.
+    Overdue,
+    /// The replica is not ready, and wishes for no other set of replicas. No client can add such files.
+    Inherited,
+}
+
+/// All files, with what follows from their states. Only [`Index::update`] changes a file, so that the two agree.
+#[derive(Debug, Default)]
+pub(super) struct Index {
+    files: BTreeMap<Digest, File>,
+    summary: FileSummary,
+    lost: BTreeSet<Digest>,
+    /// The files to fetch, by the time of the next attempt.
+    due: BTreeSet<(Time, Digest)>,
+    /// The files that are `Recent`, by the time at which they are overdue.
+    recent: BTreeSet<(Time, Digest)>,
+    /// The charged bytes of each author in each zone, and of each zone.
+    accounts: BTreeMap<(PublicKey, Zone), u64>,
+    zones: BTreeMap<Zone, u64>,
+    /// The charged bytes of the files that have room on the disk.
+    occupied: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Sign {
+    Add,
+    Remove,
+}
+
+impl File {
+    /// Creates a file without anchors. `listed` is what the disk has of it.
+    pub(super) fn new(id: FileRef, listed: Option<Listed>) -> Self {
+        let held = match listed {
+            None => Some(Held::Part(Chain::new(id.root))),
+            Some(listed) if is_whole(&id, listed) => Some(Held::Whole),
+            Some(_) => None,
+        };
+        Self {
+            id,
+            zone: None,
+            anchors: 0,
+            stored_anchors: 0,
+            readers: BTreeMap::new(),
+            pins: 0,
+            held,
+            has_room: listed.is_some(),
+            job: JobState::Idle,
+            changed_at: Time::ZERO,
+            writes: VecDeque::new(),
+            fetch_from: None,
+            repair: None,
+        }
+    }
+
+    pub(super) fn count_anchor(&mut self, anchor: &Anchor, sign: Sign) {
+        sign.apply(&mut self.anchors, 1);
+        if anchor.state == AnchorState::Stored {
+            sign.apply(&mut self.stored_anchors, 1);
+        }
+        match &anchor.readers {
+            None => sign.apply_to_map(&mut self.readers, None, 1),
+            Some(readers) => {
+                for reader in readers {
+                    sign.apply_to_map(&mut self.readers, Some(*reader), 1);
+                }
+            }
+        }
+    }
+
+    pub(super) fn is_anchored(&self) -> bool {
+        self.anchors > 0
+    }
+
+    /// Returns whether the file must stay on the disk.
+    pub(super) fn is_needed(&self) -> bool {
+        self.is_anchored() || self.pins > 0
+    }
+
+    pub(super) fn is_whole(&self) -> bool {
+        self.held == Some(Held::Whole)
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        matches!(self.job, JobState::Appending | JobState::Running)
+    }
+
+    pub(super) fn is_recent(&self) -> bool {
+        let is_recent = |repair: &Repair| matches!(repair.urgency, Urgency::Recent(_));
+        self.repair.as_ref().is_some_and(is_recent)
+    }
+
+    /// Returns whether the access list of some anchor includes the client.
+    pub(super) fn lets_read(&self, client: PublicKey) -> bool {
+        self.readers.contains_key(&None) || self.readers.contains_key(&Some(client))
+    }
+
+    /// Returns what the replica says if it lacks a block of the file.
+    pub(super) fn lack(&self) -> Lack {
+        match &self.repair {
+            Some(repair) if repair.is_lost => Lack::Lost,
+            _ if self.is_stored() => Lack::Behind,
+            _ => Lack::Absent,
+        }
+    }
+
+    /// Returns whether a listing of the disk contradicts what the replica knows.
+    pub(super) fn differs_from(&self, listed: Option<Listed>) -> bool {
+        match listed {
+            Some(listed) if self.is_whole() => !is_whole(&self.id, listed),
+            Some(listed) => listed.is_whole || !self.has_room,
+            None => self.is_whole(),
+        }
+    }
+
+    /// Raises the urgency of the repair, if the replica lacks the file.
+    pub(super) fn hurry(&mut self, now: Time, urgency: Urgency) {
+        self.plan_repair(now);
+        let Some(repair) = &mut self.repair else {
+            return;
+        };
+        if repair.urgency != Urgency::Inherited {
+            repair.urgency = urgency;
+        }
+        repair.due = repair.due.min(now);
+    }
+
+    /// Returns the chain from which a fetch would continue.
+    pub(super) fn fetchable(&self) -> Option<Chain> {
+        match self.held {
+            Some(Held::Part(chain)) if self.fetch_from.is_none() => Some(chain),
+            _ => None,
+        }
+    }
+
+    /// Only a stored anchor makes the replica fetch a file, or wait for it.
+    fn is_stored(&self) -> bool {
+        self.stored_anchors > 0
+    }
+
+    /// A stored file counts from its first moment, because the replica has to fetch it. Any other one counts until it is deleted.
+    fn is_charged(&self) -> bool {
+        self.has_room || self.is_stored()
+    }
+
+    fn plan_repair(&mut self, now: Time) {
+        if !self.is_stored() || self.is_whole() {
+            self.repair = None;
+            return;
+        }
+        self.repair.get_or_insert(Repair {
+            urgency: Urgency::Recent(now + OVERDUE_AFTER),
+            is_lost: false,
+            due: now + FETCH_DELAY,
+            pause: PAUSE_MIN,
+        });
+    }
+
+    fn lacking_bytes(&self) -> u64 {
+        let blocks = match self.held {
+            Some(Held::Part(chain)) => chain.index(),
+            Some(Held::Whole) | None => 0,
+        };
+        let held = blocks.saturating_mul(BLOCK_BYTES as u64);
+        self.id.root.length.saturating_sub(held)
+    }
+}
+
+impl Repair {
+    /// Notes that a block has arrived.
+    pub(super) fn on_progress(&mut self) {
+        self.is_lost = false;
+        self.pause = PAUSE_MIN;
+    }
+
+    /// Lets the other files go first.
+    pub(super) fn back_off(&mut self, now: Time) {
+        self.due = now + self.pause;
+        self.pause = self.pause.times(2).min(PAUSE_MAX);
+    }
+}
+
+impl Index {
+    pub(super) fn get(&self, name: &Digest) -> Option<&File> {
+        self.files.get(name)
+    }
+
+    pub(super) fn files(&self) -> impl Iterator<Item = &File> {
+        self.files.values()
+    }
+
+    /// Returns the names of the files that pass a filter.
+    pub(super) fn select(&self, filter: impl Fn(&Digest, &File) -> bool) -> Vec<Digest> {
+        let selected = self.files.iter().filter(|(name, file)| filter(name, file));
+        selected.map(|(name, _)| *name).collect()
+    }
+
+    /// Adds a file that the index lacks.
+    pub(super) fn insert(&mut self, name: Digest, file: File) {
+        self.count(name, &file, Sign::Add);
+        self.files.insert(name, file);
+    }
+
+    pub(super) fn remove(&mut self, name: &Digest) -> Option<File> {
+        let file = self.files.remove(name)?;
+        self.count(*name, &file, Sign::Remove);
+        Some(file)
+    }
+
+    /// Changes a file. Returns `None` if there is none with this name.
+    pub(super) fn update<T>(
+        &mut self,
+        now: Time,
+        name: &Digest,
+        change: impl FnOnce(&mut File) -> T,
+    ) -> Option<T> {
+        let mut file = self.remove(name)?;
+        let result = change(&mut file);
+        file.plan_repair(now);
+        self.insert(*name, file);
+        Some(result)
+    }
+
+    pub(super) fn summary(&self) -> FileSummary {
+        self.summary
+    }
+
+    pub(super) fn lost(&self) -> impl Iterator<Item = Digest> {
+        self.lost.iter().copied()
+    }
+
+    /// Calls no file lost any more, until its next fetch has failed.
+    pub(super) fn withdraw_losses(&mut self, now: Time) {
+        while let Some(name) = self.lost.first().copied() {
+            let withdraw = |file: &mut File| file.repair.iter_mut().for_each(Repair::on_progress);
+            self.update(now, &name, withdraw);
+        }
+    }
+
+    /// Returns the next file to fetch, with the earliest time for that.
+    pub(super) fn next_due(&self) -> Option<(Time, Digest)> {
+        self.due.first().copied()
+    }
+
+    /// Returns the next file to become overdue, with the time of that.
+    pub(super) fn next_overdue(&self) -> Option<(Time, Digest)> {
+        self.recent.first().copied()
+    }
+
+    /// Returns the bytes that are charged to a client in all zones.
+    pub(super) fn charged_to(&self, client: PublicKey) -> u64 {
+        let accounts = self.accounts.range((client, None)..);
+        let own = accounts.take_while(|((owner, _), _)| *owner == client);
+        own.map(|(_, bytes)| bytes).sum()
+    }
+
+    /// Returns the clients to which the most bytes are charged.
+    pub(super) fn largest_charges(&self) -> Vec<(PublicKey, u64)> {
+        let clients = BTreeSet::from_iter(self.accounts.keys().map(|(client, _)| *client));
+        let charge = |client| (client, self.charged_to(client));
+        let mut all = Vec::from_iter(clients.into_iter().map(charge));
+        all.sort_by_key(|(_, bytes)| Reverse(*bytes));
+        all.truncate(REPORTED_CLIENTS_MAX);
+        all
+    }
+
+    /// Checks whether a file may get room on the disk. Quotas never keep a replica from fetching a stored file.
+    pub(super) fn check_room(
+        &self,
+        file: &File,
+        limits: Limits,
+        policy: &Policy,
+    ) -> Result<(), FileRefusal> {
+        let bytes = file.id.root.charged_bytes();
+        if !file.is_charged() {
+            let quota = limits.client_bytes;
+            let account = self.accounts.get(&(file.id.author, file.zone.clone()));
+            let used_by_zones = self.zones.iter().map(|(zone, used)| (zone, *used));
+            let zone_limit = policy.zone_limit(&file.zone, limits.total_bytes, used_by_zones);
+            if bytes > quota {
+                return Err(FileRefusal::TooLarge { quota });
+            }
+            if account.unwrap_or(&0) + bytes > quota {
+                return Err(FileRefusal::QuotaFull { quota });
+            }
+            if self.zones.get(&file.zone).unwrap_or(&0) + bytes > zone_limit {
+                return Err(FileRefusal::DiskFull);
+            }
+        }
+        if !file.has_room && self.occupied + bytes > limits.disk_bytes {
+            return Err(FileRefusal::DiskFull);
+        }
+        Ok(())
+    }
+
+    /// Adds a file to the sums and queues, or removes it from them.
+    fn count(&mut self, name: Digest, file: &File, sign: Sign) {
+        let charge = file.id.root.charged_bytes();
+        if file.is_charged() {
+            let account = (file.id.author, file.zone.clone());
+            sign.apply_to_map(&mut self.accounts, account, charge);
+            sign.apply_to_map(&mut self.zones, file.zone.clone(), charge);
+        }
+        if file.has_room {
+            sign.apply(&mut self.occupied, charge);
+        }
+        if file.is_stored() && file.is_whole() {
+            sign.apply_to_count(&mut self.summary.held, file.id.root.length);
+        }
+        let Some(repair) = &file.repair else {
+            return;
+        };
+        if file.fetchable().is_some() {
+            sign.apply_to_set(&mut self.due, (repair.due, name));
+        }
+        if let Urgency::Recent(until) = repair.urgency {
+            sign.apply_to_count(&mut self.summary.arriving, file.lacking_bytes());
+            return sign.apply_to_set(&mut self.recent, (until, name));
+        }
+        sign.apply_to_count(&mut self.summary.lacking, file.lacking_bytes());
+        if repair.urgency == Urgency::Inherited {
+            sign.apply_to_count(&mut self.summary.inherited, file.lacking_bytes());
+        }
+        if repair.is_lost {
+            sign.apply_to_count(&mut self.summary.lost, file.lacking_bytes());
+            sign.apply_to_set(&mut self.lost, name);
+        }
+    }
+}
+
+impl Sign {
+    fn apply<T: std::ops::AddAssign + std::ops::SubAssign>(self, sum: &mut T, amount: T) {
+        match self {
+            Self::Add => *sum += amount,
+            Self::Remove => *sum -= amount,
+        }
+    }
+
+    fn apply_to_count(self, count: &mut FileCount, bytes: u64) {
+        self.apply(&mut count.files, 1);
+        self.apply(&mut count.bytes, bytes);
+    }
+
+    fn apply_to_set<T: Ord>(self, set: &mut BTreeSet<T>, item: T) {
+        match self {
+            Self::Add => set.insert(item),
+            Self::Remove => set.remove(&item),
+        };
+    }
+
+    /// A sum of 0 is not stored.
+    fn apply_to_map<K: Ord + Clone>(self, sums: &mut BTreeMap<K, u64>, key: K, amount: u64) {
+        let sum = sums.entry(key.clone()).or_default();
+        self.apply(sum, amount);
+        if *sum == 0 {
+            sums.remove(&key);
+        }
+    }
+}
+
+fn is_whole(file: &FileRef, listed: Listed) -> bool {
+    listed.is_whole && listed.bytes == file.root.stored_bytes()
+}

@@ -1,0 +1,205 @@
+//! Answers the requests of clients, operators and other replicas.
+
+use super::disk::{Access, Job, Reading};
+use super::index::{File, Supplier, Write};
+use super::{Action, Connection, Keeper, Phase, Pin};
+use crate::file::{
+    Block, FileRef, FileRefusal, FileReply, FileReport, FileRequest, Lack, REPORTED_LOST_MAX, Root,
+    StorageSignature,
+};
+use crate::hash::Digest;
+use crate::ids::{Lsn, PublicKey, VersionId};
+use crate::time::Time;
+
+/// The role of the sender of a request, in the newest configuration.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Role {
+    Replica,
+    Operator,
+    Client,
+}
+
+/// When a request gets its reply.
+enum Answer {
+    Now(FileReply),
+    /// After a job on the disk.
+    Later,
+}
+
+impl Keeper {
+    /// Returns whether the holder of this public key may send requests.
+    pub fn admits(&self, key: &PublicKey) -> bool {
+        self.role_of(key).is_some()
+    }
+
+    pub(super) fn on_request(
+        &mut self,
+        now: Time,
+        connection: Connection,
+        from: PublicKey,
+        request: FileRequest,
+        out: &mut Vec<Action>,
+    ) {
+        let reply = match self.answer(now, connection, from, request, out) {
+            Ok(Answer::Later) => return,
+            Ok(Answer::Now(reply)) => reply,
+            Err(refusal) => FileReply::Refused(refusal),
+        };
+        out.push(Action::Reply(connection, reply));
+    }
+
+    /// Returns the reply to the writer of a whole file. A crash must not take away the anchor, because the replica would then
+    /// delete a file for which it has signed.
+    pub(super) fn acknowledge(&self, entry: &VersionId, root: Root) -> FileReply {
+        let is_durable = self
+            .anchored(entry, root)
+            .is_some_and(|(_, lsn)| lsn <= self.synced);
+        match self.serving().filter(|_| is_durable) {
+            Some(signer) => FileReply::Stored(StorageSignature::new(signer, entry, root)),
+            None => FileReply::Refused(FileRefusal::NotYet),
+        }
+    }
+
+    /// Returns the reply to a `Get` of a block that the replica lacks.
+    pub(super) fn lacks(&self, name: &Digest) -> FileReply {
+        FileReply::Lacks(self.index.get(name).map_or(Lack::Absent, File::lack))
+    }
+
+    fn answer(
+        &mut self,
+        now: Time,
+        connection: Connection,
+        from: PublicKey,
+        request: FileRequest,
+        out: &mut Vec<Action>,
+    ) -> Result<Answer, FileRefusal> {
+        let role = self.role_of(&from).ok_or(FileRefusal::Forbidden)?;
+        // A replica that was removed, or has just restarted, may have the only copy of a file.
+        let is_rescue = match (role, &request) {
+            (Role::Replica, _) => true,
+            (Role::Operator, FileRequest::Get(file, _)) => self.is_on_disk(&file.name()),
+            (Role::Operator | Role::Client, _) => false,
+        };
+        if !is_rescue && self.serving().is_none() {
+            return Err(FileRefusal::NotYet);
+        }
+        match request {
+            FileRequest::Put {
+                anchor,
+                root,
+                block,
+            } => {
+                if anchor.creator() != Some(&from) {
+                    return Err(FileRefusal::Forbidden);
+                }
+                self.put(now, connection, (anchor, root), block, out)
+            }
+            // A client cannot tell a file that it may not read from one that does not exist.
+            FileRequest::Get(file, _) if role == Role::Client && !self.may_read(from, &file) => {
+                Ok(Answer::Now(FileReply::Lacks(Lack::Absent)))
+            }
+            FileRequest::Get(file, index) => {
+                let reading = Reading {
+                    connection,
+                    file,
+                    index,
+                    began: now,
+                };
+                Ok(self.get(reading, out))
+            }
+            FileRequest::Pin(_) | FileRequest::Unpin if role != Role::Operator => {
+                Err(FileRefusal::Forbidden)
+            }
+            FileRequest::Pin(ending) if ending < self.latest.generation().number => {
+                Err(FileRefusal::NotYet)
+            }
+            FileRequest::Pin(ending) => {
+                self.unpin(now, connection, out);
+                self.pins.insert(connection, Pin::Requested(ending));
+                Ok(Answer::Now(FileReply::Done))
+            }
+            FileRequest::Unpin => {
+                self.unpin(now, connection, out);
+                Ok(Answer::Now(FileReply::Done))
+            }
+            FileRequest::Report => self.report(from, role),
+        }
+    }
+
+    fn role_of(&self, key: &PublicKey) -> Option<Role> {
+        let policy = self.latest.policy();
+        match self.latest.replica_of(key) {
+            Some(_) => Some(Role::Replica),
+            None if policy.operators.contains(key) => Some(Role::Operator),
+            None => policy.admits(key).then_some(Role::Client),
+        }
+    }
+
+    fn may_read(&self, client: PublicKey, file: &FileRef) -> bool {
+        let policy = self.latest.policy();
+        let known = self.index.get(&file.name());
+        !policy.forbids_space(&client, &file.space, false)
+            && known.is_some_and(|known| known.lets_read(client))
+    }
+
+    /// Returns the file with this root that an anchor in this entry names, and the record since which the entry does.
+    fn anchored(&self, entry: &VersionId, root: Root) -> Option<(&FileRef, Lsn)> {
+        let mut anchors = self.entries.get(entry)?.iter();
+        let (anchor, lsn) = anchors.find(|(anchor, _)| anchor.file.root == root)?;
+        Some((&anchor.file, *lsn))
+    }
+
+    fn put(
+        &mut self,
+        now: Time,
+        connection: Connection,
+        (entry, root): (VersionId, Root),
+        block: Option<(u64, Block)>,
+        out: &mut Vec<Action>,
+    ) -> Result<Answer, FileRefusal> {
+        let (file, _) = self.anchored(&entry, root).ok_or(FileRefusal::NotYet)?;
+        let name = file.name();
+        let write = Write {
+            connection,
+            supplier: Supplier::Writer(entry),
+            block,
+        };
+        self.queue_write(now, &name, write, out);
+        Ok(Answer::Later)
+    }
+
+    fn is_on_disk(&self, name: &Digest) -> bool {
+        match &self.phase {
+            Phase::Waiting(listing) => listing.contains_key(name),
+            Phase::Started(..) => self.index.get(name).is_some_and(|file| file.has_room),
+        }
+    }
+
+    fn get(&self, reading: Reading, out: &mut Vec<Action>) -> Answer {
+        let name = reading.file.name();
+        if !self.is_on_disk(&name) || reading.index >= reading.file.root.blocks() {
+            return Answer::Now(self.lacks(&name));
+        }
+        out.push(Action::Run(Job(Access::Read(reading))));
+        Answer::Later
+    }
+
+    fn report(&self, client: PublicKey, role: Role) -> Result<Answer, FileRefusal> {
+        let mut report = FileReport {
+            used_bytes: vec![(client, self.index.charged_to(client))],
+            quota_bytes: self.limits.client_bytes,
+            initial_generation: self.latest.initial_generation(),
+            summary: self.summary(),
+            lost: Vec::new(),
+        };
+        match role {
+            Role::Replica => return Err(FileRefusal::Forbidden),
+            Role::Client => {}
+            Role::Operator => {
+                report.used_bytes = self.index.largest_charges();
+                report.lost = self.index.lost().take(REPORTED_LOST_MAX).collect();
+            }
+        }
+        Ok(Answer::Now(FileReply::Report(report)))
+    }
+}

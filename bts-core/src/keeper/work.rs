@@ -1,0 +1,370 @@
+//! Starts the jobs and fetches that make the disk agree with the anchors, and handles their results.
+
+use super::disk::{Access, Done, Held, Job, Listing, Outcome, Reading};
+use super::index::{File, JobState, OVERDUE_AFTER, Supplier, Urgency, Write};
+use super::{Action, Connection, Keeper, Phase};
+use crate::file::{Block, Chain, FileRefusal, FileReply, Lacking};
+use crate::hash::Digest;
+use crate::time::Time;
+
+/// Number of files that a replica fetches at the same time.
+const FETCHES_AT_ONCE: usize = 16;
+
+/// The next step for one file.
+enum Step {
+    Wait,
+    Forget,
+    Delete,
+    Examine,
+    /// Stores the block of the first write, which is the next one of this chain.
+    Append(Chain),
+    /// Answers the first write.
+    Reply(FileReply),
+    GiveRoom,
+}
+
+impl Keeper {
+    /// Returns when the keeper needs an [`Input::Tick`](super::Input::Tick).
+    pub fn deadline(&self) -> Option<Time> {
+        let due = self.index.next_due().filter(|_| self.may_fetch());
+        let timers = due.into_iter().chain(self.next_overdue());
+        timers.map(|(at, _)| at).min()
+    }
+
+    pub(super) fn run_timers(&mut self, now: Time, out: &mut Vec<Action>) {
+        let is_reached = |(at, _): &(Time, Digest)| *at <= now;
+        while let Some((_, name)) = self.next_overdue().filter(is_reached) {
+            let hurry = |file: &mut File| file.hurry(now, Urgency::Overdue);
+            self.index.update(now, &name, hurry);
+        }
+        while self.may_fetch()
+            && let Some((_, name)) = self.index.next_due().filter(is_reached)
+        {
+            let fetch = self.index.update(now, &name, |file| {
+                let chain = file.fetchable()?;
+                file.fetch_from = Some(chain.index());
+                Some(Action::Fetch(file.id.clone(), chain))
+            });
+            out.push(fetch.flatten().expect("only a fetchable file is due"));
+            self.fetches += 1;
+        }
+    }
+
+    /// Plans the next fetch, and decides whether the file is lost.
+    pub(super) fn on_fetch_ended(
+        &mut self,
+        now: Time,
+        name: &Digest,
+        lacking: &Lacking,
+        out: &mut Vec<Action>,
+    ) {
+        let is_lost = lacking.may_be_lost(&self.latest);
+        let policy = self.latest.policy();
+        let does_not_fit = |file| self.index.check_room(file, self.limits, policy).is_err();
+        let is_stuck = is_lost || self.index.get(name).is_some_and(does_not_fit);
+        self.fetches -= 1;
+        self.index.update(now, name, |file| {
+            let began_at = file.fetch_from.take();
+            let reached = file.fetchable().map(|chain| chain.index());
+            let Some(repair) = file.repair.as_mut().filter(|_| reached <= began_at) else {
+                return;
+            };
+            repair.back_off(now);
+            repair.is_lost = is_lost;
+            if is_stuck && repair.urgency != Urgency::Inherited {
+                repair.urgency = Urgency::Overdue;
+            }
+        });
+        self.advance(now, name, out);
+    }
+
+    pub(super) fn on_fetched(
+        &mut self,
+        now: Time,
+        connection: Connection,
+        name: &Digest,
+        block: (u64, Block),
+        out: &mut Vec<Action>,
+    ) {
+        // Clients can remove files faster than a slow link fetches them.
+        if self
+            .index
+            .get(name)
+            .is_none_or(|file| file.repair.is_none())
+        {
+            self.progress_at = now;
+        }
+        let write = Write {
+            connection,
+            supplier: Supplier::Peer,
+            block: Some(block),
+        };
+        self.queue_write(now, name, write, out);
+    }
+
+    pub(super) fn queue_write(
+        &mut self,
+        now: Time,
+        name: &Digest,
+        write: Write,
+        out: &mut Vec<Action>,
+    ) {
+        if self.index.get(name).is_none() {
+            let refused = FileReply::Refused(FileRefusal::NotYet);
+            return out.push(Action::Reply(write.connection, refused));
+        }
+        self.index.update(now, name, |file| {
+            file.writes.push_back(write);
+            retry(file);
+        });
+        self.advance(now, name, out);
+    }
+
+    /// Takes the steps for a file, until it has to wait.
+    pub(super) fn advance(&mut self, now: Time, name: &Digest, out: &mut Vec<Action>) {
+        while let Some(file) = self.index.get(name) {
+            match self.next_step(file) {
+                Step::Wait => return,
+                Step::Forget => drop(self.index.remove(name)),
+                step => {
+                    let action = self.index.update(now, name, |file| take(step, name, file));
+                    out.extend(action.flatten());
+                }
+            }
+        }
+    }
+
+    pub(super) fn on_done(&mut self, now: Time, Done(outcome): Done, out: &mut Vec<Action>) {
+        let (name, held) = match outcome {
+            Outcome::Read(reading, block) => return self.on_read(now, reading, block, out),
+            Outcome::Holds(name, held) => (name, held.map(Some)),
+            Outcome::Deleted(name, deleted) => (name, deleted.map(|()| None)),
+        };
+        self.strays.remove(&name);
+        let is_appending = |file: &File| {
+            let supplier = file.writes.front().map(|write| &write.supplier);
+            file.job == JobState::Appending && matches!(supplier, Some(Supplier::Peer))
+        };
+        if held.is_ok() && self.index.get(&name).is_some_and(is_appending) {
+            self.on_appended(now, &name);
+        }
+        let end = |file: &mut File| end_job(now, file, held, out);
+        self.index.update(now, &name, end);
+        self.advance(now, &name, out);
+    }
+
+    /// Compares the index with a listing that began at the time `began`, and repeats the jobs that have failed.
+    pub(super) fn on_audited(
+        &mut self,
+        now: Time,
+        began: Time,
+        listing: Listing,
+        out: &mut Vec<Action>,
+    ) {
+        if let Phase::Waiting(known) = &mut self.phase {
+            *known = listing;
+            return;
+        }
+        self.delete_strays(&listing, out);
+        let differs = |name: &Digest, file: &File| file.differs_from(listing.get(name).copied());
+        for name in self.index.select(differs) {
+            self.doubt(now, began, &name, out);
+        }
+        for name in self.index.select(|_, file| file.job == JobState::Failed) {
+            self.index.update(now, &name, retry);
+            self.advance(now, &name, out);
+        }
+    }
+
+    pub(super) fn on_damaged(
+        &mut self,
+        now: Time,
+        began: Time,
+        name: &Digest,
+        out: &mut Vec<Action>,
+    ) {
+        if self.index.get(name).is_some_and(File::is_whole) {
+            self.doubt(now, began, name, out);
+        }
+    }
+
+    /// Deletes the listed files that the index lacks.
+    pub(super) fn delete_strays(&mut self, listing: &Listing, out: &mut Vec<Action>) {
+        for name in listing.keys() {
+            if self.index.get(name).is_none() && self.strays.insert(*name) {
+                out.push(Action::Run(Job(Access::Delete(*name))));
+            }
+        }
+    }
+
+    /// Returns the next file to become overdue, with the time of that. The writers choose how much a replica has to fetch, so only a
+    /// standstill counts.
+    fn next_overdue(&self) -> Option<(Time, Digest)> {
+        let (at, name) = self.index.next_overdue()?;
+        Some((at.max(self.progress_at + OVERDUE_AFTER), name))
+    }
+
+    /// Notes that a fetched block has reached the disk. If its file was lost, a replica has returned that may have the other lost ones too.
+    fn on_appended(&mut self, now: Time, name: &Digest) {
+        let Some(repair) = self.index.get(name).and_then(|file| file.repair.as_ref()) else {
+            return;
+        };
+        self.progress_at = now;
+        if repair.is_lost {
+            self.index.withdraw_losses(now);
+        }
+    }
+
+    fn may_fetch(&self) -> bool {
+        self.fetches < FETCHES_AT_ONCE && self.serving().is_some()
+    }
+
+    fn next_step(&self, file: &File) -> Step {
+        if file.job != JobState::Idle {
+            return Step::Wait;
+        }
+        let Some(write) = file.writes.front() else {
+            return idle_step(file);
+        };
+        let is_wanted = match write.supplier {
+            Supplier::Writer(_) => file.is_anchored(),
+            Supplier::Peer => file.repair.is_some(),
+        };
+        let chain = match (file.held, &write.supplier) {
+            (Some(Held::Whole), Supplier::Writer(entry)) => {
+                return Step::Reply(self.acknowledge(entry, file.id.root));
+            }
+            (Some(Held::Whole), Supplier::Peer) => return Step::Reply(FileReply::Done),
+            _ if !is_wanted => return Step::Reply(FileReply::Refused(FileRefusal::NotYet)),
+            (None, _) => return Step::Examine,
+            (Some(Held::Part(chain)), _) => chain,
+        };
+        let policy = self.latest.policy();
+        match (
+            self.index.check_room(file, self.limits, policy),
+            &write.block,
+        ) {
+            (Err(refusal), _) => Step::Reply(FileReply::Refused(refusal)),
+            (Ok(()), _) if !file.has_room => Step::GiveRoom,
+            (Ok(()), Some((index, _))) if *index == chain.index() => Step::Append(chain),
+            (Ok(()), _) => Step::Reply(FileReply::Has(chain.index())),
+        }
+    }
+
+    fn on_read(
+        &mut self,
+        now: Time,
+        reading: Reading,
+        block: Result<Option<Block>, FileRefusal>,
+        out: &mut Vec<Action>,
+    ) {
+        let reply = match block {
+            Ok(Some(block)) => FileReply::Block(block),
+            Err(refusal) => FileReply::Refused(refusal),
+            Ok(None) => {
+                let name = reading.file.name();
+                self.on_damaged(now, reading.began, &name, out);
+                if self.index.get(&name).is_some_and(File::is_whole) {
+                    // The file was completed during the read.
+                    FileReply::Refused(FileRefusal::NotYet)
+                } else {
+                    self.lacks(&name)
+                }
+            }
+        };
+        out.push(Action::Reply(reading.connection, reply));
+    }
+
+    /// Examines a file again, because the disk has contradicted the index at the time `seen_at` or later.
+    fn doubt(&mut self, now: Time, seen_at: Time, name: &Digest, out: &mut Vec<Action>) {
+        let is_settled = |file: &&File| !file.is_busy() && file.changed_at < seen_at;
+        let Some(file) = self.index.get(name).filter(is_settled) else {
+            return;
+        };
+        if file.is_whole() {
+            out.push(Action::ReportDamage(*name));
+        }
+        self.index.update(now, name, |file| {
+            file.held = None;
+            file.has_room = true;
+            file.hurry(now, Urgency::Overdue);
+        });
+        self.advance(now, name, out);
+    }
+}
+
+/// Returns the next step for a file for which no block waits.
+fn idle_step(file: &File) -> Step {
+    if file.is_needed() {
+        return file.held.map_or(Step::Examine, |_| Step::Wait);
+    }
+    if file.has_room {
+        return Step::Delete;
+    }
+    file.fetch_from.map_or(Step::Forget, |_| Step::Wait)
+}
+
+/// Changes a file as a step demands. Returns the task for the driver.
+fn take(step: Step, name: &Digest, file: &mut File) -> Option<Action> {
+    let (state, access) = match step {
+        Step::Wait | Step::Forget => return None,
+        Step::GiveRoom => {
+            file.has_room = true;
+            return None;
+        }
+        Step::Reply(reply) => {
+            let write = file.writes.pop_front()?;
+            return Some(Action::Reply(write.connection, reply));
+        }
+        Step::Delete => {
+            file.held = None;
+            (JobState::Running, Access::Delete(*name))
+        }
+        Step::Examine => (JobState::Running, Access::Examine(file.id.clone())),
+        Step::Append(chain) => {
+            let (_, block) = file.writes.front_mut()?.block.take()?;
+            (JobState::Appending, Access::Append(*name, chain, block))
+        }
+    };
+    file.job = state;
+    Some(Action::Run(Job(access)))
+}
+
+/// Notes what a job has left on the disk. `None` means that it has deleted the file.
+fn end_job(
+    now: Time,
+    file: &mut File,
+    held: Result<Option<Held>, FileRefusal>,
+    out: &mut Vec<Action>,
+) {
+    let job = std::mem::replace(&mut file.job, JobState::Idle);
+    let refuse = |write: Write, why| Action::Reply(write.connection, FileReply::Refused(why));
+    file.changed_at = now;
+    match held {
+        Ok(None) => {
+            file.held = Some(Held::Part(Chain::new(file.id.root)));
+            file.has_room = false;
+        }
+        Ok(Some(held)) => {
+            file.held = Some(held);
+            if let (JobState::Appending, Some(repair)) = (job, &mut file.repair) {
+                repair.on_progress();
+            }
+        }
+        Err(why @ FileRefusal::WrongBlock) => {
+            out.extend(file.writes.pop_front().map(|write| refuse(write, why)));
+        }
+        Err(why) => {
+            file.held = None;
+            file.has_room = true;
+            file.job = JobState::Failed;
+            out.extend(file.writes.drain(..).map(|write| refuse(write, why)));
+        }
+    }
+}
+
+fn retry(file: &mut File) {
+    if file.job == JobState::Failed {
+        file.job = JobState::Idle;
+    }
+}

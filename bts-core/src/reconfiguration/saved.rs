@@ -1,0 +1,107 @@
+//! Reads the state in a backup: its decisions, the files that it needs, and the tuples that refer to them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::archive::{List, Manifest, Note};
+use super::files::{Files, Unreadable};
+use super::merge::MergedState;
+use crate::configuration::Configuration;
+use crate::file::{Anchor, AnchorState, FileRef};
+use crate::ids::VersionId;
+use crate::tombstones::RemovedRanges;
+use crate::tuple::Tuple;
+use crate::verified::Verifier;
+
+/// The initial state that a backup contains. It is trusted: its signatures are not checked again.
+#[derive(Debug)]
+pub struct SavedState {
+    pub(super) trusting: Verifier,
+    pub(super) manifest: Manifest,
+    pub(super) decisions: MergedState,
+}
+
+impl SavedState {
+    /// Reads the initial state of `saved`, except for its entries.
+    pub fn read(saved: &Arc<Configuration>, files: &dyn Files) -> Result<Self, Unreadable> {
+        let trusting = Verifier::assume_verified_signatures(Arc::clone(saved));
+        let manifest = match saved.genesis() {
+            Some(genesis) => Manifest::read(genesis.state, files)?,
+            None => Manifest::default(),
+        };
+        let decisions = read_decisions(&manifest, &trusting, files)?;
+        Ok(Self {
+            trusting,
+            manifest,
+            decisions,
+        })
+    }
+
+    /// Returns the files that stored anchors name. Each comes with the parents of these anchors, as version 0 of their entries.
+    pub fn stored_files(&self) -> BTreeMap<FileRef, BTreeSet<VersionId>> {
+        let mut files = BTreeMap::<_, BTreeSet<_>>::new();
+        let present = self.decisions.swapped.iter();
+        for swap in present.filter_map(|id| self.decisions.last_take(id)) {
+            let anchor = Anchor::written_by(swap);
+            let Some(anchor) = anchor.filter(|anchor| anchor.state == AnchorState::Stored) else {
+                continue;
+            };
+            let attributes = swap.replacement_attributes();
+            let parent = attributes.and_then(|new| new.expiry.as_ref()?.parent.as_ref());
+            let parents = files.entry(anchor.file).or_default();
+            parents.extend(parent.map(|parent| parent.at(0)));
+        }
+        files
+    }
+
+    /// Returns the present tuples of these entries, each by version 0 of its entry.
+    pub fn tuples_of(
+        &self,
+        entries: &BTreeSet<VersionId>,
+        files: &dyn Files,
+    ) -> Result<BTreeMap<VersionId, Tuple>, Unreadable> {
+        let mut tuples = BTreeMap::new();
+        for signed in self.manifest.items(List::Entries, files) {
+            if let Ok(entry) = self.trusting.entry(signed?)
+                && entries.contains(&entry.id)
+            {
+                tuples.insert(entry.id.clone(), entry.tuple.clone());
+            }
+        }
+        for id in entries {
+            if let Some(swap) = self.decisions.last_take(id)
+                && let Some(new) = &swap.replacement
+                && self.decisions.swapped.contains(&swap.id.next())
+            {
+                tuples.insert(id.clone(), new.tuple.clone());
+            }
+        }
+        Ok(tuples)
+    }
+}
+
+/// Reads everything of an initial state except its entries and watermarks.
+fn read_decisions(
+    manifest: &Manifest,
+    trusting: &Verifier,
+    files: &dyn Files,
+) -> Result<MergedState, Unreadable> {
+    let (mut state, mut removed) = (MergedState::default(), RemovedRanges::default());
+    for note in manifest.items(List::Notes, files) {
+        if let Note::Removed(session, ranges) = note? {
+            for (first, last) in ranges {
+                removed.insert_range(&session, first, last);
+            }
+        }
+    }
+    for take in manifest.items(List::Winners, files) {
+        let take = trusting.take_of_any_age(take?).ok();
+        state.decided.extend(take.map(|it| (it.id.clone(), it)));
+    }
+    state.swapped = state
+        .replacements()
+        .filter(|id| !removed.contains(id))
+        .collect();
+    state.removed = removed.into_ranges().collect();
+    Ok(state)
+}

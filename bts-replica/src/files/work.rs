@@ -1,0 +1,211 @@
+//! Runs the jobs and the fetches of the keeper. Two more loops show it what is on the disk: the *audit* lists the directory, and the
+//! *scrub* reads all files again.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bts_core::file::{Chain, FileRef, FileRefusal, FileReply, Lacking};
+use bts_core::ids::PublicKey;
+use bts_core::keeper::{Action, Disk, Input, Job};
+use bts_link::{Download, FileLink};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::disk::Directory;
+use super::{Files, audit};
+
+/// The pause after an audit and after a scrub: at least this time, and this many times as long as it took.
+const AUDIT_PAUSE: (Duration, u32) = (Duration::from_secs(2), 100);
+const SCRUB_PAUSE: (Duration, u32) = (Duration::from_secs(60), 50);
+const SCRUB_PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
+/// The scrub reads this many blocks at once, and then pauses for this time. That makes at most 16 MiB a second.
+const SCRUB_STEP: (u64, Duration) = (16, Duration::from_millis(63));
+/// After this time, a fetch ends, so that the next one uses the newest configuration.
+const FETCH_TIME: Duration = Duration::from_secs(10);
+/// How long a replica waits for all peers before it calls a file lost.
+const PATIENCE: Duration = Duration::from_secs(60);
+/// Minimum time between two warnings that a file does not fit.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The links to the replicas that may have files.
+#[derive(Default)]
+struct Peers {
+    /// The number of the configuration to which they belong.
+    number: u64,
+    links: BTreeMap<PublicKey, FileLink>,
+}
+
+impl Files {
+    /// Runs the loops. Never returns.
+    pub(crate) async fn run(self: Arc<Self>) {
+        tokio::join!(
+            self.keep_working(),
+            self.keep_auditing(),
+            self.keep_scrubbing()
+        );
+    }
+
+    async fn keep_working(self: &Arc<Self>) {
+        let mut running = JoinSet::new();
+        let mut peers = Peers::default();
+        let mut warned_at: Option<Instant> = None;
+        loop {
+            let tasks = std::mem::take(&mut self.state().tasks);
+            for task in tasks {
+                self.begin(task, &mut peers, &mut running);
+            }
+            let deadline = self.state().keeper.deadline();
+            let left = deadline.map(|at| Duration::from_micros(at.since(self.now()).as_micros()));
+            tokio::select! {
+                Some(ended) = running.join_next() => {
+                    if let Ok(Err(why)) = ended
+                        && warned_at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL)
+                    {
+                        warned_at = Some(Instant::now());
+                        tracing::warn!("cannot copy a file from the peers: {why}");
+                    }
+                }
+                woken = timeout(left.unwrap_or(Duration::MAX), self.has_work.notified()) => {
+                    if woken.is_err() {
+                        self.handle(Input::Tick);
+                    }
+                }
+            }
+        }
+    }
+
+    fn begin(
+        self: &Arc<Self>,
+        task: Action,
+        peers: &mut Peers,
+        running: &mut JoinSet<Result<(), FileRefusal>>,
+    ) {
+        match task {
+            Action::Run(job) => {
+                running.spawn(Arc::clone(self).run_job(job));
+            }
+            Action::Fetch(file, chain) => {
+                let links = self.links(peers);
+                running.spawn(Arc::clone(self).fetch(file, chain, links));
+            }
+            Action::ReportDamage(name) => {
+                tracing::error!("the file {name} is damaged or gone: the replica fetches it again");
+            }
+            Action::Reply(..) => unreachable!("`handle` delivers the replies"),
+        }
+    }
+
+    async fn run_job(self: Arc<Self>, job: Job) -> Result<(), FileRefusal> {
+        let done = self.on_disk(|disk| job.run(disk)).await;
+        self.handle(Input::Done(done));
+        Ok(())
+    }
+
+    /// Returns links to the other current replicas, and to the previous ones while files are inherited or lost.
+    fn links(&self, peers: &mut Peers) -> Vec<FileLink> {
+        let history = self.history();
+        let current = &history.settings.cluster;
+        let number = current.configuration().number();
+        if std::mem::replace(&mut peers.number, number) != number {
+            peers.links.clear();
+        }
+        let needs_previous = self.summary().needs_previous_replicas();
+        let previous = history.previous.iter().filter(|_| needs_previous);
+        let all = previous.chain([current]).flat_map(|it| it.replicas());
+        let mut others = BTreeMap::from_iter(all.map(|(_, replica)| (replica.key, replica)));
+        others.remove(&history.settings.public_key());
+        let host = self.host.borrow();
+        let link = |(key, replica)| {
+            let open = || FileLink::open(&host.identity, current, replica);
+            peers.links.entry(key).or_insert_with(open).clone()
+        };
+        others.into_iter().map(link).collect()
+    }
+
+    /// Makes one attempt to fetch a file. Fails if the disk refuses it.
+    async fn fetch(
+        self: Arc<Self>,
+        file: FileRef,
+        chain: Chain,
+        links: Vec<FileLink>,
+    ) -> Result<(), FileRefusal> {
+        let name = file.name();
+        let history = self.history();
+        let connection = self.new_connection();
+        let began = Instant::now();
+        let mut download = Download::new(file, chain, links);
+        let mut lacking = Lacking::default();
+        let mut result = Ok(());
+        while began.elapsed() < FETCH_TIME {
+            let index = download.chain().index();
+            let mut block = download.next(|_| false).await;
+            let configuration = history.settings.cluster.configuration();
+            if block.is_none() && download.lacking().may_be_lost(configuration) {
+                let asked = timeout(PATIENCE, download.ask_all_patiently()).await;
+                block = asked.ok().flatten();
+            }
+            let Some(block) = block else {
+                lacking = download.lacking().clone();
+                break;
+            };
+            let fetched = Input::Fetched(connection, name, index, block.into_block());
+            match self.ask(connection, fetched).await {
+                FileReply::Has(blocks) if blocks > index => continue,
+                FileReply::Refused(why) if why != FileRefusal::NotYet => result = Err(why),
+                _ => {}
+            }
+            break;
+        }
+        self.handle(Input::FetchEnded(name, lacking));
+        result
+    }
+
+    async fn keep_auditing(self: &Arc<Self>) {
+        let mut took = Duration::ZERO;
+        loop {
+            sleep((took * AUDIT_PAUSE.1).clamp(AUDIT_PAUSE.0, SCRUB_PAUSE.0)).await;
+            let began = self.now();
+            let history = self.history();
+            match self.on_disk(move |disk| audit(disk, &history)).await {
+                Ok((listing, limits)) => self.handle(Input::Audited(began, listing, limits)),
+                Err(error) => tracing::error!("cannot check the directory of files: {error}"),
+            }
+            took = Duration::from_micros(self.now().since(began).as_micros());
+        }
+    }
+
+    async fn keep_scrubbing(self: &Arc<Self>) {
+        let mut pause = AUDIT_PAUSE.0;
+        loop {
+            sleep(pause).await;
+            let began = Instant::now();
+            let files = self.state().keeper.whole_files();
+            let has_files = !files.is_empty();
+            for file in files {
+                self.scrub(file).await;
+            }
+            // The keeper knows no file until the replica serves.
+            if has_files {
+                pause = (began.elapsed() * SCRUB_PAUSE.1).clamp(SCRUB_PAUSE.0, SCRUB_PAUSE_MAX);
+            }
+        }
+    }
+
+    async fn scrub(self: &Arc<Self>, file: FileRef) {
+        let (step, pause) = SCRUB_STEP;
+        let name = file.name();
+        for first in (0..file.root.blocks()).step_by(step as usize) {
+            let file = file.clone();
+            let mut blocks = first..file.root.blocks().min(first + step);
+            let part = (blocks.end - blocks.start) as u32;
+            let check =
+                move |disk: &Directory| blocks.any(|index| disk.read(&file, index) == Ok(None));
+            let began = self.now();
+            if self.on_disk(check).await {
+                return self.handle(Input::Damaged(began, name));
+            }
+            sleep(pause * part / step as u32).await;
+        }
+    }
+}

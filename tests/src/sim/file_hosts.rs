@@ -1,0 +1,71 @@
+//! The simulator's state for files: the keeper and the directory of each process.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::sync::Arc;
+
+use bts_core::configuration::Configuration;
+use bts_core::file::FileReply;
+use bts_core::hash::Digest;
+use bts_core::ids::ReplicaId;
+use bts_core::keeper::{Connection, Keeper, Limits};
+
+use super::file_disk::FileDisk;
+use crate::adversary::file_liar::FileLiar;
+use crate::kit::rng::Rng;
+
+/// The environment of the keepers. Times are in microseconds.
+#[derive(Clone, Copy, Debug)]
+pub struct FileSetup {
+    pub limits: Limits,
+    /// The longest time for a job on the disk.
+    pub job_us: u64,
+    /// How many of a thousand jobs fail.
+    pub failures_per_mille: u64,
+    /// The time in which a replica receives one block from its peers.
+    pub block_us: u64,
+    /// The time between two audits, each of which also finds all wrong blocks.
+    pub audit_us: u64,
+}
+
+/// The keepers in a simulated cluster of type `W`.
+#[derive(Debug)]
+pub(super) struct Keepers<W> {
+    pub(super) setup: FileSetup,
+    pub(super) hosts: BTreeMap<ReplicaId, FileHost<W>>,
+    /// All configurations so far, by their numbers.
+    pub(super) configurations: BTreeMap<u64, Arc<Configuration>>,
+    /// The names of all files that a correct replica has begun to fetch.
+    pub(super) fetched: BTreeSet<Digest>,
+    pub(super) rng: Rng,
+    pub(super) connections: u64,
+}
+
+/// The keeper of one process, and its directory.
+#[derive(Debug)]
+pub(super) struct FileHost<W> {
+    pub(super) keeper: Keeper,
+    pub(super) disk: FileDisk,
+    pub(super) liar: Option<FileLiar>,
+    /// The number of the configuration in which this process last began to serve, and when it first did so.
+    pub(super) started: Option<(u64, u64)>,
+    /// The damaged files that the keeper has not reported yet.
+    pub(super) unnoticed: BTreeSet<Digest>,
+    /// The link to the peers is busy until this time.
+    pub(super) receives_until_us: u64,
+    /// The number of crashes so far. What a process has begun ends with it.
+    pub(super) life: u64,
+    pub(super) waiting: BTreeMap<Connection, Waiting<W>>,
+    pub(super) tick_us: Option<u64>,
+}
+
+/// Gets a reply, or `None` if the replica cannot be reached.
+type OnReply<W> = Box<dyn FnOnce(&mut W, Option<FileReply>) + Send>;
+
+pub(super) struct Waiting<W>(pub(super) OnReply<W>);
+
+impl<W> fmt::Debug for Waiting<W> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("waiting for a reply")
+    }
+}
