@@ -7,6 +7,7 @@ use bts_core::codec::{self, DecodeError};
 use bts_core::consensus::certificate::{Statement, VoteKind};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{EntryPayload, TakeRequest};
+use bts_core::file::{FileReply, FileRequest, StorageCertificate};
 use bts_core::ids::{PublicKey, VersionId};
 use bts_core::message::{Hello, HelloReply};
 use bts_core::replica::Record;
@@ -69,6 +70,13 @@ pub fn peer(bytes: &[u8]) {
     if let Some(message) = round_trip(bytes, codec::decode_peer) {
         assert_printable(&Message::Peer(message));
     }
+}
+
+/// Decodes a request and a reply about files, and the certificate of a stored file.
+pub fn file_message(bytes: &[u8]) {
+    round_trip::<FileRequest>(bytes, codec::decode_client);
+    round_trip::<FileReply>(bytes, codec::decode_client);
+    round_trip::<StorageCertificate>(bytes, codec::decode_payload);
 }
 
 /// Decodes the Hello of a connection, and the reply to it.

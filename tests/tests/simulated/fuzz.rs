@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use bts_core::codec::{self, DecodeError};
 use bts_core::consensus::promise::PromisePayload;
 use bts_core::content::{EntryPayload, TakeRequest};
+use bts_core::file::{FileReply, FileRequest};
 use bts_core::ids::{ReplicaId, Session, SpaceName};
 use bts_core::message::{
     ClientRequest, Hello, HelloReply, PeerMessage, Reply, ReplyBody, StatusReport,
@@ -218,6 +219,10 @@ fn decoders(target: &str) -> &'static [fn(&[u8]) -> bool] {
         "hello" => &[
             |bytes| is(codec::decode_client::<Hello>(bytes)),
             |bytes| is(codec::decode_client::<HelloReply>(bytes)),
+        ],
+        "file_message" => &[
+            |bytes| is(codec::decode_client::<FileRequest>(bytes)),
+            |bytes| is(codec::decode_client::<FileReply>(bytes)),
         ],
         "reconfigurer" => &[
             |bytes| {
