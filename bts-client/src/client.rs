@@ -480,7 +480,8 @@ impl Shared {
         for (replica, refused) in answered {
             if let Some(refused) = refused {
                 let reason = printable(&refused.to_string());
-                answers.refused.entry(reason).or_default().push(replica);
+                let name = self.connections.cluster().name_at(replica).into();
+                answers.refused.entry(reason).or_default().push(name);
             }
         }
         if lacks_quorum {

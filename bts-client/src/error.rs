@@ -5,7 +5,7 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bts_core::ids::{PublicKey, ReplicaId};
+use bts_core::ids::PublicKey;
 use bts_link::LinkError;
 use thiserror::Error;
 
@@ -406,12 +406,12 @@ impl fmt::Display for Effect {
 pub struct ReplicaAnswers {
     /// Number of replicas that must answer.
     pub needed: usize,
-    /// Replicas that answered.
-    pub answered: Vec<ReplicaId>,
+    /// The names of the replicas that answered.
+    pub answered: Vec<String>,
     /// Replicas that did not answer.
     pub silent: Vec<MissingAnswer>,
-    /// Replicas that temporarily refuse the operation, grouped by reason, such as an exceeded quota.
-    pub refused: BTreeMap<String, Vec<ReplicaId>>,
+    /// The names of the replicas that temporarily refuse the operation, grouped by reason, such as an exceeded quota.
+    pub refused: BTreeMap<String, Vec<String>>,
 }
 
 /// A replica that did not answer.
@@ -419,7 +419,8 @@ pub struct ReplicaAnswers {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MissingAnswer {
-    pub replica: ReplicaId,
+    /// Its name in the cluster file.
+    pub replica: String,
     pub address: String,
     /// The state of the connection to the replica.
     pub link: LinkState,
@@ -495,15 +496,11 @@ impl fmt::Display for LinkState {
 }
 
 impl fmt::Display for ReplicaAnswers {
-    /// `3 replicas are required, 2 answered (s0, s1); s2 (10.0.0.3:7400): not reached yet`
+    /// `3 replicas are required, 2 answered (paris, rome); oslo (10.0.0.3:7400): not reached yet`
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names = |replicas: &[ReplicaId]| {
-            let names: Vec<String> = replicas.iter().map(ToString::to_string).collect();
-            names.join(", ")
-        };
         let answered = match self.answered.as_slice() {
             [] => "none answered".into(),
-            some => format!("{} answered ({})", some.len(), names(some)),
+            some => format!("{} answered ({})", some.len(), some.join(", ")),
         };
         write!(f, "{} replicas are required, {answered}", self.needed)?;
         self.silent.iter().try_for_each(|silent| {
@@ -517,9 +514,9 @@ impl fmt::Display for ReplicaAnswers {
                 _ => Ok(()),
             }
         })?;
-        self.refused
-            .iter()
-            .try_for_each(|(reason, by)| write!(f, "; refused for now by {}: {reason}", names(by)))
+        self.refused.iter().try_for_each(|(reason, by)| {
+            write!(f, "; refused for now by {}: {reason}", by.join(", "))
+        })
     }
 }
 
@@ -530,18 +527,22 @@ mod tests {
     #[test]
     fn error_no_quorum_names_the_replicas_with_and_without_an_answer() {
         let silent = |index, link| MissingAnswer {
-            replica: ReplicaId(index),
+            replica: format!("node{index}"),
             address: format!("10.0.0.{index}:7400"),
             link,
         };
         let answers = ReplicaAnswers {
             needed: 3,
-            answered: vec![ReplicaId(0), ReplicaId(3)],
+            answered: vec!["node0".into(), "node3".into()],
             silent: vec![
                 silent(1, LinkState::Unreachable("no answer".into())),
                 silent(2, LinkState::Connected),
             ],
-            refused: [("the disk is full".into(), vec![ReplicaId(0), ReplicaId(3)])].into(),
+            refused: [(
+                "the disk is full".into(),
+                vec!["node0".into(), "node3".into()],
+            )]
+            .into(),
         };
         let error = Error::NoQuorum {
             answers,
@@ -549,10 +550,10 @@ mod tests {
         };
         assert_eq!(
             error.to_string(),
-            "no quorum: 3 replicas are required, 2 answered (s0, s3); \
-             s1 (10.0.0.1:7400): unreachable: no answer; \
-             s2 (10.0.0.2:7400): connected, but silent; \
-             refused for now by s0, s3: the disk is full; the operation may still take effect"
+            "no quorum: 3 replicas are required, 2 answered (node0, node3); \
+             node1 (10.0.0.1:7400): unreachable: no answer; \
+             node2 (10.0.0.2:7400): connected, but silent; \
+             refused for now by node0, node3: the disk is full; the operation may still take effect"
         );
         let refused = Error::Refused {
             reason: "you may not take".into(),

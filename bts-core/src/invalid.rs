@@ -14,7 +14,7 @@ pub enum InvalidMessage {
     BadSignature(PublicKey),
     #[error("malformed: {0}")]
     Malformed(#[from] Malformed),
-    #[error("no such replica: {0}")]
+    #[error("no replica has the index {}", .0.0)]
     NoSuchReplica(ReplicaId),
     /// A promise or a snapshot whose signer is not a replica.
     #[error("{0} is not the public key of a replica")]
@@ -33,7 +33,7 @@ pub enum InvalidMessage {
     TooFewVotes(usize),
     #[error("undecodable payload: {0}")]
     Undecodable(DecodeError),
-    #[error("replica {0} appears twice in one certificate")]
+    #[error("a replica appears twice in one certificate")]
     VoterTwice(ReplicaId),
     #[error("the proof from an earlier configuration is invalid")]
     NotInherited,

@@ -39,17 +39,16 @@ pub struct ReportedWal {
 pub enum WalLoss {
     /// The peer has a WAL with another incarnation.
     #[error(
-        "replica {0} has lost records: it uses a different write-ahead log than before, and may have lost votes. \
-         `bts admin change` gives it a new copy of the data"
+        "the replica has lost records: it uses a different write-ahead log than before, and may have lost votes. \
+         `bts admin repair` gives it a new copy of the data"
     )]
-    Whole(ReplicaId),
+    Whole,
     /// The peer has an older copy of its WAL.
     #[error(
-        "replica {peer} has lost records: its write-ahead log ends at {now}, but was durable up to {before}. It may have \
-         lost votes. `bts admin change` gives it a new copy of the data"
+        "the replica has lost records: its write-ahead log ends at {now}, but was durable up to {before}. It may have \
+         lost votes. `bts admin repair` gives it a new copy of the data"
     )]
     Part {
-        peer: ReplicaId,
         /// The last durable record of its WAL now.
         now: Lsn,
         /// The last record that was durable before.
@@ -86,13 +85,12 @@ impl PeerWals {
         let known = self.peers.get(&peer).copied();
         let is_other = known.is_some_and(|known| known.incarnation != incarnation);
         if is_other {
-            return Err(WalLoss::Whole(peer));
+            return Err(WalLoss::Whole);
         }
         let before = known.map_or(Lsn(0), |known| known.position);
         let is_shorter = position < before && self.runs.get(&peer) != Some(&run);
         if is_shorter {
             return Err(WalLoss::Part {
-                peer,
                 now: position,
                 before,
             });
@@ -265,9 +263,9 @@ mod tests {
         );
         assert_eq!(wals.take_changes(), None);
         let other = wals.check(PEER, reported(8, 40, 1));
-        assert_eq!(other, Err(WalLoss::Whole(PEER)));
-        let (peer, now, before) = (PEER, Lsn(20), Lsn(30));
-        let rolled_back = Err(WalLoss::Part { peer, now, before });
+        assert_eq!(other, Err(WalLoss::Whole));
+        let (now, before) = (Lsn(20), Lsn(30));
+        let rolled_back = Err(WalLoss::Part { now, before });
         assert_eq!(wals.check(PEER, reported(7, 20, 2)), rolled_back);
         assert_eq!(
             wals.check(PEER, reported(7, 20, 2)),

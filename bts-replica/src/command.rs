@@ -148,7 +148,11 @@ pub fn end_with_stdin() {
 fn describe(settings: &Settings) -> String {
     let size = settings.cluster.configuration().size();
     let which = match settings.id() {
-        Some(id) => format!("{id} of {}", size.replicas()),
+        Some(id) => format!(
+            "{}, one of {},",
+            settings.cluster.name_at(id),
+            size.replicas()
+        ),
         None => "on standby".into(),
     };
     format!(

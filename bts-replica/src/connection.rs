@@ -80,10 +80,10 @@ async fn serve_client(
     drop(handshake);
     let ready = timeout(READY_TIMEOUT, shared.ready()).await;
     let not_ready = "this replica is not ready: too few of its peers have accepted it so far";
-    if let Err(why) = ready.unwrap_or(Err(not_ready)) {
+    if let Err(why) = ready.unwrap_or_else(|_| Err(not_ready.into())) {
         // The event log does not count this as a refusal, because the client tries again and may then be served.
         tracing::debug!("{identity} has to wait: {why}");
-        return reply_and_close(link, &HelloReply::Refused(why.into()), why).await;
+        return reply_and_close(link, &HelloReply::Refused(why.clone()), &why).await;
     }
     let (mut reader, writer, closer) = link.split();
     reader.set_frame_bytes_max(CLIENT_FRAME_BYTES_MAX);
@@ -138,7 +138,7 @@ async fn serve_peer(
     }
     let decode =
         |frame: &[u8]| codec::decode_peer(frame).map(|message| Arrival::Peer(peer, message));
-    let who = (PublicKey(identity.key), &*format!("peer {peer}"));
+    let who = (PublicKey(identity.key), &*format!("peer {}", identity.name));
     read(shared, &mut reader, &lane, who, decode).await;
 }
 

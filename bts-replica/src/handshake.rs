@@ -32,19 +32,19 @@ pub(crate) enum HelloError {
     )]
     Configuration,
     #[error("you connect as a client, but your public key is that of replica {0}")]
-    KeyOfReplica(ReplicaId),
+    KeyOfReplica(String),
     #[error(
         "the policy of this cluster does not admit your public key: its operators can add it with `bts admin change --add`"
     )]
     NotAdmitted,
     #[error("you connect as replica {0}, but your public key is not the one in the cluster file")]
-    WrongKey(ReplicaId),
+    WrongKey(String),
     #[error("you connect as replica {0}, but this replica has the same index")]
-    SameIndex(ReplicaId),
+    SameIndex(String),
     #[error(transparent)]
     LostWal(#[from] WalLoss),
     #[error("expected replica {0}, but replica {1} answered")]
-    WrongReplica(ReplicaId, ReplicaId),
+    WrongReplica(String, String),
     #[error("{0}")]
     RefusedUs(String),
     #[error("{0}")]
@@ -169,9 +169,10 @@ impl Handshake {
                 Err(HelloError::RefusedUs(CHANGING.into()))
             }
             HelloReply::Ended(transition) => Err(HelloError::Ended(transition)),
-            HelloReply::Ack { replica, .. } if replica != peer => {
-                Err(HelloError::WrongReplica(peer, replica))
-            }
+            HelloReply::Ack { replica, .. } if replica != peer => Err(HelloError::WrongReplica(
+                self.name_of(peer),
+                self.name_of(replica),
+            )),
             HelloReply::Ack {
                 incarnation,
                 stream_next,
@@ -192,18 +193,22 @@ impl Handshake {
     /// Checks that `identity` is that of the replica `claimed`, and not of this one.
     fn check_replica(&self, claimed: ReplicaId, identity: &Identity) -> Result<(), HelloError> {
         if self.cluster.configuration().key_of(claimed) != Some(PublicKey(identity.key)) {
-            return Err(HelloError::WrongKey(claimed));
+            return Err(HelloError::WrongKey(self.name_of(claimed)));
         }
         if claimed == self.id {
-            return Err(HelloError::SameIndex(claimed));
+            return Err(HelloError::SameIndex(self.name_of(claimed)));
         }
         Ok(())
+    }
+
+    fn name_of(&self, replica: ReplicaId) -> String {
+        self.cluster.name_at(replica).into()
     }
 
     fn admit_client(&self, identity: &Identity) -> Result<PublicKey, HelloError> {
         let key = PublicKey(identity.key);
         if let Some(replica) = self.cluster.configuration().replica_of(&key) {
-            return Err(HelloError::KeyOfReplica(replica));
+            return Err(HelloError::KeyOfReplica(self.name_of(replica)));
         }
         if !self.cluster.configuration().policy().admits(&key) {
             return Err(HelloError::NotAdmitted);

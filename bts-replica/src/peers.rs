@@ -228,7 +228,7 @@ impl PeerLink {
             DialError::Link(_) | DialError::Stopping => (EventKind::Unreachable, ""),
         };
         let event_log = &self.shared.event_log;
-        let name = format!("peer {}", self.peer);
+        let name = format!("peer {}", self.info.name);
         event_log.record(kind, self.info.key, &name, &format_args!("{prefix}{error}"));
     }
 }

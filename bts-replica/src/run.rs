@@ -234,11 +234,7 @@ impl Process {
     }
 
     fn on_continued(&self, history: History) {
-        tracing::info!(
-            "continuing in configuration {} and generation {}, without a stop",
-            history.settings.cluster.configuration().number(),
-            history.generation()
-        );
+        tracing::info!("continuing after a light change or a backup, without a stop");
         self.follow_history(history, Began::At(Instant::now()));
     }
 
@@ -394,10 +390,9 @@ fn log_identity(shared: &Shared, incarnation: Incarnation) {
     let (cluster, identity) = (&settings.cluster, &settings.identity);
     let size = cluster.configuration().size();
     tracing::info!(
-        "this is replica {id} of cluster {} in configuration {} and generation {}, with the certificate of {}: n = {}, f = {}, q = {}, F = {}",
+        "this is replica {} of cluster {}, with the certificate of {}: n = {}, f = {}, q = {}, F = {}",
+        cluster.name_at(id),
         cluster.id(),
-        cluster.configuration().number(),
-        cluster.configuration().generation().number,
         identity.identity(),
         size.replicas(),
         size.faults(),

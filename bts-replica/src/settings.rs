@@ -317,8 +317,11 @@ impl SettingsFile {
         };
         let last = configuration.size().replicas() - 1;
         let fact = match usize::from(*index.get_ref()) > last {
-            true => format!("the cluster has the replicas s0 to s{last}"),
-            false => format!("the public key of the certificate is that of replica {id}"),
+            true => format!("the cluster has the indexes 0 to {last}"),
+            false => format!(
+                "the public key of the certificate is that of the replica with the index {}",
+                id.0
+            ),
         };
         let reason = format!("the index is {}, but {fact}", index.get_ref());
         Err(file.wrong(index.span(), reason))

@@ -88,10 +88,15 @@ pub(crate) struct Shared {
     connections: AtomicU64,
 }
 
-/// The text with which a replica refuses clients if its peers have rejected its write-ahead log.
-pub(crate) const WAL_REJECTED: &str = "this replica has lost records, according to its peers: `bts admin change` gives it a new copy of the data";
 /// The text with which a replica closes its connections when it stops.
 pub(crate) const STOPPED: &str = "this replica is shutting down, or changing its configuration";
+
+/// Returns the text with which a replica refuses clients if its peers have rejected its write-ahead log.
+pub(crate) fn wal_rejected(name: &str) -> String {
+    format!(
+        "this replica has lost records, according to its peers: `bts admin repair {name}` gives it a new copy of the data"
+    )
+}
 
 impl Shared {
     pub(crate) fn new(settings: Settings, incarnation: Incarnation) -> Self {
@@ -127,20 +132,28 @@ impl Shared {
         self.handshake.borrow().cluster.clone()
     }
 
+    pub(crate) fn name_of(&self, replica: ReplicaId) -> String {
+        self.handshake.borrow().cluster.name_at(replica).into()
+    }
+
+    pub(crate) fn wal_rejected(&self) -> String {
+        wal_rejected(&self.name_of(self.id))
+    }
+
     /// Returns a number for a new connection.
     pub(crate) fn connection_id(&self) -> ConnectionId {
         ConnectionId(self.connections.fetch_add(1, Ordering::Relaxed))
     }
 
     /// Waits until the replica serves clients. Returns an error if it never will.
-    pub(crate) async fn ready(&self) -> Result<(), &'static str> {
+    pub(crate) async fn ready(&self) -> Result<(), String> {
         let mut state = self.wal_verdict.subscribe();
         let known = state.wait_for(|state| *state != WalVerdict::Pending);
         // This fails only if the replica has ended.
         match known.await.map(|state| *state) {
             Ok(WalVerdict::Accepted) => Ok(()),
-            Ok(WalVerdict::Rejected) => Err(WAL_REJECTED),
-            Ok(WalVerdict::Pending) | Err(_) => Err("this replica is shutting down"),
+            Ok(WalVerdict::Rejected) => Err(self.wal_rejected()),
+            Ok(WalVerdict::Pending) | Err(_) => Err("this replica is shutting down".into()),
         }
     }
 

@@ -20,10 +20,10 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_PAUSE: Duration = Duration::from_millis(250);
 
 impl Operator {
-    /// Waits until the replicas have copied their files after the last [approved](Self::approve) change, if this has changed the
-    /// replicas or was a repair. Only then may you turn off a replica that was removed, or erase a disk. Clients do not wait for this.
+    /// Waits until the replicas have copied their files after a [repair](Self::repair), or after an
+    /// [approved](Self::approve) change of the replicas. Only then may you turn off a replica that was removed, or erase a disk. Clients do not wait for this.
     ///
-    /// The call waits for a quorum, and for each replica that is new or may have been repaired. It returns the other replicas that have
+    /// The call waits for a quorum, and for each new replica. After a repair, it waits for each replica that answers. It returns the other replicas that have
     /// not copied all files. `show` gets the bytes that each replica has left, by its name, several times a second.
     ///
     /// Fails with [`AdminError::FilesNotCopied`] if no replica makes progress within the timeout.
@@ -96,7 +96,7 @@ impl Operator {
     fn describe_behind(&self, copies: &CopyProgress) -> Unanswered {
         let behind = copies.behind();
         let reason = |key| match copies.summary_of(key) {
-            None => "it does not report its files".into(),
+            None => "it does not answer, or does not serve yet".into(),
             Some(files) if files.lost.files > 0 => format!(
                 "no replica that answers has {} of the files that it lacks",
                 files.lost.files

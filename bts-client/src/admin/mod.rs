@@ -130,6 +130,11 @@ pub enum AdminError {
         "start the replicas of the new configuration first, with certificates that it accepts: {0}"
     )]
     NotStarted(Unanswered),
+    /// Replicas that were to be repaired do not answer. Nothing was approved.
+    #[error(
+        "start each replica that you repair first, with an empty data directory if it does not start otherwise: {0}"
+    )]
+    NotRunning(Unanswered),
     /// Other programs have filled the disks of the replicas. Nothing was approved.
     #[error("these replicas lack the disk space for a change: {0}")]
     LackOfResources(String),
@@ -148,9 +153,9 @@ pub enum AdminError {
     NoBackup(Unanswered),
     /// The replicas have decided on a change by other operators.
     #[error(
-        "another change has led to configuration {0}: check it, and repeat yours if it is still needed"
+        "another change has come first: check `bts admin show`, and repeat yours if it is still needed"
     )]
-    Superseded(u64),
+    Superseded,
 }
 
 impl AdminError {
@@ -158,8 +163,8 @@ impl AdminError {
     pub fn kind(&self) -> ErrorKind {
         match self {
             Self::Invalid(_) => ErrorKind::Invalid,
-            Self::NotAnOperator(_) | Self::Superseded(_) => ErrorKind::Refused,
-            Self::NoQuorum(_) | Self::NotStarted(_) => ErrorKind::NoQuorum,
+            Self::NotAnOperator(_) | Self::Superseded => ErrorKind::Refused,
+            Self::NoQuorum(_) | Self::NotStarted(_) | Self::NotRunning(_) => ErrorKind::NoQuorum,
             Self::Incomplete(_) | Self::FilesNotCopied(_) | Self::NoBackup(_) => ErrorKind::Timeout,
             Self::Link(_) | Self::LackOfResources(_) => ErrorKind::Other,
         }
@@ -285,6 +290,51 @@ impl Operator {
         change: impl Into<Change>,
     ) -> Result<ApprovalOutcome, AdminError> {
         let Change(change) = change.into();
+        self.approve_for(change, &[]).await
+    }
+
+    /// Approves a change that gives the replicas with these names a new copy of the data, because their disks are empty, old or
+    /// damaged. They must be running. Works like [`approve`](Self::approve) otherwise. Touch no further replica before
+    /// [`wait_for_files`](Self::wait_for_files) has returned.
+    pub async fn repair(&mut self, names: &[&str]) -> Result<ApprovalOutcome, AdminError> {
+        self.check_is_operator()?;
+        let repaired = self.replicas_named(names)?;
+        let cluster = self.cluster.clone();
+        let all_answer: (usize, Expected) = (repaired.len(), |_| true);
+        let polled = self.poll(
+            (&cluster, &repaired),
+            None,
+            self.connect_timeout,
+            all_answer,
+        );
+        match polled.await? {
+            Polled::Enough(_) => {}
+            Polled::Ended(_) => return Err(AdminError::Superseded),
+            Polled::TimedOut(unanswered) => return Err(AdminError::NotRunning(unanswered)),
+        }
+        let keys = Vec::from_iter(repaired.iter().map(|replica| replica.key));
+        self.approve_for(self.cluster.unchanged(), &keys).await
+    }
+
+    /// Returns the replicas with these names, each once. Fails if a name is unknown.
+    #[doc(hidden)]
+    pub fn replicas_named(&self, names: &[&str]) -> Result<Vec<ReplicaInfo>, AdminError> {
+        let mut replicas = self.replicas();
+        let known = Vec::from_iter(replicas.iter().map(|replica| replica.name.as_str()));
+        if let Some(unknown) = names.iter().find(|name| !known.contains(name)) {
+            let known = known.join(", ");
+            let why = format!("no replica has the name {unknown}: the replicas are {known}");
+            return Err(AdminError::Invalid(why));
+        }
+        replicas.retain(|replica| names.contains(&replica.name.as_str()));
+        Ok(replicas)
+    }
+
+    async fn approve_for(
+        &mut self,
+        change: ConfigurationChange,
+        repaired: &[PublicKey],
+    ) -> Result<ApprovalOutcome, AdminError> {
         let (ending, hash) = (self.cluster.configuration().clone(), change.hash());
         let signer = Signer::new(
             self.identity.signing_key().clone(),
@@ -313,12 +363,10 @@ impl Operator {
             }),
             Polled::Ended(decided) if decided == hash => {
                 let next = Arc::clone(self.cluster.configuration());
-                self.copies = CopyProgress::after(&ending, &approved.change, next);
+                self.copies = CopyProgress::after(&ending, next, repaired);
                 self.wait_until_serving().await
             }
-            Polled::Ended(_) => Err(AdminError::Superseded(
-                self.cluster.configuration().number(),
-            )),
+            Polled::Ended(_) => Err(AdminError::Superseded),
             Polled::TimedOut(unanswered) => Err(AdminError::Incomplete(unanswered)),
         }
     }

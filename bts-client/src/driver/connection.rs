@@ -217,7 +217,7 @@ impl Connection {
                 return;
             }
             if self.table.set_state(self.replica, state.clone()) {
-                tracing::info!(replica = %self.replica, address = self.info.address, "{state}");
+                tracing::info!(replica = %self.info.name, address = self.info.address, "{state}");
             }
             if self
                 .events
@@ -286,7 +286,10 @@ impl Connection {
         let untrusted = |what: String| Err(LinkState::NotTrusted(what));
         match reply {
             HelloReply::Ack { replica, .. } if replica == self.replica => Ok(()),
-            HelloReply::Ack { replica, .. } => untrusted(format!("it claims to be {replica}")),
+            HelloReply::Ack { replica, .. } => {
+                let cluster = self.table.cluster();
+                untrusted(format!("it claims to be {}", cluster.name_at(replica)))
+            }
             HelloReply::Refused(reason) | HelloReply::WalRejected(reason) => {
                 Err(LinkState::RefusesUs(printable(&reason)))
             }
@@ -315,7 +318,7 @@ impl Connection {
 
     /// Passes all replies to the driver. Returns why the connection ended, or `None` if the driver has ended.
     async fn serve(&self, mut reader: FrameReader, writer: FrameWriter) -> Option<String> {
-        tracing::info!(replica = %self.replica, address = self.info.address, "connected");
+        tracing::info!(replica = %self.info.name, address = self.info.address, "connected");
         self.table.set_state(self.replica, LinkState::Connected);
         let connected = Event::Connected(self.replica, Writer::Quic(writer));
         self.events.send(connected).await.ok()?;

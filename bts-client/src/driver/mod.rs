@@ -420,7 +420,7 @@ impl Driver {
         {
             self.held_up_at = Some(Instant::now());
             let reason = connection::printable(reason);
-            tracing::warn!(%replica, reason, "an operation waits until a replica has room");
+            tracing::warn!(replica = %self.table.cluster().name_at(replica), reason, "an operation waits until a replica has room");
         }
     }
 
@@ -484,7 +484,7 @@ impl Driver {
             let write = |frame: &mut Vec<u8>| frame.extend_from_slice(encoded.bytes(request));
             if let Err(error) = writer.try_send_with(write) {
                 // The state machine repeats unanswered requests.
-                tracing::debug!(%replica, "cannot send a request: {error}");
+                tracing::debug!(replica = %self.table.cluster().name_at(replica), "cannot send a request: {error}");
             }
         }
         for (replica, fault) in self.outputs.faults.drain(..) {
@@ -492,7 +492,7 @@ impl Driver {
             let is_quiet = |at: &Instant| now.duration_since(*at) >= FAULT_LOG_INTERVAL;
             if self.faults.get(&replica).is_none_or(is_quiet) {
                 self.faults.insert(replica, now);
-                tracing::warn!(%replica, "faulty replica: {fault}");
+                tracing::warn!(replica = %self.table.cluster().name_at(replica), "faulty replica: {fault}");
             }
         }
     }

@@ -185,13 +185,16 @@ impl ConnectionTable {
         ReplicaAnswers {
             needed: cluster.configuration().size().quorum(),
             silent: silent
-                .map(|((replica, info), link)| MissingAnswer {
-                    replica,
+                .map(|((_, info), link)| MissingAnswer {
+                    replica: info.name.clone(),
                     address: info.address.clone(),
                     link,
                 })
                 .collect(),
-            answered,
+            answered: answered
+                .iter()
+                .map(|replica| cluster.name_at(*replica).into())
+                .collect(),
             refused: BTreeMap::new(),
         }
     }

@@ -131,7 +131,7 @@ fn links(shared: &Shared) -> (Arc<Cluster>, Vec<FileLink>) {
     {
         None => FileLink::open(&shared.config.identity, &cluster, replica),
         Some(host) => {
-            let (link, exchanges) = FileLink::unserved(replica.key);
+            let (link, exchanges) = FileLink::unserved(replica);
             host.connect_for_files(id, exchanges);
             link
         }

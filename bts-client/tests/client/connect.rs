@@ -73,7 +73,9 @@ async fn connect_without_quorum_gives_a_reason_for_each_replica() {
     assert_eq!((answers.needed, answers.answered.len()), (3, 2));
     let message = answers.to_string();
     assert!(
-        message.starts_with("3 replicas are required, 2 answered (s0, s3); s1 (127.0.0.1:"),
+        message.starts_with(
+            "3 replicas are required, 2 answered (replica-0, replica-3); replica-1 (127.0.0.1:"
+        ),
         "{message}"
     );
     assert_eq!(link(&answers, 2), &LinkState::Connecting);
@@ -99,7 +101,7 @@ async fn connect_refused_by_too_many_fails_at_once_with_their_reasons() {
     let message = [
         "not trusted: the public key ",
         "refuses this client: you are unwelcome",
-        "not trusted: it claims to be s0",
+        "not trusted: it claims to be replica-0",
     ];
     let known = message
         .iter()
@@ -157,9 +159,9 @@ fn bare_block_on<F: Future>(future: F) -> F::Output {
 
 fn link(answers: &ReplicaAnswers, index: u16) -> &LinkState {
     let mut silent = answers.silent.iter();
-    let silent = silent.find(|silent| silent.replica == ReplicaId(index));
+    let silent = silent.find(|silent| silent.replica == format!("replica-{index}"));
     &silent
-        .unwrap_or_else(|| panic!("s{index} did not answer: {answers}"))
+        .unwrap_or_else(|| panic!("replica-{index} did not answer: {answers}"))
         .link
 }
 

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use crate::setup::{self, CLUSTER, open};
 use bts_client::{
-    Access, Client, Config, Effect, Error, Query, ReplicaId, Space, Template, Tuple, template, text,
+    Access, Client, Config, Effect, Error, Query, Space, Template, Tuple, template, text,
 };
 use tokio::task::JoinSet;
 
@@ -225,8 +225,8 @@ async fn space_survives_one_crash_and_reports_two() {
     };
     // The effect depends on whether the client has noticed the crash before it signs.
     assert_eq!(answers.needed, 3);
-    let silent: Vec<ReplicaId> = answers.silent.iter().map(|one| one.replica).collect();
-    assert_eq!(silent, [ReplicaId(1), ReplicaId(3)], "{answers}");
+    let silent = Vec::from_iter(answers.silent.iter().map(|one| &one.replica));
+    assert_eq!(silent, ["replica-1", "replica-3"], "{answers}");
     client.close().await;
 }
 

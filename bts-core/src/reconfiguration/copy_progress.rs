@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::change::ConfigurationChange;
 use crate::configuration::Configuration;
 use crate::file::{FileReport, FileSummary};
 use crate::ids::PublicKey;
@@ -14,29 +13,30 @@ pub struct CopyProgress {
     next: Arc<Configuration>,
     /// The replicas that must have copied their files, besides a quorum.
     required: BTreeSet<PublicKey>,
-    /// Nobody can tell which replica a repair is for, so each that answers is required.
+    /// A repair ends only when the cluster tolerates the next one. So each replica that answers is required.
     is_repair: bool,
     reports: BTreeMap<PublicKey, Option<FileReport>>,
 }
 
 impl CopyProgress {
-    /// Begins to wait after the change that has led from `ended` to `next`. Returns `None` if it was not about replicas.
+    /// Begins to wait after the change that has led from `ended` to `next`, and was to give the `repaired` replicas a new copy of the
+    /// data. Returns `None` if it was not about replicas.
     pub fn after(
         ended: &Configuration,
-        change: &ConfigurationChange,
         next: Arc<Configuration>,
+        repaired: &[PublicKey],
     ) -> Option<Self> {
         let has_same_voters = ended.keys() == next.keys() && ended.size() == next.size();
-        let is_repair = has_same_voters
-            && ended.policy() == next.policy()
-            && ended.genesis() != next.genesis()
-            && change.drops.is_empty();
+        let is_repair = !repaired.is_empty();
         if has_same_voters && !is_repair {
             return None;
         }
-        let keys = next.keys().iter().copied();
+        let new = next
+            .keys()
+            .iter()
+            .filter(|key| ended.replica_of(key).is_none());
         Some(Self {
-            required: keys.filter(|key| ended.replica_of(key).is_none()).collect(),
+            required: new.chain(repaired).copied().collect(),
             is_repair,
             next,
             reports: BTreeMap::new(),
@@ -51,12 +51,13 @@ impl CopyProgress {
         self.reports.insert(replica, report);
     }
 
-    /// Returns the replicas that may still lack files of the initial state. There are none if a quorum knows no stored file.
+    /// Returns the replicas that may still lack the initial state, or its files. Except in a repair, there are none if a quorum
+    /// knows no stored file.
     pub fn behind(&self) -> Vec<PublicKey> {
         let keys = self.next.keys().iter();
         let summaries = keys.clone().filter_map(|key| self.summary_of(key));
         let without_files = summaries.filter(|summary| *summary == FileSummary::default());
-        if without_files.count() >= self.next.size().quorum() {
+        if !self.is_repair && without_files.count() >= self.next.size().quorum() {
             return Vec::new();
         }
         let is_behind = |key: &&PublicKey| {

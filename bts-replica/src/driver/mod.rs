@@ -30,9 +30,7 @@ use crate::event_log::EventKind;
 use crate::files::Files;
 use crate::handshake::WalPositions;
 use crate::monitor::Monitor;
-use crate::shared::{
-    Arrival, Connection, ConnectionId, PositionsRequest, STOPPED, Shared, WAL_REJECTED,
-};
+use crate::shared::{Arrival, Connection, ConnectionId, PositionsRequest, STOPPED, Shared};
 use crate::state_machine::{MachineFactory, Start, StateMachine};
 use crate::store::StoreError;
 use crate::writer::Writer;
@@ -254,7 +252,7 @@ where
         }
         // The peers may have rejected the write-ahead log since the client was admitted.
         if !self.takes_part() {
-            return connection.closer.close(WAL_REJECTED);
+            return connection.closer.close(&self.shared.wal_rejected());
         }
         self.log_client(EventKind::Connected, &client, &connection);
         self.clients.insert(client, connection);
@@ -311,8 +309,8 @@ where
         let why = format!(
             "{connected} of {n} replicas are connected, including this one: {state} (q = {quorum})"
         );
-        let event_log = &self.shared.event_log;
-        event_log.record(kind, self.key_of(peer), &format!("peer {peer}"), &why);
+        let (key, name) = self.name(Principal::Replica(peer));
+        self.shared.event_log.record(kind, key, &name, &why);
     }
 
     /// Returns whether the replica takes part: its peers accept its write-ahead log.
@@ -364,7 +362,7 @@ where
                     );
                     self.shared.wal_verdict.send_replace(WalVerdict::Rejected);
                     self.observed.monitor.end_pause(0);
-                    self.disconnect_clients(WAL_REJECTED);
+                    self.disconnect_clients(&self.shared.wal_rejected());
                 }
             }
         }
@@ -408,14 +406,16 @@ where
         match connection.writer.try_send_with(write) {
             Ok(()) | Err(SendError::Ended) => {}
             Err(SendError::Full) => {
-                let name = format!("peer {peer}");
+                let (key, name) = self.name(Principal::Replica(peer));
                 let why = "its queue is full; dropped messages are repeated later";
-                let key = self.key_of(peer);
                 self.shared
                     .event_log
                     .record(EventKind::TooSlow, key, &name, &why);
             }
-            Err(error) => tracing::error!("cannot send a message to peer {peer}: {error}"),
+            Err(error) => tracing::error!(
+                "cannot send a message to peer {}: {error}",
+                self.shared.name_of(peer)
+            ),
         }
     }
 
@@ -448,7 +448,7 @@ where
                 let key = evidence.accused();
                 let (who, why) = match self.shared.configuration().replica_of(&key) {
                     Some(replica) => (
-                        format!("replica {replica}"),
+                        format!("replica {}", self.shared.name_of(replica)),
                         "it signed two conflicting statements: `bts evidence` saves the proof",
                     ),
                     None => (
@@ -484,7 +484,10 @@ where
                 let name = connection.map_or("(disconnected)", |connection| &connection.name);
                 (client.key, format!("client {name} ({client})"))
             }
-            Principal::Replica(replica) => (self.key_of(replica), format!("peer {replica}")),
+            Principal::Replica(replica) => (
+                self.key_of(replica),
+                format!("peer {}", self.shared.name_of(replica)),
+            ),
         }
     }
 

@@ -116,7 +116,7 @@ fn routes(monitor: &Monitor) -> Router {
                 true => StatusCode::OK,
                 false => StatusCode::SERVICE_UNAVAILABLE,
             };
-            let (name, meaning) = state.describe();
+            let (name, meaning) = state.describe(status.name());
             let files = status.describe_files().unwrap_or_default();
             let warnings = warnings
                 .iter()

@@ -76,7 +76,12 @@ impl Metrics<'_> {
         self.family("bts_info", "Identity and version", [(labels, flag(true))])?;
         let is_ready = flag(state == State::Ready);
         self.one("bts_ready", "Whether /readyz succeeds", &is_ready)?;
-        let states = State::ALL.map(|one| ([("state", one.describe().0)], flag(one == state)));
+        let states = State::ALL.map(|one| {
+            (
+                [("state", one.describe(status.name()).0)],
+                flag(one == state),
+            )
+        });
         self.family("bts_state", "1 for the state that /readyz names", states)?;
         let applies = |one| flag(warnings.iter().any(|(warning, _)| *warning == one));
         let warnings = Warning::ALL.map(|one| ([("warning", one.name())], applies(one)));

@@ -61,9 +61,10 @@ impl Monitor {
 
     /// Returns the texts of the current problems that no other part of the replica logs.
     pub(crate) fn unlogged_problems(&self) -> Vec<String> {
-        let (state, warnings) = self.health(&self.status(), true);
+        let status = self.status();
+        let (state, warnings) = self.health(&status, true);
         let of_disk = matches!(state, State::DiskStalled | State::DiskFailing)
-            .then(|| state.describe().1.into());
+            .then(|| state.describe(status.name()).1);
         of_disk
             .into_iter()
             .chain(warnings.into_iter().map(|(_, text)| text))
@@ -108,8 +109,8 @@ impl Monitor {
     pub(crate) fn problems(&self, cluster: &Cluster, sample: Sample) -> Vec<Problem> {
         let status = Status::new(cluster, &self.identity, Phase::Running(Box::new(sample)));
         let (state, warnings) = self.health(&status, true);
-        let (name, text) = state.describe();
-        let unready = (state != State::Ready).then(|| (name, text.to_owned(), false));
+        let (name, text) = state.describe(status.name());
+        let unready = (state != State::Ready).then_some((name, text, false));
         let warnings = warnings
             .into_iter()
             .map(|(kind, text)| (kind.name(), text, true));

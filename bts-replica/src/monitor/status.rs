@@ -13,7 +13,7 @@ use tokio::time::Instant;
 
 use crate::host::Host;
 use crate::session_registry::ClientWarning;
-use crate::shared::WAL_REJECTED;
+use crate::shared::wal_rejected;
 use crate::store::Usage;
 
 /// The driver counts as stuck if its last sample is older than this.
@@ -90,6 +90,10 @@ impl Status {
             id: cluster.configuration().replica_of(&PublicKey(own.key)),
             phase,
         }
+    }
+
+    pub(super) fn name(&self) -> &str {
+        self.id.map_or("", |id| self.cluster.name_at(id))
     }
 
     /// Returns a line about the stored files, if there are any.
@@ -170,9 +174,9 @@ impl State {
         Self::FetchingFiles,
     ];
 
-    /// Returns the label of the state, and what the state means.
-    pub(super) fn describe(self) -> (&'static str, &'static str) {
-        match self {
+    /// Returns the label of the state, and what the state means for the replica with this name.
+    pub(super) fn describe(self, name: &str) -> (&'static str, String) {
+        let (label, text) = match self {
             Self::Ready => (
                 "ready",
                 "this replica serves, reaches a quorum, has caught up, and holds all files",
@@ -194,7 +198,7 @@ impl State {
                 "stuck",
                 "the main loop has not run for 10 seconds: restart this replica",
             ),
-            Self::LostRecords => ("lost_records", WAL_REJECTED),
+            Self::LostRecords => return ("lost_records", wal_rejected(name)),
             Self::DiskStalled => (
                 "disk_stalled",
                 "a write has not finished within 5 seconds: check the disk, and stop no other replica",
@@ -227,7 +231,8 @@ impl State {
                 "fetching_files",
                 "this replica lacks stored files: wait before you stop or erase another one",
             ),
-        }
+        };
+        (label, text.into())
     }
 }
 

@@ -190,7 +190,7 @@ impl ReconfigurerThread {
         inputs: &mut VecDeque<Input>,
     ) -> Result<Option<ChangeReply>, Shutdown> {
         let settings = &self.history.settings;
-        let (number, owner) = (self.history.generation(), settings.store_identity());
+        let owner = settings.store_identity();
         let owner = || owner.expect("only a replica of the configuration has a store");
         match action {
             Action::Reply(reply) => return Ok(Some(reply)),
@@ -221,7 +221,7 @@ impl ReconfigurerThread {
             }
             Action::Resume => {
                 tracing::warn!(
-                    "generation {number} continues: the replicas have given up, and will try again later"
+                    "the replica serves again: if the replicas have given up a change or a renewal, they will try again later"
                 );
                 self.pollers.clear();
                 self.instruct(Instruction::Serve)?;
@@ -252,8 +252,7 @@ impl ReconfigurerThread {
 
     /// Stops the replica, and stores its snapshot if the disk allows it.
     fn stop(&mut self, owner: &StoreIdentity) -> Result<Input, Shutdown> {
-        let number = self.history.generation();
-        tracing::info!("generation {number} ends, for a change by the operators or for a renewal");
+        tracing::info!("the replica pauses, for a change by the operators or for a renewal");
         let (sender, copied) = oneshot::channel();
         self.instruct(Instruction::Snapshot(sender))?;
         let records = match copied.blocking_recv() {
@@ -318,14 +317,10 @@ impl ReconfigurerThread {
     }
 
     fn log_waiting(&self) {
-        let settings = &self.history.settings;
-        let number = settings.cluster.configuration().number();
-        match settings.id() {
-            Some(_) => tracing::info!(
-                "configuration {number}: this replica waits for its peers to complete a change"
-            ),
+        match self.history.settings.id() {
+            Some(_) => tracing::info!("this replica waits for its peers to complete a change"),
             None => tracing::info!(
-                "configuration {number} does not contain this replica, so it is on standby; `bts admin change --add-replica` adds it"
+                "the cluster does not contain this replica, so it is on standby; `bts admin change --add-replica` adds it"
             ),
         }
     }

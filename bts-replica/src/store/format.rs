@@ -183,7 +183,8 @@ impl fmt::Display for StoreIdentity {
         } = self;
         write!(
             f,
-            "replica {replica} (key {key}) of cluster {cluster}, configuration {configuration} with the terms {terms}"
+            "the replica with the key {key} and the index {} in cluster {cluster}, configuration {configuration} with the terms {terms}",
+            replica.0
         )
     }
 }

@@ -43,7 +43,7 @@ async fn handshake_refused_client_is_told_why() {
     refused(&fixture, "w1", &configuration, "your cluster file").await;
     let why = "your public key is not the one in the cluster file";
     refused(&fixture, "w1", &fixture.replica_hello(3, 1), why).await;
-    let why = "your public key is that of replica s3";
+    let why = "your public key is that of replica replica-3";
     refused(&fixture, "replica-3", &hello, why).await;
 }
 

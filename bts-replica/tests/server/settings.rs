@@ -13,8 +13,13 @@ fn settings_errors_name_line_and_reason() {
     let fixture = Fixture::new(4);
     let good = text(&fixture);
     let cases = [
-        ("index = 0", "index = 1", 4, "that of replica s0"),
-        ("index = 0", "index = 4", 4, "the replicas s0 to s3"),
+        (
+            "index = 0",
+            "index = 1",
+            4,
+            "that of the replica with the index 0",
+        ),
+        ("index = 0", "index = 4", 4, "the indexes 0 to 3"),
         ("index = 0", "index = -1", 4, "invalid value"),
         ("index = 0", "idx = 0", 4, "unknown field `idx`"),
         (
@@ -150,7 +155,11 @@ fn settings_error_in_the_cluster_file_names_that_file() {
 fn command_exit_code_tells_the_kind_of_error() {
     let fixture = Fixture::new(1);
     let settings = fixture.file("replica-0");
-    run(&[&"check", &"--config", &settings], 0, "replica s0 of 1");
+    run(
+        &[&"check", &"--config", &settings],
+        0,
+        "replica-0, one of 1",
+    );
     let missing = fixture.path().join("missing.toml");
     for printed in [
         run(&[&"check", &"--config", &missing], 2, "missing.toml"),
@@ -186,7 +195,7 @@ async fn command_logs_its_settings_and_ends_at_a_signal() {
         let has_started = |log: &String| log.contains("durability = memory");
         let log = eventually(|| Some(process.log()).filter(has_started)).await;
         for part in [
-            "replica s2",
+            "the index 2",
             "n = 4, f = 1, q = 3, F = 4",
             "listening on 127.0.0.1",
         ] {

@@ -136,7 +136,7 @@ impl Cluster {
         let wrong_size = |reason: String| file.wrong(content.faults.span(), reason);
         ClusterSize::new(replicas.len(), faults).map_err(|error| wrong_size(error.to_string()))?;
         let keys: Vec<PublicKey> = replicas.iter().map(|replica| replica.key).collect();
-        let policy = content.policy.unwrap_or_default().policy(file, &keys)?;
+        let policy = content.policy.unwrap_or_default().policy(file, &replicas)?;
         let id = ClusterId(bytes_of_hex(file, &content.id)?);
         let history = content.history.map(|table| table.parse(file)).transpose()?;
         let history = history.unwrap_or_default();
@@ -181,6 +181,12 @@ impl Cluster {
         let replica = self.replicas.iter().find(|it| it.key == *key);
         let replica = replica.map(|it| it.name.as_str());
         replica.or_else(|| self.configuration.policy().name_of(key))
+    }
+
+    /// Returns the name of the replica with this index, for messages.
+    pub fn name_at(&self, index: ReplicaId) -> &str {
+        let replica = self.replica(index);
+        replica.map_or("an unknown replica", |replica| &replica.name)
     }
 
     pub fn replica(&self, replica: ReplicaId) -> Option<&ReplicaInfo> {
@@ -290,14 +296,21 @@ fn replicas_of(file: &TomlFile, entries: &[ReplicaEntry]) -> Result<Vec<ReplicaI
             return Err(file.wrong(entry.address.span(), reason));
         }
         let key = key_of(file, &entry.key)?;
-        check_unique(file, &mut names, &entry.name, name.to_ascii_lowercase())?;
+        check_unique(
+            file,
+            &mut names,
+            name,
+            &entry.name,
+            name.to_ascii_lowercase(),
+        )?;
         check_unique(
             file,
             &mut addresses,
+            name,
             &entry.address,
             address.to_ascii_lowercase(),
         )?;
-        check_unique(file, &mut keys, &entry.key, hex(&key.0))?;
+        check_unique(file, &mut keys, name, &entry.key, hex(&key.0))?;
         replicas.push(ReplicaInfo {
             name: name.clone(),
             address: address.clone(),
@@ -307,20 +320,20 @@ fn replicas_of(file: &TomlFile, entries: &[ReplicaEntry]) -> Result<Vec<ReplicaI
     Ok(replicas)
 }
 
-/// Values that must be unique, and the index of the replica that has each.
-type Seen = BTreeMap<String, usize>;
+/// Values that must be unique, and the name of the replica that has each.
+type Seen = BTreeMap<String, String>;
 
 fn check_unique(
     file: &TomlFile,
     seen: &mut Seen,
+    name: &str,
     entry: &Spanned<String>,
     value: String,
 ) -> Result<(), FileError> {
-    let next = seen.len();
-    match seen.insert(value, next) {
+    match seen.insert(value, name.into()) {
         None => Ok(()),
         Some(first) => {
-            let reason = format!("s{first} and s{next} both have {}", entry.get_ref());
+            let reason = format!("{first} and {name} both have {}", entry.get_ref());
             Err(file.wrong(entry.span(), reason))
         }
     }
@@ -441,10 +454,15 @@ mod tests {
             ("faults = 1", "fault = 1", 7, "unknown field `fault`"),
             ("id = \"07", "id = \"0g", 4, "not 64 hexadecimal digits"),
             ("id = \"07", "id = \"0", 4, "not 64 hexadecimal digits"),
-            (&key_1, &key_0, 17, "s0 and s1 both have"),
+            (&key_1, &key_0, 17, "replica-0 and replica-1 both have"),
             (&key_3, &hex(&[0; 32]), 27, "is not an Ed25519 public key"),
             (&key_3, "ab", 27, "not 64 hexadecimal digits"),
-            ("127.0.0.1:7402", "127.0.0.1:7400", 21, "s0 and s2"),
+            (
+                "127.0.0.1:7402",
+                "127.0.0.1:7400",
+                21,
+                "replica-0 and replica-2",
+            ),
             (
                 "127.0.0.1:7402",
                 "0.0.0.0:7402",
@@ -459,11 +477,11 @@ mod tests {
             ),
             ("127.0.0.1:7402", "host", 21, "`host:port`"),
             ("127.0.0.1:7402", "a b:7402", 21, "neither an IP address"),
-            ("replica-1", "Replica-0", 15, "s0 and s1"),
+            ("replica-1", "Replica-0", 15, "replica-0 and Replica-0"),
             ("replica-1", "re plica", 15, "name of a replica"),
             ("= [", "= \"nobody\" #", 31, "or a list"),
             ("= [", "= [\"zz\", ", 31, "not 64 hexadecimal digits"),
-            ("= [", &format!("= [\"{key_3}\", "), 31, "that of s3"),
+            ("= [", &format!("= [\"{key_3}\", "), 31, "that of replica-3"),
             ("clients = ", "client = ", 31, "unknown field `client`"),
         ];
         for (from, to, line, reason) in cases {

@@ -50,6 +50,7 @@ pub struct FileLink {
 #[derive(Debug)]
 struct State {
     replica: PublicKey,
+    name: String,
     /// The requests that have no reply yet.
     open: AtomicUsize,
     window: AtomicUsize,
@@ -94,7 +95,7 @@ pub struct Download {
 impl FileLink {
     /// Creates a link, and the task that serves it. Must be called within a tokio runtime.
     pub fn open(local: &LocalIdentity, cluster: &Cluster, replica: &ReplicaInfo) -> Self {
-        let (link, exchanges) = Self::unserved(replica.key);
+        let (link, exchanges) = Self::unserved(replica);
         let connection = Connection {
             local: local.clone(),
             cluster: cluster.clone(),
@@ -107,10 +108,11 @@ impl FileLink {
     }
 
     /// Creates a link whose requests the caller answers.
-    pub fn unserved(replica: PublicKey) -> (Self, mpsc::UnboundedReceiver<Exchange>) {
+    pub fn unserved(replica: &ReplicaInfo) -> (Self, mpsc::UnboundedReceiver<Exchange>) {
         let (exchanges, receiver) = mpsc::unbounded_channel();
         let state = Arc::new(State {
-            replica,
+            replica: replica.key,
+            name: replica.name.clone(),
             open: AtomicUsize::new(0),
             window: AtomicUsize::new(WINDOW_FIRST),
             avoided_until: Mutex::new(Instant::now()),
@@ -396,6 +398,7 @@ impl Download {
                     return Some(block);
                 }
                 if *self.links[index].avoided_until() <= Instant::now() {
+                    let replica = &self.links[index].state.name;
                     tracing::warn!(%replica, "faulty replica: it has sent wrong bytes of a file");
                 }
             }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::num::NonZeroU16;
 
-use bts_core::configuration::{Allow, Policy, SpacePolicy};
+use bts_core::configuration::{Allow, Policy, ReplicaInfo, SpacePolicy};
 use bts_core::ids::{PublicKey, SpaceName};
 use serde::de::{SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -54,7 +54,7 @@ enum AllowFile {
 /// Checks the keys in lists of rights.
 struct Rights<'a> {
     file: &'a TomlFile,
-    replicas: &'a [PublicKey],
+    replicas: &'a [ReplicaInfo],
     names: &'a BTreeMap<String, PublicKey>,
     /// The clients that may connect. `None` while the lists of clients and operators are checked.
     clients: Option<&'a BTreeSet<PublicKey>>,
@@ -65,7 +65,7 @@ impl PolicyFile {
     pub(crate) fn policy(
         self,
         file: &TomlFile,
-        replicas: &[PublicKey],
+        replicas: &[ReplicaInfo],
     ) -> Result<Policy, FileError> {
         let names = names_of(file, &self.names)?;
         let mut rights = Rights {
@@ -175,9 +175,11 @@ impl Rights<'_> {
         if listed.contains(key) {
             return Err(format!("the key {key} is listed twice"));
         }
-        if let Some(index) = self.replicas.iter().position(|replica| replica == key) {
+        if let Some(ReplicaInfo { name, .. }) =
+            self.replicas.iter().find(|replica| replica.key == *key)
+        {
             return Err(format!(
-                "the key {key} is that of s{index}; a replica cannot be a client"
+                "the key {key} is that of {name}; a replica cannot be a client"
             ));
         }
         match self.clients {

@@ -34,7 +34,10 @@ fn deployment_with_contradictions_writes_nothing() {
     for (plan, reason) in [
         (plan(3, 1, &["a:1", "b:2", "c:3"]), "at least 3f+1 = 4"),
         (plan(3, 0, &["a:1", "b:2"]), "2 addresses for 3 replicas"),
-        (plan(2, 0, &["a:1", "a:1"]), "s0 and s1 both have a:1"),
+        (
+            plan(2, 0, &["a:1", "a:1"]),
+            "replica-0 and replica-1 both have a:1",
+        ),
         (plan(1, 0, &["a"]), "`host:port`"),
         (without_operators, "needs an operator"),
     ] {

@@ -114,8 +114,10 @@ async fn changes_of_all_kinds_fail_no_operation_beside_a_liar() {
     workers.operations(20).await;
 
     let liar = cluster.node(LIAR);
+    let log = liar.log();
+    let after_growth = log.split_once("n = 7, f = 2").unwrap_or_default().1;
     assert!(
-        liar.is_alive() && liar.log().contains("in configuration 6"),
+        liar.is_alive() && after_growth.contains("n = 4, f = 1"),
         "{}",
         liar.end_of_log()
     );

@@ -218,8 +218,11 @@ async fn durable_directory_of_another_replica_is_refused() {
     fs::remove_dir_all(&own).expect("it exists");
     copy_dir(&other, &own);
     let said = second();
-    assert!(said.contains("holds the store of replica s1"), "{said}");
-    assert!(said.contains("this is replica s0"), "{said}");
+    let (theirs, ours) = said.split_once("but this is").expect(&said);
+    assert!(
+        theirs.contains("the index 1") && ours.contains("the index 0"),
+        "{said}"
+    );
     for file in fs::read_dir(&own).expect("it exists") {
         let log = file.expect("it exists").path();
         let mut bytes = fs::read(&log).unwrap_or_default();

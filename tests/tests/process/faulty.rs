@@ -16,7 +16,7 @@ const FAULTY: u16 = 1;
 async fn faulty_forger_is_survived_and_reported() {
     let cluster = survives(Behavior::Forger).await;
     noticed(async || forgeries_of(&cluster, FAULTY).await).await;
-    let names_it = format!("peer s{FAULTY} relayed a forged message");
+    let names_it = format!("peer replica-{FAULTY} relayed a forged message");
     let mut cluster = cluster;
     assert!(
         cluster.node(0).log().contains(&names_it),
@@ -42,7 +42,7 @@ async fn faulty_wrong_certificates_are_survived_and_reported() {
 async fn faulty_altered_entries_are_survived_and_reported() {
     logged::start();
     survives_at(2, Behavior::Altered).await;
-    let lines = logged::lines_with(&["faulty replica", "replica=s2"]);
+    let lines = logged::lines_with(&["faulty replica", "replica=replica-2"]);
     assert!(!lines.is_empty(), "no client noticed");
 }
 

@@ -158,7 +158,7 @@ async fn files_survive_the_repair_of_one_disk_after_another() -> Outcome {
         fs::remove_dir_all(cluster.deployment().data_of(ReplicaId(replica)))?;
         cluster.restart(replica);
         cluster.wait_for_log(replica, "LOST RECORDS").await;
-        operator.approve(operator.cluster().unchanged()).await?;
+        operator.repair(&[&format!("replica-{replica}")]).await?;
         operator.wait_for_files(|_| {}).await?;
         let whole = on_disk(&cluster, replica).into_iter();
         assert_eq!(

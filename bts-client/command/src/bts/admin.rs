@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bts_certs::KEY_DIGITS_MIN;
 use bts_certs::Newcomers;
-use bts_client::admin::{ApprovalOutcome, Operator};
+use bts_client::admin::{ApprovalOutcome, Operator, Unanswered};
 use bts_client::backup::{self, LostFile};
 use bts_client::{Client, Config, PublicKey};
 use bts_core::configuration::{Allow, Policy, SpacePolicy};
@@ -40,9 +40,22 @@ pub(crate) enum Admin {
     /// Each operator runs the same command. When enough have done so, the replicas make the change. Clients keep working if
     /// the change only adds clients or rights. Otherwise they wait until it is complete. A new replica must be running already.
     ///
-    /// Without options, the cluster gets a new configuration with the same replicas and clients. A replica that has lost its data
-    /// then gets a new copy. After such a repair, and after a change of the replicas, the command waits until the files are copied.
+    /// After a change of the replicas, the command waits until the files are copied.
     Change(ChangeArgs),
+    /// Give a replica a new copy of the data, because its disk is empty, old or damaged.
+    ///
+    /// The replica must be running. Do not restart one that reports damage. If it does not start, move its data directory away.
+    ///
+    /// Each operator runs the same command, and the cluster pauses as for a change. The last command waits until all replicas
+    /// have the data and the files. When it prints `done`, you may touch the next replica.
+    Repair {
+        /// The replicas to repair
+        #[arg(required = true, value_name = "NAME")]
+        names: Vec<String>,
+        /// Print the pause, but do not approve the repair
+        #[arg(long)]
+        dry_run: bool,
+    },
 }
 
 #[derive(Debug, clap::Args)]
@@ -84,14 +97,32 @@ pub(crate) async fn run(
     output: &Output,
 ) -> Result<Exit, Failure> {
     let mut operator = Operator::connect(config).await?;
-    let options = match command {
-        Admin::Change(options) => options,
-        Admin::Pending => return list_pending(&mut operator, output).await,
+    match command {
+        Admin::Change(options) => change(operator, config, space, options, output).await,
+        Admin::Repair { names, dry_run } => {
+            let names = Vec::from_iter(names.iter().map(String::as_str));
+            if *dry_run {
+                operator.replicas_named(&names)?;
+                output.line(&describe_pause(&operator, &operator.cluster().unchanged()))?;
+                return Ok(Exit::Done);
+            }
+            repair(&mut operator, &names, output).await
+        }
+        Admin::Pending => list_pending(&mut operator, output).await,
         Admin::Show => {
             output.lines(operator.cluster().to_toml().trim_end().lines())?;
-            return Ok(Exit::Done);
+            Ok(Exit::Done)
         }
-    };
+    }
+}
+
+async fn change(
+    mut operator: Operator,
+    config: &Config,
+    space: &str,
+    options: &ChangeArgs,
+    output: &Output,
+) -> Result<Exit, Failure> {
     let mut lost_files = Vec::new();
     if options.drop_lost_files {
         lost_files = find_lost_files(&mut operator).await?;
@@ -112,7 +143,10 @@ pub(crate) async fn run(
         drops: selections.chain(files).collect(),
         ..options.of(operator.cluster()).map_err(usage)?
     };
-    let number = change.number;
+    if change == operator.cluster().unchanged() {
+        let why = "this would change nothing. To give a replica a new copy of the data, run `bts admin repair NAME`";
+        return Err(Failure::new(Exit::Usage, why));
+    }
     print_change(operator.cluster(), &change, output)?;
     print_drops(config, &drops, policy, options.dry_run, output).await?;
     output.lines(
@@ -125,14 +159,33 @@ pub(crate) async fn run(
         return Ok(Exit::Done);
     }
     if let ApprovalOutcome::Pending { given, needed } = operator.approve(change).await? {
-        output.line(&format!(
-            "{given} of {needed} approvals: ask another operator to run the same command"
-        ))?;
-        return Ok(Exit::Done);
+        return ask_for_approvals(given, needed, output);
     }
     wait_for_files(&operator, output).await?;
+    output.line("done: the change is made, and the cluster serves")?;
+    Ok(Exit::Done)
+}
+
+async fn repair(operator: &mut Operator, names: &[&str], output: &Output) -> Result<Exit, Failure> {
+    if let ApprovalOutcome::Pending { given, needed } = operator.repair(names).await? {
+        return ask_for_approvals(given, needed, output);
+    }
+    let names = names.join(", ");
+    if !wait_for_files(operator, output).await?.0.is_empty() {
+        output.line(&format!(
+            "repaired {names}, but touch no further replica yet"
+        ))?;
+        return Ok(Exit::NotFound);
+    }
     output.line(&format!(
-        "done: the cluster serves in configuration {number}"
+        "done: repaired {names}, and all replicas have all data"
+    ))?;
+    Ok(Exit::Done)
+}
+
+fn ask_for_approvals(given: usize, needed: usize, output: &Output) -> Result<Exit, Failure> {
+    output.line(&format!(
+        "{given} of {needed} approvals: ask another operator to run the same command"
     ))?;
     Ok(Exit::Done)
 }
@@ -148,8 +201,9 @@ async fn find_lost_files(operator: &mut Operator) -> Result<Vec<LostFile>, Failu
     Ok(found)
 }
 
-/// Keeps the operator from erasing a disk, or from turning off a removed replica, while replicas copy their files.
-async fn wait_for_files(operator: &Operator, output: &Output) -> Result<(), Failure> {
+/// Keeps the operator from erasing a disk, or from turning off a removed replica, while replicas copy their files. Returns the
+/// replicas for which it has not waited.
+async fn wait_for_files(operator: &Operator, output: &Output) -> Result<Unanswered, Failure> {
     let mut shown_at = Instant::now();
     let show = |left: &BTreeMap<String, u64>| {
         if left.is_empty() || shown_at.elapsed() < COPYING_NOTE_EVERY {
@@ -162,12 +216,13 @@ async fn wait_for_files(operator: &Operator, output: &Output) -> Result<(), Fail
             Vec::from_iter(left.iter().map(describe)).join(", ")
         ));
     };
-    for (name, why) in operator.wait_for_files(show).await?.0 {
+    let behind = operator.wait_for_files(show).await?;
+    for (name, why) in &behind.0 {
         output.message(&format!(
-            "{name} counts as faulty until it has all files, and {why}: erase no disk until `bts status --ready` succeeds"
+            "{name} counts as faulty until it has all data, and {why}: erase no disk until `bts status --ready` succeeds"
         ));
     }
-    Ok(())
+    Ok(behind)
 }
 
 fn print_change(
@@ -175,11 +230,7 @@ fn print_change(
     change: &ConfigurationChange,
     output: &Output,
 ) -> Result<(), Failure> {
-    let ConfigurationChange { number, .. } = change;
-    output.line(&format!(
-        "change {} (creates configuration {number}):",
-        change.hash()
-    ))?;
+    output.line(&format!("change {}:", change.hash()))?;
     let lines = differences(&current.unchanged(), change);
     // A change from another operator may have any characters.
     output.lines(
@@ -374,7 +425,7 @@ fn differences(old: &ConfigurationChange, new: &ConfigurationChange) -> Vec<Stri
     let added = new.difference(&old).map(|it| format!("+ {it}"));
     let lines: Vec<_> = removed.chain(added).collect();
     match lines.is_empty() {
-        true => vec!["the replicas, the clients and their rights stay the same".into()],
+        true => vec!["the replicas get a new copy of the data; they, the clients and their rights stay the same".into()],
         false => lines,
     }
 }

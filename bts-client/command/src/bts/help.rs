@@ -32,10 +32,6 @@ const SYNTAX: &str = r#"Tuples and templates (quote them for the shell):
   ["task", 17, 0.5]                  the same as JSON; also {"bytes": "00ff"} and,
                                      in templates, {"type": "int"}, null
 
-Replicas:
-  Messages call the replicas s0, s1, ... in the order of the cluster file.
-  `bts status` shows their names: in a new cluster, s0 is usually replica-0.
-
 Exit codes:
   0  success; status: all replicas are ready, and there is no warning
   1  nothing matches (rdp, inp, swapp); the key has no value; there is no leader;
@@ -43,6 +39,7 @@ Exit codes:
      --if-version does not match; tasks map, wait: a task has failed or is
      disputed; verify: the receipt is refused;
      tasks cancel, retry, rm: a task is in the wrong state;
+     admin repair: another replica lacks data;
      status: a problem, but with a quorum; evidence: none was found, or the
      file proves nothing
   2  mistake in the arguments, the settings or a file; there is no such task

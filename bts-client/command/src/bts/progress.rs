@@ -78,18 +78,23 @@ fn percent(pass: &AntiEntropyProgress, replicas: &[ReplicaStatus]) -> u64 {
 }
 
 /// Describes the most advanced of a replica's unfinished anti-entropy passes.
-pub(crate) fn describe(replica: &ReplicaStatus, progress: Progress) -> Option<String> {
+pub(crate) fn describe(
+    replica: &ReplicaStatus,
+    progress: Progress,
+    all: &[ReplicaStatus],
+) -> Option<String> {
     let report = replica.report.as_ref()?;
     let Progress::CatchingUp(_) = progress else {
         return None;
     };
     let open = report.anti_entropy.iter().filter(|pass| !pass.is_caught_up);
     let pass = open.max_by_key(|pass| pass.passed.saturating_add(pass.fetched))?;
+    let peer = all.iter().find(|peer| peer.replica == pass.peer)?;
     Some(format!(
         "{}: catching up with {}: compared {} of its own {} entries, fetched {} missing ones, is fetching {}; \
          {} may have been taken meanwhile",
-        replica.replica,
-        pass.peer,
+        replica.name,
+        peer.name,
         pass.passed,
         pass.began_with,
         pass.fetched,

@@ -20,7 +20,18 @@ fn admin_changes_need_a_majority_of_the_operators() {
     site.threads = Some(Cluster::open_with_faulty(site.path(), 5, 0).expect("settings"));
 
     site.expect("eve out '(1)'", 0, "");
-    site.expect("eve admin change", 4, "not that of an operator");
+    site.expect(
+        "eve admin change --remove ann",
+        4,
+        "not that of an operator",
+    );
+    site.expect("eve admin repair replica-0", 4, "not that of an operator");
+    site.expect("ann admin change", 2, "run `bts admin repair NAME`");
+    site.expect(
+        "ann admin repair s0",
+        2,
+        "the replicas are replica-0, replica-1",
+    );
     site.expect("ann admin change --remove bob", 2, "neither");
     site.expect("ann admin change --remove replica-0", 2, "--faults 0");
     site.expect("ann admin change --faults 2", 2, "3f+1 = 7");
@@ -34,7 +45,7 @@ fn admin_changes_need_a_majority_of_the_operators() {
     site.expect("eve rdp '(1)'", 0, "");
     let shown = site.until("ben admin pending", 0, "1 of 2 approvals: ann");
     assert!(shown.contains(&removed), "{shown}");
-    site.expect(&format!("ben {exclude}"), 0, "serves in configuration 1");
+    site.expect(&format!("ben {exclude}"), 0, "done");
     site.expect("ben admin pending", 0, "no change waits");
     site.expect("eve rdp '(1)'", 4, "does not admit your public key");
 
@@ -51,7 +62,7 @@ fn admin_changes_need_a_majority_of_the_operators() {
     let shown = site.expect(&format!("ann {replace}"), 0, "- replica replica-2");
     assert!(shown.contains("+ replica replica-4"), "{shown}");
     site.expect(&format!("ben {replace}"), 0, "done");
-    site.expect("ann status | cat", 0, "s2       replica-4");
+    site.expect("ann status | sed -n 4p", 0, "replica-4");
 
     // A client can also start from a later cluster file.
     let later = "ann admin show > next.toml && mv next.toml cluster.toml && ann rdp '(1)'";
@@ -193,7 +204,7 @@ fn admin_changes_after_a_backup_keep_the_data_of_a_single_replica() -> Outcome {
     append_settings(site.path(), 1, "[timing]\ngeneration_ms = 500")?;
     site.threads = Some(Cluster::open_with_faulty(site.path(), 1, 0)?);
     site.expect("ann key set a kept && ann backup one", 0, "saved");
-    site.expect("ann admin change && ann key get a", 0, "kept");
+    site.expect("ann admin repair replica-0 && ann key get a", 0, "kept");
     Ok(())
 }
 
@@ -202,12 +213,16 @@ fn admin_changes_after_a_backup_keep_the_data_of_a_single_replica() -> Outcome {
 fn admin_pauses_are_visible_and_new_clients_wait() -> Outcome {
     let mut site = Site::create(durable(4, &["ann", "ben"], &["ann"]));
     site.threads = Some(Cluster::open_with_faulty(site.path(), 4, 0)?);
-    site.expect("ann admin change --dry-run", 0, "would pause for about 1 s");
+    site.expect(
+        "ann admin repair replica-0 --dry-run",
+        0,
+        "would pause for about 1 s",
+    );
     site.stop(3);
     let in_the_way = site.file("replica-0.data/changes/status");
     std::fs::create_dir_all(&in_the_way)?;
     site.expect(
-        "(exec >changed 2>&1; ann --timeout 300 admin change) &",
+        "(exec >changed 2>&1; ann --timeout 300 admin change --drop space/unused) &",
         0,
         "",
     );

@@ -176,7 +176,7 @@ fn check_cluster(site: &mut Site) -> Outcome {
         0,
         "client dan",
     );
-    site.expect("ann admin change", 0, "done");
+    site.expect("ann admin repair replica-0", 0, "done");
     // This worker verifies the old signatures of the tasks.
     site.expect(
         "bob tasks cancel jobs running scheduled && bob tasks retry jobs running failed cancelled",

@@ -319,7 +319,7 @@ fn shell_status_shows_unreachable_replicas() {
     expect(&lost, 5, "");
     assert!(
         stderr(&lost)
-            .contains("no quorum: 3 replicas are required, 2 answered (s1, s3); s0 (127.0.0.1:")
+            .contains("no quorum: 3 replicas are required, 2 answered (replica-1, replica-3); replica-0 (127.0.0.1:")
     );
 }
 

@@ -1,4 +1,4 @@
-//! The procedures of `docs/operations.md`. The operator goes on as soon as `bts admin change` would print `done`.
+//! The procedures of `docs/operations.md`. The operator goes on as soon as `bts admin` would print `done`.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -190,13 +190,15 @@ async fn apply(stage: &Stage, change: &ConfigurationChange) {
     let mut rng = stage.rng();
     let mut erased = stage.world().members(&ending);
     erased.retain(|id| stage.world().replicas[id].lost);
+    let key_of = |id: &ReplicaId| stage.world().setup.replica_key(id.0).verifying_key();
+    let repaired = Vec::from_iter(erased.iter().map(|id| PublicKey(key_of(id).to_bytes())));
     stage
         .world()
         .plan_approvals(APPROVERS, change, &erased, &mut rng);
     let has_ended = |world: &World| world.configuration.number() > ending.number();
     stage.until("the change ends", has_ended).await;
     let next = stage.configuration();
-    let Some(mut copies) = CopyProgress::after(&ending, change, Arc::clone(&next)) else {
+    let Some(mut copies) = CopyProgress::after(&ending, Arc::clone(&next), &repaired) else {
         return;
     };
     stage.ledger().awaited = "the replicas copy their files";

@@ -8,7 +8,7 @@ use std::time::{Duration, SystemTime};
 
 use bts_client::{Client, LinkState, PublicKey, ReplicaStatus};
 use bts_core::file::FileSummary;
-use bts_core::limits::{CLOCK_TOLERANCE_MS, REPLICAS_MAX};
+use bts_core::limits::CLOCK_TOLERANCE_MS;
 use bts_core::message::{Pause, Problem, StatusReport};
 use bts_link::hex;
 use serde_json::{Value, json};
@@ -56,9 +56,6 @@ pub(crate) async fn run(
         output.lines(problems)?;
         if let Some(pause) = last_pause(client, &replicas) {
             output.line(&format!("the cluster last paused {pause}"))?;
-        }
-        if let number @ 1.. = client.cluster().configuration().number() {
-            output.line(&format!("this is configuration {number} of the cluster"))?;
         }
     }
     Ok(exit)
@@ -112,13 +109,10 @@ fn broken_links(replicas: &[ReplicaStatus]) -> impl Iterator<Item = String> {
     reports(replicas).filter_map(|(index, report)| {
         let others = reports(replicas)
             .filter(|(other, _)| *other != index)
-            .map(|(other, _)| replicas[other].replica);
-        let missing = Vec::from_iter(
-            others
-                .filter(|it| !report.peers.contains(it))
-                .map(|it| it.to_string()),
-        );
-        let replica = replicas[index].replica;
+            .map(|(other, _)| &replicas[other]);
+        let missing = others.filter(|other| !report.peers.contains(&other.replica));
+        let missing = Vec::from_iter(missing.map(|other| other.name.as_str()));
+        let replica = &replicas[index].name;
         (!missing.is_empty()).then(|| {
             format!(
                 "{replica} cannot reach {}: check the network between them, and stop no replica",
@@ -140,7 +134,7 @@ fn reported_problems(replicas: &[ReplicaStatus]) -> Vec<String> {
             reporters
                 .entry(key)
                 .or_default()
-                .push(replicas[index].replica.to_string());
+                .push(replicas[index].name.clone());
         }
     }
     let line = |((_, text), by): (_, Vec<String>)| format!("{}: {text}", by.join(", "));
@@ -223,8 +217,8 @@ fn readiness(
     }
 }
 
-const TITLES: [&str; 13] = [
-    "REPLICA", "NAME", "ADDRESS", "VIA", "STATE", "DATA", "VERSION", "UP", "ENTRIES", "BLOCKED",
+const TITLES: [&str; 12] = [
+    "REPLICA", "ADDRESS", "VIA", "STATE", "DATA", "VERSION", "UP", "ENTRIES", "BLOCKED",
     "SESSIONS", "PEERS", "REFUSED",
 ];
 
@@ -243,9 +237,10 @@ fn as_text(
         });
     let mut lines = table(&TITLES, rows);
     let reasons = replicas.iter().filter(|replica| replica.report.is_none());
-    lines.extend(reasons.map(|replica| format!("{}: {}", replica.replica, replica.link)));
-    lines.extend(replicas.iter().filter_map(tunneled_links));
-    let catching_up = |one| progress::describe(one, progress(one)?);
+    lines.extend(reasons.map(|replica| format!("{}: {}", replica.name, replica.link)));
+    let tunneled = |one| tunneled_links(one, replicas);
+    lines.extend(replicas.iter().filter_map(tunneled));
+    let catching_up = |one| progress::describe(one, progress(one)?, replicas);
     lines.extend(replicas.iter().filter_map(catching_up));
     lines.extend(files(replicas));
     lines.extend(
@@ -262,7 +257,7 @@ fn files(replicas: &[ReplicaStatus]) -> Vec<String> {
     for (index, report) in reports(replicas) {
         if report.files != FileSummary::default() {
             let group = groups.entry(progress::describe_files(report.files));
-            group.or_default().push(replicas[index].replica.to_string());
+            group.or_default().push(replicas[index].name.clone());
         }
     }
     let line = |(text, group): (_, Vec<String>)| format!("{}: {text}", group.join(", "));
@@ -272,10 +267,11 @@ fn files(replicas: &[ReplicaStatus]) -> Vec<String> {
 }
 
 /// Returns a line if a replica reaches some peers only through TCP.
-fn tunneled_links(replica: &ReplicaStatus) -> Option<String> {
-    let peers = replica.report.as_ref()?.tcp_peers.iter();
-    let peers = Vec::from_iter(peers.take(REPLICAS_MAX).map(|it| it.to_string()));
-    (!peers.is_empty()).then(|| format!("{} reaches {} by TCP", replica.replica, peers.join(", ")))
+fn tunneled_links(replica: &ReplicaStatus, all: &[ReplicaStatus]) -> Option<String> {
+    let tunneled = &replica.report.as_ref()?.tcp_peers;
+    let peers = all.iter().filter(|peer| tunneled.contains(&peer.replica));
+    let peers = Vec::from_iter(peers.map(|peer| peer.name.as_str()));
+    (!peers.is_empty()).then(|| format!("{} reaches {} by TCP", replica.name, peers.join(", ")))
 }
 
 /// Returns the progress of a replica that answered.
@@ -305,12 +301,11 @@ pub(crate) fn state(replica: &ReplicaStatus) -> String {
     state.into()
 }
 
-fn row(replica: &ReplicaStatus, state: &str, progress: Option<Progress>) -> [String; 13] {
+fn row(replica: &ReplicaStatus, state: &str, progress: Option<Progress>) -> [String; 12] {
     let of = |value: fn(&StatusReport) -> String| {
         replica.report.as_ref().map_or_else(|| "-".into(), value)
     };
     [
-        replica.replica.to_string(),
         replica.name.clone(),
         replica.address.clone(),
         replica.route.map_or("-".into(), |it| it.to_string()),
@@ -338,13 +333,13 @@ fn describe(accusation: &Accusation, replicas: &[ReplicaStatus]) -> String {
         .iter()
         .find(|replica| replica.key == accusation.accused);
     let accused = match accused {
-        Some(replica) => replica.replica.to_string(),
+        Some(replica) => replica.name.clone(),
         None => format!("client {}", accusation.accused),
     };
     let name = |index: usize| {
         replicas
             .get(index)
-            .map(|one| one.replica.to_string())
+            .map(|one| one.name.clone())
             .unwrap_or_default()
     };
     let by: Vec<String> = accusation

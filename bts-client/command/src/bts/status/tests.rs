@@ -78,11 +78,11 @@ fn status_table_names_silent_and_accused_replicas() {
     let replicas = [replica(0, report(&[(1, 7)])), replica(1, None)];
     let text = as_text(&replicas, &accusations(&replicas), 3, 2).join("\n");
     let expected = "\
-REPLICA  NAME       ADDRESS        VIA  STATE        DATA     VERSION  UP    ENTRIES  BLOCKED  SESSIONS  PEERS  REFUSED
-s0       replica-0  10.0.0.0:7400  UDP  ok           cut off  0.1.0    1m1s  12       0        0         4      0
-s1       replica-1  10.0.0.1:7400  -    unreachable  -        -        -     -        -        -         -      -
-s1: unreachable: no answer
-s1 relayed forged messages: seen by s0 (7)";
+REPLICA    ADDRESS        VIA  STATE        DATA     VERSION  UP    ENTRIES  BLOCKED  SESSIONS  PEERS  REFUSED
+replica-0  10.0.0.0:7400  UDP  ok           cut off  0.1.0    1m1s  12       0        0         4      0
+replica-1  10.0.0.1:7400  -    unreachable  -        -        -     -        -        -         -      -
+replica-1: unreachable: no answer
+replica-1 relayed forged messages: seen by replica-0 (7)";
     assert_eq!(text, expected);
 }
 
@@ -106,7 +106,10 @@ fn status_shows_each_problem_once_and_never_as_ok() {
     assert_eq!(states, ["warning", "disk stalled", "ok", "ok"]);
     assert_eq!(
         reported_problems(&replicas),
-        ["s1: disk_stalled ok", "s0, s1: quota ok"]
+        [
+            "replica-1: disk_stalled ok",
+            "replica-0, replica-1: quota ok"
+        ]
     );
 }
 
@@ -158,7 +161,7 @@ fn status_shows_catch_up_progress() {
     let expected = ["up to date", "up to date", "cut off", "catching up, 42%"];
     assert_eq!(all, expected);
     let text = as_text(&replicas, &[], 3, 2).join("\n");
-    let line = "s3: catching up with s1: compared 20 of its own 90 entries, fetched 64 missing ones, is fetching 7; 0 may have been taken meanwhile";
+    let line = "replica-3: catching up with replica-1: compared 20 of its own 90 entries, fetched 64 missing ones, is fetching 7; 0 may have been taken meanwhile";
     assert!(text.ends_with(line), "{text}");
     let json = as_json(&replicas);
     assert_eq!(json["replicas"][3]["data"]["percent"], 42);
@@ -189,5 +192,7 @@ fn status_is_not_ready_while_two_replicas_cannot_reach_each_other() {
         .peers
         .remove(1);
     assert_eq!(health_of(&replicas), Exit::NotFound);
-    assert!(String::from_iter(broken_links(&replicas)).starts_with("s0 cannot reach s1:"));
+    assert!(
+        String::from_iter(broken_links(&replicas)).starts_with("replica-0 cannot reach replica-1:")
+    );
 }

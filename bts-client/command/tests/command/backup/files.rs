@@ -32,7 +32,11 @@ fn lost_files_are_shown_and_named_and_can_be_given_up() {
         head -c 300000 /dev/urandom > gone; alice out '("gone", 7)' --file gone
         echo >> gone; echo 1 | alice tasks push ocr --id page --file gone"#;
     site.expect(write, 0, "");
-    site.until("ann status", 0, "s0, s1, s2, s3: holds 3 files");
+    site.until(
+        "ann status",
+        0,
+        "replica-0, replica-1, replica-2, replica-3: holds 3 files",
+    );
     site.expect(
         "ann admin change --drop-lost-files",
         1,
@@ -43,7 +47,7 @@ fn lost_files_are_shown_and_named_and_can_be_given_up() {
     site.until(
         "! ann status",
         0,
-        "s0, s1, s2, s3: holds 1 file (97.66 KiB), lacks 2 (585.94 KiB), no replica has 2",
+        "replica-0, replica-1, replica-2, replica-3: holds 1 file (97.66 KiB), lacks 2 (585.94 KiB), no replica has 2",
     );
     let names = [
         r#"300000 bytes by alice in the space default, for the tuple ("gone", 7, "...")"#,
@@ -78,7 +82,11 @@ fn file_that_one_replica_delivers_is_not_given_up() {
         0,
         "",
     );
-    site.until("ann status", 0, "s0, s1, s2, s3: holds 1 file");
+    site.until(
+        "ann status",
+        0,
+        "replica-0, replica-1, replica-2, replica-3: holds 1 file",
+    );
     site.expect(
         "cp -r replica-0.data/files copy; rm replica-?.data/files/*",
         0,
@@ -87,12 +95,12 @@ fn file_that_one_replica_delivers_is_not_given_up() {
     site.until(
         "! ann status",
         0,
-        "s0, s1, s2, s3: holds 0 files (0 B), lacks 1 (97.66 KiB), no replica has 1",
+        "replica-0, replica-1, replica-2, replica-3: holds 0 files (0 B), lacks 1 (97.66 KiB), no replica has 1",
     );
     // The pause between their attempts grows, so they learn late that the file is back.
     std::thread::sleep(std::time::Duration::from_secs(8));
     site.expect("cp copy/* replica-0.data/files", 0, "");
-    site.until("ann status | grep 's0.*: holds 1 file'", 0, "");
+    site.until("ann status | grep 'replica-0.*: holds 1 file'", 0, "");
     site.expect("ann admin change --drop-lost-files", 1, "no file is lost");
     site.until("ann status --ready", 0, "");
 }
@@ -118,9 +126,9 @@ fn anchors_without_files_block_no_backup_and_no_restored_cluster() {
     site.until(
         "ann status --ready && ann status",
         0,
-        "s0, s1, s2, s3: holds 1 file",
+        "replica-0, replica-1, replica-2, replica-3: holds 1 file",
     );
     site.stop(3);
-    site.expect("ann backup again && ann admin change", 0, "done");
+    site.expect("ann backup again && ann admin repair replica-0", 0, "done");
     site.expect("ann rdp --field 1 '(1, bytes)' | cmp - in", 0, "");
 }

@@ -107,7 +107,7 @@ async fn backup_keeps_every_kind_of_data_and_ends_leases() -> Outcome {
         (version, token) = (space.key("plain").set("later").await?, next_token);
     }
     // The restored state survives a further backup and a full change.
-    site.expect("ann backup again && ann admin change", 0, "done");
+    site.expect("ann backup again && ann admin repair replica-0", 0, "done");
     site.expect("bob --space shop key get motd", 0, "hello");
     Ok(())
 }

@@ -158,7 +158,11 @@ fn operations_lists_of_keys_and_locks() {
 fn operations_ttl_continues_across_changes() {
     let site = Site::with_processes(1, "", "");
     site.expect("alice out --ttl 3 '(1)'", 0, "");
-    site.until("ann admin change && alice count '(_)' | grep -x 0", 0, "");
+    site.until(
+        "ann admin repair replica-0 && alice count '(_)' | grep -x 0",
+        0,
+        "",
+    );
 }
 
 #[test]
@@ -315,7 +319,7 @@ fn operations_status_shows_the_stalled_disk_of_an_idle_replica() {
     let site = Site::with_processes(4, "", "");
     site.expect("mkfifo pipe && mv pipe replica-1.data/process.lock", 0, "");
     site.until("ann status --ready", 1, "  disk stalled  ");
-    site.expect("ann status", 1, "s1: a write has not finished");
+    site.expect("ann status", 1, "replica-1: a write has not finished");
 }
 
 #[tokio::test]
@@ -337,7 +341,7 @@ async fn operations_certificates_warn_and_are_renewed_without_a_restart() -> Out
     let shown = site.until(
         "ann status",
         1,
-        "s0: the certificate of replica-0 expires within 9 days",
+        "replica-0: the certificate of replica-0 expires within 9 days",
     );
     assert!(
         shown.contains("\nthe certificate of ann expires"),
