@@ -277,9 +277,8 @@ impl Endpoint {
             | ChangeRequest::Approve(of, _)
             | ChangeRequest::Wish(of, _)
             | ChangeRequest::Approval(of, _)
-            | ChangeRequest::Backup(of)
-            | ChangeRequest::Snapshot(of) => Some(of),
-            ChangeRequest::Fetch { .. } => None,
+            | ChangeRequest::Backup(of) => Some(of),
+            ChangeRequest::Fetch { .. } | ChangeRequest::Snapshot(_) => None,
         };
         let ending =
             |state: &ServerState| state.history.transitions.after(about?.generation).cloned();

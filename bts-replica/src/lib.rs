@@ -46,6 +46,7 @@ mod session_registry;
 mod settings;
 mod shared;
 mod state_machine;
+mod stopped_dir;
 mod store;
 mod writer;
 
@@ -57,4 +58,5 @@ pub use run::{run, serve};
 pub use run_error::RunError;
 pub use settings::{ConnectionLimits, Durability, Settings, StorageLimits};
 pub use state_machine::{Start, StateMachine};
+pub use stopped_dir::StoppedDir;
 pub use store::StoreError;

@@ -1,7 +1,7 @@
 //! The errors of backups and restores.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bts_core::codec::DATA_VERSION;
 use bts_core::reconfiguration::RestoreError;
@@ -16,10 +16,14 @@ use crate::admin::AdminError;
 pub enum BackupError {
     #[error(transparent)]
     Admin(#[from] AdminError),
-    #[error(
-        "too few replicas deliver their snapshots, or the cluster has changed meanwhile: see `bts status`, and try again"
-    )]
+    #[error("too few replicas deliver their snapshots: see `bts status`, and try again")]
     Unavailable,
+    #[error(
+        "changes, other backups or restarts have interrupted each attempt: see `bts status`, and try again"
+    )]
+    Interrupted,
+    #[error("no backup was made, because no directory has usable data")]
+    NothingToRescue,
     #[error("too few replicas deliver the files of large values: see `bts status`, and try again")]
     FilesUnavailable,
     #[error(
@@ -47,5 +51,12 @@ pub enum BackupError {
 impl From<RestoreError> for BackupError {
     fn from(error: RestoreError) -> Self {
         Self::Restore(error.to_string())
+    }
+}
+
+pub(super) fn failed(path: &Path) -> impl Fn(io::Error) -> BackupError {
+    move |error| BackupError::File {
+        path: path.into(),
+        error,
     }
 }

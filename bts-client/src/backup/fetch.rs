@@ -49,11 +49,16 @@ struct Progress {
 enum Arrived {
     Nothing,
     Header(SignedBytes),
+    /// The replica has no snapshot for this backup any more, or has never had one.
+    Gone,
+    /// A download has failed, perhaps because the snapshot is gone.
+    Failed,
     Part,
     File(FileId, Vec<u8>),
 }
 
-/// Stores the initial state of the backup with which the operator's generation began. Fails if nothing arrives for the timeout.
+/// Stores the initial state of the backup with which the operator's generation began. Fails if nothing arrives for the timeout,
+/// and with [`BackupError::Interrupted`] if a new backup could succeed.
 pub(super) async fn merged(operator: &Operator, files: &Scratch) -> Result<Genesis, BackupError> {
     let next = operator.cluster().configuration();
     let mut merge = BackupMerge::new(next);
@@ -69,8 +74,9 @@ pub(super) async fn merged(operator: &Operator, files: &Scratch) -> Result<Genes
         requests.push(source.ask(next.id()));
     }
     let mut underway = BTreeMap::new();
+    let mut gone = BTreeSet::new();
     let mut progress = Progress::new(operator.timeout(), next.size().faults(), Instant::now());
-    while !progress.has_timed_out(Instant::now()) {
+    while !progress.has_timed_out(Instant::now()) && gone.len() < next.size().weak_quorum() {
         if let Some(delivering) = progress.stall(Instant::now()) {
             merge.raise_limits();
             if delivering == 0 {
@@ -83,10 +89,12 @@ pub(super) async fn merged(operator: &Operator, files: &Scratch) -> Result<Genes
         if matches!(arrived, Arrived::Part | Arrived::File(..)) {
             progress.hear(source.replica, Instant::now());
         }
+        let needs_header = matches!(arrived, Arrived::Gone | Arrived::Failed);
         match arrived {
             Arrived::Header(header) => merge.announce(&header),
+            Arrived::Gone => drop(gone.insert(source.replica)),
             Arrived::File(file, bytes) => files.write(file, &bytes),
-            Arrived::Part | Arrived::Nothing => {}
+            Arrived::Part | Arrived::Failed | Arrived::Nothing => {}
         }
         let merging_since = Instant::now();
         let merged = merge.merge(files);
@@ -99,12 +107,17 @@ pub(super) async fn merged(operator: &Operator, files: &Scratch) -> Result<Genes
             underway.remove(&source.replica);
             let others: Vec<_> = underway.values().copied().collect();
             let file = merge.file_to_fetch(source.replica, files, &others);
+            let file = file.filter(|_| !needs_header);
             underway.extend(file.map(|it| (source.replica, it)));
             source.download = file.map(Download::new);
         }
         requests.push(source.ask(next.id()));
     }
-    Err(BackupError::Unavailable)
+    Err(if gone.is_empty() {
+        BackupError::Unavailable
+    } else {
+        BackupError::Interrupted
+    })
 }
 
 impl Progress {
@@ -151,10 +164,13 @@ impl Source {
             Some(download) => self.fetch_part(download).await,
             None => match self.poller.request(&ChangeRequest::Snapshot(next)).await {
                 Ok(ChangeReply::Snapshot(header)) => Arrived::Header(header),
+                Ok(
+                    ChangeReply::Serving { .. } | ChangeReply::Stopped(_) | ChangeReply::Ended(_),
+                ) => Arrived::Gone,
                 Ok(_) | Err(_) => Arrived::Nothing,
             },
         };
-        if let Arrived::Header(_) | Arrived::Nothing = arrived {
+        if !matches!(arrived, Arrived::Part | Arrived::File(..)) {
             sleep(POLL_PAUSE).await;
         }
         (self, arrived)
@@ -185,7 +201,7 @@ impl Source {
             DownloadProgress::Complete(bytes) => Arrived::File(file, bytes),
             DownloadProgress::Failed => {
                 self.has_failed = true;
-                Arrived::Nothing
+                Arrived::Failed
             }
         }
     }

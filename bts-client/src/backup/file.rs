@@ -1,21 +1,26 @@
 //! The file of a backup: a line that names the format, and then parts. Each part has its hash (32 bytes), its length (8 bytes,
 //! big-endian) and its bytes. The first part is the header. Then come the large values, each with its name in place of a hash, and
-//! the manifest and the chunks of an initial state. The part of a lost value that the operator has left out is empty.
+//! the manifest and the chunks of an initial state. The part of a lost value that the operator has left out is empty. A rescue
+//! from too few directories adds the part [`DOUBTS`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
 
 use bts_core::codec::{self, DATA_VERSION};
-use bts_core::file::{Block, FileRef};
+use bts_core::file::{Block, Chain, FileRef, LINK_BYTES};
 use bts_core::hash::{Digest, FileId};
-use bts_core::reconfiguration::{Files, Unreadable};
+use bts_core::reconfiguration::{Files, Manifest, Unreadable};
 use bts_link::cluster::Cluster;
 use bts_link::toml_file::TomlFile;
 use tempfile::NamedTempFile;
 
-use super::error::BackupError;
+use super::error::{BackupError, failed};
+use super::lost::{LostFile, describe, stored_files};
+use super::scratch::{Scratch, UNFINISHED_PREFIX, directory_of};
+use crate::access::now_ms;
 
 /// When the backup was made, in milliseconds since 1970, and the cluster file whose genesis names the state.
 type Header = (u64, String);
@@ -23,6 +28,27 @@ type Header = (u64, String);
 /// The first line of a backup of any version begins so. The version follows.
 const TITLE: &str = "BTS backup ";
 const FIRST_LINE_BYTES_MAX: u64 = 32;
+const DOUBTS: &[u8] = b"may lack writes";
+
+/// What a backup does if files are lost.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum IfLost {
+    /// It fails with [`BackupError::FilesLost`].
+    #[default]
+    Fail,
+    /// It saves everything else. After a restore, the tuples that refer to these files are unreadable.
+    Omit,
+}
+
+/// A backup that was written.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Saved {
+    /// The length of its file.
+    pub bytes: u64,
+    /// The files that it lacks, because of [`IfLost::Omit`].
+    pub omitted: Vec<LostFile>,
+}
 
 /// Writes a backup. Only its owner may read the file, which gets its name when it is complete.
 pub(super) struct Writer {
@@ -35,18 +61,30 @@ impl Writer {
         if path.exists() {
             return Err(BackupError::Exists(path.into()));
         }
-        let mut file = NamedTempFile::new_in(directory_of(path)).map_err(failed(path))?;
+        let file = NamedTempFile::with_prefix_in(UNFINISHED_PREFIX, directory_of(path));
+        let mut file = file.map_err(failed(path))?;
         writeln!(file, "{TITLE}{DATA_VERSION}").map_err(failed(path))?;
         let path = path.into();
         Ok(Self { file, path })
     }
 
-    pub(super) fn add_header(&mut self, cluster: &Cluster, now_ms: u64) -> Result<(), BackupError> {
-        let header = codec::encode::<Header>(&(now_ms, cluster.to_toml()));
-        self.add(FileId::of(&header), &header)
+    /// Writes the header for a state in `scratch`. Returns the large values that the caller must add.
+    pub(super) fn begin(
+        &mut self,
+        saved: &Cluster,
+        scratch: &Scratch,
+    ) -> Result<Vec<FileRef>, BackupError> {
+        let header = codec::encode::<Header>(&(now_ms(), saved.to_toml()));
+        self.add(FileId::of(&header), &header)?;
+        let files = stored_files(saved, scratch).map_err(|unreadable| scratch.lost(unreadable))?;
+        Ok(files.into_keys().collect())
     }
 
-    pub(super) fn add(&mut self, part: FileId, bytes: &[u8]) -> Result<(), BackupError> {
+    pub(super) fn note_doubts(&mut self) -> Result<(), BackupError> {
+        self.add(FileId::of(DOUBTS), DOUBTS)
+    }
+
+    fn add(&mut self, part: FileId, bytes: &[u8]) -> Result<(), BackupError> {
         let all = [&part.hash.0[..], &part.length.to_be_bytes(), bytes];
         let written = all.into_iter().try_for_each(|it| self.file.write_all(it));
         written.map_err(failed(&self.path))
@@ -72,8 +110,32 @@ impl Writer {
         self.add(omission_of(file), &[])
     }
 
-    /// Makes the file durable under its name. Returns its length.
-    pub(super) fn finish(self) -> Result<u64, BackupError> {
+    /// Adds the state, and makes the file durable under its name. The state comes last, so that a restore notices a truncated backup.
+    pub(super) fn finish(
+        mut self,
+        saved: &Cluster,
+        scratch: &Scratch,
+        lost: &BTreeSet<FileRef>,
+        if_lost: IfLost,
+    ) -> Result<Saved, BackupError> {
+        let omitted = describe(saved, scratch, |file| lost.contains(file));
+        let omitted = omitted.map_err(|unreadable| scratch.lost(unreadable))?;
+        if if_lost == IfLost::Fail && !omitted.is_empty() {
+            return Err(BackupError::FilesLost(omitted));
+        }
+        if let Some(genesis) = saved.configuration().genesis() {
+            let manifest = scratch.read_stored(genesis.state)?;
+            self.add(genesis.state, &manifest)?;
+            for chunk in Manifest::parse(&manifest).all() {
+                self.add(chunk, &scratch.read_stored(chunk)?)?;
+            }
+        }
+        let bytes = self.persist()?;
+        Ok(Saved { bytes, omitted })
+    }
+
+    /// Returns the length of the file.
+    fn persist(self) -> Result<u64, BackupError> {
         let Self { file, path } = self;
         let finish = || {
             file.as_file().sync_all()?;
@@ -132,6 +194,33 @@ impl Backup {
         // If this fails, the wrong bytes show.
         let _ = file.seek(SeekFrom::Start(*offset));
         Ok(file.take(part.length))
+    }
+
+    /// Reads a large value, and checks its hashes.
+    pub(super) fn verify_value(&self, value: &FileRef) -> Result<(), Unreadable> {
+        let mut stored = self.stored(value)?;
+        let mut chain = Chain::new(value.root);
+        while !chain.is_complete() {
+            let mut next = Digest([0; LINK_BYTES]);
+            let mut bytes = vec![0; value.root.block_bytes(chain.index())];
+            let read = stored
+                .read_exact(&mut next.0)
+                .and_then(|()| stored.read_exact(&mut bytes));
+            let block = read.ok().and_then(|()| chain.accept(Block { next, bytes }));
+            block.ok_or(Unreadable(part_of(value)))?;
+        }
+        Ok(())
+    }
+
+    /// Returns when the backup was made, by the clock of the operator's computer.
+    pub fn made_at(&self) -> SystemTime {
+        let made_at = SystemTime::UNIX_EPOCH.checked_add(Duration::from_millis(self.made_at_ms));
+        made_at.unwrap_or(SystemTime::UNIX_EPOCH)
+    }
+
+    /// Returns whether the backup was rescued from too few directories.
+    pub fn may_lack_writes(&self) -> bool {
+        self.has(FileId::of(DOUBTS))
     }
 
     /// Returns whether the operator has made the backup without this value.
@@ -212,16 +301,4 @@ fn read_part(mut file: &File, part: FileId, offset: u64) -> Option<Vec<u8>> {
     file.seek(SeekFrom::Start(offset)).ok()?;
     file.take(part.length).read_to_end(&mut bytes).ok()?;
     (FileId::of(&bytes) == part).then_some(bytes)
-}
-
-pub(super) fn directory_of(path: &Path) -> &Path {
-    let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
-    parent.unwrap_or(Path::new("."))
-}
-
-pub(super) fn failed(path: &Path) -> impl Fn(io::Error) -> BackupError {
-    move |error| BackupError::File {
-        path: path.into(),
-        error,
-    }
 }

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use bts_core::configuration::Policy;
 use bts_core::file::FileRef;
 use bts_core::hash::Digest;
 use bts_core::ids::VersionId;
 use bts_core::reconfiguration::{Files, SavedState, Unreadable};
+use bts_link::cluster::Cluster;
 
 use crate::large::reference::Reference;
 use crate::text::{escape, show_tuple};
@@ -35,13 +35,26 @@ pub struct LostFile {
     pub owners: Vec<String>,
 }
 
-/// Describes these files of a state.
-pub(super) fn describe(
-    lost: &StoredFiles,
-    state: &SavedState,
+pub(super) fn stored_files(
+    saved: &Cluster,
     archive: &dyn Files,
-    policy: &Policy,
+) -> Result<StoredFiles, Unreadable> {
+    Ok(SavedState::read(saved.configuration(), archive)?.stored_files())
+}
+
+/// Describes the stored files of a backup that pass the filter.
+pub(super) fn describe(
+    saved: &Cluster,
+    archive: &dyn Files,
+    is_lost: impl Fn(&FileRef) -> bool,
 ) -> Result<Vec<LostFile>, Unreadable> {
+    let state = SavedState::read(saved.configuration(), archive)?;
+    let mut lost = state.stored_files();
+    lost.retain(|file, _| is_lost(file));
+    if lost.is_empty() {
+        return Ok(Vec::new());
+    }
+    let policy = saved.configuration().policy();
     let entries = lost.values().flatten().cloned().collect();
     let tuples = state.tuples_of(&entries, archive)?;
     let describe = |(file, parents): (&FileRef, &BTreeSet<VersionId>)| {

@@ -7,24 +7,26 @@ mod error;
 mod fetch;
 mod file;
 mod lost;
+mod rescue;
 mod scratch;
 mod values;
 
+use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
 
 use bts_core::file::FileRef;
-use bts_core::reconfiguration::{
-    Files, Manifest, RestoreError, SavedState, Selection, Unreadable, restore,
-};
+use bts_core::reconfiguration::{Census, Files, RestoreError, SavedState, Selection, restore};
 use bts_core::time::Span;
 use bts_link::cluster::Cluster;
 
 pub use error::BackupError;
-pub use file::Backup;
 use file::Writer;
+pub use file::{Backup, IfLost, Saved};
 pub use lost::LostFile;
-use lost::StoredFiles;
+use lost::{describe, stored_files};
+#[doc(hidden)]
+pub use rescue::rescue;
 use scratch::Scratch;
 use values::Pins;
 
@@ -33,46 +35,40 @@ use crate::admin::{AdminError, Operator};
 
 /// The clock of a restore may be this far behind that of the backup.
 const CLOCK_SKEW_MS: u64 = 60_000;
-
-/// What a backup does if files are lost.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum IfLost {
-    /// It fails with [`BackupError::FilesLost`].
-    #[default]
-    Fail,
-    /// It saves everything else. After a restore, the tuples that refer to these files are unreadable.
-    Omit,
-}
-
-/// A backup that was written.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub struct Saved {
-    /// The length of its file.
-    pub bytes: u64,
-    /// The files that it lacks, because of [`IfLost::Omit`].
-    pub omitted: Vec<LostFile>,
-}
+/// A backup begins again at most this often. Each attempt fetches only the tuples that have changed, but all files.
+const RETRIES_MAX: usize = 8;
 
 /// Saves the cluster in a new file. The backup has the effects of all operations that ended before the call, with all their files.
 /// Clients keep working. The directory of the file needs about twice its length meanwhile. An error leaves no file.
+///
+/// If a change, a renewal or restarts make the replicas drop what the call still needs, it begins again. It fails if nothing arrives
+/// within the operator's timeout.
 pub async fn save(
     operator: &mut Operator,
     path: &Path,
     if_lost: IfLost,
 ) -> Result<Saved, BackupError> {
-    let mut file = Writer::create(path)?;
     let scratch = Scratch::beside(path)?;
-    let pins = Pins::begin_backup(operator).await?;
-    let writing = write(operator, &pins, &scratch, &mut file);
-    let written = pins.keep_during(writing).await;
-    pins.release().await;
-    let omitted = written?;
-    if if_lost == IfLost::Fail && !omitted.is_empty() {
-        return Err(BackupError::FilesLost(omitted));
+    for _ in 0..=RETRIES_MAX {
+        let mut file = Writer::create(path)?;
+        let pins = Pins::begin_backup(operator).await?;
+        let copying = async {
+            let genesis = fetch::merged(operator, &scratch).await?;
+            let saved = operator.cluster().renewed(genesis);
+            let stored = file.begin(&saved, &scratch)?;
+            Ok((saved, pins.copy_all(stored, &mut file).await?))
+        };
+        let copied = pins.keep_during(copying).await;
+        pins.release().await;
+        match copied {
+            Ok((saved, lost)) => return file.finish(&saved, &scratch, &lost, if_lost),
+            Err(BackupError::Interrupted) => {
+                tracing::info!("the replicas have dropped the backup, which begins again")
+            }
+            Err(error) => return Err(error),
+        }
     }
-    let bytes = file.finish()?;
-    Ok(Saved { bytes, omitted })
+    Err(BackupError::Interrupted)
 }
 
 /// Returns the files that `q` replicas report as lost, and that the operator cannot read either: at most about a thousand. Only a
@@ -102,48 +98,24 @@ pub async fn lost_files(operator: &mut Operator) -> Result<Vec<LostFile>, Backup
     found
 }
 
-/// Writes the backup that has just begun. Returns the files that are lost.
-async fn write(
-    operator: &Operator,
-    pins: &Pins,
-    scratch: &Scratch,
-    to: &mut Writer,
-) -> Result<Vec<LostFile>, BackupError> {
-    let unreadable = |unreadable| scratch.lost(unreadable);
-    let genesis = fetch::merged(operator, scratch).await?;
-    let saved = operator.cluster().renewed(genesis);
-    to.add_header(&saved, now_ms())?;
-    let files = stored_files(&saved, scratch).map_err(unreadable)?;
-    let lost = pins.copy_all(files.into_keys().collect(), to).await?;
-    // The state comes last, so that a restore notices a truncated backup.
-    let manifest = scratch.read_stored(genesis.state)?;
-    to.add(genesis.state, &manifest)?;
-    for chunk in Manifest::parse(&manifest).all() {
-        to.add(chunk, &scratch.read_stored(chunk)?)?;
-    }
-    if lost.is_empty() {
-        return Ok(Vec::new());
-    }
-    describe(&saved, scratch, |file| lost.contains(file)).map_err(unreadable)
-}
-
-fn stored_files(saved: &Cluster, archive: &dyn Files) -> Result<StoredFiles, Unreadable> {
-    Ok(SavedState::read(saved.configuration(), archive)?.stored_files())
-}
-
-/// Describes the stored files of a backup that pass the filter.
-fn describe(
-    saved: &Cluster,
-    archive: &dyn Files,
-    is_lost: impl Fn(&FileRef) -> bool,
-) -> Result<Vec<LostFile>, Unreadable> {
-    let state = SavedState::read(saved.configuration(), archive)?;
-    let mut files = state.stored_files();
-    files.retain(|file, _| is_lost(file));
-    lost::describe(&files, &state, archive, saved.configuration().policy())
-}
-
 impl Backup {
+    /// Counts what each space has.
+    pub fn census(&self) -> Result<BTreeMap<String, Census>, BackupError> {
+        let state = SavedState::read(self.cluster.configuration(), self);
+        Ok(state
+            .and_then(|state| state.census(self))
+            .map_err(RestoreError::from)?)
+    }
+
+    /// Reads all that a restore reads, and checks its hashes. Returns what each space has.
+    pub fn verify(&self) -> Result<BTreeMap<String, Census>, BackupError> {
+        let files = stored_files(&self.cluster, self).map_err(RestoreError::from)?;
+        for file in files.keys().filter(|file| !self.omits(file)) {
+            self.verify_value(file).map_err(RestoreError::from)?;
+        }
+        self.census()
+    }
+
     /// Returns the lost files without which the operator has made the backup.
     pub fn omitted_files(&self) -> Result<Vec<LostFile>, BackupError> {
         let described = describe(&self.cluster, self, |file| self.omits(file));

@@ -9,9 +9,11 @@ use bts_core::hash::FileId;
 use bts_core::reconfiguration::{FileName, Files, Unreadable};
 use tempfile::TempDir;
 
-use super::error::BackupError;
-use super::file::{directory_of, failed};
+use super::error::{BackupError, failed};
 use crate::mutex::lock;
+
+/// The names of temporary files and directories begin so. Only a killed process leaves them behind.
+pub(super) const UNFINISHED_PREFIX: &str = ".unfinished-backup-";
 
 pub(super) struct Scratch {
     directory: TempDir,
@@ -22,6 +24,7 @@ pub(super) struct Scratch {
 impl Scratch {
     pub(super) fn beside(path: &Path) -> Result<Self, BackupError> {
         let mut builder = tempfile::Builder::new();
+        builder.prefix(UNFINISHED_PREFIX);
         #[cfg(unix)]
         builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
         let directory = builder.tempdir_in(directory_of(path));
@@ -72,4 +75,9 @@ impl Files for Scratch {
 
     /// The files disappear with the directory.
     fn delete(&self, _: FileId) {}
+}
+
+pub(super) fn directory_of(path: &Path) -> &Path {
+    let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
+    parent.unwrap_or(Path::new("."))
 }

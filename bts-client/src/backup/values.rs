@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bts_core::configuration::Configuration;
-use bts_core::file::{Block, Chain, FileRef, FileReply, FileRequest};
+use bts_core::file::{Block, Chain, FileRef, FileReply, FileRequest, Lack};
 use bts_link::{Download, FileLink, ask_all};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::time::{Instant, sleep, timeout};
@@ -141,7 +141,8 @@ impl Pins {
         Download::new(file.clone(), Chain::new(file.root), self.links.clone())
     }
 
-    /// Fails if the next block is not lost, but no block of any file arrives within the timeout.
+    /// Fails if the next block is not lost, but no block of any file arrives within the timeout. A replica that has restarted has lost
+    /// its pin, and calls the file absent once its tuple is removed. The backup must then begin again.
     async fn next(&self, download: &mut Download) -> Result<Next, BackupError> {
         if download.chain().is_complete() {
             return Ok(Next::End);
@@ -162,7 +163,14 @@ impl Pins {
                 return Ok(Next::Lost);
             }
             let failing_since = *failing_since.get_or_insert_with(Instant::now);
-            if failing_since.max(*lock(&self.progress_at)).elapsed() > self.timeout {
+            let has_timed_out =
+                failing_since.max(*lock(&self.progress_at)).elapsed() > self.timeout;
+            let lacking = download.lacking();
+            let may_be_deleted = lacking.0.values().any(|lack| *lack == Lack::Absent);
+            if lacking.is_missing(&self.configuration) || (has_timed_out && may_be_deleted) {
+                return Err(BackupError::Interrupted);
+            }
+            if has_timed_out {
                 return Err(BackupError::FilesUnavailable);
             }
             sleep(RETRY_PAUSE).await;

@@ -333,6 +333,11 @@ impl Transitions {
         needless.map(|it| it.generation)
     }
 
+    /// Returns the transitions, oldest first.
+    pub fn iter(&self) -> impl Iterator<Item = &Transition> {
+        self.0.iter()
+    }
+
     /// Returns the transition that leads on from this generation, if it has ended.
     pub fn after(&self, generation: u64) -> Option<&Transition> {
         self.0.iter().find(|it| it.generation > generation)

@@ -1,4 +1,4 @@
-//! Reconfiguration: how a cluster changes its replicas, `f` and its policy, and how it forgets.
+//! Reconfiguration: how a cluster changes its replicas, `f` and its policy, and how it forgets.
 //!
 //! | step | file |
 //! |---|---|
@@ -9,6 +9,7 @@
 //! | The new replicas fetch this state, and start. | `files.rs`, `source.rs` |
 //! | For a light change or a backup, the replicas only agree, and keep serving. | `light.rs` |
 //! | An operator merges snapshots into a backup, and starts the cluster again from it. | `backup.rs`, `saved.rs`, `restore.rs` |
+//! | Without a running cluster, an operator makes a backup from the replicas' disks. | `rescue/` |
 //!
 //! [`Reconfigurer`] is the state machine that takes these steps. It runs beside the [`Replica`](crate::replica::Replica), which
 //! knows little about changes: after a full one, the driver stops the old `Replica`, and starts a new one.
@@ -30,6 +31,7 @@ mod light;
 mod merge;
 mod merge_error;
 mod reconfigurer;
+mod rescue;
 mod restore;
 mod saved;
 mod selection;
@@ -56,7 +58,10 @@ pub use initial_state::read_initial_state;
 pub use merge::{MergedState, merge};
 pub use merge_error::MergeError;
 pub use reconfigurer::{Reconfigurer, Stored};
+pub use rescue::{
+    DataDirectory, Doubts, Finding, LogOwner, LogSummary, Rescue, RescuedState, rescue,
+};
 pub use restore::{RestoreError, restore};
-pub use saved::SavedState;
+pub use saved::{Census, SavedState};
 pub use selection::Selection;
 pub use snapshot::{Snapshot, sign_snapshot, write_snapshot};

@@ -61,8 +61,8 @@ pub struct Reconfigurer {
     part: Option<Box<Part>>,
     /// Whether an operator has asked to end the current generation for a backup.
     is_backup_requested: bool,
-    /// The header of the snapshot for the backup with which the current generation began.
-    saved: Option<SignedBytes>,
+    /// The header of the snapshot for the last backup, and the configuration that began with it. Light changes keep it.
+    saved: Option<(ConfigurationId, SignedBytes)>,
     condition: Condition,
     report: StopReport,
 }
@@ -269,7 +269,7 @@ impl Reconfigurer {
                 self.status(of, is_peer)
             }
             ChangeRequest::Snapshot(of) if is_operator => match &self.saved {
-                Some(header) if of == current => ChangeReply::Snapshot(header.clone()),
+                Some((began, header)) if of == *began => ChangeReply::Snapshot(header.clone()),
                 _ => self.status(of, is_peer),
             },
             ChangeRequest::Fetch { .. } | ChangeRequest::Backup(_) | ChangeRequest::Snapshot(_) => {
@@ -451,7 +451,8 @@ impl Reconfigurer {
     fn on_saved(&mut self, snapshot: Option<FileId>, files: &dyn Files, out: &mut Outputs) {
         let context = *self.configuration().for_backup().signing_context();
         let signer = Signer::new(self.key.clone(), context);
-        self.saved = snapshot.map(|it| sign_snapshot(&signer, it));
+        let began = self.configuration().id();
+        self.saved = snapshot.map(|manifest| (began, sign_snapshot(&signer, manifest)));
         self.keep_state_and(snapshot, files, out);
     }
 
@@ -680,14 +681,17 @@ impl Reconfigurer {
         files: &dyn Files,
         out: &mut Outputs,
     ) {
-        let saves = transition.successor.is_backup() && !self.condition.lacks_capacity;
-        if !saves && self.saved.is_some() {
+        let is_backup = transition.successor.is_backup();
+        let saves = is_backup && !self.condition.lacks_capacity;
+        if is_backup && !saves && self.saved.is_some() {
             self.keep_state_and([], files, out);
         }
+        let saved = self.saved.take().filter(|_| !is_backup);
         out.actions.push(Action::Continue { transition, saves });
         let not_before = self.stop.not_before;
         self.begin_generation(next);
         self.stop.not_before = not_before;
+        self.saved = saved;
         self.condition.allows_stop = false;
         self.sources.clear();
     }

@@ -21,6 +21,17 @@ pub struct SavedState {
     pub(super) decisions: MergedState,
 }
 
+/// What a state has in one space.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Census {
+    /// Each task is one of them.
+    pub tuples: u64,
+    /// The keys with a value. Counters, held locks and the values of logs are among them.
+    pub keys: u64,
+    pub files: u64,
+    pub file_bytes: u64,
+}
+
 impl SavedState {
     /// Reads the initial state of `saved`, except for its entries.
     pub fn read(saved: &Arc<Configuration>, files: &dyn Files) -> Result<Self, Unreadable> {
@@ -52,6 +63,35 @@ impl SavedState {
             parents.extend(parent.map(|parent| parent.at(0)));
         }
         files
+    }
+
+    /// Counts what each space has. Reads all chunks of the state.
+    pub fn census(&self, files: &dyn Files) -> Result<BTreeMap<String, Census>, Unreadable> {
+        let mut spaces = BTreeMap::<String, Census>::new();
+        let mut count = |id: &VersionId| {
+            if !id.space().holds_files() {
+                let census = spaces.entry(id.space().base().into()).or_default();
+                census.keys += u64::from(id.is_key());
+                census.tuples += u64::from(!id.is_key());
+            }
+        };
+        for signed in self.manifest.items(List::Entries, files) {
+            self.trusting
+                .entry(signed?)
+                .iter()
+                .for_each(|entry| count(&entry.id));
+        }
+        let present = self.decisions.swapped.iter();
+        let swaps = present.filter_map(|id| self.decisions.last_take(id));
+        swaps
+            .filter(|swap| !swap.deletes_key())
+            .for_each(|swap| count(&swap.id));
+        for file in self.stored_files().into_keys() {
+            let census = spaces.entry(file.space.base().into()).or_default();
+            census.files += 1;
+            census.file_bytes = census.file_bytes.saturating_add(file.root.length);
+        }
+        Ok(spaces)
     }
 
     /// Returns the present tuples of these entries, each by version 0 of its entry.

@@ -94,11 +94,7 @@ impl Directory {
 
     /// Reads a block of a whole file or of a part, and checks it against the hash that the previous block carries.
     fn read_block(&self, name: &Digest, root: Root, index: u64) -> io::Result<Option<Block>> {
-        let opened = match if_found(File::open(self.whole(name)))? {
-            None => if_found(File::open(self.part(name)))?,
-            whole => whole,
-        };
-        let Some(mut opened) = opened else {
+        let Some(mut opened) = self.open(name)? else {
             return Ok(None);
         };
         let mut link = root.hash;
@@ -141,6 +137,14 @@ impl Directory {
         fs::rename(self.part(name), self.whole(name))?;
         sync_dir(&self.0)?;
         Ok(Held::Whole)
+    }
+
+    /// Opens a whole file or a part, for reading.
+    fn open(&self, name: &Digest) -> io::Result<Option<File>> {
+        match if_found(File::open(self.whole(name)))? {
+            None => if_found(File::open(self.part(name))),
+            whole => Ok(whole),
+        }
     }
 
     fn open_part(&self, name: &Digest) -> io::Result<File> {
@@ -189,15 +193,26 @@ pub fn restore_file(
     Ok(())
 }
 
+/// Reads a block from a data directory, without verifying it.
+pub(crate) fn stored_block(data_dir: &Path, file: &FileRef, index: u64) -> Option<Block> {
+    let mut opened = Directory::within(data_dir).open(&file.name()).ok()??;
+    opened.seek(SeekFrom::Start(stored_offset(index))).ok()?;
+    unverified_block(&mut opened, file.root, index)
+}
+
 /// Reads the next block of a chain. Returns `None` if the bytes are unreadable or wrong.
 fn next_block(stored: &mut impl Read, root: Root, chain: &mut Chain) -> Option<VerifiedBlock> {
+    chain.accept(unverified_block(stored, root, chain.index())?)
+}
+
+fn unverified_block(stored: &mut impl Read, root: Root, index: u64) -> Option<Block> {
     let mut block = Block {
         next: Digest([0; LINK_BYTES]),
-        bytes: vec![0; root.block_bytes(chain.index())],
+        bytes: vec![0; root.block_bytes(index)],
     };
     stored.read_exact(&mut block.next.0).ok()?;
     stored.read_exact(&mut block.bytes).ok()?;
-    chain.accept(block)
+    Some(block)
 }
 
 /// Returns the function that logs a failed access to a file, and tells the keeper about it.

@@ -26,6 +26,7 @@ use crate::session_registry::SessionRegistry;
 use crate::store::free_bytes;
 use disk::Directory;
 pub use disk::restore_file;
+pub(crate) use disk::stored_block;
 pub use serve::lie_about_files;
 
 /// Number of accesses to the disk that run at the same time.

@@ -20,7 +20,8 @@ use bts_core::codec;
 use bts_core::configuration::Configuration;
 use bts_core::hash::{Digest, FileId};
 use bts_core::reconfiguration::{
-    FileName, FileOp, Files, Manifest, Stored, Unreadable, read_initial_state, write_snapshot,
+    FileName, FileOp, Files, Manifest, Stored, Transition, Unreadable, read_initial_state,
+    write_snapshot,
 };
 use bts_core::replica::Record;
 
@@ -31,6 +32,7 @@ use crate::store::{
 };
 
 const STORE_PREFIX: &str = "generation-";
+const TRANSITION_PREFIX: &str = "transition-";
 const RESTORED: &str = "restored";
 /// Archives leave this much of the disk free, so that the replica can still store its votes.
 const RESERVE_BYTES: u64 = 4 << 20;
@@ -164,16 +166,20 @@ impl DataDir {
 
     /// Reads the state from which the reconfigurer starts.
     pub(crate) fn stored(&self) -> Result<Stored, StoreError> {
-        let numbers = numbers_in(&self.changes(), "transition-")?;
-        let transitions = numbers.into_iter().map(FileName::Transition);
         Ok(Stored {
-            transitions: transitions
-                .map(|name| self.read(name))
-                .collect::<Result<_, _>>()?,
+            transitions: self.transitions()?.collect::<Result<_, _>>()?,
             status: self.read_if_stored(FileName::Status)?,
             resumption: self.read_if_stored(FileName::Resumption)?,
             newest_store: self.newest_store()?,
         })
+    }
+
+    /// Reads the transitions, in the order of their generations.
+    pub(crate) fn transitions(
+        &self,
+    ) -> Result<impl Iterator<Item = Result<Transition, StoreError>>, StoreError> {
+        let numbers = numbers_in(&self.changes(), TRANSITION_PREFIX)?.into_iter();
+        Ok(numbers.map(|number| self.read(FileName::Transition(number))))
     }
 
     /// Executes a file operation, and makes it durable.
@@ -206,7 +212,7 @@ impl DataDir {
     }
 
     /// Returns a part of a manifest or of a chunk, or no bytes if the file cannot be read.
-    pub(super) fn part(&self, file: Digest, offset: u64, length: u64) -> Vec<u8> {
+    pub(crate) fn part(&self, file: Digest, offset: u64, length: u64) -> Vec<u8> {
         let mut bytes = Vec::new();
         let read = File::open(self.path(FileName::Records(file))).and_then(|mut file| {
             file.seek(SeekFrom::Start(offset))?;

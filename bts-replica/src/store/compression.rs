@@ -1,7 +1,8 @@
 //! Compresses the records of a file's frames with LZ4. A decision repeats its take request, and the signatures of a batch repeat their
 //! Merkle paths, so a log shrinks to about a quarter.
 //!
-//! A frame may refer to the last [`HISTORY_BYTES`] of the records before it, so a file can only be read from its beginning.
+//! A frame may refer to the last [`HISTORY_BYTES`] of the records before it, so a file is read from its beginning. But the
+//! writer begins a new history after each [`RESTART_BYTES`], so that a rescue loses few frames after a damaged one.
 //!
 //! All limits and reports count the records at their plain length. So the limit of a store also bounds its snapshots and its memory,
 //! and no client learns from a status report how well its guesses compress beside a secret tuple.
@@ -10,6 +11,7 @@ use lz4_flex::block;
 
 /// Enough for the earlier steps of a small task. Each frame pays for indexing these bytes.
 const HISTORY_BYTES: usize = 8 << 10;
+const RESTART_BYTES: usize = if cfg!(test) { 4 << 10 } else { 64 << 10 };
 /// LZ4 cannot shrink data by more than this factor.
 const RATIO_MAX: usize = 256;
 /// Bytes of the two lengths before the records.
@@ -17,12 +19,20 @@ pub(super) const LENGTHS_BYTES: usize = 8;
 
 /// The end of the records that a file has so far. A writer may begin with an empty history at any frame.
 #[derive(Debug, Default)]
-pub(super) struct History(Vec<u8>);
+pub(super) struct History {
+    last_bytes: Vec<u8>,
+    /// The bytes that were packed since the history was empty.
+    packed: usize,
+}
 
 impl History {
     /// Appends the part of a frame's body that holds these records. Returns how many bytes the compression has saved.
     pub(super) fn pack(&mut self, records: &[u8], frame: &mut Vec<u8>) -> u64 {
-        let compressed = block::compress_with_dict(records, &self.0);
+        if self.packed >= RESTART_BYTES {
+            *self = Self::default();
+        }
+        self.packed += records.len();
+        let compressed = block::compress_with_dict(records, &self.last_bytes);
         let stored = match compressed.len() < records.len() {
             true => &compressed,
             false => records,
@@ -44,16 +54,17 @@ impl History {
         let records = match length {
             _ if length == stored_length => stored.to_vec(),
             _ if length / RATIO_MAX > stored_length => return None,
-            _ => block::decompress_with_dict(stored, length, &self.0).ok()?,
+            _ => block::decompress_with_dict(stored, length, &self.last_bytes).ok()?,
         };
         self.add(&records);
         (records.len() == length).then_some((records, rest))
     }
 
     fn add(&mut self, records: &[u8]) {
-        self.0
+        self.last_bytes
             .extend(&records[records.len().saturating_sub(HISTORY_BYTES)..]);
-        self.0.drain(..self.0.len().saturating_sub(HISTORY_BYTES));
+        self.last_bytes
+            .drain(..self.last_bytes.len().saturating_sub(HISTORY_BYTES));
     }
 }
 

@@ -55,8 +55,8 @@ pub enum StoreError {
     },
     /// A part of the store is missing or was changed.
     #[error(
-        "{path} is damaged: {what}. The replica does not start, because it may have lost votes. See `What if a \
-         store is damaged` in docs/storage.md"
+        "{path} is damaged: {what}. The replica does not start, because it may have lost votes. Move its data directory \
+         away, start it, and run `bts admin repair`: see `Troubleshooting` in docs/operations.md"
     )]
     Damaged { path: PathBuf, what: String },
     /// The records contradict each other or the cluster file.
@@ -93,6 +93,16 @@ pub enum StoreError {
     /// Any other failure.
     #[error("{0}")]
     Other(String),
+}
+
+impl StoreError {
+    /// Describes damage without advice, which is for a replica that does not start.
+    pub(crate) fn without_advice(&self) -> String {
+        match self {
+            Self::Damaged { path, what } => format!("{}: {what}", path.display()),
+            other => other.to_string(),
+        }
+    }
 }
 
 fn advice(source: &io::Error) -> &'static str {

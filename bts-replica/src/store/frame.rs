@@ -33,6 +33,7 @@ pub(super) const FRAME_HEADER_BYTES: usize = 64;
 const ALIGNMENT: usize = 8;
 /// Bytes read at once, unless a frame is longer.
 const WINDOW_BYTES: usize = if cfg!(test) { 8 << 10 } else { 512 << 10 };
+const SECTOR_BYTES: usize = 4096;
 const MAGIC: [u8; 4] = *b"btsf";
 
 /// The values that bind the hash of a frame to its store and its file.
@@ -161,6 +162,7 @@ pub(super) struct FrameReader {
     /// A part of the file, and where it begins.
     window: Vec<u8>,
     start: u64,
+    window_bytes: usize,
 }
 
 impl FrameReader {
@@ -172,6 +174,7 @@ impl FrameReader {
             at: FILE_HEADER_BYTES as u64,
             window: Vec::new(),
             start: 0,
+            window_bytes: WINDOW_BYTES,
         }
     }
 
@@ -217,6 +220,21 @@ impl FrameReader {
             end,
             body,
         }))
+    }
+
+    /// Returns the next intact frame. Skips what is damaged, and what the disk cannot read.
+    pub(super) fn next_intact(&mut self) -> Option<Frame> {
+        let length = self.blob.length().ok()?;
+        // A bad sector then hides only the frames that it holds.
+        self.window_bytes = SECTOR_BYTES;
+        while self.at + FRAME_HEADER_BYTES as u64 <= length {
+            match self.read() {
+                Ok(Some(frame)) => return Some(frame),
+                Ok(None) => self.at += ALIGNMENT as u64,
+                Err(_) => self.at = (self.at + 1).next_multiple_of(SECTOR_BYTES as u64),
+            }
+        }
+        None
     }
 
     /// Returns the body of the frame that was read last.
@@ -268,11 +286,11 @@ impl FrameReader {
         if let Some(from) = within(self.start).filter(|from| from + count <= self.window.len()) {
             return Ok(Some(from..from + count));
         }
-        self.window.resize(count.max(WINDOW_BYTES), 0);
+        self.window.resize(count.max(self.window_bytes), 0);
         self.start = at;
-        let read = self.blob.read(at, &mut self.window)?;
-        self.window.truncate(read);
-        Ok((count <= read).then_some(0..count))
+        let read = self.blob.read(at, &mut self.window);
+        self.window.truncate(*read.as_ref().unwrap_or(&0));
+        Ok((count <= read?).then_some(0..count))
     }
 }
 

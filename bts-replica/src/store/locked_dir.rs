@@ -10,10 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use super::StoreError;
 use super::directory::sync_dir;
-use super::format::FrameHash;
+use super::format::{FrameHash, State};
 use super::frame::digest;
 
 const PROCESS_LOCK: &str = "process.lock";
+const CLOSED: &str = "closed";
 const VERSION: &str = "version";
 
 /// A directory that this process has locked.
@@ -40,6 +41,46 @@ pub(super) struct Closed {
 }
 
 impl Closed {
+    pub(super) fn of(state: &State) -> Self {
+        Self {
+            batches: state.batches,
+            hash: state.hash,
+        }
+    }
+
+    /// Returns the state in which the log in a directory was closed, or `None` if it was not closed.
+    pub(super) fn read(dir: &Path) -> Result<Option<Self>, StoreError> {
+        let path = dir.join(CLOSED);
+        let bytes = match fs::read(&path) {
+            Ok(bytes) => bytes,
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            Err(error) => return Err(io_error(&path, "read")(error)),
+        };
+        match Self::decode(&bytes) {
+            Some(closed) => Ok(Some(closed)),
+            None => {
+                let what = "it was changed after the replica had written it".into();
+                Err(StoreError::Damaged { path, what })
+            }
+        }
+    }
+
+    /// Fails if the log in a directory has changed since it was closed.
+    pub(super) fn check(
+        closed: Option<&Self>,
+        state: &State,
+        dir: &Path,
+    ) -> Result<(), StoreError> {
+        if closed.is_none_or(|closed| *closed == Self::of(state)) {
+            return Ok(());
+        }
+        Err(StoreError::Damaged {
+            path: dir.join(state.tail.file.to_string()),
+            what: "it has changed since the replica stopped: it is an older copy, or was edited"
+                .into(),
+        })
+    }
+
     /// Encodes the state, preceded by a checksum that reveals accidental changes.
     fn encode(&self) -> Vec<u8> {
         let body = codec::encode(self);
@@ -82,6 +123,16 @@ impl LockedDir {
         Self::lock_file(path, path.join(PROCESS_LOCK))
     }
 
+    /// Keeps replicas out of a data directory while the result exists. Writes nothing. A copy of a directory may have no lock.
+    pub(crate) fn for_reading(path: &Path) -> Result<Option<File>, StoreError> {
+        let name = path.join(PROCESS_LOCK);
+        let Ok(mut lock) = File::open(&name) else {
+            return Ok(None);
+        };
+        let tried = lock.try_lock_shared();
+        check_locked(tried, &mut lock, name).map(|()| Some(lock))
+    }
+
     /// Writes and syncs the lock of [`Self::for_process`] again. This takes as long as the disk needs for a write.
     pub(crate) fn probe(path: &Path) -> io::Result<()> {
         let mut lock = File::options().write(true).open(path.join(PROCESS_LOCK))?;
@@ -100,20 +151,8 @@ impl LockedDir {
         let mut lock = options
             .open(&name)
             .map_err(io_error(&name, "open the lock"))?;
-        match lock.try_lock() {
-            Ok(()) => {}
-            Err(TryLockError::WouldBlock) => {
-                let mut by = String::new();
-                let _ = lock.read_to_string(&mut by);
-                let by = if by.is_empty() {
-                    "(unknown)".into()
-                } else {
-                    by
-                };
-                return Err(StoreError::Busy { path: name, by });
-            }
-            Err(TryLockError::Error(source)) => return Err(io_error(&name, "lock")(source)),
-        }
+        let tried = lock.try_lock();
+        check_locked(tried, &mut lock, name)?;
         // Tells other processes which process has the lock. The lock works even if this fails.
         let _ = lock.rewind().and_then(|()| lock.set_len(0));
         let _ = write!(lock, "{}", std::process::id());
@@ -127,26 +166,9 @@ impl LockedDir {
         &self.path
     }
 
-    /// Returns the state in which the log was closed, or `None` if it was not closed.
-    pub(super) fn closed(&self) -> Result<Option<Closed>, StoreError> {
-        let path = self.closed_path();
-        let bytes = match fs::read(&path) {
-            Ok(bytes) => bytes,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-            Err(error) => return Err(io_error(&path, "read")(error)),
-        };
-        match Closed::decode(&bytes) {
-            Some(closed) => Ok(Some(closed)),
-            None => {
-                let what = "it was changed after the replica had written it".into();
-                Err(StoreError::Damaged { path, what })
-            }
-        }
-    }
-
     /// Stores the state in which the log is closed. `None` deletes it, before the log is used again.
     pub(super) fn set_closed(&self, closed: Option<&Closed>) -> Result<(), StoreError> {
-        let path = self.closed_path();
+        let path = self.path.join(CLOSED);
         let done = match closed {
             Some(closed) => write_whole(&path, &closed.encode()),
             None => match fs::remove_file(&path) {
@@ -162,10 +184,32 @@ impl LockedDir {
     pub(super) fn sync(&self) -> io::Result<()> {
         sync_dir(&self.path)
     }
+}
 
-    fn closed_path(&self) -> PathBuf {
-        self.path.join("closed")
+/// Converts the result of an attempt to lock the file with this path.
+fn check_locked(
+    tried: Result<(), TryLockError>,
+    lock: &mut File,
+    path: PathBuf,
+) -> Result<(), StoreError> {
+    match tried {
+        Ok(()) => Ok(()),
+        Err(TryLockError::WouldBlock) => {
+            let mut by = String::new();
+            let _ = lock.read_to_string(&mut by);
+            if by.is_empty() {
+                by = "(unknown)".into();
+            }
+            Err(StoreError::Busy { path, by })
+        }
+        Err(TryLockError::Error(source)) => Err(io_error(&path, "lock")(source)),
     }
+}
+
+/// Returns whether a replica has used a directory, whose version is now missing or damaged.
+pub(crate) fn has_lost_version(dir: &Path) -> bool {
+    let text = fs::read_to_string(dir.join(VERSION)).unwrap_or_default();
+    text.trim().parse::<u16>().is_err() && dir.join(PROCESS_LOCK).exists()
 }
 
 /// Fails if a data directory has data of another version, or is not empty before its first use. Only reads.

@@ -41,6 +41,7 @@ mod locked_dir;
 mod memory;
 mod open;
 mod replay;
+mod salvage;
 mod segments;
 #[cfg(test)]
 mod tests;
@@ -60,8 +61,9 @@ pub(crate) use disk::{DiskStore, StateAtOpen};
 pub(crate) use disk_space::{Division, STORE_BYTES_MIN, StoreLimit, headroom_of};
 pub use error::StoreError;
 pub(crate) use format::StoreIdentity;
-pub(crate) use locked_dir::{Contents, LockedDir, check_version, io_error};
+pub(crate) use locked_dir::{Contents, LockedDir, check_version, has_lost_version, io_error};
 pub(crate) use memory::MemoryStore;
+pub(crate) use salvage::StoppedLog;
 pub(crate) use wal_files::Totals;
 
 /// The sizes of a store and of its file system, in bytes.

@@ -21,6 +21,7 @@ use crate::exit::{Exit, Failure};
 use crate::hold::{Lock, Program, Semaphore};
 use crate::join::{self, Found, Join};
 use crate::keys::{CounterCommand, KeyCommand, LogCommand, NamedValue};
+use crate::rescue::Rescue;
 use crate::restore::Restore;
 use crate::seal::{self, SealCommand};
 use crate::tasks;
@@ -129,8 +130,16 @@ pub(crate) enum Command {
     /// Check that enough owners vouch for the output of a checked task. Needs no cluster
     #[command(after_help = verify::EXAMPLE)]
     Verify(verify::Verify),
-    /// Save all data of the cluster, as of one instant, in a new file. Only for operators
+    /// Save all data of the cluster, as of one instant, in a new file. Or verify such a file
+    ///
+    /// Only operators may make a backup. Clients keep working. The file gets its name only when it is complete.
     Backup(Backup),
+    /// Make a backup from the data directories of stopped replicas. Needs no running cluster
+    ///
+    /// The command changes nothing in the directories, verifies all signatures and hashes, and skips damage. With whole directories
+    /// of n-f replicas, such as three of four, nothing is lost. With fewer, it warns that the last writes may be missing, and that
+    /// taken tuples may return. Continue with `bts restore`.
+    Rescue(Rescue),
     /// Prepare a cluster to start again from a backup. Needs no running cluster
     ///
     /// Members and rights come from two sources: the BACKUP, and the cluster FILE. The CLIENT of --config is a third source if it
@@ -379,8 +388,10 @@ impl Args {
         let why =
             "a backup has all spaces: omit --space. `bts dump` prints only the tuples of one space";
         match self.space.is_some()
-            && matches!(self.command, Command::Backup(_) | Command::Restore(_))
-        {
+            && matches!(
+                self.command,
+                Command::Backup(_) | Command::Rescue(_) | Command::Restore(_)
+            ) {
             true => Err(Failure::new(Exit::Usage, why)),
             false => Ok(()),
         }

@@ -20,7 +20,7 @@ const GROUPS: [(&str, &str); 7] = [
     ),
     (
         "Running a cluster",
-        "status spaces invite join found admin replica certs backup restore evidence",
+        "status spaces invite join found admin replica certs backup rescue restore evidence",
     ),
     ("Other", "serve completions man"),
 ];

@@ -24,6 +24,7 @@ mod printer;
 mod process_tree;
 mod program;
 mod progress;
+mod rescue;
 mod restore;
 mod seal;
 mod serve;
@@ -98,6 +99,8 @@ fn run(args: Args, output: &Output) -> Result<Exit, Failure> {
             check: Some(check), ..
         }) => return evidence::check(check, &args.config, output),
         Command::Verify(it) => return it.run(args.space.clone(), output),
+        Command::Backup(backup) if backup.verify => return backup.verify(output),
+        Command::Rescue(rescue) => return rescue.run(output),
         Command::Restore(restore) => return restore.run(&args.config, output),
         Command::Found(it) => return it.run(output),
         Command::Replica | Command::Certs => {
@@ -151,7 +154,10 @@ async fn connect_and_execute(
 ) -> Result<Exit, Failure> {
     let as_operator = match &args.command {
         Command::Admin(it) => Some(admin::run(&config, args.space(), it, output).boxed_local()),
-        Command::Backup(it) => Some(it.run(&config, output).boxed_local()),
+        Command::Backup(backup) => {
+            let has_timeout = args.given_timeout().is_some();
+            Some(backup.run(&config, has_timeout, output).boxed_local())
+        }
         Command::Invite => Some(join::invite(&config, output).boxed_local()),
         _ => None,
     };
@@ -227,6 +233,7 @@ async fn execute(args: &Args, client: &Client, output: &Output) -> Result<Exit, 
         | Command::Join(_)
         | Command::Found(_)
         | Command::Backup(_)
+        | Command::Rescue(_)
         | Command::Restore(_)
         | Command::Up(_)
         | Command::Verify(_)

@@ -11,6 +11,7 @@
 //! | `state_reports.rs` | Acknowledgements, and reports of votes, removals and current versions of keys are true. |
 //! | `outbox.rs` | No message leaves before the records that it depends on are durable, except as allows. |
 //! | `record.rs`, `restore.rs`, `state/` | A restart restores all that was logged. |
+//! | `salvage.rs` | A rescue believes only the records of a log that it can verify. |
 //!
 //! The kernel deletes three things without a record: swap decisions that it collects, unused watermarks, and votes about versions
 //! that were removed without a decision. If a replay restores them, the replica deletes them again.
@@ -27,6 +28,7 @@ mod present;
 mod record;
 mod removal;
 mod restore;
+mod salvage;
 mod state;
 mod state_reports;
 mod voting;
@@ -54,6 +56,7 @@ pub use record::Record;
 use removal::CollectedReports;
 pub(crate) use removal::DecisionOrder;
 pub use restore::{BadRecord, DecodedRecord, Unreplayable, WalReader};
+pub(crate) use salvage::Salvage;
 pub(crate) use state::DurableState;
 pub(crate) use voting::{FirstVotableTake, FirstVoteOutcome, VotableTake};
 

@@ -98,7 +98,7 @@ impl DiskStore {
         identity: &StoreIdentity,
     ) -> Result<(Self, StateAtOpen), StoreError> {
         let wal_dir = WalDir::new(directory, dir.path());
-        let closed = dir.closed()?;
+        let closed = Closed::read(dir.path())?;
         let (examined, is_new) = match examine(&wal_dir)? {
             Some(examined) => (examined, false),
             None if closed.is_some() => {
@@ -108,7 +108,7 @@ impl DiskStore {
         };
         let mut store = Self::of_log(dir, wal_dir, &examined)?;
         store.check_identity(identity)?;
-        store.check_unchanged(closed.as_ref())?;
+        Closed::check(closed.as_ref(), &store.state, store.dir.path())?;
         if let Err(error) = store.ballast.create() {
             let path = store.dir.path().display();
             tracing::warn!(
@@ -129,11 +129,11 @@ impl DiskStore {
     pub(crate) fn inspect(path: &Path) -> Result<(Self, StateAtOpen), StoreError> {
         let dir = LockedDir::lock(path)?;
         let wal_dir = WalDir::new(Arc::new(OsDirectory(path.to_owned())), path);
-        let closed = dir.closed()?;
+        let closed = Closed::read(dir.path())?;
         let examined =
             examine(&wal_dir)?.ok_or_else(|| wal_dir.damaged("", "there is no write-ahead log"))?;
         let store = Self::of_log(dir, wal_dir, &examined)?;
-        store.check_unchanged(closed.as_ref())?;
+        Closed::check(closed.as_ref(), &store.state, store.dir.path())?;
         let found = closed.map_or(StateAtOpen::Unclean, |_| StateAtOpen::Clean);
         Ok((store, found))
     }
@@ -211,19 +211,10 @@ impl DiskStore {
         })
     }
 
-    /// Fails if the log has changed since it was closed.
-    fn check_unchanged(&self, closed: Option<&Closed>) -> Result<(), StoreError> {
-        if closed.is_none_or(|closed| *closed == self.closed()) {
-            return Ok(());
-        }
-        let what = "it has changed since the replica stopped: it is an older copy, or was edited";
-        Err(self.wal_dir.damaged(self.state.tail.file, what))
-    }
-
     /// Closes the store after its last batch.
     pub(crate) fn close(mut self) -> Result<(), StoreError> {
         match std::mem::replace(&mut self.log, Writing::ReadOnly) {
-            Writing::Open(_) => match self.dir.set_closed(Some(&self.closed())) {
+            Writing::Open(_) => match self.dir.set_closed(Some(&Closed::of(&self.state))) {
                 // The next start reads the log as after a crash, which loses nothing.
                 Err(error @ StoreError::Full { .. }) => {
                     tracing::warn!("{error}");
@@ -232,13 +223,6 @@ impl DiskStore {
                 done => done,
             },
             Writing::Failed | Writing::ReadOnly => Ok(()),
-        }
-    }
-
-    fn closed(&self) -> Closed {
-        Closed {
-            batches: self.state.batches,
-            hash: self.state.hash,
         }
     }
 

@@ -11,14 +11,14 @@ use bts_client::backup::Backup;
 use bts_link::cluster::Cluster;
 use bts_replica::StoreError;
 
-use crate::backup::failure;
+use crate::backup::{DOUBTS, failure, utc};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 use plan::{Choices, Sources};
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct Restore {
-    /// A file that `bts backup` has created
+    /// A file that `bts backup` or `bts rescue` has created
     file: PathBuf,
     /// The cluster file. The command replaces it with that of the restored cluster, and keeps a copy beside it
     #[arg(long, value_name = "FILE")]
@@ -28,7 +28,7 @@ pub(crate) struct Restore {
     data_dir: PathBuf,
     #[command(flatten)]
     choices: Choices,
-    /// Print how the sources differ, but write nothing
+    /// Verify the backup and print how the sources differ, but write nothing
     #[arg(long)]
     dry_run: bool,
 }
@@ -37,11 +37,16 @@ impl Restore {
     /// `settings` are those of this computer's client, and need not exist unless the user has named them.
     pub(crate) fn run(&self, settings: &Path, output: &Output) -> Result<Exit, Failure> {
         let saved = Backup::open(&self.file).map_err(failure)?;
+        output.message(&format!("the backup is from {}", utc(saved.made_at())));
+        if saved.may_lack_writes() {
+            output.message(DOUBTS);
+        }
         let planned = self.plan(&saved, settings, output)?;
         for file in saved.omitted_files().map_err(failure)? {
             output.message(&format!("the backup was made without a lost file: {file}"));
         }
         if self.dry_run {
+            saved.verify().map_err(failure)?;
             output.message("nothing was written: run the command without --dry-run to restore");
             return Ok(Exit::Done);
         }

@@ -1,0 +1,142 @@
+//! Reads the write-ahead log of a stopped replica for a rescue, as far as it is undamaged. Writes nothing, not even a lock.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use bts_core::codec;
+use bts_core::crypto::sign::SigningContext;
+use bts_core::peer_wals::KnownWal;
+use bts_core::reconfiguration::LogOwner;
+use bts_core::replica::Record;
+
+use super::StoreError;
+use super::compression::History;
+use super::directory::OsDirectory;
+use super::format::{SegmentId, State, split_record};
+use super::frame::{self, FrameReader, Salt};
+use super::locked_dir::Closed;
+use super::open::{Examined, examine};
+use super::replay::Replay;
+use super::segments::WalDir;
+use super::wal_files::WalFiles;
+
+/// The files of a log that no replica uses.
+#[derive(Debug)]
+pub(crate) struct StoppedLog {
+    wal_dir: WalDir,
+    files: Vec<SegmentId>,
+}
+
+impl StoppedLog {
+    /// Returns the log in a directory, or `None` if there is no file of one.
+    pub(crate) fn find(path: &Path) -> Option<Self> {
+        Self::within(WalDir::new(Arc::new(OsDirectory(path.to_owned())), path))
+    }
+
+    pub(super) fn within(wal_dir: WalDir) -> Option<Self> {
+        let names = wal_dir.dir.names().ok()?;
+        let files = Vec::from_iter(names.iter().filter_map(|name| SegmentId::of_name(name)));
+        (!files.is_empty()).then_some(Self { wal_dir, files })
+    }
+
+    /// Checks the log as a replica does when it starts. Returns its owner, if that is readable, and its first damage.
+    pub(crate) fn check(&self) -> (Option<LogOwner>, Option<StoreError>) {
+        match examine(&self.wal_dir) {
+            Ok(Some(examined)) => (
+                Some(owner_of(&examined.state)),
+                self.verify(&examined).err(),
+            ),
+            Ok(None) => (
+                None,
+                Some(self.wal_dir.damaged("", "the write-ahead log is missing")),
+            ),
+            Err(damage) => (None, Some(damage)),
+        }
+    }
+
+    /// Returns when the replica last wrote, according to the file system.
+    pub(crate) fn modified(&self) -> Option<SystemTime> {
+        let paths = self
+            .files
+            .iter()
+            .map(|file| self.wal_dir.path.join(file.to_string()));
+        paths
+            .filter_map(|path| path.metadata().ok()?.modified().ok())
+            .max()
+    }
+
+    /// Returns the records in all intact frames, in the order of their numbers.
+    ///
+    /// The list of the log's files may be damaged, so this reads all files. Those that the log no longer lists have only copies of
+    /// records, and obsolete records.
+    pub(crate) fn records(&self) -> impl Iterator<Item = Record> + use<> {
+        let salts = BTreeSet::from_iter(self.files.iter().filter_map(|file| self.salt_of(*file)));
+        let mut records = BTreeMap::new();
+        for salt in salts {
+            for reader in self
+                .files
+                .iter()
+                .flat_map(|file| self.wal_dir.reader(*file, salt))
+            {
+                add_records(reader, &mut records);
+            }
+        }
+        let encoded = records.into_values();
+        encoded.filter_map(|encoded| codec::decode_peer(&encoded).ok())
+    }
+
+    fn verify(&self, Examined { salt, state, .. }: &Examined) -> Result<(), StoreError> {
+        Closed::check(
+            Closed::read(&self.wal_dir.path)?.as_ref(),
+            state,
+            &self.wal_dir.path,
+        )?;
+        let mut files = WalFiles::default();
+        Replay::new(&self.wal_dir, *salt, state, &mut files)
+            .finish()
+            .map(drop)
+    }
+
+    fn salt_of(&self, file: SegmentId) -> Option<Salt> {
+        let mut reader = self.wal_dir.reader(file, Salt::default()).ok()?;
+        frame::salt_of(&reader.header().ok()??)
+    }
+}
+
+fn add_records(mut reader: FrameReader, records: &mut BTreeMap<u64, Vec<u8>>) {
+    let mut history = History::default();
+    let mut expected_at = reader.at();
+    while let Some(frame) = reader.next_intact() {
+        // After a gap, the history would be wrong. A frame that refers to an empty history fails, until the writer has begun a new one.
+        if std::mem::replace(&mut expected_at, frame.end) != frame.at {
+            history = History::default();
+        }
+        let Some((unpacked, _)) = history.unpack(reader.body(&frame)) else {
+            history = History::default();
+            continue;
+        };
+        let mut rest = unpacked.as_slice();
+        while let Some((lsn, record, after)) = split_record(rest) {
+            records.entry(lsn).or_insert_with(|| record.to_vec());
+            rest = after;
+        }
+    }
+}
+
+fn owner_of(state: &State) -> LogOwner {
+    LogOwner {
+        key: state.identity.key,
+        context: SigningContext {
+            cluster: state.identity.cluster,
+            configuration: state.identity.configuration,
+        },
+        wal: KnownWal {
+            incarnation: state.incarnation,
+            position: state.last,
+        },
+        is_accepted: state.accepted,
+        peers: state.peers.clone(),
+    }
+}
