@@ -18,7 +18,7 @@ use webpki::{EndEntityCert, Error, KeyUsage, anchor_from_trusted_cert};
 use x509_parser::parse_x509_certificate;
 use x509_parser::prelude::{X509Certificate, X509Name};
 
-use crate::identity::{Identity, Role, hex};
+use crate::identity::{ISSUER_WARNING_DAYS, Identity, Role, Validity, hex};
 use crate::printable::printable;
 
 const EXTENSIONS: &str = "Have it issued with the extensions of the signing request, as by `openssl x509 -req -copy_extensions copy`";
@@ -62,6 +62,17 @@ pub fn read_authorities(pem: &[u8]) -> Result<BTreeSet<Vec<u8>>, String> {
         }
     }
     Ok(all.iter().map(|der| der.to_vec()).collect())
+}
+
+/// Returns a warning for each root certificate of the policy that is near its end, or has expired.
+pub fn authority_warnings(policy: &Policy) -> impl Iterator<Item = String> {
+    policy.authorities.iter().filter_map(|der| {
+        let ending = Validity::of(der)?.ending(ISSUER_WARNING_DAYS)?;
+        Some(format!(
+            "the authority {} {ending}: change it while the members' certificates are valid. See `Changing the authority` in docs/operations.md",
+            subject_of(der)
+        ))
+    })
 }
 
 /// Returns the subject of an authority's certificate, and its SHA-256 fingerprint.
@@ -185,7 +196,7 @@ fn explain_issuer(title: &str, last: &X509Certificate<'_>, policy: &Policy) -> S
     }
 }
 
-fn subject_of(der: &[u8]) -> String {
+pub(crate) fn subject_of(der: &[u8]) -> String {
     let parsed = parse_x509_certificate(der);
     parsed.map_or("a damaged certificate".into(), |(_, it)| {
         shown(it.subject())

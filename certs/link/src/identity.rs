@@ -9,6 +9,7 @@ use std::time::{Duration, SystemTime};
 use data_encoding::HEXLOWER_PERMISSIVE;
 use ed25519_dalek::VerifyingKey;
 use ed25519_dalek::pkcs8::DecodePublicKey;
+use rustls::pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 /// Maximum length of a name in bytes, as for common names in X.509.
@@ -16,6 +17,8 @@ const NAME_BYTES_MAX: usize = 64;
 const DAY: Duration = Duration::from_secs(86_400);
 /// A certificate is near its end for this many days, but at most for the last third of its validity.
 const WARNING_DAYS: u32 = 30;
+/// Likewise for a root or an intermediate certificate. All members then need new ones, which takes longer.
+pub(crate) const ISSUER_WARNING_DAYS: u32 = 90;
 
 /// The role of a public key in the cluster file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -88,9 +91,25 @@ impl Identity {
         self
     }
 
+    /// Returns this identity with the validity of the certificate in its chain that ends first.
+    #[must_use]
+    pub(crate) fn limited_by(mut self, chain: &[CertificateDer<'_>]) -> Self {
+        for validity in chain.iter().filter_map(|der| Validity::of(der)) {
+            if validity.end < self.not_after {
+                self.not_before = validity.start;
+                self.not_after = validity.end;
+            }
+        }
+        self
+    }
+
     /// Returns words such as "expires within 3 days" if the certificate is near its end, or has expired.
     pub fn ending(&self) -> Option<String> {
-        ending(self.not_before, self.not_after)
+        let validity = Validity {
+            start: self.not_before,
+            end: self.not_after,
+        };
+        validity.ending(WARNING_DAYS)
     }
 
     /// Returns the key in lower-case hexadecimal, as in the cluster file.
@@ -140,14 +159,31 @@ pub fn is_usable_name(name: &str) -> bool {
             .all(|c| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-'))
 }
 
-/// Implements [`Identity::ending`] for any certificate.
-pub(crate) fn ending(not_before: SystemTime, not_after: SystemTime) -> Option<String> {
-    let Ok(left) = not_after.duration_since(SystemTime::now()) else {
-        return Some("has expired".into());
-    };
-    let validity = not_after.duration_since(not_before).ok()?;
-    (left < (DAY * WARNING_DAYS).min(validity / 3)).then(|| match left.as_secs() / DAY.as_secs() {
-        0 => "expires within a day".into(),
-        days => format!("expires within {} days", days + 1),
-    })
+/// The time in which a certificate is valid.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Validity {
+    start: SystemTime,
+    pub(crate) end: SystemTime,
+}
+
+impl Validity {
+    pub(crate) fn of(der: &[u8]) -> Option<Self> {
+        let (_, certificate) = X509Certificate::from_der(der).ok()?;
+        Some(Self {
+            start: certificate.validity().not_before.to_datetime().into(),
+            end: certificate.validity().not_after.to_datetime().into(),
+        })
+    }
+
+    /// Implements [`Identity::ending`] for any certificate, with this notice in days.
+    pub(crate) fn ending(self, notice: u32) -> Option<String> {
+        let Ok(left) = self.end.duration_since(SystemTime::now()) else {
+            return Some("has expired".into());
+        };
+        let whole = self.end.duration_since(self.start).ok()?;
+        (left < (DAY * notice).min(whole / 3)).then(|| match left.as_secs() / DAY.as_secs() {
+            0 => "expires within a day".into(),
+            days => format!("expires within {} days", days + 1),
+        })
+    }
 }

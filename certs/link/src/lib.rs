@@ -30,6 +30,7 @@ mod printable;
 mod reset;
 mod route;
 mod sockets;
+mod stall;
 mod tether;
 mod tls;
 pub mod toml_file;
@@ -37,7 +38,7 @@ pub mod traces;
 mod tunnel;
 pub mod xdg;
 
-pub use authority::{ChainError, describe_authority, read_authorities};
+pub use authority::{ChainError, authority_warnings, describe_authority, read_authorities};
 pub use dial::{Authenticated, ReplicaDialer};
 pub use files::{Download, Exchange, FileLink, PendingReply, ask_all};
 pub use frame::{FrameDecoder, FrameError};

@@ -14,6 +14,7 @@ use crate::frame::{FrameDecoder, FrameError};
 use crate::link_error::{CLOSE_CODE, LinkError};
 use crate::outbox::{FrameWriter, Receiver, outbox};
 use crate::route::Route;
+use crate::stall::stalled;
 use crate::tether::Tether;
 
 /// Maximum number of bytes to read from QUIC at once.
@@ -248,7 +249,8 @@ fn broken(closer: &Closer, error: FrameError) -> LinkError {
 }
 
 /// Writes the frames in the queue, until all writers are dropped or the link ends. Then drops the queue, so that senders notice
-/// the end. When all writers are dropped, the peer has five seconds to read the rest. After that, the link is closed.
+/// the end. When all writers are dropped, the peer has five seconds to read the rest. After that, the link is closed. So is
+/// a link whose frames do not get through.
 async fn write_until_end(stream: SendStream, queue: Receiver, closer: Closer) {
     let abandoned = async {
         queue.until_no_sender().await;
@@ -260,6 +262,7 @@ async fn write_until_end(stream: SendStream, queue: Receiver, closer: Closer) {
             closer.close("you have stopped reading");
         },
         _ended = closer.connection.closed() => {}
+        () = stalled(&closer.connection) => closer.close("the network between us drops large packets"),
         () = abandoned => closer.close("you did not read the last messages in time"),
     }
 }

@@ -8,6 +8,7 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf, absolute};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 use bts_core::ids::PublicKey;
 use ed25519_dalek::SigningKey;
@@ -17,7 +18,7 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer, PrivatePkcs8KeyDer};
 
 use crate::authority::{self, ChainError};
 use crate::cluster::Cluster;
-use crate::identity::{CertificateError, Identity, Role, ending};
+use crate::identity::{CertificateError, ISSUER_WARNING_DAYS, Identity, Role, Validity};
 
 /// Maximum size of a PEM file, in bytes.
 const PEM_BYTES_MAX: u64 = 1 << 20;
@@ -127,19 +128,32 @@ impl LocalIdentity {
 
     /// Returns a warning if the certificate, or one that has issued it, is near its end or has expired.
     pub fn expiry_warning(&self) -> Option<String> {
-        let of = |der: &CertificateDer<'_>| {
-            let (_, certificate) = x509_parser::parse_x509_certificate(der).ok()?;
-            let validity = certificate.validity();
-            ending(
-                validity.not_before.to_datetime().into(),
-                validity.not_after.to_datetime().into(),
-            )
+        let name = &self.identity.name;
+        let own = self
+            .identity
+            .ending()
+            .map(|ending| format!("the certificate of {name} {ending}"));
+        let of_issuer = |der: &CertificateDer<'_>| {
+            let ending = Validity::of(der)?.ending(ISSUER_WARNING_DAYS)?;
+            let subject = authority::subject_of(der);
+            Some(format!(
+                "the intermediate certificate {subject} of {name} {ending}"
+            ))
         };
-        let ending = self.chain.iter().find_map(of)?;
+        let fact = own.or_else(|| self.chain.iter().skip(1).find_map(of_issuer))?;
         Some(format!(
-            "the certificate of {} {ending}: have its signing request (.csr) signed again, and replace its file. No restart is needed",
-            self.identity.name
+            "{fact}: have the signing request (.csr) signed again, and replace the certificate's file. No restart is needed"
         ))
+    }
+
+    /// Returns the earliest end of the certificate, of its intermediate ones, and of the cluster's authorities.
+    pub fn first_expiry(&self, cluster: &Cluster) -> SystemTime {
+        let roots = cluster.configuration().policy().authorities.iter();
+        let all = roots
+            .map(|der| der.as_slice())
+            .chain(self.chain.iter().map(|der| der.as_ref()));
+        let ends = all.filter_map(Validity::of).map(|validity| validity.end);
+        ends.fold(self.identity.not_after, SystemTime::min)
     }
 
     /// Returns name and public key.

@@ -45,7 +45,7 @@ impl Members {
         let role = *self.roles.get(&key).ok_or(LinkError::NotListed(key))?;
         let member = holder.named(self.cluster.name_of(&key));
         authority::verify(self.cluster.configuration().policy(), chain, &member, role)?;
-        Ok(member)
+        Ok(member.limited_by(chain))
     }
 
     fn with(mut roles: BTreeMap<PublicKey, Role>, cluster: &Cluster) -> Self {

@@ -27,6 +27,7 @@ use rustls::{
 use crate::authority::provider;
 use crate::identity::Identity;
 use crate::local::LocalIdentity;
+use crate::stall::Recording;
 
 /// The application protocol (ALPN). It stays the same, because the greeting names the versions.
 const ALPN: &[u8] = b"bts/1";
@@ -127,6 +128,7 @@ fn transport(streams_from_peer: u32) -> TransportConfig {
         .crypto_buffer_size(HANDSHAKE_BYTES_MAX)
         .max_idle_timeout(Some(IdleTimeout::from(VarInt::from_u32(IDLE_TIMEOUT_MS))))
         .keep_alive_interval(Some(KEEP_ALIVE))
+        .congestion_controller_factory(Arc::new(Recording))
         .initial_rtt(INITIAL_RTT);
     transport
 }

@@ -278,3 +278,26 @@ async fn refusal(cluster: &Cluster, replica: &LocalIdentity, client: &LocalIdent
     let refused = try_link(cluster, replica, client).await;
     refused.expect_err("there is no link").to_string()
 }
+
+#[tokio::test]
+async fn admission_notes_when_an_intermediate_certificate_ends() {
+    let now = SystemTime::now();
+    let ending = Authority::valid_for("issuer", now - 900 * DAY..now + 20 * DAY - DAY / 2);
+    let chain = ending.issue(&key(CLIENT)) + &ending.pem();
+    let client = certified(&key(CLIENT), &chain).named("alice");
+    let warning = client.expiry_warning().expect("the intermediate ends");
+    assert!(
+        warning.contains("intermediate certificate \"CN=issuer\" of alice expires within 20 days"),
+        "{warning}"
+    );
+    assert!(client.first_expiry(&cluster("")) < now + 20 * DAY);
+    let (mut listener, address) = listen();
+    let _dialed = dial_in(&cluster(""), &client, address)
+        .await
+        .expect("a link");
+    let accepted = listener.accept().await.expect("a link");
+    assert_eq!(
+        accepted.identity.ending().as_deref(),
+        Some("expires within 20 days")
+    );
+}

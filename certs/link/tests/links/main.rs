@@ -6,4 +6,5 @@ mod common;
 mod flood;
 mod invitation;
 mod link;
+mod stall;
 mod tcp;

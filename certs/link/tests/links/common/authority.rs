@@ -12,7 +12,14 @@ pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
 
 impl Authority {
     pub(crate) fn new(name: &str) -> Self {
+        let now = SystemTime::now();
+        Self::valid_for(name, now - 3650 * DAY..now + 3650 * DAY)
+    }
+
+    pub(crate) fn valid_for(name: &str, validity: Range<SystemTime>) -> Self {
         let mut params = CertificateParams::default();
+        params.not_before = validity.start.into();
+        params.not_after = validity.end.into();
         params.distinguished_name.push(DnType::CommonName, name);
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         let key = KeyPair::generate().expect("a key");
