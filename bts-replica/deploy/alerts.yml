@@ -34,6 +34,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} is in the state {{ $labels.state }}. Its /readyz says what to do."
 
+      - alert: BtsDataDamaged
+        expr: bts_state{state="damaged"} == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "{{ $labels.instance }} has a damaged data directory. Do not restart it, and run `bts admin repair` with its name."
+
       - alert: BtsFilesLost
         expr: bts_files{state="lost"} > 0
         for: 2m

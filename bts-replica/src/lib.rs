@@ -42,6 +42,7 @@ mod reconfiguration;
 mod restore;
 mod run;
 mod run_error;
+mod scrub;
 mod session_registry;
 mod settings;
 mod shared;
@@ -52,7 +53,7 @@ mod writer;
 
 pub use files::{lie_about_files, restore_file};
 pub use liar::Liar;
-pub use reconfiguration::{create_data_dir, mark_restored};
+pub use reconfiguration::RestoredDir;
 pub use restore::replica;
 pub use run::{run, serve};
 pub use run_error::RunError;

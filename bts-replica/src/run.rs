@@ -23,6 +23,7 @@ use crate::monitor::{Monitor, Phase, serve_http};
 use crate::peers::keep_connected;
 use crate::reconfiguration::{DataDir, Handle, History, Instruction, LiveRecords, Reconfiguration};
 use crate::run_error::RunError;
+use crate::scrub::Scrub;
 use crate::session_registry::SessionRegistry;
 use crate::settings::{Durability, Settings};
 use crate::shared::Shared;
@@ -261,6 +262,7 @@ impl Process {
         let history = Arc::clone(&self.state.borrow().history);
         let mut settings = history.settings.clone();
         let opened = open_store(&mut settings, &history)?;
+        let scrub = self.start_scrub(&opened)?;
         let incarnation = opened.incarnation;
         let shared = Arc::new(Shared::new(settings, incarnation));
         log_identity(&shared, incarnation);
@@ -294,9 +296,16 @@ impl Process {
                     self.on_continued(*history);
                 }
                 Ok(Some(Instruction::Copy(copy))) => send_records(driver.machine(), Some(copy)),
+                Ok(Some(Instruction::Snapshot(copy))) if driver.is_damaged() => {
+                    match self.pause_in_memory(&mut driver, copy, instructions).await {
+                        Ok(Some(Instruction::Serve)) => {}
+                        other => break other,
+                    }
+                }
                 other => break other,
             }
         };
+        drop(scrub);
         self.state.send_modify(|state| state.running = None);
         self.enter(Phase::Stopping);
         let closed = match ended {
@@ -308,6 +317,43 @@ impl Process {
         };
         shared.stop.send_replace(true);
         closed
+    }
+
+    fn start_scrub(&self, opened: &Opened) -> Result<Option<Scrub>, RunError> {
+        let state = self.state.subscribe();
+        let history = move || Arc::clone(&state.borrow().history);
+        let scrub = opened.log.clone().map(|log| Scrub::start(log, history));
+        scrub.transpose().map_err(RunError::Process)
+    }
+
+    /// Stops a replica for a change, but keeps its state, because it could not replay its log if the replicas give up.
+    /// Returns the instruction that ends the pause. After `Serve`, the replica continues.
+    async fn pause_in_memory<M: StateMachine>(
+        &self,
+        driver: &mut Driver<M, impl FnMut(Start<'_>) -> Result<M, Unreplayable>>,
+        copy: oneshot::Sender<LiveRecords>,
+        instructions: &mut Instructions<'_, impl Future<Output = ()> + Unpin>,
+    ) -> Result<Option<Instruction>, RunError> {
+        let mut running = None;
+        self.state
+            .send_modify(|state| running = state.running.take());
+        self.enter(Phase::Waiting);
+        driver.suspend().await?;
+        send_records(driver.machine(), Some(copy));
+        loop {
+            match instructions.next().await? {
+                Some(Instruction::Continue(history, _)) => {
+                    driver.continue_in(&history.settings.cluster);
+                    self.on_continued(*history);
+                }
+                Some(Instruction::Serve) => {
+                    driver.resume();
+                    self.state.send_modify(|state| state.running = running);
+                    return Ok(Some(Instruction::Serve));
+                }
+                other => return Ok(other),
+            }
+        }
     }
 }
 
@@ -355,6 +401,7 @@ fn open_store(settings: &mut Settings, history: &History) -> Result<Opened, Stor
         }
         return Ok(Opened {
             store: Box::new(MemoryStore::default()),
+            log: None,
             incarnation: Incarnation(rand::random()),
             peers: Peers::new(),
             is_accepted: false,
@@ -377,6 +424,7 @@ fn open_store(settings: &mut Settings, history: &History) -> Result<Opened, Stor
     settings.limits.stored_bytes_per_client = capacity.quota_bytes;
     settings.limits.store_bytes = capacity.store_bytes;
     Ok(Opened {
+        log: Some(store.durable_log()),
         incarnation: store.incarnation(),
         peers: store.peers().clone(),
         is_accepted: store.is_accepted(),

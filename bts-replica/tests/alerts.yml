@@ -23,6 +23,7 @@ tests:
       - { series: 'bts_state{job="bts", instance="c", state="stuck"}', values: 1x20 }
       - { series: 'bts_state{job="bts", instance="d", state="disk_reserve"}', values: 1x20 }
       - { series: 'bts_state{job="bts", instance="e", state="no_quorum"}', values: 0x20 }
+      - { series: 'bts_state{job="bts", instance="f", state="damaged"}', values: 0x19 1 }
     promql_expr_test:
       - expr: count by (alertname, instance, peer) (ALERTS{alertstate="firing"})
         eval_time: 20m
@@ -31,6 +32,7 @@ tests:
           - { labels: '{alertname="BtsChangeStalled", instance="b"}', value: 1 }
           - { labels: '{alertname="BtsReplicaBroken", instance="c"}', value: 1 }
           - { labels: '{alertname="BtsDiskFull", instance="d"}', value: 1 }
+          - { labels: '{alertname="BtsDataDamaged", instance="f"}', value: 1 }
 
   - name: a replica on standby need not be ready
     interval: 1m

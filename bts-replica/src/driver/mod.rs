@@ -32,7 +32,7 @@ use crate::handshake::WalPositions;
 use crate::monitor::Monitor;
 use crate::shared::{Arrival, Connection, ConnectionId, PositionsRequest, STOPPED, Shared};
 use crate::state_machine::{MachineFactory, Start, StateMachine};
-use crate::store::StoreError;
+use crate::store::{DurableLog, StoreError};
 use crate::writer::Writer;
 
 use observing::Observations;
@@ -57,7 +57,10 @@ pub(crate) struct Driver<M, F> {
     machine: M,
     supervisor: Supervisor<PositionsRequest>,
     writer: Writer,
+    log: Option<Arc<DurableLog>>,
+    /// Time 0 of the machine. A suspension moves it.
     started: Instant,
+    suspended_at: Option<Instant>,
     /// The earliest time for the next tick.
     next_tick: Instant,
     /// The last value of [`Input::Behind`].
@@ -99,7 +102,9 @@ where
             factory,
             machine,
             supervisor: Supervisor::new(size, opened.peers, opened.is_accepted, position),
+            log: opened.log,
             started,
+            suspended_at: None,
             next_tick: started,
             behind: Span::default(),
             clock: Box::new(move || started.elapsed()),
@@ -150,11 +155,7 @@ where
     /// the previous generation. No later message leaves on a connection of that generation, so a backup has one instant (R-9.12).
     pub(crate) fn continue_in(&mut self, next: &Cluster) {
         self.disconnect_clients(STOPPED);
-        for peer in self.peers.keys().copied().collect::<Vec<_>>() {
-            if let Some(connection) = self.drop_peer(peer) {
-                connection.closer.close(STOPPED);
-            }
-        }
+        self.disconnect_peers();
         self.factory.options.configuration = Arc::clone(next.configuration());
         self.handle(Input::Reconfigured(Arc::clone(next.configuration())));
         let handshake = &self.shared.handshake;
@@ -274,6 +275,14 @@ where
         }
     }
 
+    fn disconnect_peers(&mut self) {
+        for peer in self.peers.keys().copied().collect::<Vec<_>>() {
+            if let Some(connection) = self.drop_peer(peer) {
+                connection.closer.close(STOPPED);
+            }
+        }
+    }
+
     fn on_peer_opened(&mut self, peer: ReplicaId, connection: Connection, stream_next: u64) {
         if let Some(old) = self.drop_peer(peer) {
             old.closer.close("you have opened a newer connection");
@@ -356,7 +365,7 @@ where
                 Action::Refuse => {
                     tracing::error!(
                         "THIS REPLICA HAS LOST RECORDS: {} peers say that its write-ahead log is missing or an older copy. It \
-                         may have lost votes, so it no longer votes or serves clients. See `When a replica has lost records` in \
+                         may have lost votes, so it no longer votes or serves clients. See `Repairing disks` in \
                          docs/operations.md",
                         self.shared.configuration().size().weak_quorum()
                     );
@@ -497,7 +506,8 @@ where
     }
 
     fn now(&self) -> Time {
-        let micros = self.started.elapsed().as_micros();
+        let now = self.suspended_at.unwrap_or_else(Instant::now);
+        let micros = (now - self.started).as_micros();
         Time::from_micros(u64::try_from(micros).unwrap_or(u64::MAX))
     }
 

@@ -189,6 +189,7 @@ where
             peers: self.peers.keys().copied().collect(),
             clock_errors_ms: self.peers.keys().filter_map(clock_error).collect(),
             clients: self.shared.registry.warnings(is_shown),
+            is_damaged: self.is_damaged(),
             disk: self.supervisor.disk_state().clone(),
             writing_for: writing_for.unwrap_or_default(),
             usage: self.observed.usage,

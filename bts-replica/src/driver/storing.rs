@@ -1,5 +1,7 @@
 //! Runs the supervisor's jobs on the store, and restores the machine from the store.
 
+use std::sync::Arc;
+
 use bts_core::ids::Incarnation;
 use bts_core::keeper;
 use bts_core::peer_wals::Peers;
@@ -10,8 +12,9 @@ use tokio::time::Instant;
 
 use super::Driver;
 use crate::monitor::Phase;
+use crate::shared::STOPPED;
 use crate::state_machine::{Start, StateMachine};
-use crate::store::{Store, StoreError};
+use crate::store::{DurableLog, Store, StoreError};
 use crate::writer::{Done, Writer};
 
 /// How often the replica stores how far the write-ahead logs of its peers are durable. This needs no timer, because anti-entropy
@@ -21,6 +24,8 @@ const SAVE_PEERS_INTERVAL: Span = Span::from_millis(1000);
 /// An open store, and the metadata that it contains besides records.
 pub(crate) struct Opened {
     pub(crate) store: Box<dyn Store>,
+    /// `None` if the store has no disk.
+    pub(crate) log: Option<Arc<DurableLog>>,
     pub(crate) incarnation: Incarnation,
     pub(crate) peers: Peers,
     /// Whether enough peers have accepted the write-ahead log in an earlier run.
@@ -96,14 +101,41 @@ where
         Ok(())
     }
 
-    /// Writes the remaining records, and closes the store. Returns the stopped machine.
-    pub(crate) async fn close(mut self) -> Result<M, StoreError> {
+    /// Returns whether damage was found that would keep the replica from starting again.
+    pub(crate) fn is_damaged(&self) -> bool {
+        self.log.as_ref().is_some_and(|log| log.is_damaged())
+    }
+
+    /// Ends all connections, writes the remaining records, and stops the clock. The caller must not run the driver until it has
+    /// called [`Self::resume`]. To its peers, the replica then looks like one that was cut off.
+    pub(crate) async fn suspend(&mut self) -> Result<(), StoreError> {
+        self.disconnect_clients(STOPPED);
+        self.disconnect_peers();
+        self.finish_writing().await?;
+        self.suspended_at = Some(Instant::now());
+        Ok(())
+    }
+
+    pub(crate) fn resume(&mut self) {
+        if let Some(suspended_at) = self.suspended_at.take() {
+            self.started += suspended_at.elapsed();
+        }
+        self.observed.monitor.end_pause(self.observed.usage.bytes);
+    }
+
+    async fn finish_writing(&mut self) -> Result<(), StoreError> {
         self.start_job();
         while self.supervisor.is_busy() {
             let done = self.writer.done().await;
             self.on_done(done)?;
             self.start_job();
         }
+        Ok(())
+    }
+
+    /// Writes the remaining records, and closes the store. Returns the stopped machine.
+    pub(crate) async fn close(mut self) -> Result<M, StoreError> {
+        self.finish_writing().await?;
         if let Some(store) = self.writer.end().await {
             store.close()?;
         }

@@ -13,7 +13,7 @@ use bts_core::file::{
 use bts_core::hash::Digest;
 use bts_core::keeper::{Disk, Held, Listed, Listing};
 
-use crate::store::{StoreError, io_error, sync_dir};
+use crate::store::{StoreError, evict, io_error, sync_dir};
 
 /// The name of the directory within the data directory.
 const DIRECTORY: &str = "files";
@@ -64,6 +64,11 @@ impl Directory {
 
     pub(super) fn sync(&self) -> io::Result<()> {
         if_found(sync_dir(&self.0)).map(drop)
+    }
+
+    /// Makes the next reads of a file go to the disk.
+    pub(super) fn evict(&self, name: &Digest) {
+        File::open(self.whole(name)).iter().for_each(evict);
     }
 
     /// Turns a file into a part, unless all its blocks are right. The blocks after a wrong one stay, because a peer may need them.

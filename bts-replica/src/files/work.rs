@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bts_core::file::{Chain, FileRef, FileRefusal, FileReply, Lacking};
+use bts_core::file::{BLOCK_BYTES, Chain, FileRef, FileRefusal, FileReply, Lacking};
 use bts_core::ids::PublicKey;
 use bts_core::keeper::{Action, Disk, Input, Job};
 use bts_link::{Download, FileLink};
@@ -14,13 +14,11 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::disk::Directory;
 use super::{Files, audit};
+use crate::scrub;
 
-/// The pause after an audit and after a scrub: at least this time, and this many times as long as it took.
-const AUDIT_PAUSE: (Duration, u32) = (Duration::from_secs(2), 100);
-const SCRUB_PAUSE: (Duration, u32) = (Duration::from_secs(60), 50);
-const SCRUB_PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
-/// The scrub reads this many blocks at once, and then pauses for this time. That makes at most 16 MiB a second.
-const SCRUB_STEP: (u64, Duration) = (16, Duration::from_millis(63));
+/// The pause after an audit: this many times as long as it took, within these bounds.
+const AUDIT_PAUSE: (u32, Duration, Duration) =
+    (100, Duration::from_secs(2), Duration::from_secs(60));
 /// After this time, a fetch ends, so that the next one uses the newest configuration.
 const FETCH_TIME: Duration = Duration::from_secs(10);
 /// How long a replica waits for all peers before it calls a file lost.
@@ -164,7 +162,7 @@ impl Files {
     async fn keep_auditing(self: &Arc<Self>) {
         let mut took = Duration::ZERO;
         loop {
-            sleep((took * AUDIT_PAUSE.1).clamp(AUDIT_PAUSE.0, SCRUB_PAUSE.0)).await;
+            sleep((took * AUDIT_PAUSE.0).clamp(AUDIT_PAUSE.1, AUDIT_PAUSE.2)).await;
             let began = self.now();
             let history = self.history();
             match self.on_disk(move |disk| audit(disk, &history)).await {
@@ -176,7 +174,7 @@ impl Files {
     }
 
     async fn keep_scrubbing(self: &Arc<Self>) {
-        let mut pause = AUDIT_PAUSE.0;
+        let mut pause = AUDIT_PAUSE.1;
         loop {
             sleep(pause).await;
             let began = Instant::now();
@@ -187,14 +185,15 @@ impl Files {
             }
             // The keeper knows no file until the replica serves.
             if has_files {
-                pause = (began.elapsed() * SCRUB_PAUSE.1).clamp(SCRUB_PAUSE.0, SCRUB_PAUSE_MAX);
+                pause = scrub::pause_after(began.elapsed());
             }
         }
     }
 
     async fn scrub(self: &Arc<Self>, file: FileRef) {
-        let (step, pause) = SCRUB_STEP;
+        let (step, pause) = (scrub::STEP.0 / BLOCK_BYTES as u64, scrub::STEP.1);
         let name = file.name();
+        self.on_disk(move |disk| disk.evict(&name)).await;
         for first in (0..file.root.blocks()).step_by(step as usize) {
             let file = file.clone();
             let mut blocks = first..file.root.blocks().min(first + step);

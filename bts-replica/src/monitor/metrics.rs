@@ -48,8 +48,12 @@ impl Metrics<'_> {
             let seconds = ConstCounter::new(time.tv_sec as f64 + time.tv_nsec as f64 / 1e9);
             self.one("process_cpu_seconds", "CPU time of all threads", &seconds)?;
         }
-        let help = "When the certificate of this replica expires, in Unix time";
-        let expiry = monitor.host.borrow().identity.identity().not_after;
+        let help = "When the certificate of this replica, an intermediate one or an authority first expires, in Unix time";
+        let expiry = monitor
+            .host
+            .borrow()
+            .identity
+            .first_expiry(&monitor.status().cluster);
         let expiry = expiry
             .duration_since(UNIX_EPOCH)
             .unwrap_or_default()

@@ -63,8 +63,11 @@ impl Monitor {
     pub(crate) fn unlogged_problems(&self) -> Vec<String> {
         let status = self.status();
         let (state, warnings) = self.health(&status, true);
-        let of_disk = matches!(state, State::DiskStalled | State::DiskFailing)
-            .then(|| state.describe(status.name()).1);
+        let of_disk = matches!(
+            state,
+            State::Damaged | State::DiskStalled | State::DiskFailing
+        )
+        .then(|| state.describe(status.name()).1);
         of_disk
             .into_iter()
             .chain(warnings.into_iter().map(|(_, text)| text))

@@ -43,6 +43,8 @@ pub(crate) struct Sample {
     /// By how much the clocks of connected peers differ from that of this replica.
     pub(crate) clock_errors_ms: Vec<u64>,
     pub(crate) clients: Vec<ClientWarning>,
+    /// Whether the data directory has damage.
+    pub(crate) is_damaged: bool,
     pub(crate) disk: DiskState,
     /// For how long the store has been writing the current batch.
     pub(crate) writing_for: Duration,
@@ -73,6 +75,7 @@ pub(super) enum State {
     Stopping,
     Stuck,
     LostRecords,
+    Damaged,
     DiskStalled,
     DiskFailing,
     DiskFull,
@@ -138,6 +141,7 @@ impl Sample {
         let conditions = [
             (self.at.elapsed() > STUCK_AFTER, State::Stuck),
             (self.wal == WalVerdict::Rejected, State::LostRecords),
+            (self.is_damaged, State::Damaged),
             (
                 self.writing_for.max(probing_for) > STALLED_AFTER,
                 State::DiskStalled,
@@ -156,7 +160,7 @@ impl Sample {
 }
 
 impl State {
-    pub(super) const ALL: [Self; 15] = [
+    pub(super) const ALL: [Self; 16] = [
         Self::Ready,
         Self::Starting,
         Self::Standby,
@@ -164,6 +168,7 @@ impl State {
         Self::Stopping,
         Self::Stuck,
         Self::LostRecords,
+        Self::Damaged,
         Self::DiskStalled,
         Self::DiskFailing,
         Self::DiskFull,
@@ -199,6 +204,12 @@ impl State {
                 "the main loop has not run for 10 seconds: restart this replica",
             ),
             Self::LostRecords => return ("lost_records", wal_rejected(name)),
+            Self::Damaged => {
+                let text = format!(
+                    "this replica serves, but its data directory is damaged: do not restart it, and run `bts admin repair {name}`"
+                );
+                return ("damaged", text);
+            }
             Self::DiskStalled => (
                 "disk_stalled",
                 "a write has not finished within 5 seconds: check the disk, and stop no other replica",
@@ -250,6 +261,7 @@ mod tests {
                 peers: Vec::new(),
                 clock_errors_ms: Vec::new(),
                 clients: Vec::new(),
+                is_damaged: false,
                 disk,
                 writing_for: Duration::from_secs(seconds),
                 usage: Usage::default(),

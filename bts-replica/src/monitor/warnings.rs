@@ -6,6 +6,7 @@ use bts_core::limits::{CLOCK_TOLERANCE_MS, NEAR_LIMIT_PERCENT};
 use bts_core::message::NearLimit;
 use bts_core::reconfiguration::StopReport;
 use bts_core::replica::DiskState;
+use bts_link::authority_warnings;
 use bts_link::cluster::Cluster;
 
 use super::status::{Phase, Status};
@@ -15,6 +16,7 @@ use crate::session_registry::ClientWarning;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Warning {
     Certificate,
+    Authority,
     Clock,
     DiskFilling,
     TooLargeForChange,
@@ -26,8 +28,9 @@ pub(super) enum Warning {
 }
 
 impl Warning {
-    pub(super) const ALL: [Self; 9] = [
+    pub(super) const ALL: [Self; 10] = [
         Self::Certificate,
+        Self::Authority,
         Self::Clock,
         Self::DiskFilling,
         Self::TooLargeForChange,
@@ -41,6 +44,7 @@ impl Warning {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Certificate => "certificate",
+            Self::Authority => "authority",
             Self::Clock => "clock",
             Self::DiskFilling => "disk_filling",
             Self::TooLargeForChange => "too_large_for_change",
@@ -62,10 +66,12 @@ pub(super) fn of(status: &Status, host: &Host, with_names: bool) -> Vec<(Warning
         .map(|error| format!("{error}. Repair the file before you restart this replica"));
     let texts = expiry.into_iter().chain(unusable);
     let mut warnings = Vec::from_iter(texts.map(|text| (Warning::Certificate, text)));
+    let configuration = status.cluster.configuration();
+    let of_roots = authority_warnings(configuration.policy());
+    warnings.extend(of_roots.map(|text| (Warning::Authority, text)));
     let Phase::Running(sample) = &status.phase else {
         return warnings;
     };
-    let configuration = status.cluster.configuration();
     let mut warn = |warning, text: &str| warnings.push((warning, text.to_owned()));
     // `f` peers may lie about their clocks.
     let differing = sample
@@ -163,7 +169,7 @@ fn describe_client(warning: &ClientWarning, policy: &Policy) -> (Warning, String
         ClientWarning::Certificate(identity) => {
             let (name, ending) = (&identity.name, identity.ending().unwrap_or_default());
             let text = format!(
-                "client {name} last connected with a certificate that {ending}: renew it, and connect once with the new one"
+                "client {name} last connected with a certificate, or an intermediate one, that {ending}: renew it, and connect once with the new one"
             );
             (Warning::ClientCertificate, text)
         }

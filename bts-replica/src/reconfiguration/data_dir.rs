@@ -6,7 +6,7 @@
 //! | `generation-N` | the store that began in generation N. Its name is `generation.new` until it is complete |
 //! | `changes` | the transitions, and the archives of the last reconfiguration and backup |
 //! | `files` | the large values of clients |
-//! | `restored` | the number of the configuration for which `bts restore` has created the directory, if it has |
+//! | `restored` | the number of the configuration for which `bts restore` has created the directory, if it has; `unfinished` until then |
 //! | `version` | the version of all this data |
 
 use std::cell::{OnceCell, RefCell};
@@ -17,23 +17,25 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bts_core::codec;
-use bts_core::configuration::Configuration;
+use bts_core::configuration::{Configuration, Genesis};
 use bts_core::hash::{Digest, FileId};
 use bts_core::reconfiguration::{
-    FileName, FileOp, Files, Manifest, Stored, Transition, Unreadable, read_initial_state,
-    write_snapshot,
+    FileName, FileOp, Files, Manifest, Stored, Transition, Transitions, Unreadable,
+    read_initial_state, write_snapshot,
 };
 use bts_core::replica::Record;
 
 use crate::settings::Settings;
 use crate::store::{
-    DiskStore, LockedDir, StoreError, StoreIdentity, StoreLimit, delete_files, free_bytes,
-    io_error, release_ballast, sync_dir,
+    DiskStore, LockedDir, Pace, StoreError, StoreIdentity, StoreLimit, check_version, delete_files,
+    free_bytes, io_error, is_of_file_system, is_unreadable, read_past_cache, release_ballast,
+    sync_dir, write_version, write_whole,
 };
 
 const STORE_PREFIX: &str = "generation-";
 const TRANSITION_PREFIX: &str = "transition-";
 const RESTORED: &str = "restored";
+const UNFINISHED: &str = "unfinished";
 /// Archives leave this much of the disk free, so that the replica can still store its votes.
 const RESERVE_BYTES: u64 = 4 << 20;
 
@@ -86,7 +88,7 @@ impl Files for Archives<'_> {
         match bytes.ok_or(Unreadable(file))? {
             Ok(bytes) if FileId::of(&bytes) == file => return Ok(bytes),
             // Other errors, such as too many open files, may pass. This may be the only copy.
-            Err(error) if !is_damage(&error) => {
+            Err(error) if !is_unreadable(&error) => {
                 tracing::error!("cannot read {}: {error}", path.display())
             }
             Ok(_) | Err(_) => {
@@ -147,6 +149,10 @@ impl DataDir {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
             read => read.map_err(io_error(&path, "read"))?,
         };
+        if text.trim() == UNFINISHED {
+            let why = "a restore into this directory has not finished: run `bts restore` again";
+            return Err(StoreError::Other(format!("{}: {why}", self.0.display())));
+        }
         let what = "it holds no number".into();
         text.trim()
             .parse()
@@ -180,6 +186,62 @@ impl DataDir {
     ) -> Result<impl Iterator<Item = Result<Transition, StoreError>>, StoreError> {
         let numbers = numbers_in(&self.changes(), TRANSITION_PREFIX)?.into_iter();
         Ok(numbers.map(|number| self.read(FileName::Transition(number))))
+    }
+
+    /// Reads what a restart needs besides the store, and the initial state, which peers may need. Returns early without an error if
+    /// `pace` says so.
+    pub(super) fn verify(
+        &self,
+        transitions: &Transitions,
+        genesis: Option<Genesis>,
+        pace: Pace<'_>,
+    ) -> Result<(), StoreError> {
+        check_version(&self.0)?;
+        self.restored_configuration()?;
+        self.stored()?;
+        for transition in transitions.iter() {
+            self.read::<Transition>(FileName::Transition(transition.generation))?;
+        }
+        let Some(genesis) = genesis else {
+            return Ok(());
+        };
+        for chunk in Manifest::parse(&self.verify_archived(genesis.state)?).all() {
+            self.verify_archived(chunk)?;
+            if pace(chunk.length).is_break() {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes the damaged files again that a new store does not replace. Those of the ended generation are deleted instead.
+    pub(super) fn mend(&self, transitions: &Transitions) -> Result<(), StoreError> {
+        if check_version(&self.0).is_err() {
+            write_version(&self.0)?;
+        }
+        if self.restored_configuration().is_err() {
+            let path = self.0.join(RESTORED);
+            fs::remove_file(&path).map_err(io_error(&path, "delete"))?;
+        }
+        let numbers = numbers_in(&self.changes(), TRANSITION_PREFIX)?.into_iter();
+        for name in numbers
+            .map(FileName::Transition)
+            .chain([FileName::Status, FileName::Resumption])
+        {
+            if self
+                .read_checked(name)
+                .is_err_and(|error| error.is_damage())
+            {
+                self.apply(&FileOp::Delete(name))?;
+            }
+        }
+        for transition in transitions.iter() {
+            let name = FileName::Transition(transition.generation);
+            if !self.path(name).exists() {
+                self.apply(&FileOp::Write(name, codec::encode(transition)))?;
+            }
+        }
+        Ok(())
     }
 
     /// Executes a file operation, and makes it durable.
@@ -305,14 +367,44 @@ impl DataDir {
     }
 
     fn read<T: codec::Payload>(&self, name: FileName) -> Result<T, StoreError> {
-        let path = self.path(name);
-        let bytes = fs::read(&path).map_err(io_error(&path, "read"))?;
+        codec::decode_peer(&self.read_checked(name)?).map_err(|_| self.damaged(name))
+    }
+
+    /// Reads a file that ends with its checksum.
+    fn read_checked(&self, name: FileName) -> Result<Vec<u8>, StoreError> {
+        let bytes = self.read_bytes(name)?;
         let intact = bytes
             .split_last_chunk()
             .filter(|(body, hash)| FileId::of(body).hash.0 == **hash);
-        let value = intact.and_then(|(body, _)| codec::decode_peer(body).ok());
-        let what = "it was changed after the replica had written it".into();
-        value.ok_or(StoreError::Damaged { path, what })
+        intact
+            .map(|(body, _)| body.to_vec())
+            .ok_or_else(|| self.damaged(name))
+    }
+
+    /// Reads a manifest or a chunk. Deletes a damaged one, which would count as stored if the next initial state has it too.
+    fn verify_archived(&self, file: FileId) -> Result<Vec<u8>, StoreError> {
+        let name = FileName::Records(file.hash);
+        let error = match self.read_bytes(name) {
+            Ok(bytes) if FileId::of(&bytes) == file => return Ok(bytes),
+            Ok(_) => self.damaged(name),
+            Err(error) => error,
+        };
+        if error.is_damage() {
+            Archives::new(self).delete(file);
+        }
+        Err(error)
+    }
+
+    fn read_bytes(&self, name: FileName) -> Result<Vec<u8>, StoreError> {
+        let path = self.path(name);
+        read_past_cache(&path).map_err(io_error(&path, "read"))
+    }
+
+    fn damaged(&self, name: FileName) -> StoreError {
+        StoreError::Damaged {
+            path: self.path(name),
+            what: "it was changed after the replica had written it".into(),
+        }
     }
 
     fn path(&self, name: FileName) -> PathBuf {
@@ -324,31 +416,65 @@ impl DataDir {
     }
 }
 
-/// Creates a data directory with the archives that `fill` writes. A replica that starts with it has them, and passes them on to
-/// its peers. Fails if the directory exists and is not empty.
-pub fn create_data_dir<T>(
-    path: &Path,
-    fill: impl FnOnce(&dyn Files) -> T,
-) -> Result<T, StoreError> {
-    if !names_in(path)?.is_empty() {
-        let why = "it is not empty: move it away, or name another directory";
-        return Err(StoreError::Other(format!("{}: {why}", path.display())));
-    }
-    let _lock = LockedDir::for_process(path)?;
-    DataDir(path.to_owned()).with_archives(|files| Ok(fill(files)))
+/// A data directory that a restore fills. No replica starts with it before [`finish`](Self::finish), even if the process is killed.
+#[derive(Debug)]
+pub struct RestoredDir {
+    dir: DataDir,
+    _lock: LockedDir,
 }
 
-/// Ties a new data directory to a restored configuration. A replica then refuses to use it with an earlier cluster file, which may
-/// admit excluded members.
-pub fn mark_restored(dir: &Path, configuration: &Configuration) -> Result<(), StoreError> {
-    let path = dir.join(RESTORED);
-    let write = || {
-        let mut file = File::create_new(&path)?;
-        writeln!(file, "{}", configuration.number())?;
-        file.sync_all()?;
-        sync_dir(dir)
-    };
-    write().map_err(io_error(&path, "write"))
+impl RestoredDir {
+    /// Creates the directory. Fails unless it is missing or empty, or an earlier restore has left it unfinished.
+    pub fn create(path: &Path) -> Result<Self, StoreError> {
+        let mark = fs::read_to_string(path.join(RESTORED)).unwrap_or_default();
+        let is_empty = names_in(path)?.iter().all(|name| is_of_file_system(name));
+        if !is_empty && mark.trim() != UNFINISHED {
+            let why = "it is not empty: move its contents away, or name another directory";
+            return Err(StoreError::Other(format!("{}: {why}", path.display())));
+        }
+        let restored = Self {
+            _lock: LockedDir::for_process(path)?,
+            dir: DataDir(path.to_owned()),
+        };
+        restored.mark(UNFINISHED)?;
+        restored.delete(|path| path.is_dir())?;
+        Ok(restored)
+    }
+
+    /// Stores the archives that `fill` writes. The replica passes them on to its peers.
+    pub fn add_archives<T>(&self, fill: impl FnOnce(&dyn Files) -> T) -> Result<T, StoreError> {
+        self.dir.with_archives(|files| Ok(fill(files)))
+    }
+
+    /// Ties the directory to a restored configuration. A replica then refuses to use it with an earlier cluster file, which may
+    /// admit excluded members.
+    pub fn finish(&self, configuration: &Configuration) -> Result<(), StoreError> {
+        self.mark(&configuration.number().to_string())
+    }
+
+    /// Deletes all that the restore has written. The directory itself stays, because it may be a mount point.
+    pub fn discard(self) -> Result<(), StoreError> {
+        self.delete(|path| path.is_dir())?;
+        self.delete(|_| true)
+    }
+
+    fn mark(&self, text: &str) -> Result<(), StoreError> {
+        let path = self.dir.0.join(RESTORED);
+        let written = write_whole(&path, format!("{text}\n").as_bytes());
+        let synced = written.and_then(|()| sync_dir(&self.dir.0));
+        synced.map_err(io_error(&path, "write"))
+    }
+
+    fn delete(&self, is_chosen: impl Fn(&Path) -> bool) -> Result<(), StoreError> {
+        for name in names_in(&self.dir.0)? {
+            let path = self.dir.0.join(&name);
+            if !is_of_file_system(&name) && is_chosen(&path) {
+                let deleted = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
+                deleted.map_err(io_error(&path, "delete"))?;
+            }
+        }
+        Ok(())
+    }
 }
 
 /// Creates a store with the initial state of a configuration.
@@ -368,11 +494,6 @@ impl From<Unreadable> for StoreError {
             "{unreadable}: restart the replica, so that it fetches the file again"
         ))
     }
-}
-
-/// Returns whether the disk cannot deliver the bytes of a file (`EIO`).
-fn is_damage(error: &io::Error) -> bool {
-    cfg!(unix) && error.raw_os_error() == Some(5)
 }
 
 fn remove_dir(dir: &Path) -> Result<(), StoreError> {

@@ -1,6 +1,7 @@
 //! The current configuration of a replica, and the transitions that have led to it.
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,7 +11,7 @@ use bts_link::cluster::{Cluster, ReplicaInfo};
 
 use super::data_dir::DataDir;
 use crate::settings::{Durability, Settings};
-use crate::store::{Division, Sizes, StoreError, free_bytes, sizes};
+use crate::store::{Division, Pace, Sizes, StoreError, free_bytes, sizes};
 
 #[derive(Clone, Debug)]
 pub(crate) struct History {
@@ -56,10 +57,22 @@ impl History {
             }
             history.add(transition);
         }
-        if history.settings.cluster.configuration().number() < dir.restored_configuration()? {
+        let number = history.settings.cluster.configuration().number();
+        let restored = dir.restored_configuration()?;
+        if number < restored {
             return Err(wrong(
                 "the cluster file is older than the restore: use the file that `bts restore` has written",
             ));
+        }
+        // No peer has the restored state yet, so the cluster would wait for it forever.
+        if number == restored
+            && stored.newest_store < history.store_number()
+            && let Err(error) = history.verify_stored(&mut |_| ControlFlow::Continue(()))
+        {
+            let damage = error.without_advice();
+            return Err(wrong(&format!(
+                "the restored data is incomplete, so copy or restore it again: {damage}"
+            )));
         }
         match stored.newest_store > history.store_number() {
             true => Err(wrong(
@@ -85,6 +98,13 @@ impl History {
             Durability::Sync(dir) => Some(DataDir(dir.clone())),
             Durability::Memory => None,
         }
+    }
+
+    /// Checks that the data directory still has the transitions and the initial state. Blocks.
+    pub(crate) fn verify_stored(&self, pace: Pace<'_>) -> Result<(), StoreError> {
+        let genesis = self.settings.cluster.configuration().genesis();
+        let verify = |dir: DataDir| dir.verify(&self.transitions, genesis, pace);
+        self.dir().map_or(Ok(()), verify)
     }
 
     /// Measures the store of the current configuration. Returns `None` if there is none.

@@ -8,8 +8,8 @@ mod pollers;
 mod thread;
 mod throttle;
 
+pub use data_dir::RestoredDir;
 pub(crate) use data_dir::{DataDir, LiveRecords};
-pub use data_dir::{create_data_dir, mark_restored};
 pub(crate) use handle::Handle;
 pub(crate) use history::History;
 pub(crate) use thread::{Instruction, Reconfiguration};

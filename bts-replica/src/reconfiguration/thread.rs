@@ -36,7 +36,8 @@ pub(crate) enum Instruction {
     Serve,
     /// Stops the replica if it runs, and closes its store. The sender is dropped when this is done.
     Stop(oneshot::Sender<()>),
-    /// Like `Stop`, and sends the live records of the replica. The sender is dropped if this fails.
+    /// Like `Stop`, and sends the live records of the replica. The sender is dropped if this fails. A replica with a damaged data directory
+    /// only pauses.
     Snapshot(oneshot::Sender<LiveRecords>),
     /// Sends the live records of the running replica, which continues.
     Copy(oneshot::Sender<LiveRecords>),
@@ -233,6 +234,9 @@ impl ReconfigurerThread {
             Action::Start => {
                 let (owner, next) = (owner(), settings.cluster.configuration());
                 self.pollers.clear();
+                retry(&self.instructions, || {
+                    self.dir.mend(&self.history.transitions)
+                })?;
                 retry(&self.instructions, || self.dir.create_store(next, &owner))?;
                 self.instruct(Instruction::Serve)?;
             }
@@ -309,6 +313,11 @@ impl ReconfigurerThread {
     }
 
     fn enter(&mut self, transition: &Transition) -> Result<(), Shutdown> {
+        let genesis = self.history.settings.cluster.configuration().genesis();
+        if transition.successor.is_light() && transition.ended == genesis {
+            // The replica has stopped already, and keeps its state.
+            return self.continue_after(transition, false).map(drop);
+        }
         self.stop_replica()?;
         self.pollers.clear();
         self.history.add(transition);

@@ -5,7 +5,7 @@
 //! batch loses nothing.
 
 use super::StoreError;
-use super::compression::History;
+use super::compression;
 use super::directory::OpenFile;
 use super::format::{
     self, CompleteFile, FrameHash, Kind, SEGMENT_BYTES, SegmentId, State, split_record,
@@ -33,7 +33,7 @@ pub(super) struct Compaction {
     sources: Vec<CompleteFile>,
     /// The index of the old file that is being read, and its reader.
     source: usize,
-    reader: Option<(FrameReader, History)>,
+    reader: Option<FrameReader>,
     output: Option<Output>,
     done: Vec<(CompleteFile, LiveRecords)>,
 }
@@ -45,7 +45,6 @@ struct Output {
     blob: Box<dyn OpenFile>,
     /// The records of the next frame.
     pending: Vec<u8>,
-    history: History,
     end: u64,
     /// The bytes that compression has saved.
     saved: u64,
@@ -116,9 +115,9 @@ impl Compaction {
             return Ok(None);
         };
         let (file, end) = (*file, *end);
-        let (mut reader, mut history) = match self.reader.take() {
+        let mut reader = match self.reader.take() {
             Some(reader) => reader,
-            None => (wal_dir.reader(file, self.salt)?, History::default()),
+            None => wal_dir.reader(file, self.salt)?,
         };
         let read = reader.read().map_err(wal_dir.error(file, "read"))?;
         let at = reader.at();
@@ -126,7 +125,7 @@ impl Compaction {
         if frame.end >= end {
             self.source += 1;
         }
-        let records = history.unpack(reader.body(&frame));
+        let records = compression::unpack(reader.body(&frame));
         let (records, _) = records.ok_or_else(|| broken(wal_dir, file, at))?;
         let mut rest = records.as_slice();
         while !rest.is_empty() {
@@ -138,7 +137,7 @@ impl Compaction {
             }
         }
         if frame.end < end {
-            self.reader = Some((reader, history));
+            self.reader = Some(reader);
         }
         Ok(Some((frame.end - frame.at).max(records.len() as u64)))
     }
@@ -203,7 +202,6 @@ impl Output {
             file,
             blob,
             pending: Vec::new(),
-            history: History::default(),
             saved: 0,
             end: FILE_HEADER_BYTES as u64,
             synced: 0,
@@ -218,7 +216,7 @@ impl Output {
             return Ok(());
         }
         let mut pending = vec![0; FRAME_HEADER_BYTES];
-        self.saved += self.history.pack(&self.pending, &mut pending);
+        self.saved += compression::pack(&self.pending, &mut pending);
         self.pending.clear();
         let file = self.file;
         let binding = Binding { salt, file };

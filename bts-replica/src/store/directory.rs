@@ -35,6 +35,8 @@ pub(super) trait OpenFile: Debug + Send + Sync {
     fn write(&mut self, at: u64, bytes: &[u8]) -> io::Result<()>;
     /// Makes the content and the length of the file durable.
     fn sync(&mut self) -> io::Result<()>;
+    /// Makes the next reads go to the disk.
+    fn evict(&self) {}
 }
 
 /// A directory of the file system.
@@ -122,6 +124,24 @@ impl OpenFile for File {
     fn sync(&mut self) -> io::Result<()> {
         self.sync_data()
     }
+
+    fn evict(&self) {
+        evict(self);
+    }
+}
+
+/// Drops a file from the page cache, which would hide damage on the disk. Only Linux offers this.
+pub(crate) fn evict(file: &File) {
+    #[cfg(target_os = "linux")]
+    let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+    #[cfg(not(target_os = "linux"))]
+    let _ = file;
+}
+
+/// Reads a whole file from the disk.
+pub(crate) fn read_past_cache(path: &Path) -> io::Result<Vec<u8>> {
+    evict(&File::open(path)?);
+    fs::read(path)
 }
 
 #[cfg(unix)]

@@ -61,8 +61,7 @@ pub enum StoreError {
     Damaged { path: PathBuf, what: String },
     /// The records contradict each other or the cluster file.
     #[error(
-        "{path} holds records that contradict each other or the cluster file: {why}. See `What if a \
-         store is damaged` in docs/storage.md"
+        "{path} holds records that contradict each other or the cluster file: {why}. See `Troubleshooting` in docs/operations.md"
     )]
     Unreplayable {
         path: PathBuf,
@@ -96,6 +95,19 @@ pub enum StoreError {
 }
 
 impl StoreError {
+    /// Returns whether the disk no longer has what the replica has written. Other failures to read, such as too many open files, may pass.
+    pub(crate) fn is_damage(&self) -> bool {
+        match self {
+            Self::Damaged { .. } | Self::Version { .. } | Self::NotADataDir { .. } => true,
+            Self::Io {
+                doing: "open" | "read",
+                source,
+                ..
+            } => is_unreadable(source) || source.kind() == io::ErrorKind::NotFound,
+            _ => false,
+        }
+    }
+
     /// Describes damage without advice, which is for a replica that does not start.
     pub(crate) fn without_advice(&self) -> String {
         match self {
@@ -123,4 +135,9 @@ pub(super) fn is_full(error: &io::Error) -> bool {
         error.kind(),
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded | io::ErrorKind::FileTooLarge
     )
+}
+
+/// Returns whether the disk cannot deliver the bytes of a file (`EIO`).
+pub(crate) fn is_unreadable(error: &io::Error) -> bool {
+    cfg!(unix) && error.raw_os_error() == Some(5)
 }

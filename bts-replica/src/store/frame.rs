@@ -188,6 +188,11 @@ impl FrameReader {
         self.binding.file
     }
 
+    /// Makes the next reads go to the disk.
+    pub(super) fn evict(&self) {
+        self.blob.evict();
+    }
+
     pub(super) fn set_salt(&mut self, salt: Salt) {
         self.binding.salt = salt;
     }

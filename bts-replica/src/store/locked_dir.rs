@@ -9,7 +9,7 @@ use bts_core::codec::{self, DATA_VERSION};
 use serde::{Deserialize, Serialize};
 
 use super::StoreError;
-use super::directory::sync_dir;
+use super::directory::{read_past_cache, sync_dir};
 use super::format::{FrameHash, State};
 use super::frame::digest;
 
@@ -114,11 +114,7 @@ impl LockedDir {
     pub(crate) fn for_process(path: &Path) -> Result<Self, StoreError> {
         create(path).map_err(io_error(path, "create the directory"))?;
         if check_version(path)? == Contents::Nothing {
-            let version = path.join(VERSION);
-            let written = write_whole(&version, format!("{DATA_VERSION}\n").as_bytes());
-            written
-                .and_then(|()| sync_dir(path))
-                .map_err(io_error(&version, "write"))?;
+            write_version(path)?;
         }
         Self::lock_file(path, path.join(PROCESS_LOCK))
     }
@@ -135,7 +131,9 @@ impl LockedDir {
 
     /// Writes and syncs the lock of [`Self::for_process`] again. This takes as long as the disk needs for a write.
     pub(crate) fn probe(path: &Path) -> io::Result<()> {
-        let mut lock = File::options().write(true).open(path.join(PROCESS_LOCK))?;
+        let mut options = File::options();
+        let options = options.write(true).create(true).truncate(false);
+        let mut lock = options.open(path.join(PROCESS_LOCK))?;
         write!(lock, "{}", std::process::id())?;
         lock.sync_data()
     }
@@ -206,6 +204,15 @@ fn check_locked(
     }
 }
 
+/// Stores the version of this release in a data directory.
+pub(crate) fn write_version(dir: &Path) -> Result<(), StoreError> {
+    let version = dir.join(VERSION);
+    let written = write_whole(&version, format!("{DATA_VERSION}\n").as_bytes());
+    written
+        .and_then(|()| sync_dir(dir))
+        .map_err(io_error(&version, "write"))
+}
+
 /// Returns whether a replica has used a directory, whose version is now missing or damaged.
 pub(crate) fn has_lost_version(dir: &Path) -> bool {
     let text = fs::read_to_string(dir.join(VERSION)).unwrap_or_default();
@@ -215,7 +222,7 @@ pub(crate) fn has_lost_version(dir: &Path) -> bool {
 /// Fails if a data directory has data of another version, or is not empty before its first use. Only reads.
 pub(crate) fn check_version(dir: &Path) -> Result<Contents, StoreError> {
     let file = dir.join(VERSION);
-    let found = match fs::read(&file) {
+    let found = match read_past_cache(&file) {
         Ok(text) => match String::from_utf8_lossy(&text).trim().parse::<u16>() {
             Ok(DATA_VERSION) => return Ok(Contents::Data),
             Ok(other) => format!("data version {other}"),
@@ -237,13 +244,18 @@ fn check_is_unused(dir: &Path) -> Result<(), StoreError> {
     for entry in fs::read_dir(dir).map_err(io_error(dir, "read"))? {
         let name = entry.map_err(io_error(dir, "read"))?.file_name();
         let name = name.to_string_lossy().into_owned();
-        // File systems add hidden names and `lost+found`, which a replica never uses. A crash may leave `version.new`.
-        if !name.starts_with('.') && name != "lost+found" && name != "version.new" {
+        // A crash may leave `version.new`.
+        if !is_of_file_system(&name) && name != "version.new" {
             let path = dir.to_owned();
             return Err(StoreError::NotADataDir { path, name });
         }
     }
     Ok(())
+}
+
+/// Returns whether a directory with this name in it still counts as empty. A replica never uses such a name.
+pub(crate) fn is_of_file_system(name: &str) -> bool {
+    name.starts_with('.') || name == "lost+found"
 }
 
 /// Returns a function that converts an I/O error of a file.
@@ -265,7 +277,7 @@ pub(crate) fn io_error(
 }
 
 /// Writes a file that is either whole or missing after a crash.
-fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
+pub(crate) fn write_whole(path: &Path, bytes: &[u8]) -> io::Result<()> {
     let new = path.with_extension("new");
     let written = File::create(&new).and_then(|mut file| {
         file.write_all(bytes)?;

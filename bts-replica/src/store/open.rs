@@ -8,7 +8,7 @@ use bts_core::ids::{Incarnation, Lsn};
 use bts_core::peer_wals::Peers;
 
 use super::StoreError;
-use super::compression::History;
+use super::compression;
 use super::directory::OpenMode;
 use super::format::{
     self, CompleteFile, Kind, MetadataUpdate, SegmentId, State, StoreIdentity, Tail,
@@ -179,8 +179,7 @@ fn read_batches(
     let file = reader.file();
     let read_error = wal_dir.error(file, "read");
     let mut records = RecordSummary::default();
-    let mut history = History::default();
-    let changes = read_changes(wal_dir, &reader, &first, &mut history, &mut records)?;
+    let changes = read_changes(wal_dir, &reader, &first, &mut records)?;
     let mut next_file = changes.next_file;
     let mut state = first_state(changes, &first, file).ok_or_else(|| {
         wal_dir.damaged(
@@ -195,7 +194,7 @@ fn read_batches(
             let what = format!("the batch at byte {} is out of order", frame.at);
             return Err(wal_dir.damaged(file, what));
         }
-        let changes = read_changes(wal_dir, &reader, &frame, &mut history, &mut records)?;
+        let changes = read_changes(wal_dir, &reader, &frame, &mut records)?;
         (next_file, last_begins) = (changes.next_file, frame.at);
         state.add_batch(frame.hash, frame.end, changes);
     }
@@ -285,11 +284,10 @@ fn read_changes(
     wal_dir: &WalDir,
     reader: &FrameReader,
     frame: &Frame,
-    history: &mut History,
     records: &mut RecordSummary,
 ) -> Result<MetadataUpdate, StoreError> {
     let mut read = || {
-        let (all, changes) = history.unpack(reader.body(frame))?;
+        let (all, changes) = compression::unpack(reader.body(frame))?;
         let mut rest = all.as_slice();
         while !rest.is_empty() {
             let (lsn, _, after) = format::split_record(rest)?;
@@ -315,7 +313,7 @@ pub(super) fn create(wal_dir: &WalDir, identity: &StoreIdentity) -> Result<(), S
     };
     let (salt, file) = (rand::random(), SegmentId::random(Kind::Segment));
     let mut frame = vec![0; FRAME_HEADER_BYTES];
-    History::default().pack(&[], &mut frame);
+    compression::pack(&[], &mut frame);
     frame.extend(codec::encode(&changes));
     let binding = Binding { salt, file };
     frame::finish(&mut frame, 0, &binding, FILE_HEADER_BYTES as u64, (1, 0));

@@ -8,7 +8,7 @@ use bts_core::ids::Lsn;
 use bts_core::replica::Record;
 
 use super::StoreError;
-use super::compression::History;
+use super::compression;
 use super::format::{self, CompleteFile, FrameHash, Kind, SegmentId, State};
 use super::frame::{FILE_HEADER_BYTES, Frame, FrameReader, Salt, header};
 use super::segments::WalDir;
@@ -44,7 +44,6 @@ struct Open {
     /// The number and the hash of the last frame that was read.
     seen: Option<(u64, FrameHash)>,
     frame: Option<Frame>,
-    history: History,
     /// The records of the frame, and how many of these bytes were read.
     records: Vec<u8>,
     read: usize,
@@ -135,7 +134,6 @@ impl<'a> Replay<'a> {
             reader,
             seen: None,
             frame: None,
-            history: History::default(),
             records: Vec::new(),
             read: 0,
         })
@@ -202,7 +200,7 @@ impl Open {
             return Err(wal_dir.damaged(file, what));
         };
         self.seen = Some((frame.number, frame.hash));
-        let unpacked = self.history.unpack(self.reader.body(&frame));
+        let unpacked = compression::unpack(self.reader.body(&frame));
         let records = unpacked.map(|(records, _)| records);
         self.frame = Some(frame);
         self.records = records.ok_or_else(|| self.damaged(wal_dir, "is truncated"))?;

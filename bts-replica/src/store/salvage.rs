@@ -12,10 +12,10 @@ use bts_core::reconfiguration::LogOwner;
 use bts_core::replica::Record;
 
 use super::StoreError;
-use super::compression::History;
+use super::compression;
 use super::directory::OsDirectory;
 use super::format::{SegmentId, State, split_record};
-use super::frame::{self, FrameReader, Salt};
+use super::frame::{FrameReader, Salt};
 use super::locked_dir::Closed;
 use super::open::{Examined, examine};
 use super::replay::Replay;
@@ -99,22 +99,16 @@ impl StoppedLog {
             .map(drop)
     }
 
+    /// Ignores the name of the format, which may be damaged. No frame is intact with a wrong salt.
     fn salt_of(&self, file: SegmentId) -> Option<Salt> {
         let mut reader = self.wal_dir.reader(file, Salt::default()).ok()?;
-        frame::salt_of(&reader.header().ok()??)
+        reader.header().ok()??.last_chunk().copied()
     }
 }
 
 fn add_records(mut reader: FrameReader, records: &mut BTreeMap<u64, Vec<u8>>) {
-    let mut history = History::default();
-    let mut expected_at = reader.at();
     while let Some(frame) = reader.next_intact() {
-        // After a gap, the history would be wrong. A frame that refers to an empty history fails, until the writer has begun a new one.
-        if std::mem::replace(&mut expected_at, frame.end) != frame.at {
-            history = History::default();
-        }
-        let Some((unpacked, _)) = history.unpack(reader.body(&frame)) else {
-            history = History::default();
+        let Some((unpacked, _)) = compression::unpack(reader.body(&frame)) else {
             continue;
         };
         let mut rest = unpacked.as_slice();

@@ -195,7 +195,7 @@ async fn command_logs_its_settings_and_ends_at_a_signal() {
         let has_started = |log: &String| log.contains("durability = memory");
         let log = eventually(|| Some(process.log()).filter(has_started)).await;
         for part in [
-            "the index 2",
+            "this is replica replica-2",
             "n = 4, f = 1, q = 3, F = 4",
             "listening on 127.0.0.1",
         ] {

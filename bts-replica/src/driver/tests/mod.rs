@@ -316,6 +316,7 @@ fn driver_knowing(
     let shared = Arc::new(Shared::new(settings_among(replicas), Incarnation(1)));
     let options = crate::state_machine::options(&shared.settings);
     let opened = Opened {
+        log: None,
         store: Box::new(store),
         incarnation: Incarnation(1),
         peers,

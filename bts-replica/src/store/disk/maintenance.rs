@@ -28,7 +28,10 @@ impl DiskStore {
                 let made = compaction.files();
                 self.compaction = None;
                 self.files.cancel_compaction();
-                if !matches!(error, StoreError::Full { .. }) {
+                if error.is_damage() {
+                    // The replica must keep running, because its memory may have the last copy of these records.
+                    self.durable.set_damage(Some(&error));
+                } else if !matches!(error, StoreError::Full { .. }) {
                     return Err(error);
                 }
                 // The compaction is tried again when more records are obsolete.

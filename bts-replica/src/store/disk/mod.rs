@@ -16,9 +16,10 @@ use bts_core::replica::{DiskState, Unreplayable};
 
 use super::ballast::Ballast;
 use super::compact::Compaction;
-use super::compression::{History, LENGTHS_BYTES};
+use super::compression::{self, LENGTHS_BYTES};
 use super::directory::{Directory, OsDirectory};
 use super::disk_space::{DiskSpace, StoreLimit};
+use super::durable::DurableLog;
 use super::format::{self, CompleteFile, MetadataUpdate, SegmentId, State, StoreIdentity};
 use super::frame::{self, FILE_HEADER_BYTES, FRAME_HEADER_BYTES, Salt};
 use super::live_records::LiveRecords;
@@ -44,11 +45,11 @@ pub(crate) struct DiskStore {
     disk_space: DiskSpace,
     salt: Salt,
     state: State,
+    durable: Arc<DurableLog>,
     files: WalFiles,
     log: Writing,
     /// The records of the next batch.
     buffer: Vec<u8>,
-    history: History,
     /// The compaction that is under way.
     compaction: Option<Compaction>,
     /// The files of a complete compaction. The next batch lists them in place of the old files.
@@ -148,6 +149,11 @@ impl DiskStore {
         Ok(Self {
             ballast: Ballast::new(dir.path()),
             disk_space: measure(&wal_dir, &examined.state, None)?,
+            durable: Arc::new(DurableLog::new(
+                wal_dir.clone(),
+                examined.salt,
+                &examined.state,
+            )),
             dir,
             wal_dir,
             salt: examined.salt,
@@ -155,7 +161,6 @@ impl DiskStore {
             files: WalFiles::default(),
             log: Writing::ReadOnly,
             buffer: Vec::new(),
-            history: History::default(),
             compaction: None,
             compacted: None,
             emptied: None,
@@ -191,7 +196,7 @@ impl DiskStore {
             Some(last).filter(|last| *last != examined.state.tail.file && !holds_records);
         self.salt = examined.salt;
         self.state = examined.state;
-        self.history = History::default();
+        self.durable.follow(&self.state);
         let wal_dir = self.wal_dir.clone();
         let mut log = Segments::open(wal_dir, self.salt, self.state.tail, examined.others)?;
         log.rewrite_last_batch(examined.last, examined.last_begins, &self.state)?;
@@ -224,6 +229,10 @@ impl DiskStore {
             },
             Writing::Failed | Writing::ReadOnly => Ok(()),
         }
+    }
+
+    pub(crate) fn durable_log(&self) -> Arc<DurableLog> {
+        Arc::clone(&self.durable)
     }
 
     pub(crate) fn incarnation(&self) -> Incarnation {
@@ -332,6 +341,7 @@ impl DiskStore {
         }
         let mut buffer = std::mem::take(&mut self.buffer);
         self.append(&buffer, changes)?;
+        self.durable.follow(&self.state);
         self.added += bytes;
         let emptied = self.emptied.take();
         self.segments()?
@@ -363,7 +373,7 @@ impl DiskStore {
         };
         // The headers of the file and of the frame are filled in later.
         let mut batch = vec![0; BODY];
-        changes.saved = state.tail_saved + self.history.pack(records, &mut batch);
+        changes.saved = state.tail_saved + compression::pack(records, &mut batch);
         batch.extend(codec::encode(&changes));
         let number = (state.batches + 1, state.hash);
         let at = log.tail().end;
@@ -402,7 +412,6 @@ impl DiskStore {
         log.rotate();
         self.state.tail = self.segments()?.tail();
         self.state.tail_saved = 0;
-        self.history = History::default();
         self.files.complete(complete.clone());
         self.state.complete_files.extend(complete);
         Ok(())

@@ -198,8 +198,9 @@ fn log_bytes(dir: &Path) -> usize {
 fn store_compresses_records_but_counts_their_plain_length() {
     let dir = tempfile::tempdir().expect("a directory");
     let mut store = open(dir.path()).expect("a new store");
-    for number in 1..=200 {
-        let records = vec![(Lsn(number), record(7, 1000))];
+    for first in (1..=200).step_by(10) {
+        let records =
+            Vec::from_iter((first..first + 10).map(|number| (Lsn(number), record(7, 1000))));
         let batch = WriteBatch {
             records,
             ..WriteBatch::default()

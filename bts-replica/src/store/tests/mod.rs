@@ -4,6 +4,7 @@ mod crash;
 mod damage;
 mod full_disk;
 mod life;
+mod salvage;
 pub(super) mod sim;
 mod torn;
 
