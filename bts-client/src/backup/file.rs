@@ -19,7 +19,7 @@ use tempfile::NamedTempFile;
 
 use super::error::{BackupError, failed};
 use super::lost::{LostFile, describe, stored_files};
-use super::scratch::{Scratch, UNFINISHED_PREFIX, directory_of};
+use super::scratch::{Scratch, directory_of};
 use crate::access::now_ms;
 
 /// When the backup was made, in milliseconds since 1970, and the cluster file whose genesis names the state.
@@ -57,11 +57,11 @@ pub(super) struct Writer {
 }
 
 impl Writer {
-    pub(super) fn create(path: &Path) -> Result<Self, BackupError> {
+    pub(super) fn create(path: &Path, scratch: &Scratch) -> Result<Self, BackupError> {
         if path.exists() {
             return Err(BackupError::Exists(path.into()));
         }
-        let file = NamedTempFile::with_prefix_in(UNFINISHED_PREFIX, directory_of(path));
+        let file = NamedTempFile::new_in(scratch.directory());
         let mut file = file.map_err(failed(path))?;
         writeln!(file, "{TITLE}{DATA_VERSION}").map_err(failed(path))?;
         let path = path.into();

@@ -50,7 +50,7 @@ pub async fn save(
 ) -> Result<Saved, BackupError> {
     let scratch = Scratch::beside(path)?;
     for _ in 0..=RETRIES_MAX {
-        let mut file = Writer::create(path)?;
+        let mut file = Writer::create(path, &scratch)?;
         let pins = Pins::begin_backup(operator).await?;
         let copying = async {
             let genesis = fetch::merged(operator, &scratch).await?;
@@ -138,7 +138,7 @@ impl Backup {
     }
 
     /// Writes the initial state of the restored cluster to `target`, and returns its cluster file. `new` says which replicas and which
-    /// policy it has. `bts_replica::create_data_dir` provides a target.
+    /// policy it has. `bts_replica::RestoredDir` provides a target.
     pub fn restore(&self, new: &Cluster, target: &dyn Files) -> Result<Cluster, BackupError> {
         if now_ms().saturating_add(CLOCK_SKEW_MS) < self.made_at_ms {
             return Err(RestoreError::Clock.into());

@@ -28,8 +28,8 @@ pub fn rescue(
     if directories.len() > REPLICAS_MAX {
         return Err(AdminError::Invalid(format!("name at most {REPLICAS_MAX} directories")).into());
     }
-    let mut file = Writer::create(path)?;
     let scratch = Scratch::beside(path)?;
+    let mut file = Writer::create(path, &scratch)?;
     let rescue = reconfiguration::rescue(cluster.configuration(), directories, &scratch);
     scratch.check()?;
     let rescue = rescue.map_err(|error| failed(path)(io::Error::other(error)))?;

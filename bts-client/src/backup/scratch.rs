@@ -1,6 +1,6 @@
-//! A temporary directory for the snapshots of a backup, and for their merge. Only its owner may read it.
+//! A temporary directory for the snapshots of a backup, their merge, and its unfinished file. Only its owner may read it.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
@@ -12,26 +12,36 @@ use tempfile::TempDir;
 use super::error::{BackupError, failed};
 use crate::mutex::lock;
 
-/// The names of temporary files and directories begin so. Only a killed process leaves them behind.
-pub(super) const UNFINISHED_PREFIX: &str = ".unfinished-backup-";
+/// The names of the directories begin so. A killed process leaves its directory behind, and the next backup removes it.
+const PREFIX: &str = ".unfinished-backup-";
 
 pub(super) struct Scratch {
     directory: TempDir,
+    /// Shows that a process uses the directory. `None` if the system cannot lock directories.
+    _lock: Option<File>,
     /// The error of the first write that has failed.
     failure: Mutex<Option<io::Error>>,
 }
 
 impl Scratch {
     pub(super) fn beside(path: &Path) -> Result<Self, BackupError> {
+        remove_abandoned(directory_of(path));
         let mut builder = tempfile::Builder::new();
-        builder.prefix(UNFINISHED_PREFIX);
+        builder.prefix(PREFIX);
         #[cfg(unix)]
         builder.permissions(std::os::unix::fs::PermissionsExt::from_mode(0o700));
-        let directory = builder.tempdir_in(directory_of(path));
+        let directory = builder
+            .tempdir_in(directory_of(path))
+            .map_err(failed(path))?;
         Ok(Self {
-            directory: directory.map_err(failed(path))?,
+            _lock: try_lock(directory.path()),
+            directory,
             failure: Mutex::default(),
         })
+    }
+
+    pub(super) fn directory(&self) -> &Path {
+        self.directory.path()
     }
 
     /// Fails if a write has failed.
@@ -77,7 +87,45 @@ impl Files for Scratch {
     fn delete(&self, _: FileId) {}
 }
 
+fn try_lock(directory: &Path) -> Option<File> {
+    let opened = File::open(directory).ok()?;
+    opened.try_lock().ok().map(|()| opened)
+}
+
+/// A process locks its directory before it writes there. So a directory with files but without a lock is abandoned.
+fn remove_abandoned(parent: &Path) {
+    for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+        let path = entry.path();
+        if entry.file_name().to_string_lossy().starts_with(PREFIX)
+            && fs::read_dir(&path).is_ok_and(|mut files| files.next().is_some())
+            && let Some(_lock) = try_lock(&path)
+            && let Err(error) = fs::remove_dir_all(&path)
+        {
+            tracing::warn!(%error, "cannot remove {}, which a killed backup has left", path.display());
+        }
+    }
+}
+
 pub(super) fn directory_of(path: &Path) -> &Path {
     let parent = path.parent().filter(|it| !it.as_os_str().is_empty());
     parent.unwrap_or(Path::new("."))
+}
+
+#[cfg(all(test, unix))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scratch_of_a_killed_backup_is_removed_but_not_that_of_a_running_one() {
+        let parent = tempfile::tempdir().expect("a directory");
+        let new = || {
+            let scratch = Scratch::beside(&parent.path().join("monday.bts")).expect("created");
+            scratch.write(FileId::of(b"data"), b"data");
+            scratch
+        };
+        let running = new();
+        let abandoned = new().directory.keep();
+        let _next = new();
+        assert!(running.directory().exists() && !abandoned.exists());
+    }
 }

@@ -217,7 +217,7 @@ impl Streamed {
                 Unread::Failed(error) => error,
                 Unread::Absent => Error::BadValue {
                     name: "the stream".into(),
-                    reason: "its tuple was removed before the end".into(),
+                    reason: "its tuple was removed before the end, or its file is lost".into(),
                 },
             })?,
             Rest::Local(bytes, next) => {

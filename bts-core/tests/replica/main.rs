@@ -33,6 +33,7 @@ mod ranks;
 mod reads;
 mod reconfigurer;
 mod recover;
+mod rescue;
 mod reservations;
 mod restart;
 mod restore;

@@ -10,12 +10,13 @@ use bts_core::codec;
 use bts_core::configuration::{Configuration, Genesis};
 use bts_core::content::EntryPayload;
 use bts_core::crypto::sign::{Kind, SignedBytes};
+use bts_core::file::{Block, FileRef};
 use bts_core::generation::Generation;
 use bts_core::hash::{Digest, FileId};
 use bts_core::ids::{Lsn, VersionId};
 use bts_core::reconfiguration::{
-    ChangeReply, Files, List, Manifest, MergeError, MergedState, Selection, Snapshot, Unreadable,
-    merge, read_initial_state, write_snapshot,
+    ChangeReply, DataDirectory, Files, List, LogSummary, Manifest, MergeError, MergedState,
+    Selection, Snapshot, Transition, Unreadable, merge, read_initial_state, write_snapshot,
 };
 use bts_core::replica::{Options, Outputs, Record, Replica};
 use bts_core::time::Time;
@@ -119,6 +120,37 @@ impl MemoryFiles {
         });
         read.expect("the initial state is stored");
         records
+    }
+}
+
+/// The data directory of a stopped replica, without large values.
+#[derive(Clone, Debug, Default)]
+pub struct MemoryDirectory {
+    pub transitions: Vec<Transition>,
+    pub log: Option<LogSummary>,
+    pub records: Vec<Record>,
+    pub archives: MemoryFiles,
+}
+
+impl DataDirectory for MemoryDirectory {
+    fn transitions(&self) -> Vec<Transition> {
+        self.transitions.clone()
+    }
+
+    fn log(&self) -> Option<LogSummary> {
+        self.log.clone()
+    }
+
+    fn records(&self) -> Box<dyn Iterator<Item = Record> + '_> {
+        Box::new(self.records.iter().cloned())
+    }
+
+    fn archived(&self, file: FileId) -> Option<Vec<u8>> {
+        self.archives.read(file).ok()
+    }
+
+    fn block(&self, _: &FileRef, _: u64) -> Option<Block> {
+        None
     }
 }
 

@@ -126,6 +126,7 @@ impl Run {
                 && (!renews || current.genesis() != ending.genesis())
         };
         self.run(rng.below(FAULTS_US), has_ended);
+        self.world.check_rescue();
         self.heal_all_but(absent);
         if self.world.changes.hardship.is_some() {
             self.require("every stop ends", |world| {

@@ -91,6 +91,8 @@ pub const REQUIRED: &[&str] = &[
     "generation renewed",
     "light change",
     "backup merged",
+    "rescued from enough disks",
+    "rescued from too few disks",
     "key forgotten",
     "renewal skipped",
     "crash at a file of a change",

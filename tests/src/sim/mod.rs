@@ -59,6 +59,7 @@ mod operations;
 mod outages;
 mod phases;
 mod power;
+mod rescues;
 mod secrets;
 mod successors;
 mod timing;

@@ -8,7 +8,7 @@ use bts_core::key;
 use bts_core::reconfiguration::Selection;
 use bts_core::reconfiguration::{ChangeReply, ChangeRequest};
 use bts_link::Poller;
-use bts_tests::process::{Cluster, Deployment, TIMEOUT, has_passed_in_user_namespace};
+use bts_tests::process::{Cluster, Deployment, TIMEOUT, has_passed_in_user_namespace, until};
 use std::time::Duration;
 
 use crate::NODE;
@@ -178,7 +178,14 @@ async fn changes_r914_are_given_up_without_loss_and_finish_later() -> Outcome {
         .await;
     space.swap(template![1], |_| (3,)).await?;
     cluster.restart(1);
-    cluster.wait_for_log(0, "and generation 1").await;
+    let next_store = cluster
+        .deployment()
+        .data_of(ReplicaId(0))
+        .join("generation-1");
+    until("the change is made", async || {
+        next_store.exists().then_some(())
+    })
+    .await;
     let mut left = space.rd_all(template![?i64]).await?;
     left.sort_unstable();
     assert_eq!(left, [(2,), (3,)]);

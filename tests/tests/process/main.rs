@@ -1,10 +1,12 @@
 //! Clusters of real processes, which communicate over QUIC on loopback or in network namespaces. Correct clients work during
 //! faults, and their history is checked.
 
+mod backups;
 mod calls;
 mod changes;
 mod clients;
 mod crash;
+mod damage;
 mod durable;
 mod faulty;
 mod files;

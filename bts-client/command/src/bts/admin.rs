@@ -18,6 +18,7 @@ use bts_link::describe_authority;
 use clap::Subcommand;
 use indicatif::HumanBytes;
 
+use crate::authorities;
 use crate::drops::{self, Dropped, Target};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -33,7 +34,7 @@ pub(crate) enum Admin {
     ///
     /// The replicas remember only the last approval of each operator.
     Pending,
-    /// Approve a change of the replicas, clients, operators or rights, or drop data.
+    /// Approve a change of the replicas, clients, operators, rights or authorities, or drop data.
     ///
     /// The command prints the change and approves it at once. You cannot withdraw an approval, so use --dry-run first.
     ///
@@ -81,6 +82,9 @@ pub(crate) struct ChangeArgs {
     /// Number of operators that must approve later changes
     #[arg(long, value_name = "N")]
     approvals: Option<NonZeroU16>,
+    /// Accept exactly the certificate authorities in these PEM files. Repeat the option for each file
+    #[arg(long, value_name = "FILE")]
+    authority: Vec<PathBuf>,
     /// Use the replicas, faults and rights in this file, an edited output of `bts admin show`. The file cannot add an operator or
     /// a replica
     #[arg(long, value_name = "FILE")]
@@ -139,10 +143,14 @@ async fn change(
         .collect();
     let selections = drops.iter().map(|dropped| dropped.selection.clone());
     let files = lost_files.iter().map(|file| Selection::File(file.name));
-    let change = ConfigurationChange {
+    let mut change = ConfigurationChange {
         drops: selections.chain(files).collect(),
         ..options.of(operator.cluster()).map_err(usage)?
     };
+    let roots = authorities::read(&options.authority)?;
+    if !roots.is_empty() {
+        change.policy.authorities = roots.into_iter().map(Into::into).collect();
+    }
     if change == operator.cluster().unchanged() {
         let why = "this would change nothing. To give a replica a new copy of the data, run `bts admin repair NAME`";
         return Err(Failure::new(Exit::Usage, why));

@@ -9,9 +9,10 @@ use bts_certs::{JoinRole, Newcomers};
 use bts_client::admin::Operator;
 use bts_client::{Client, Config, ErrorKind};
 use bts_link::cluster::Cluster;
-use bts_link::{Identity, Invitation, InvitationError, Role, hex, read_authorities, xdg};
+use bts_link::{Identity, Invitation, InvitationError, Role, hex, xdg};
 
 use crate::admin::statements;
+use crate::authorities;
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
 
@@ -125,12 +126,7 @@ impl Join {
 
 impl Found {
     pub(crate) fn run(&self, output: &Output) -> Result<Exit, Failure> {
-        let mut authorities = Vec::new();
-        for path in &self.authority {
-            let pem = fs::read(path).map_err(|error| Failure::cannot("read", path, error))?;
-            let read = read_authorities(&pem);
-            authorities.extend(read.map_err(|why| Failure::cannot("use", path, why))?);
-        }
+        let authorities = authorities::read(&self.authority)?;
         let cluster = join::found(&self.founders, authorities, self.faults)?;
         let members = self.own_members()?;
         let certificate = self.files.certificate()?;

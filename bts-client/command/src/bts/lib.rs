@@ -3,6 +3,7 @@
 
 mod admin;
 mod args;
+mod authorities;
 mod authors;
 mod backup;
 mod console;

@@ -1,11 +1,11 @@
 //! `bts rescue`: turns the data directories of stopped replicas into a backup.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bts_client::backup::{self, BackupError};
 use bts_core::reconfiguration::{DataDirectory, Doubts, Finding};
 use bts_link::cluster::Cluster;
-use bts_replica::StoppedDir;
+use bts_replica::{StoppedDir, StoreError};
 
 use crate::backup::{WithoutLostFiles, failure, print_saved, utc};
 use crate::exit::{Exit, Failure};
@@ -33,12 +33,10 @@ impl Rescue {
             let why = "the last argument names the backup to create, such as saved.bts";
             return Err(Failure::cannot("create", &self.file, why));
         }
-        let opened = self.directories.iter().map(|path| StoppedDir::open(path));
-        let opened: Result<Vec<_>, _> = opened.collect();
-        let opened = opened.map_err(|error| Failure::new(Exit::Usage, error))?;
-        let directories = Vec::from_iter(opened.iter().map(|dir| dir as &dyn DataDirectory));
+        let opened = self.open(output)?;
+        let directories = Vec::from_iter(opened.iter().map(|(_, dir)| dir as &dyn DataDirectory));
         let report = |newest: &Cluster, findings: &[Finding]| {
-            for ((path, dir), finding) in self.directories.iter().zip(&opened).zip(findings) {
+            for ((path, dir), finding) in opened.iter().zip(findings) {
                 let origin = describe_origin(dir, newest);
                 output.message(&format!("{}{origin} is {finding}", path.display()));
                 dir.damage()
@@ -62,6 +60,21 @@ impl Rescue {
             ),
         }
         print_saved(&self.file, &saved, output)
+    }
+
+    /// Skips the directories of another version, because one damaged byte can look like that.
+    fn open(&self, output: &Output) -> Result<Vec<(&Path, StoppedDir)>, Failure> {
+        let mut opened = Vec::new();
+        for path in &self.directories {
+            match StoppedDir::open(path) {
+                Ok(dir) => opened.push((path.as_path(), dir)),
+                Err(error @ StoreError::Version { .. }) => {
+                    output.message(&format!("not used: {error}"))
+                }
+                Err(error) => return Err(Failure::new(Exit::Usage, error)),
+            }
+        }
+        Ok(opened)
     }
 }
 

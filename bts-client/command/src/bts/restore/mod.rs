@@ -9,8 +9,9 @@ use bts_certs::directory::replace_and_keep;
 use bts_client::Config;
 use bts_client::backup::Backup;
 use bts_link::cluster::Cluster;
-use bts_replica::StoreError;
+use bts_replica::{RestoredDir, StoreError};
 
+use crate::authorities;
 use crate::backup::{DOUBTS, failure, utc};
 use crate::exit::{Exit, Failure};
 use crate::output::Output;
@@ -28,6 +29,9 @@ pub(crate) struct Restore {
     data_dir: PathBuf,
     #[command(flatten)]
     choices: Choices,
+    /// Accept exactly the certificate authorities in these PEM files, for example because the earlier one has expired
+    #[arg(long, value_name = "FILE")]
+    authority: Vec<PathBuf>,
     /// Verify the backup and print how the sources differ, but write nothing
     #[arg(long)]
     dry_run: bool,
@@ -51,15 +55,10 @@ impl Restore {
             return Ok(Exit::Done);
         }
         let existed = self.data_dir.exists();
-        let restored =
-            bts_replica::create_data_dir(&self.data_dir, |files| saved.restore(&planned, files));
-        let restored = restored.map_err(|error| Failure::new(Exit::Failed, error))?;
-        let restored = restored.map_err(failure);
-        let finished = restored.and_then(|cluster| self.finish(&saved, &cluster));
-        // The directory was empty, and holds nothing that can be used.
-        let copy = finished.inspect_err(|_| {
-            clear(&self.data_dir);
-            if !existed {
+        let dir = RestoredDir::create(&self.data_dir).map_err(failed)?;
+        let copy = self.fill(&dir, &saved, &planned).inspect_err(|_| {
+            // What stays is marked as unfinished.
+            if dir.discard().is_ok() && !existed {
                 let _ = fs::remove_dir(&self.data_dir);
             }
         })?;
@@ -88,7 +87,8 @@ impl Restore {
             }
         };
         let sources = Sources::new(saved.cluster().unchanged(), file.unchanged(), client);
-        let plan = sources.plan(self.choices);
+        let roots = authorities::read(&self.authority)?;
+        let plan = sources.with_authorities(&roots).plan(self.choices);
         let differences = sources.differences(plan.as_ref().ok());
         output.lines(&differences)?;
         let plan = plan.map_err(|conflict| Failure::new(Exit::Usage, conflict))?;
@@ -104,25 +104,27 @@ impl Restore {
         })
     }
 
-    /// Completes the data directory, and replaces the cluster file. Returns the path of the earlier file.
-    fn finish(&self, saved: &Backup, restored: &Cluster) -> Result<PathBuf, Failure> {
+    /// Fills the data directory, and replaces the cluster file. Returns the path of the earlier file.
+    fn fill(
+        &self,
+        dir: &RestoredDir,
+        saved: &Backup,
+        planned: &Cluster,
+    ) -> Result<PathBuf, Failure> {
+        let restored = dir.add_archives(|files| saved.restore(planned, files));
+        let restored = restored.map_err(failed)?.map_err(failure)?;
         let files = saved
             .restore_files(|file, bytes| bts_replica::restore_file(&self.data_dir, file, bytes));
         files.map_err(failure)?.map_err(|error| match error {
             StoreError::Other(_) => Failure::new(Exit::Usage, error),
             _ => Failure::new(Exit::Failed, error),
         })?;
-        let marked = bts_replica::mark_restored(&self.data_dir, restored.configuration());
-        marked.map_err(|error| Failure::new(Exit::Failed, error))?;
+        dir.finish(restored.configuration()).map_err(failed)?;
         let replaced = replace_and_keep(&self.cluster, &restored.to_toml());
         replaced.map_err(|error| Failure::new(Exit::Failed, error))
     }
 }
 
-/// Deletes the contents of a directory, as far as possible. The directory itself may be a mount point or a link of the user.
-fn clear(directory: &Path) {
-    for entry in fs::read_dir(directory).into_iter().flatten().flatten() {
-        let path = entry.path();
-        let _ = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
-    }
+fn failed(error: StoreError) -> Failure {
+    Failure::new(Exit::Failed, error)
 }

@@ -15,6 +15,7 @@ use crate::admin::statements;
 use crate::table::table;
 
 /// The configurations that a restore knows.
+#[derive(Clone)]
 pub(super) struct Sources {
     backup: ConfigurationChange,
     file: ConfigurationChange,
@@ -64,6 +65,16 @@ impl Sources {
             file,
             client,
         }
+    }
+
+    /// Returns these sources with other root certificates, if there are any.
+    pub(super) fn with_authorities(&self, roots: &[Vec<u8>]) -> Self {
+        let mut sources = self.clone();
+        let all = [&mut sources.backup, &mut sources.file].into_iter();
+        for source in all.chain(&mut sources.client).filter(|_| !roots.is_empty()) {
+            source.policy.authorities = roots.iter().cloned().map(Into::into).collect();
+        }
+        sources
     }
 
     /// Returns the replicas, `f` and the policy of the restored cluster.
@@ -221,7 +232,7 @@ impl fmt::Display for Conflict {
                 f,
                 "the sources have too few operators in common ({common} of {needed}) to approve a change: {policy}"
             ),
-            Self::Authorities => write!(f, "the sources have no authority in common: {policy}"),
+            Self::Authorities => write!(f, "the sources have no authority in common: choose one with `--authority FILE`"),
         }
     }
 }

@@ -129,6 +129,7 @@ fn anchors_without_files_block_no_backup_and_no_restored_cluster() {
         "replica-0, replica-1, replica-2, replica-3: holds 1 file",
     );
     site.stop(3);
-    site.expect("ann backup again && ann admin repair replica-0", 0, "done");
+    site.expect("ann backup again", 0, "saved");
+    site.expect("ann admin repair replica-0", 1, "repaired replica-0, but");
     site.expect("ann rdp --field 1 '(1, bytes)' | cmp - in", 0, "");
 }

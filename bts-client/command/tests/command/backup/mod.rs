@@ -1,6 +1,7 @@
 //! `bts backup` and `bts restore`.
 
 mod files;
+mod rescue;
 mod rights;
 mod tasks;
 
@@ -26,7 +27,7 @@ fn start() -> Site {
     site
 }
 
-/// Loses all data, and follows "Backup" in docs/operations.md.
+/// Loses all data, and follows "Restore" in docs/operations.md.
 fn restore(site: &mut Site) {
     site.threads = None;
     for index in 0..4 {
@@ -83,7 +84,7 @@ async fn backup_keeps_every_kind_of_data_and_ends_leases() -> Outcome {
         patient.key("leader").hold("bob").await?,
     );
     site.expect("bob backup all", 4, "not that of an operator");
-    site.expect("ann backup all", 0, "saved the start of generation 1");
+    site.expect("ann backup all", 0, "saved all (");
     site.expect("ann backup all", 2, "all exists");
     site.expect("ann backup --space shop part", 2, "bts dump");
     space.out(("later", 1)).await?;
@@ -126,10 +127,13 @@ fn refuses_damaged_files(site: &Site) -> Outcome {
     let restore = |file| format!("ann restore {file} --cluster cluster.toml --data-dir new");
     fs::write(site.file("cut"), &bytes[..bytes.len() - 1])?;
     site.expect(&restore("cut"), 2, "not a complete backup");
+    site.expect("bts backup --verify cut", 2, "not a complete backup");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     fs::write(site.file("flipped"), bytes)?;
     site.expect(&restore("flipped"), 2, "truncated or damaged");
+    site.expect(&restore("flipped --dry-run"), 2, "truncated or damaged");
+    site.expect("bts backup --verify flipped", 2, "truncated or damaged");
     let over_data = "ann restore all --cluster cluster.toml --data-dir replica-1.data";
     site.expect(over_data, 6, "not empty");
     assert!(!site.file("new").exists() && fs::read(site.file("cluster.toml"))? == cluster);

@@ -351,7 +351,7 @@ async fn operations_certificates_warn_and_are_renewed_without_a_restart() -> Out
     site.expect(
         "ann status",
         1,
-        "client bob last connected with a certificate that expires",
+        "client bob last connected with a certificate, or an intermediate one, that expires",
     );
     let policy = format!("[policy]\nauthorities = ['''{}''']\n", authority.pem());
     let next = fs::read_to_string(site.file("cluster.toml"))?.replace("[policy]\n", &policy);

@@ -1,0 +1,227 @@
+//! Rescues from the logs of stopped replicas. The simulator also tries them during changes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bts_core::configuration::Configuration;
+use bts_core::ids::{Incarnation, Lsn, ReplicaId, VersionId};
+use bts_core::peer_wals::KnownWal;
+use bts_core::reconfiguration::{DataDirectory, Doubts, Finding, LogOwner, LogSummary, rescue};
+use bts_core::replica::Record;
+use bts_core::tombstones::CreatorSession;
+use bts_test_signing::archives::{MemoryDirectory, MemoryFiles};
+use bts_test_signing::policy_of;
+
+use crate::merge::merge_logs;
+use crate::random_history::{RandomHistory, Rng};
+use crate::signed_messages::{key_of, task};
+use crate::support::{ALL, Plan, World};
+
+/// What a rescue has found.
+#[derive(Debug)]
+struct Rescued {
+    findings: Vec<Finding>,
+    doubts: Option<Doubts>,
+    records: Vec<Record>,
+    /// The present entries with version 0.
+    written: BTreeSet<VersionId>,
+}
+
+fn wal_of(world: &World, replica: u16) -> KnownWal {
+    KnownWal {
+        incarnation: Incarnation(replica.into()),
+        position: Lsn(world.records(replica).len() as u64),
+    }
+}
+
+fn disk(world: &World, replica: u16) -> MemoryDirectory {
+    let owner = LogOwner {
+        key: world.keys.key(replica),
+        context: *world.keys.configuration.signing_context(),
+        wal: wal_of(world, replica),
+        is_accepted: true,
+        peers: ALL
+            .map(|peer| (ReplicaId(peer), wal_of(world, peer)))
+            .into(),
+    };
+    MemoryDirectory {
+        log: Some(LogSummary {
+            generation: 0,
+            owner: Some(owner),
+            is_intact: true,
+        }),
+        records: world.records(replica),
+        ..MemoryDirectory::default()
+    }
+}
+
+fn try_rescue(
+    world: &World,
+    given: &Arc<Configuration>,
+    disks: &[MemoryDirectory],
+) -> Result<Rescued, Vec<Finding>> {
+    let files = MemoryFiles::default();
+    let directories = Vec::from_iter(disks.iter().map(|disk| disk as &dyn DataDirectory));
+    let rescue = rescue(given, &directories, &files).expect("memory loses nothing");
+    let Some(state) = rescue.state else {
+        return Err(rescue.findings);
+    };
+    let records = files.initial_records(&Arc::new(given.renewed(Some(state.genesis))));
+    let id_of = |record: &Record| match record {
+        Record::Entry(entry, _) => Some(world.target(entry.clone()).id),
+        _ => None,
+    };
+    Ok(Rescued {
+        findings: rescue.findings,
+        doubts: state.doubts,
+        written: records.iter().filter_map(id_of).collect(),
+        records,
+    })
+}
+
+fn rescued(world: &World, disks: &[MemoryDirectory]) -> Rescued {
+    try_rescue(world, &world.keys.configuration, disks).expect("a log is usable")
+}
+
+fn tombstone(id: &VersionId) -> Record {
+    let session = CreatorSession {
+        space: id.space().clone(),
+        creator: *id.origin(),
+        session: id.session(),
+    };
+    Record::Collected(session, vec![(id.seq().0, id.seq().0)])
+}
+
+#[test]
+fn rescue_r917_from_enough_logs_is_the_merge_of_a_change() {
+    for seed in 0..12 {
+        let world = RandomHistory::run(seed, 80).world;
+        let lost = seed as u16 % 4;
+        let left = ALL.into_iter().filter(|replica| *replica != lost);
+        let found = rescued(
+            &world,
+            &Vec::from_iter(left.map(|replica| disk(&world, replica))),
+        );
+        let merged = merge_logs(&world, &[lost]).unforgotten(&world.keys.configuration);
+        assert_eq!((found.doubts, found.records), (None, merged.records));
+    }
+}
+
+#[test]
+fn rescue_r917_survives_any_order_of_records() {
+    for seed in 0..12 {
+        let world = RandomHistory::run(seed, 80).world;
+        let all = ALL.map(|replica| world.records(replica)).concat();
+        let mut rng = Rng(seed);
+        let mut liar = disk(&world, 0);
+        liar.records = (0..300).filter_map(|_| rng.pick(&all).cloned()).collect();
+        assert!(rescued(&world, &[liar, disk(&world, 1)]).doubts.is_some());
+    }
+}
+
+#[test]
+fn rescue_r917_from_few_logs_has_the_newest_that_any_proves() {
+    let (mut world, client) = World::with_client(&ALL);
+    let taken = world.out(&client, 1, task(1), &ALL);
+    let behind = disk(&world, 0);
+    let late = world.out(&client, 2, task(2), &ALL);
+    let mut ahead = disk(&world, 1);
+    let decision = world.decision(&client.take(&taken, 1));
+    ahead.records.push(Record::Decided(decision));
+    let found = rescued(&world, &[behind, ahead]);
+    assert_eq!(found.written, [late.id].into());
+    assert_eq!(found.doubts.map(|doubts| doubts.whole), Some(2));
+}
+
+#[test]
+fn rescue_r917_believes_no_lie_of_one_of_two_logs() {
+    let policy = policy_of(key_of(1));
+    let mut world = World::new(Plan {
+        policy,
+        ..Plan::default()
+    });
+    let (client, stranger) = (world.client(1), world.client(2));
+    let kept = world.out(&client, 1, task(1), &ALL);
+    let mut forged = client.entry(2, task(2));
+    forged.signature.of_root[0] ^= 1;
+    let theft = stranger.take(&kept, 1);
+    // Each lie, with the finding, and the numbers of disputed and unauthorized entries.
+    let lies = [
+        (Record::Entry(forged, None), Finding::Invalid(1), (0, 0)),
+        (tombstone(&kept.id), Finding::Whole, (1, 0)),
+        (
+            Record::Entry(stranger.entry(1, task(3)), None),
+            Finding::Whole,
+            (0, 1),
+        ),
+        (Record::FirstVote(theft), Finding::Whole, (0, 0)),
+    ];
+    for (lie, finding, counts) in lies {
+        let mut liar = disk(&world, 0);
+        liar.records.push(lie);
+        let found = rescued(&world, &[liar, disk(&world, 1)]);
+        let doubts = found.doubts.expect("two logs are too few");
+        assert_eq!(found.written, [kept.id.clone()].into(), "{found:?}");
+        assert_eq!(
+            (found.findings[0], (doubts.disputed, doubts.unauthorized)),
+            (finding, counts)
+        );
+    }
+}
+
+#[test]
+fn rescue_r917_counts_only_whole_logs_of_distinct_replicas() {
+    let (mut world, client) = World::with_client(&ALL);
+    let older = disk(&world, 2);
+    let written = world.out(&client, 1, task(1), &ALL);
+    let edited = |edit: fn(&mut LogSummary)| {
+        let mut disk = disk(&world, 2);
+        disk.log.iter_mut().for_each(edit);
+        disk
+    };
+    let third = [
+        (older, Finding::Unreadable),
+        (disk(&world, 1), Finding::Repeated),
+        (edited(|log| log.is_intact = false), Finding::Damaged),
+        (edited(|log| log.owner = None), Finding::Damaged),
+        (edited(|log| log.generation = 1), Finding::Unproven),
+        (
+            edited(|log| {
+                log.owner
+                    .iter_mut()
+                    .for_each(|owner| owner.is_accepted = false)
+            }),
+            Finding::Unaccepted,
+        ),
+        (
+            edited(|log| {
+                log.owner
+                    .iter_mut()
+                    .for_each(|owner| owner.wal.position = Lsn(0))
+            }),
+            Finding::OlderCopy,
+        ),
+        (MemoryDirectory::default(), Finding::NoLog),
+    ];
+    for (third, finding) in third {
+        let found = rescued(&world, &[disk(&world, 0), disk(&world, 1), third]);
+        assert_eq!(found.findings, [Finding::Whole, Finding::Whole, finding]);
+        assert!(found.doubts.is_some() && found.written.contains(&written.id));
+    }
+}
+
+#[test]
+fn rescue_r917_makes_nothing_of_new_or_foreign_logs() {
+    let (mut world, client) = World::with_client(&ALL);
+    let mut new = disk(&world, 0);
+    new.log
+        .iter_mut()
+        .flat_map(|log| &mut log.owner)
+        .for_each(|owner| owner.is_accepted = false);
+    let found = try_rescue(&world, &world.keys.configuration, &[new]);
+    assert_eq!(found.err(), Some(vec![Finding::Unaccepted]));
+    world.out(&client, 1, task(1), &ALL);
+    let other = bts_test_signing::Keys::new(11..15, 1).configuration;
+    let found = try_rescue(&world, &other, &[disk(&world, 1)]);
+    assert_eq!(found.err(), Some(vec![Finding::Unproven]));
+}
