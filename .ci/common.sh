@@ -37,5 +37,5 @@ random_loopback() {
 
 # Runs a command in its own namespaces. All its processes, mounts and networks end with it.
 isolated() {
-    timeout --signal=KILL 600 unshare --mount --net --pid --fork --kill-child --mount-proc "$@"
+    timeout --signal=KILL 1800 unshare --mount --net --pid --fork --kill-child --mount-proc "$@"
 }
