@@ -36,6 +36,15 @@ const STORE_PREFIX: &str = "generation-";
 const TRANSITION_PREFIX: &str = "transition-";
 const RESTORED: &str = "restored";
 const UNFINISHED: &str = "unfinished";
+/// All that a restore writes: the directories with its data, and small files. It deletes nothing else.
+const RESTORED_DATA: [&str; 2] = ["changes", "files"];
+const RESTORED_MARKS: [&str; 5] = [
+    RESTORED,
+    "restored.new",
+    "process.lock",
+    "version",
+    "version.new",
+];
 /// Archives leave this much of the disk free, so that the replica can still store its votes.
 const RESERVE_BYTES: u64 = 4 << 20;
 
@@ -427,8 +436,13 @@ impl RestoredDir {
     /// Creates the directory. Fails unless it is missing or empty, or an earlier restore has left it unfinished.
     pub fn create(path: &Path) -> Result<Self, StoreError> {
         let mark = fs::read_to_string(path.join(RESTORED)).unwrap_or_default();
-        let is_empty = names_in(path)?.iter().all(|name| is_of_file_system(name));
-        if !is_empty && mark.trim() != UNFINISHED {
+        let is_unfinished = mark.trim() == UNFINISHED;
+        let may_replace = |name: &str| {
+            is_of_file_system(name)
+                || RESTORED_MARKS.contains(&name)
+                || (is_unfinished && RESTORED_DATA.contains(&name))
+        };
+        if !names_in(path)?.iter().all(|name| may_replace(name)) {
             let why = "it is not empty: move its contents away, or name another directory";
             return Err(StoreError::Other(format!("{}: {why}", path.display())));
         }
@@ -437,7 +451,7 @@ impl RestoredDir {
             dir: DataDir(path.to_owned()),
         };
         restored.mark(UNFINISHED)?;
-        restored.delete(|path| path.is_dir())?;
+        restored.delete(&RESTORED_DATA)?;
         Ok(restored)
     }
 
@@ -454,8 +468,8 @@ impl RestoredDir {
 
     /// Deletes all that the restore has written. The directory itself stays, because it may be a mount point.
     pub fn discard(self) -> Result<(), StoreError> {
-        self.delete(|path| path.is_dir())?;
-        self.delete(|_| true)
+        self.delete(&RESTORED_DATA)?;
+        self.delete(&RESTORED_MARKS)
     }
 
     fn mark(&self, text: &str) -> Result<(), StoreError> {
@@ -465,13 +479,14 @@ impl RestoredDir {
         synced.map_err(io_error(&path, "write"))
     }
 
-    fn delete(&self, is_chosen: impl Fn(&Path) -> bool) -> Result<(), StoreError> {
-        for name in names_in(&self.dir.0)? {
-            let path = self.dir.0.join(&name);
-            if !is_of_file_system(&name) && is_chosen(&path) {
-                let deleted = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
-                deleted.map_err(io_error(&path, "delete"))?;
-            }
+    fn delete(&self, names: &[&str]) -> Result<(), StoreError> {
+        for path in names
+            .iter()
+            .map(|name| self.dir.0.join(name))
+            .filter(|path| path.exists())
+        {
+            let deleted = fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path));
+            deleted.map_err(io_error(&path, "delete"))?;
         }
         Ok(())
     }

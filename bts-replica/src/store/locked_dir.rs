@@ -131,9 +131,7 @@ impl LockedDir {
 
     /// Writes and syncs the lock of [`Self::for_process`] again. This takes as long as the disk needs for a write.
     pub(crate) fn probe(path: &Path) -> io::Result<()> {
-        let mut options = File::options();
-        let options = options.write(true).create(true).truncate(false);
-        let mut lock = options.open(path.join(PROCESS_LOCK))?;
+        let mut lock = File::options().write(true).open(path.join(PROCESS_LOCK))?;
         write!(lock, "{}", std::process::id())?;
         lock.sync_data()
     }

@@ -69,7 +69,7 @@ impl Rescue {
             match StoppedDir::open(path) {
                 Ok(dir) => opened.push((path.as_path(), dir)),
                 Err(error @ StoreError::Version { .. }) => {
-                    output.message(&format!("not used: {error}"))
+                    output.message(&format!("not used: {error}. If its file `version` is only damaged, correct that in a copy"))
                 }
                 Err(error) => return Err(Failure::new(Exit::Usage, error)),
             }

@@ -218,7 +218,12 @@ fn restore_r913_leaves_nothing_half_done_that_a_replica_would_use() {
     );
     site.expect(&killed, 0, "killed");
     site.expect(replica, 1, "a restore into this directory has not finished");
-    site.expect(&format!("{restore} && ls volume"), 0, "lost+found");
+    site.expect(&format!("mkdir volume/mine; {restore}"), 6, "not empty");
+    site.expect(
+        &format!("rmdir volume/mine && {restore} && ls volume"),
+        0,
+        "lost+found",
+    );
     let incomplete = format!("rm $(ls -S volume/changes/records-* | head -n 1); {replica}");
     site.expect(&incomplete, 1, "the restored data is incomplete");
 }
