@@ -94,7 +94,7 @@ async fn durable_cluster_killed_at_once_loses_nothing() {
 /// During an upgrade, replicas are stopped and started one after the other. No operation fails.
 #[tokio::test]
 async fn durable_replicas_restarted_in_turn_fail_no_operation() {
-    let (mut cluster, workers) = working(60).await;
+    let (mut cluster, workers) = working(150).await;
     for replica in 0..4 {
         workers.operations(12).await;
         stop_and_start(&mut cluster, replica).await;
